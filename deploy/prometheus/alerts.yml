@@ -286,6 +286,17 @@ groups:
 
   - name: flotilla-processes
     rules:
+      - alert: FlotillaCertificateExpires
+        # Nodes renew their own certificates 10 days before the end.
+        expr: flotilla_certificate_remaining_seconds < 604800
+        labels:
+          severity: critical
+        annotations:
+          summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
+          description: >-
+            After that, clients refuse to connect. Replace the files of --tls-cert and --tls-key. The node reads them again, without a
+            restart (docs/operations.md, "TLS").
+
       - alert: FlotillaMemoryHigh
         # 2 GiB. The default limits add up to 2.7 GiB; raise this threshold together with them.
         expr: process_resident_memory_bytes{job="flotilla"} > 2147483648

@@ -3,10 +3,11 @@
 mod view;
 
 use crate::cluster_health::Health;
+use crate::control::{ControlState, Upgrade};
 pub use crate::protocol::report::Figures;
 pub use crate::shards::GroupView;
 use bytes::Bytes;
-use flotilla_types::{ClusterId, NodeId, ShardId};
+use flotilla_types::{ClusterId, NodeId, ShardId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 pub use view::View;
@@ -18,6 +19,9 @@ pub struct ClusterStatus {
     /// The desired replicas of each shard.
     pub replicas_wanted: u32,
     pub shards_total: u32,
+    /// Newer features wait for the end of an upgrade. Null if there is none.
+    #[serde(default)]
+    pub upgrade: Option<UpgradeStatus>,
     pub control: ControlStatus,
     /// Members, by name.
     pub nodes: Vec<NodeStatus>,
@@ -32,6 +36,25 @@ pub struct ClusterStatus {
     /// Whether that node leads the control group. Otherwise, its view may be old.
     pub authoritative: bool,
     pub health: Health,
+}
+
+/// An upgrade that has not ended: the cluster still uses the formats of the earlier release.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UpgradeStatus {
+    /// Until when nodes can return to the earlier release, in milliseconds since 1970. Null: until an operator ends the upgrade, or as long
+    /// as a node runs that release.
+    pub earlier_release_until_ms: Option<u64>,
+    /// Nodes that run the earlier release, or are down.
+    pub waits_for: Vec<String>,
+}
+
+impl UpgradeStatus {
+    pub(crate) fn of(control: &ControlState, now: Timestamp) -> Option<UpgradeStatus> {
+        (control.newest_level() > control.format_level).then(|| UpgradeStatus {
+            earlier_release_until_ms: control.upgrade.map(|upgrade| upgrade.at).filter(|at| *at != Upgrade::HELD).map(|at| at.0),
+            waits_for: control.blocks_upgrade(now).map(|record| record.profile.name.clone()).collect(),
+        })
+    }
 }
 
 /// Whether and how fast replicas move.

@@ -12,7 +12,7 @@ use crate::tls;
 use bytes::Bytes;
 use flotilla_api::Token;
 use flotilla_node::Location;
-use flotilla_node::protocol::access::{Rights, TokenHash};
+use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
 use flotilla_node::status::Figures;
 use flotilla_types::Key;
@@ -75,8 +75,13 @@ impl Backend for NodeBackend {
         self.node().with_node(|node| join_tokens_json(&node.control().join_tokens))
     }
 
-    fn authority(&self) -> Option<String> {
-        self.node.get()?.with_node(|node| node.control().authority.as_ref().map(|authority| tls::to_pem(&authority.certificate)))
+    fn authorities(&self) -> Option<String> {
+        let authorities = self.node.get()?.with_node(|node| node.control().authorities.clone());
+        (!authorities.is_empty()).then(|| tls::to_pem(&authorities))
+    }
+
+    fn new_authority(&self) -> Result<Authority, String> {
+        tls::new_authority(self.node().with_node(|node| node.control().cluster)).map_err(|error| error.to_string())
     }
 
     fn users(&self) -> Bytes {
@@ -126,7 +131,7 @@ impl Backend for NodeBackend {
         if self.node().with_node(|node| node.view().is_ready()) {
             return Ok(());
         }
-        Err("this node does not know the leaders of its shards: it has just started, is shutting down, or is cut off from the others"
+        Err("this node does not know the leaders of its shards, or its replicas catch up: it has just started, is shutting down, or is cut off"
             .to_owned())
     }
 

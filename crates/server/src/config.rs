@@ -9,6 +9,7 @@ use clap::builder::BoolishValueParser;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
 use flotilla_api::Token;
 use flotilla_client::Endpoint;
+use flotilla_node::protocol::request::Formats;
 use flotilla_types::ByteSize;
 use serde::{Deserialize, Deserializer};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -32,6 +33,7 @@ const WEIGHT_MAX: u32 = 1_000_000;
 /// Long enough to restart a node.
 const REPLACE_AFTER_MIN: Duration = Duration::from_secs(10);
 const REPLACE_AFTER_MAX: Duration = Duration::from_secs(365 * 86_400);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 const LIMITS: &str = "Limits of this process";
 
 /// Unchecked settings. The keys of the file are the names of the flags.
@@ -192,6 +194,10 @@ pub struct ServerConfig {
     pub weight: u32,
     /// `None` means never.
     pub replace_after: Option<Duration>,
+    /// The supported format levels. Tests simulate other releases with it.
+    pub formats: Formats,
+    /// How long the certificates of the cluster's authority are valid. Shorter in tests.
+    pub certificate_lifetime: Duration,
     pub limits: Limits,
 }
 
@@ -317,6 +323,8 @@ impl Settings {
             zone,
             weight: in_range("--weight", self.weight.unwrap_or(100), 1, WEIGHT_MAX)?,
             replace_after: replace_after(self.replace_after.as_deref().unwrap_or("5m"))?,
+            formats: Formats::SUPPORTED,
+            certificate_lifetime: CERTIFICATE_LIFETIME,
             limits: Limits {
                 value_bytes_max: size("--value-bytes-max", self.value_bytes_max, 8 << 20, 1, VALUE_BYTES_CEILING)?,
                 requests_max: in_range("--requests-max", self.requests_max.unwrap_or(16_384), 1, 1 << 20)?,

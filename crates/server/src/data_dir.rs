@@ -11,14 +11,13 @@
 //! ```
 
 use crate::tls::{NodeKey, TlsError};
+use flotilla_node::protocol::request::Formats;
 use flotilla_types::Rng;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// Format of the data directory.
-const FORMAT: u32 = 1;
 const MARKER: &str = "flotilla-data";
 const MARKER_START: &str = "flotilla data-dir, format ";
 
@@ -26,6 +25,7 @@ const MARKER_START: &str = "flotilla data-dir, format ";
 #[derive(Clone, Debug)]
 pub struct DataDir {
     path: PathBuf,
+    format: u32,
 }
 
 /// Why a directory cannot be used: one line with the next step.
@@ -34,10 +34,12 @@ pub enum DataDirError {
     #[error("{0} is not empty and is not a Flotilla data directory: use a new or empty directory")]
     Foreign(String),
     #[error(
-        "data directory {path} has format {found}, this version supports formats up to {FORMAT}: run the version that wrote it, or a newer one"
+        "data directory {path} has format {found}, and this release supports formats {} to {}: run the release that wrote it, or the one after it",
+        supported.min,
+        supported.max
     )]
-    Newer { path: String, found: u32 },
-    #[error("{0} is damaged: expected one line, \"{MARKER_START}{FORMAT}\"")]
+    OtherFormat { path: String, found: u32, supported: Formats },
+    #[error("{0} is damaged: expected one line, such as \"{MARKER_START}1\"")]
     Damaged(String),
     #[error("cannot {attempted} {path}: {}", advice(error))]
     Io {
@@ -49,21 +51,23 @@ pub enum DataDirError {
 }
 
 impl DataDir {
-    /// Opens a data directory, or creates it.
+    /// Opens a data directory, or creates it with the format `new`.
     ///
     /// # Errors
-    /// If the directory has other content, a newer format, or cannot be used.
-    pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
-        let failed = |attempted, path: &Path| {
-            let path = path.display().to_string();
-            move |error| DataDirError::Io { attempted, path, error }
-        };
+    /// If the directory has other content, a format that is not supported, or cannot be used.
+    pub fn open(path: &Path, supported: Formats, new: u32) -> Result<DataDir, DataDirError> {
         // It has all keys, and the private key of the cluster's authority.
         let create = DirBuilder::new().recursive(true).mode(0o700).create(path);
         create.map_err(failed("create the data directory", path))?;
         let marker = path.join(MARKER);
-        match fs::read_to_string(&marker) {
-            Ok(text) => check_marker(path, &marker, &text)?,
+        let format = match fs::read(&marker) {
+            Ok(text) => {
+                let found = DataDir::parse_marker(&text).ok_or_else(|| DataDirError::Damaged(marker.display().to_string()))?;
+                if !(supported.min..=supported.max).contains(&found) {
+                    return Err(DataDirError::OtherFormat { path: path.display().to_string(), found, supported });
+                }
+                found
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let mut found = fs::read_dir(path).map_err(failed("list the data directory", path))?;
                 // An interrupted start may have left a temporary marker.
@@ -71,13 +75,31 @@ impl DataDir {
                 if found.any(|entry| entry.is_ok_and(|entry| !ours(&entry))) {
                     return Err(DataDirError::Foreign(path.display().to_string()));
                 }
-                let written = sync_parents(path).and_then(|()| write_durably(path, &marker, DataDir::marker_content().as_bytes()));
+                let written = sync_parents(path).and_then(|()| write_durably(path, &marker, marker_text(new).as_bytes()));
                 written.map_err(failed("write", &marker))?;
+                new
             }
-            Err(error) if error.kind() == ErrorKind::InvalidData => return Err(DataDirError::Damaged(marker.display().to_string())),
             Err(error) => return Err(failed("read", &marker)(error)),
+        };
+        Ok(DataDir { path: path.to_owned(), format })
+    }
+
+    /// The highest format that the node may use in the directory.
+    pub fn format(&self) -> u32 {
+        self.format
+    }
+
+    /// Allows formats up to `format`. Releases that do not support it refuse to start here from now on.
+    ///
+    /// # Errors
+    /// If the marker file cannot be written.
+    pub fn raise_format(&mut self, format: u32) -> Result<(), DataDirError> {
+        if self.format < format {
+            let marker = DataDir::marker(&self.path);
+            write_durably(&self.path, &marker, marker_text(format).as_bytes()).map_err(failed("write", &marker))?;
+            self.format = format;
         }
-        Ok(DataDir { path: path.to_owned() })
+        Ok(())
     }
 
     /// The path of the marker file.
@@ -85,9 +107,9 @@ impl DataDir {
         path.join(MARKER)
     }
 
-    /// The content of the marker file.
-    pub fn marker_content() -> String {
-        format!("{MARKER_START}{FORMAT}\n")
+    /// The format in the marker file; `None` if the file is damaged.
+    pub fn parse_marker(text: &[u8]) -> Option<u32> {
+        std::str::from_utf8(text).ok()?.strip_suffix('\n')?.strip_prefix(MARKER_START)?.parse().ok()
     }
 
     /// Reads the node's key, or creates it.
@@ -223,13 +245,13 @@ pub(crate) fn random_bytes<const COUNT: usize>() -> io::Result<[u8; COUNT]> {
     Ok(bytes)
 }
 
-fn check_marker(path: &Path, marker: &Path, text: &str) -> Result<(), DataDirError> {
-    let format = text.strip_suffix('\n').and_then(|line| line.strip_prefix(MARKER_START)).and_then(|format| format.parse::<u32>().ok());
-    match format {
-        Some(FORMAT) => Ok(()),
-        Some(found) if found > FORMAT => Err(DataDirError::Newer { path: path.display().to_string(), found }),
-        _ => Err(DataDirError::Damaged(marker.display().to_string())),
-    }
+fn marker_text(format: u32) -> String {
+    format!("{MARKER_START}{format}\n")
+}
+
+fn failed(attempted: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
+    let path = path.display().to_string();
+    move |error| DataDirError::Io { attempted, path, error }
 }
 
 fn temporary(marker: &Path) -> PathBuf {
@@ -281,24 +303,29 @@ mod tests {
         tempfile::tempdir().expect("a temporary directory")
     }
 
+    fn open(path: &Path) -> Result<DataDir, DataDirError> {
+        DataDir::open(path, Formats { min: 1, max: 2 }, 1)
+    }
+
     fn error(path: &Path) -> String {
-        DataDir::open(path).expect_err("it must be refused").to_string()
+        open(path).expect_err("it must be refused").to_string()
     }
 
     #[test]
     fn open_creates_directory_and_opens_it_again() {
         let directory = directory();
         let path = directory.path().join("a/b");
-        DataDir::open(&path).expect("a new directory");
+        let mut created = open(&path).expect("a new directory");
         fs::create_dir(path.join("log")).expect("a log");
-        DataDir::open(&path).expect("our directory");
+        created.raise_format(2).expect("a writable directory");
+        assert_eq!((created.format(), open(&path).expect("our directory").format()), (2, 2));
     }
 
     #[test]
     fn open_continues_after_interrupted_creation() {
         let directory = directory();
         fs::write(temporary(&directory.path().join(MARKER)), "flot").expect("a file");
-        DataDir::open(directory.path()).expect("it has no data");
+        open(directory.path()).expect("it has no data");
     }
 
     #[test]
@@ -308,8 +335,8 @@ mod tests {
         assert!(error(directory.path()).contains("not empty"));
         assert!(error(&directory.path().join("thesis.txt")).contains("a file has this name"));
         let marker = directory.path().join(MARKER);
-        fs::write(&marker, format!("{MARKER_START}2\n")).expect("a file");
-        assert!(error(directory.path()).contains("format 2"));
+        fs::write(&marker, marker_text(3)).expect("a file");
+        assert!(error(directory.path()).contains("format 3"));
         fs::write(&marker, "flotilla data-dir, for").expect("a file");
         assert!(error(directory.path()).contains("damaged"));
     }

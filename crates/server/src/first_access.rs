@@ -4,7 +4,7 @@ use crate::data_dir::random_bytes;
 use crate::handle::NodeHandle;
 use flotilla_api::Token;
 use flotilla_node::protocol::access::{Rights, TokenHash};
-use flotilla_node::protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus};
+use flotilla_node::protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, Credentials};
 use flotilla_node::protocol::request::{Reply, Request};
 use std::io;
 use std::time::Duration;
@@ -27,7 +27,11 @@ impl FirstAccess {
     pub(crate) async fn create(handle: &NodeHandle) -> Option<FirstAccess> {
         let deadline = Instant::now() + TIME_MAX;
         let admin = random_bytes().map(Token::new).ok()?;
-        let action = AdminAction::CreateUser { name: "admin".to_owned(), rights: Rights::ADMIN, token: TokenHash(admin.sha256()) };
+        let action = AdminAction::CreateUser {
+            name: "admin".to_owned(),
+            rights: Rights::ADMIN,
+            credentials: Credentials::Token(TokenHash(admin.sha256())),
+        };
         repeat(handle, deadline, action).await?;
         let join = timeout_at(deadline, new_join_token(handle)).await.ok()?.ok()?;
         let lifetime_ms = Some(JOIN_TOKEN_LIFETIME.as_millis() as u64);
@@ -40,7 +44,7 @@ impl FirstAccess {
 /// A join token that the cluster does not accept yet. A new cluster needs a moment to create its authority.
 pub(crate) async fn new_join_token(handle: &NodeHandle) -> io::Result<Token> {
     loop {
-        if let Some(authority) = handle.with_node(|node| node.control().authority.clone()) {
+        if let Some(authority) = handle.with_node(|node| node.control().authorities.first().cloned()) {
             return Ok(Token::for_join(&authority.certificate, random_bytes()?));
         }
         sleep(RETRY_INTERVAL).await;

@@ -7,6 +7,7 @@ use crate::mailbox::{Inbox, Mailbox};
 use crate::peer::Links;
 use crate::threads::{LogNumbers, StoreNumbers};
 use crate::tickets::Tickets;
+use crate::tls::Certificate;
 use flotilla_node::Node;
 use flotilla_node::event::{Event, Ticket};
 use flotilla_node::protocol::request::{Reply, Request};
@@ -35,6 +36,7 @@ pub(crate) struct Shared {
     pub(crate) log: Arc<LogNumbers>,
     pub(crate) store: Arc<StoreNumbers>,
     pub(crate) disk_space: Cell<Option<Space>>,
+    pub(crate) certificate: Certificate,
     /// The start of the process.
     pub(crate) since: SystemTime,
     pub(crate) store_cache_bytes_max: u64,

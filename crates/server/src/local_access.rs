@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 pub struct LocalNode {
     pub url: String,
     token: String,
-    /// The certificate of the cluster's authority, as PEM.
-    pub authority: Option<String>,
+    /// The certificates of the cluster's authorities, as PEM.
+    pub authorities: Option<String>,
 }
 
 pub(crate) struct LocalAccess {
@@ -48,7 +48,7 @@ impl LocalAccess {
             let token = Token::new(random_bytes()?);
             let url = format!("{}://{}", if requires_tls { "https" } else { "http" }, reachable(listener));
             DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-            let node = LocalNode { url, token: token.as_str().to_owned(), authority: None };
+            let node = LocalNode { url, token: token.as_str().to_owned(), authorities: None };
             node.write(&file)?;
             Ok((token, node))
         };
@@ -60,10 +60,10 @@ impl LocalAccess {
         &self.token
     }
 
-    /// Adds the certificate of the cluster's authority. Without it, commands cannot use HTTPS.
-    pub(crate) fn set_authority(&mut self, authority: &str) {
-        if self.node.authority.as_deref() != Some(authority) {
-            self.node.authority = Some(authority.to_owned());
+    /// Adds the certificates of the cluster's authorities. Without them, commands cannot use HTTPS.
+    pub(crate) fn set_authorities(&mut self, authorities: &str) {
+        if self.node.authorities.as_deref() != Some(authorities) {
+            self.node.authorities = Some(authorities.to_owned());
             if let Err(error) = self.node.write(&self.file) {
                 tracing::warn!("commands on this machine cannot use HTTPS, because {} cannot be written: {error}", self.file.display());
             }

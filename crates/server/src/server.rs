@@ -53,8 +53,9 @@ const LAST_MESSAGES_TIME: Duration = Duration::from_millis(100);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a node checks whether the replicas of a damaged store are replaced.
 const DAMAGE_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Time between two attempts to report a changed address to the cluster.
-const INTRODUCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node checks whether the cluster knows its addresses and formats.
+const PROFILE_INTERVAL: Duration = Duration::from_secs(1);
+const MARK_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A node that has started.
 #[derive(Clone, Debug)]
@@ -157,11 +158,13 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let http_server = tasks.spawn_local(serving);
     let mut shutdown = pin!(shutdown);
 
-    let data_dir = DataDir::open(&config.data_dir)?;
+    // A new cluster has the highest format. Another one may have an earlier one.
+    let new_format = if config.join.is_empty() { config.formats.max } else { config.formats.min };
+    let mut data_dir = DataDir::open(&config.data_dir, config.formats, new_format)?;
     let key = data_dir.node_key()?;
     let seeds = Seeds::new(&config.join, config.join_token.as_ref()).map_err(ServerError::Mismatch)?;
     let security = LinkSecurity { public_key: key.public().to_owned(), accepts_plain: config.accepts_plain_links };
-    let profile = NodeProfile { security, ..profile };
+    let profile = NodeProfile { security, formats: config.formats, data_format: data_dir.format(), ..profile };
     let OpenedNode { data, log, store } = tokio::select! {
         () = &mut shutdown => return Ok(()),
         opened = start_up(&config, &data_dir, &profile, (&peer_listener, &key), &seeds, &mut rng, &progress) => opened?,
@@ -169,7 +172,10 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     };
     let NodeData { identity, recovered, stored, start, .. } = data;
     let cluster = identity.cluster.expect("a node that starts has a cluster");
-    let profile = NodeProfile { name: identity.name.clone(), ..profile };
+    if let Some(control) = identity.last_control().ok().flatten() {
+        data_dir.raise_format(control.format_level)?;
+    }
+    let profile = NodeProfile { name: identity.name.clone(), data_format: data_dir.format(), ..profile };
     let started = Started {
         name: identity.name.clone(),
         node: identity.node,
@@ -220,6 +226,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         log: log.numbers(),
         store: store.numbers(),
         disk_space: Cell::new(None),
+        certificate: certificate.clone(),
         since: SystemTime::now(),
         store_cache_bytes_max: config.limits.store_cache_bytes.0,
         unapplied_bytes_max: config.limits.unapplied_bytes_max.0,
@@ -228,12 +235,12 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
 
     tasks.spawn_local(peer::listen(links.clone(), peer_listener));
     backend.set_started(handle.clone());
-    tasks.spawn_local(introduce(handle.clone(), profile, seeds));
-    tasks.spawn_local(remove_damaged_store(handle.clone(), data_dir));
+    tasks.spawn_local(remove_damaged_store(handle.clone(), data_dir.clone()));
+    tasks.spawn_local(report_profile(handle.clone(), profile, seeds, data_dir));
     tasks.spawn_local(tls::maintain(
         handle.clone(),
         certificate,
-        certificate_names(&config, http_address),
+        (certificate_names(&config, http_address), config.certificate_lifetime),
         config.certificate.clone(),
         local_access,
     ));
@@ -343,17 +350,29 @@ fn certificate_names(config: &ServerConfig, http: SocketAddr) -> Vec<String> {
     names
 }
 
-/// Reports this node's new addresses to the cluster. It also sends them to each node of `--join`: if the addresses of all nodes have
-/// changed, no node finds another before one of them got a new address.
-async fn introduce(handle: NodeHandle, profile: NodeProfile, seeds: Seeds) {
+/// Reports new addresses and formats of this node to the cluster. It also sends them to each node of `--join`: if the addresses of all
+/// nodes have changed, no node finds another before one of them got a new address.
+async fn report_profile(handle: NodeHandle, mut profile: NodeProfile, seeds: Seeds, mut data_dir: DataDir) {
     loop {
         let known = handle.with_node(|node| {
-            let id = node.id();
-            (id, node.control().nodes.get(&id).map(|record| record.profile.clone()))
+            let (id, control) = (node.id(), node.control());
+            (id, control.nodes.get(&id).map(|record| record.profile.clone()), node.view().data_format())
         });
-        let (id, Some(known)) = known else { return };
+        let (id, Some(known), data_format) = known else { return };
+        if data_dir.format() < data_format {
+            let marking = tokio::task::spawn_blocking(move || (data_dir.raise_format(data_format), data_dir));
+            let marked;
+            (marked, data_dir) = marking.await.expect("it neither panics nor is aborted");
+            if let Err(error) = marked {
+                tracing::warn!("the upgrade waits for this node: {error}");
+                tokio::time::sleep(MARK_RETRY_INTERVAL).await;
+                continue;
+            }
+            profile.data_format = data_format;
+        }
         if profile == known {
-            return;
+            tokio::time::sleep(PROFILE_INTERVAL).await;
+            continue;
         }
         let request = JoinRequest { id, profile: profile.clone(), replace: false, token: None };
         // If all nodes that this one knows were replaced meanwhile, it learns only here which others there are.
@@ -363,14 +382,14 @@ async fn introduce(handle: NodeHandle, profile: NodeProfile, seeds: Seeds) {
             handle.0.inbox.push(Event::Messages { from: member, messages: vec![PeerMessage::ControlCopy(state.encode())] });
         }
         match handle.request(Request::Join(request), None, Duration::from_secs(5)).await {
-            Reply::Joined { .. } => tracing::info!("the cluster has this node's new addresses"),
+            Reply::Joined { .. } => tracing::info!("the cluster has this node's new addresses and formats"),
             Reply::NameTaken { holder, .. } => {
                 tracing::error!("node {holder} now has the name {}: this node cannot report its new addresses", profile.name);
                 return;
             }
             other => tracing::debug!(?other, "the cluster does not accept this node's new addresses yet"),
         }
-        tokio::time::sleep(INTRODUCE_INTERVAL).await;
+        tokio::time::sleep(PROFILE_INTERVAL).await;
     }
 }
 

@@ -2,5 +2,6 @@
 
 mod docs;
 mod http;
+mod secure;
 mod server;
 mod servers;

@@ -100,7 +100,7 @@ impl Report {
         };
         let (file, length) = (marker.display().to_string(), bytes.len() as u64);
         self.file(FileUse { file: file.clone(), bytes: length, bytes_used: length });
-        if bytes != DataDir::marker_content().as_bytes() {
+        if DataDir::parse_marker(&bytes).is_none() {
             let what = format!("invalid marker file: \"{}\"", bytes[..bytes.len().min(64)].escape_ascii());
             self.finding(Finding::damage(file, 0..length, what, "replace its content with the line \"flotilla data-dir, format 1\""));
         }

@@ -177,7 +177,7 @@ impl Target {
     pub(crate) fn authorities(&self) -> Option<Authorities> {
         let endpoints = self.endpoints();
         let is_target = |node: &LocalNode| endpoints.iter().any(|endpoint| node.is_at(endpoint.authority()));
-        let local = || LocalNode::all().into_iter().find(is_target)?.authority;
+        let local = || LocalNode::all().into_iter().find(is_target)?.authorities;
         self.ca.clone().or_else(|| Authorities::from_pem(local()?.as_bytes()).ok())
     }
 

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use flotilla_api::http::encode_segment;
 use flotilla_client::{Method, Request};
 use serde_json::{Value, json};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 #[derive(Args, Debug)]
@@ -31,6 +32,9 @@ enum UserCommand {
         /// Allow everything.
         #[arg(long)]
         admin: bool,
+        /// Client certificate of the user, instead of a token.
+        #[arg(long, value_name = "FILE")]
+        cert: Option<PathBuf>,
         #[command(flatten)]
         target: Target,
     },
@@ -48,6 +52,9 @@ enum UserCommand {
         /// Stop the old token now.
         #[arg(long)]
         now: bool,
+        /// New client certificate of the user, instead of a token.
+        #[arg(long, value_name = "FILE")]
+        cert: Option<PathBuf>,
         #[command(flatten)]
         target: Target,
     },
@@ -62,8 +69,8 @@ enum UserCommand {
 impl UserArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         match self.command {
-            UserCommand::Create { name, read, write, admin, target } => {
-                let user = json!({"name": name, "admin": admin, "read": read, "write": write});
+            UserCommand::Create { name, read, write, admin, cert, target } => {
+                let user = json!({"name": name, "admin": admin, "read": read, "write": write, "certificate": read_certificate(cert)?});
                 print_token(&target, Request::new(Method::POST, "/v1/users").body(user.to_string())).await?;
             }
             UserCommand::List { json, target } => {
@@ -73,9 +80,10 @@ impl UserArgs {
                     false => list(&serde_json::from_slice(&body).context("invalid response")?)?,
                 }
             }
-            UserCommand::Rotate { name, now, target } => {
+            UserCommand::Rotate { name, now, cert, target } => {
                 let path = format!("/v1/users/{}/rotate?now={now}", encode_segment(name.as_bytes()));
-                print_token(&target, Request::new(Method::POST, path)).await?;
+                print_token(&target, Request::new(Method::POST, path).body(json!({"certificate": read_certificate(cert)?}).to_string()))
+                    .await?;
             }
             UserCommand::Delete { name, target } => {
                 target.send(&Request::new(Method::DELETE, format!("/v1/users/{}", encode_segment(name.as_bytes())))).await?;
@@ -86,9 +94,17 @@ impl UserArgs {
     }
 }
 
+fn read_certificate(file: Option<PathBuf>) -> Result<Option<String>, CommandError> {
+    let read = |file: PathBuf| std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()));
+    Ok(file.map(read).transpose()?)
+}
+
 async fn print_token(target: &Target, request: Request) -> Result<(), CommandError> {
     let response: Value = serde_json::from_slice(&target.send(&request).await?.body).context("invalid response")?;
-    print_line(response["token"].as_str().context("the response has no token")?)
+    match &response["token"] {
+        Value::Null => print_line("the user has this certificate"),
+        token => print_line(token.as_str().context("the response has no token")?),
+    }
 }
 
 fn list(users: &Vec<Value>) -> Result<(), CommandError> {

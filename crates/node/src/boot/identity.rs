@@ -2,13 +2,15 @@
 //! message (decision 9).
 
 use crate::control::ControlState;
-use crate::protocol::request::{FORMAT, NodeProfile};
+use crate::protocol::request::NodeProfile;
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::log::{LogBatch, LogRecord};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{ClusterId, GroupId, Membership, NodeId, ReplicaKey};
 use std::sync::Arc;
+
+const FORMAT: u32 = 1;
 
 /// The identity of a node. The latest record in the log is valid.
 #[derive(Clone, Debug, PartialEq, Eq)]

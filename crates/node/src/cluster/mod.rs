@@ -104,6 +104,7 @@ impl Cluster {
         if commands.is_empty() {
             commands = plan(&cx.control, &observed, &plan_limits(&observed, cx));
         }
+        commands.extend(cx.control.next_upgrade_step(cx.time()));
         turn.follow_ups.extend(commands.into_iter().map(|command| FollowUp::Propose { command, proposer: Proposer::Planner }));
     }
 

@@ -2,6 +2,7 @@
 
 use super::recovery::Recovery;
 use super::state::{NodeState, Rebalancing, Removal};
+use super::upgrade::Upgrade;
 use super::user::{JoinToken, User};
 use crate::protocol::access::Authority;
 use crate::protocol::request::NodeProfile;
@@ -64,6 +65,12 @@ pub enum ControlCommand {
         expected_epoch: u64,
         replicas: Vec<ReplicaId>,
     },
+    /// Plans or cancels a rise of the format level.
+    SetUpgrade {
+        /// Without effect if the cluster has another plan.
+        expected: Option<Upgrade>,
+        upgrade: Option<Upgrade>,
+    },
     /// Raises the format level of the cluster.
     RaiseFormat {
         level: u32,
@@ -82,10 +89,13 @@ pub enum ControlCommand {
         name: String,
         user: Option<User>,
     },
-    /// Sets the cluster's certificate authority, if it has none.
-    SetAuthority {
+    /// Adds the cluster's certificate authority if it has none, or the successor if it has one without a successor.
+    AddAuthority {
         authority: Authority,
+        is_successor: bool,
     },
+    /// Replaces the certificate authority by its successor. The join tokens become invalid, because they name the authority.
+    RetireAuthority,
     AddJoinToken {
         token: JoinToken,
         /// Whether all earlier ones stop working.
@@ -107,13 +117,14 @@ pub enum ControlAnswer {
         group: GroupId,
         epoch: u64,
     },
+    UpgradeSet,
     FormatRaised {
         level: u32,
     },
     RebalancingSet,
     Recovering,
     UserSet,
-    AuthoritySet,
+    AuthoritiesChanged,
     JoinTokenAdded,
     Unchanged,
     Refused(Refusal),
@@ -134,7 +145,7 @@ pub enum Refusal {
     #[error("node {node} still has {count} replicas")]
     StillHoldsReplicas { node: NodeId, count: u64 },
     #[error("node {node} does not support format {level}")]
-    FormatNotSpoken { node: NodeId, level: u32 },
+    FormatNotSupported { node: NodeId, level: u32 },
     #[error("unknown group {group}")]
     UnknownGroup { group: GroupId },
     /// The record changed after the command was planned.

@@ -16,6 +16,7 @@ mod row;
 mod state;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 mod user;
 
 pub use command::{ControlAnswer, ControlCommand, Refusal};
@@ -28,4 +29,5 @@ pub use recovery::{RecoveredGroup, Recovery};
 pub use replacement::replace_damaged;
 pub use row::RowKey;
 pub use state::{Applied, ControlState, MOVE_BYTES_PER_SECOND, NodeRecord, NodeState, Rebalancing, Removal};
+pub use upgrade::Upgrade;
 pub use user::{JoinToken, User};

@@ -56,8 +56,8 @@ impl ControlState {
         Some(match key {
             RowKey::Header => {
                 let (nodes, groups, users) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-                let (authority, join_tokens) = (self.authority.clone(), self.join_tokens.clone());
-                encode_with_format(FORMAT, &ControlState { nodes, groups, users, authority, join_tokens, ..*self })
+                let (authorities, join_tokens) = (self.authorities.clone(), self.join_tokens.clone());
+                encode_with_format(FORMAT, &ControlState { nodes, groups, users, authorities, join_tokens, ..*self })
             }
             RowKey::Node(node) => encode_with_format(FORMAT, self.nodes.get(&node)?),
             RowKey::Group(group) => encode_with_format(FORMAT, self.groups.get(&group)?),

@@ -10,6 +10,7 @@
 use super::command::{ControlAnswer, ControlCommand, Refusal};
 use super::group::{GroupRecord, GroupRecovery, Standing};
 use super::row::RowKey;
+use super::upgrade::Upgrade;
 use super::user::{JoinToken, User};
 use crate::protocol::access::Authority;
 use crate::protocol::request::NodeProfile;
@@ -35,6 +36,7 @@ pub struct ControlState {
     pub replicas_wanted: u32,
     /// The highest format that nodes may propose and send. Every member supports it.
     pub format_level: u32,
+    pub upgrade: Option<Upgrade>,
     /// Increases with each command that changes something.
     pub epoch: u64,
     pub rebalancing: Rebalancing,
@@ -46,7 +48,8 @@ pub struct ControlState {
     pub groups: BTreeMap<GroupId, GroupRecord>,
     pub next_replica: u64,
     pub users: BTreeMap<String, User>,
-    pub authority: Option<Authority>,
+    /// The first one issues the certificates of the nodes. During a rotation, the second one is its successor.
+    pub authorities: Vec<Authority>,
     /// The oldest first.
     pub join_tokens: Vec<JoinToken>,
 }
@@ -131,6 +134,7 @@ impl ControlState {
             shards_total: shards,
             replicas_wanted: replicas,
             format_level,
+            upgrade: None,
             epoch,
             rebalancing: Rebalancing::On,
             move_bytes_per_second: MOVE_BYTES_PER_SECOND,
@@ -138,7 +142,7 @@ impl ControlState {
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,
             users: BTreeMap::new(),
-            authority: None,
+            authorities: Vec::new(),
             join_tokens: Vec::new(),
         }
     }
@@ -160,11 +164,13 @@ impl ControlState {
             ControlCommand::ConfirmLeft { group, expected_epoch, replicas } => {
                 self.apply_confirm_left(*group, *expected_epoch, replicas, &mut rows)
             }
+            ControlCommand::SetUpgrade { expected, upgrade } => Ok(self.apply_set_upgrade(*expected, *upgrade, &mut rows)),
             ControlCommand::RaiseFormat { level } => self.apply_raise_format(*level, &mut rows),
             ControlCommand::SetRebalancing { rebalancing } => Ok(self.apply_rebalancing(*rebalancing, &mut rows)),
             ControlCommand::SetMoveRate { bytes_per_second } => Ok(self.apply_move_rate(*bytes_per_second, &mut rows)),
             ControlCommand::Recover(recovery) => self.apply_recovery(recovery, &mut rows),
-            ControlCommand::SetAuthority { authority } => Ok(self.apply_authority(authority, &mut rows)),
+            ControlCommand::AddAuthority { authority, is_successor } => Ok(self.apply_add_authority(authority, *is_successor, &mut rows)),
+            ControlCommand::RetireAuthority => Ok(self.apply_retire_authority(&mut rows)),
             ControlCommand::AddJoinToken { token, revokes_earlier } => Ok(self.apply_join_token(*token, *revokes_earlier, &mut rows)),
             ControlCommand::SetUser { name, user } => self.apply_set_user(name, user.as_ref(), &mut rows),
         };
@@ -244,7 +250,7 @@ impl ControlState {
             }
         }
         if profile.formats.min > self.format_level || profile.formats.max < self.format_level {
-            return Err(Refusal::FormatNotSpoken { node, level: self.format_level });
+            return Err(Refusal::FormatNotSupported { node, level: self.format_level });
         }
         Ok(())
     }
@@ -365,19 +371,6 @@ impl ControlState {
         record.lost.retain(|m| !replicas.contains(&m.replica));
         rows.push(RowKey::Group(group));
         Ok(ControlAnswer::GroupSet { group, epoch: self.epoch + 1 })
-    }
-
-    fn apply_raise_format(&mut self, level: u32, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
-        if level <= self.format_level {
-            return Ok(ControlAnswer::Unchanged);
-        }
-        let speaks = |r: &NodeRecord| r.profile.formats.min <= level && level <= r.profile.formats.max;
-        if let Some((node, _)) = self.members().find(|(_, record)| !speaks(record)) {
-            return Err(Refusal::FormatNotSpoken { node, level });
-        }
-        self.format_level = level;
-        rows.push(RowKey::Header);
-        Ok(ControlAnswer::FormatRaised { level })
     }
 
     fn apply_rebalancing(&mut self, rebalancing: Rebalancing, rows: &mut Vec<RowKey>) -> ControlAnswer {

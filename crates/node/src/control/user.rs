@@ -15,10 +15,13 @@ const JOIN_TOKENS_MAX: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct User {
     pub rights: Rights,
+    /// Or the hash of the public key in its certificate.
     pub token: TokenHash,
     /// After a rotation, the earlier tokens are valid until these times. If the response to a rotation is lost, the next one must not end
     /// the token that is in use.
     pub previous_tokens: Vec<(TokenHash, Timestamp)>,
+    /// Whether one of its tokens belongs to a certificate.
+    pub has_certificate: bool,
 }
 
 /// Admits new nodes.
@@ -85,13 +88,23 @@ impl ControlState {
     }
 
     /// Several nodes may create an authority at the same time. The first one stays.
-    pub(super) fn apply_authority(&mut self, authority: &Authority, rows: &mut Vec<RowKey>) -> ControlAnswer {
-        if self.authority.is_some() {
+    pub(super) fn apply_add_authority(&mut self, authority: &Authority, is_successor: bool, rows: &mut Vec<RowKey>) -> ControlAnswer {
+        if self.authorities.len() != usize::from(is_successor) {
             return ControlAnswer::Unchanged;
         }
-        self.authority = Some(authority.clone());
+        self.authorities.push(authority.clone());
         rows.push(RowKey::Header);
-        ControlAnswer::AuthoritySet
+        ControlAnswer::AuthoritiesChanged
+    }
+
+    pub(super) fn apply_retire_authority(&mut self, rows: &mut Vec<RowKey>) -> ControlAnswer {
+        if self.authorities.len() < 2 {
+            return ControlAnswer::Unchanged;
+        }
+        self.authorities.remove(0);
+        self.join_tokens.clear();
+        rows.push(RowKey::Header);
+        ControlAnswer::AuthoritiesChanged
     }
 }
 
@@ -122,7 +135,7 @@ mod tests {
     #[test]
     fn previous_token_is_valid_until_its_time() {
         let [new, old, other] = [1, 2, 3].map(|byte| TokenHash([byte; 32]));
-        let user = User { rights: Rights::default(), token: new, previous_tokens: vec![(old, Timestamp(10))] };
+        let user = User { rights: Rights::default(), token: new, previous_tokens: vec![(old, Timestamp(10))], has_certificate: false };
         let accepted = |token, now| user.accepts(token, Timestamp(now));
         assert!(accepted(new, 99) && accepted(old, 9) && !accepted(old, 10) && !accepted(other, 5));
         assert!(accepted(new, 0) && !accepted(old, 0), "the time is not known");

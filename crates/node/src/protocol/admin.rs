@@ -53,22 +53,29 @@ pub enum AdminAction {
     CreateUser {
         name: String,
         rights: Rights,
-        token: TokenHash,
+        credentials: Credentials,
     },
     /// Give a user another token.
     RotateToken {
         name: String,
-        token: TokenHash,
+        credentials: Credentials,
         /// Whether the previous token stops working now, not after a day.
         is_urgent: bool,
     },
     DeleteUser {
         name: String,
     },
-    /// A node sends it, not an operator.
-    CreateAuthority {
+    /// Add a certificate authority. Nodes send it for the first one, operators for its successor.
+    AddAuthority {
         authority: Authority,
+        is_successor: bool,
     },
+    /// Give up the earlier release now, or only with the next request.
+    FinishUpgrade {
+        is_held: bool,
+    },
+    /// Replace the certificate authority by its successor.
+    RetireAuthority,
     CreateJoinToken {
         token: TokenHash,
         /// `None`: it never expires.
@@ -76,6 +83,21 @@ pub enum AdminAction {
         /// Whether all earlier ones stop working.
         revokes_earlier: bool,
     },
+}
+
+/// How a user proves who it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Credentials {
+    Token(TokenHash),
+    /// The hash of the public key in a client certificate.
+    Certificate(TokenHash),
+}
+
+impl Credentials {
+    pub fn hash(self) -> TokenHash {
+        let (Credentials::Token(hash) | Credentials::Certificate(hash)) = self;
+        hash
+    }
 }
 
 /// The losses that an operator accepts when removing a node.

@@ -8,8 +8,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{Change, Key, Mutation, MutationResult, NodeId, Outcome, Timestamp, Version};
 
-/// The format of all data that this version stores and sends.
-pub const FORMAT: u32 = 1;
 /// Requests with more bytes than this are large.
 pub const LARGE_REQUEST_BYTES: usize = 64 << 10;
 
@@ -50,6 +48,8 @@ pub struct NodeProfile {
     #[serde(default = "default_weight")]
     pub weight: u32,
     pub formats: Formats,
+    /// The format level that its data directory is marked with. Releases that do not support it refuse to start there.
+    pub data_format: u32,
     #[serde(default)]
     pub security: LinkSecurity,
 }
@@ -64,7 +64,8 @@ impl NodeProfile {
             resp: None,
             zone: "default".to_owned(),
             weight: default_weight(),
-            formats: Formats { min: FORMAT, max: FORMAT },
+            formats: Formats::SUPPORTED,
+            data_format: Formats::SUPPORTED.max,
             security: LinkSecurity::default(),
         }
     }
@@ -79,12 +80,17 @@ pub struct LinkSecurity {
     pub accepts_plain: bool,
 }
 
-/// The supported formats, from `min` to `max` inclusive.
+/// The supported format levels, from `min` to `max` inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(from = "(u32, u32)", into = "(u32, u32)")]
 pub struct Formats {
     pub min: u32,
     pub max: u32,
+}
+
+impl Formats {
+    /// The format levels that this release supports.
+    pub const SUPPORTED: Formats = Formats { min: 1, max: 1 };
 }
 
 impl From<(u32, u32)> for Formats {

@@ -10,6 +10,7 @@
 
 use super::Shards;
 use super::replica::Replica;
+use crate::cluster_health::JOIN_TIME;
 use crate::protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
 use crate::turn::{Context, Turn};
 use flotilla_types::{Instant, LogIndex, NodeId, ReplicaId};
@@ -43,10 +44,14 @@ impl Freshness {
 /// An upper bound of the age of a replica's data. A replica that has heard no leader since the process started cannot know it: its
 /// data may be from 1970.
 pub(super) fn lag_ms(replica: &Replica, cx: &Context) -> u64 {
+    current_at(replica, cx).map_or(cx.now.wall.0, |current| millis_up(cx.now.instant.saturating_since(current)))
+}
+
+/// The last moment at which a replica is known to have had all committed data.
+fn current_at(replica: &Replica, cx: &Context) -> Option<Instant> {
     let leads_up_to_date = replica.group.serves_reads() && replica.applied >= replica.group.commit();
     let confirmed = if leads_up_to_date { confirmed_at(replica, cx.now.instant, None) } else { None };
-    let current = confirmed.max(replica.freshness.current_at(replica.applied));
-    current.map_or(cx.now.wall.0, |current| millis_up(cx.now.instant.saturating_since(current)))
+    confirmed.max(replica.freshness.current_at(replica.applied))
 }
 
 /// The last moment at which a quorum that includes `confirming` knew no later leader than this one.
@@ -64,6 +69,14 @@ fn confirmed_at(leader: &Replica, now: Instant, confirming: Option<ReplicaId>) -
 }
 
 impl Shards {
+    /// Whether each replica has had all committed data at some time since the start. Groups that have no leader for long do not count:
+    /// a partial outage must not spread.
+    pub(crate) fn has_caught_up(&self, cx: &Context) -> bool {
+        let has_settled = cx.now.instant.saturating_since(cx.started) >= JOIN_TIME;
+        let is_lost = |replica: &Replica| has_settled && replica.group.leader().is_none();
+        self.has_caught_up || self.replicas.values().all(|replica| is_lost(replica) || current_at(replica, cx).is_some())
+    }
+
     /// Sends the commit indexes of the groups led here, in the tick of their heartbeats.
     pub(super) fn send_commits(&mut self, cx: &Context, turn: &mut Turn) {
         if !self.is_heartbeat_tick(cx) {

@@ -107,6 +107,8 @@ pub(crate) struct Shards {
     applied_bytes: usize,
     last_persist: Instant,
     persisting: bool,
+    /// Replicas that arrive later do not change it.
+    has_caught_up: bool,
 }
 
 impl Shards {
@@ -143,6 +145,7 @@ impl Shards {
         self.ticks += 1;
         self.tick_replicas(cx);
         self.send_commits(cx, turn);
+        self.has_caught_up = self.has_caught_up(cx);
         self.apply.release_all();
         self.replace_dead_leaders(cx);
         self.expire_requests(cx, turn);

@@ -53,6 +53,7 @@ impl Shards {
             applied_bytes: 0,
             last_persist: cx.now.instant,
             persisting: false,
+            has_caught_up: recovered.replicas.is_empty(),
             rng,
         };
         for damage in &recovered.damage {

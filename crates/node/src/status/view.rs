@@ -2,7 +2,7 @@
 
 use super::{
     ClusterStatus, ControlStatus, GroupView, LastScrubStatus, Location, MoveStatus, NodeStatus, RebalancingStatus, ReplicaStatus,
-    ScrubProgress, ScrubStatus, ShardStatus,
+    ScrubProgress, ScrubStatus, ShardStatus, UpgradeStatus,
 };
 use crate::cluster::{Cluster, Led};
 use crate::cluster_health::{Evidence, GroupEvidence, Health, JOIN_TIME, NodeEvidence, SUSPECT_TIME, TRANSITION_TIME, assess};
@@ -15,7 +15,7 @@ use crate::router::Router;
 use crate::shards::Shards;
 use crate::state_machine::REPLICA_MARGIN_BITS;
 use crate::turn::Context;
-use flotilla_types::{GroupId, Key, Membership, NodeId, ReplicaId, Role, ShardId, Slot};
+use flotilla_types::{GroupId, Key, Membership, NodeId, ReplicaId, Role, ShardId, Slot, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster and this node, as of the last event of the node.
@@ -48,6 +48,16 @@ impl View<'_> {
         self.cx.control.may_join(join, self.cx.time())
     }
 
+    /// The time by the clocks of the nodes; 0 while it is not known.
+    pub fn time(&self) -> Timestamp {
+        self.cx.time()
+    }
+
+    /// The format level that this node's data directory must be marked with.
+    pub fn data_format(&self) -> u32 {
+        self.cx.control.data_format(self.cx.time())
+    }
+
     /// Why a put of the key would be refused now, if this node leads its shard and has no space on its disk.
     pub fn refusal_of_put(&self, key: &Key) -> Option<Failure> {
         self.shards.refusal_of_put(key, self.cx)
@@ -74,13 +84,14 @@ impl View<'_> {
         if leads { Some(self.cx.me) } else { self.router.leader_of(group, &|group| self.shards.local(group), self.cx) }
     }
 
-    /// Whether this node can serve requests. At first it must know the leaders of all groups. Later it stays ready as long as it
+    /// Whether this node can serve requests. At first it must know the leaders of all groups, and its replicas must catch up. So a rolling
+    /// restart does not stop the next node too early. Later it stays ready as long as it
     /// knows any, so that a partial outage does not spread to the shards that still serve.
     pub fn is_ready(&self) -> bool {
         let mut groups = self.cx.control.groups.keys();
         let has_settled = self.cx.now.instant.saturating_since(self.cx.started) >= JOIN_TIME;
         let knows = |group: &GroupId| self.leader_of(*group).is_some();
-        !self.cx.is_shutting_down && if has_settled { groups.any(knows) } else { groups.all(knows) }
+        !self.cx.is_shutting_down && self.shards.has_caught_up(self.cx) && if has_settled { groups.any(knows) } else { groups.all(knows) }
     }
 
     /// The shard of a key, and the nodes that have it.
@@ -202,6 +213,7 @@ impl View<'_> {
             cluster_id: control.cluster,
             replicas_wanted: control.replicas_wanted,
             shards_total: control.shards_total,
+            upgrade: UpgradeStatus::of(control, self.cx.time()),
             control: ControlStatus {
                 leader: self.reported_leader(GroupId::CONTROL, &observed).map(name),
                 voters: control_voters.into_iter().map(name).collect(),

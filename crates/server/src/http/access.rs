@@ -1,6 +1,7 @@
 //! Who sends a request, and whether it may.
 //!
-//! Credentials are a token in the header `Authorization`: `Bearer TOKEN`, or `Basic` with any user name and the token as password.
+//! Credentials are a token in the header `Authorization`: `Bearer TOKEN`, or `Basic` with any user name and the token as password. Without
+//! the header, the client's certificate counts.
 
 use super::HttpServer;
 use super::backend::Backend;
@@ -30,15 +31,15 @@ pub(super) struct Caller {
 }
 
 pub(super) struct KnownCredentials {
-    header: HeaderValue,
+    header: Option<HeaderValue>,
     caller: Rc<Caller>,
     since: Instant,
 }
 
 impl KnownCredentials {
-    /// The name of the user.
-    pub(super) fn user(&self) -> Option<String> {
-        self.caller.user.as_ref().map(|(name, _)| name.clone())
+    /// The name of the user, if the request with these headers has the same credentials.
+    pub(super) fn user(&self, headers: &HeaderMap) -> Option<String> {
+        self.caller.user.as_ref().filter(|_| self.header.as_ref() == headers.get(AUTHORIZATION)).map(|(name, _)| name.clone())
     }
 }
 
@@ -64,27 +65,39 @@ pub(super) fn authenticate<B: Backend>(
     headers: &HeaderMap,
     now: Instant,
 ) -> Result<Option<Rc<Caller>>, Problem> {
-    let Some(header) = headers.get(AUTHORIZATION) else {
+    let (header, client_key) = (headers.get(AUTHORIZATION), connection.client_key.get());
+    if header.is_none() && client_key.is_none() {
         return Ok((!server.options.require_credentials).then(|| Rc::clone(&server.anyone)));
-    };
+    }
     let mut known = connection.credentials.borrow_mut();
-    if let Some(known) = known.as_ref().filter(|known| known.header == header && now.duration_since(known.since) < REMEMBERED_TIME) {
+    if let Some(known) = known.as_ref().filter(|known| known.header.as_ref() == header && now.duration_since(known.since) < REMEMBERED_TIME)
+    {
         return Ok(Some(Rc::clone(&known.caller)));
     }
     let unauthorized = |detail: &str| Problem::new(ErrorCode::Unauthorized, detail);
-    let token = parse_credentials(header.as_bytes()).ok_or_else(|| unauthorized("invalid Authorization header: expected Bearer TOKEN"))?;
-    let token = TokenHash(Token::parse(token.trim()).map_err(unauthorized)?.sha256());
+    let token = match (header, client_key) {
+        (None, Some(key)) => key,
+        _ => {
+            let token = header.and_then(|header| parse_credentials(header.as_bytes()));
+            let token = token.ok_or_else(|| unauthorized("invalid Authorization header: expected Bearer TOKEN"))?;
+            TokenHash(Token::parse(token.trim()).map_err(unauthorized)?.sha256())
+        }
+    };
     let caller = match server.options.local_token == Some(token) {
         true => Rc::clone(&server.anyone),
         false => {
             let is_joining = server.backend.is_join_token(token);
             let user = if is_joining { Some(("a joining node".to_owned(), Rights::default())) } else { server.backend.user_of(token) };
-            let (name, rights) = user.ok_or_else(|| unauthorized("unknown token: it was revoked, or belongs to another cluster"))?;
+            let unknown = match header {
+                Some(_) => "unknown token: it was revoked, or belongs to another cluster",
+                None => "no user has this client certificate: create one with `flotilla user create --cert`",
+            };
+            let (name, rights) = user.ok_or_else(|| unauthorized(unknown))?;
             Rc::new(Caller { rights, user: Some((name, token)), is_joining })
         }
     };
     server.connections.note_known(connection);
-    *known = Some(KnownCredentials { header: header.clone(), caller: Rc::clone(&caller), since: now });
+    *known = Some(KnownCredentials { header: header.cloned(), caller: Rc::clone(&caller), since: now });
     Ok(Some(caller))
 }
 
@@ -140,7 +153,7 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
         }
         Route::Join => require(&|_| caller.is_some_and(|caller| caller.is_joining)),
         Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => require(&|_| false),
-        Route::JoinTokens | Route::JoinTokenCreate => require(&|_| false),
+        Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => require(&|_| false),
         Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => require(&|_| false),
     }
 }

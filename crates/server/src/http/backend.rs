@@ -7,7 +7,7 @@ use crate::metrics::Exposition;
 use bytes::Bytes;
 use flotilla_api::Token;
 use flotilla_node::Location;
-use flotilla_node::protocol::access::{Rights, TokenHash};
+use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
 use flotilla_node::status::Figures;
 use flotilla_types::Key;
@@ -49,9 +49,17 @@ pub trait Backend: 'static {
         Bytes::from_static(b"[]")
     }
 
-    /// The certificate of the cluster's authority, as PEM; `None` if there is none yet.
-    fn authority(&self) -> Option<String> {
+    /// The certificates of the cluster's authorities, as PEM; `None` if there are none yet.
+    fn authorities(&self) -> Option<String> {
         None
+    }
+
+    /// A certificate authority that the cluster does not have yet.
+    ///
+    /// # Errors
+    /// If there are no random numbers.
+    fn new_authority(&self) -> Result<Authority, String> {
+        Err("this node has no TLS".to_owned())
     }
 
     /// The users and their rights, as JSON.

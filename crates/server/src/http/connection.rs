@@ -39,6 +39,7 @@ pub(super) async fn serve_connection<B: Backend>(server: Rc<HttpServer<B>>, sock
         }
         socket => socket,
     };
+    state.client_key.set(socket.client_key());
     let mut stream = HttpStream::new(socket, server.connections.clone(), state.clone());
     let Some(Some(received)) = until_closed(&state, serve_plain_requests(&server, &state, &mut stream)).await else { return };
     stream.put_back(received);

@@ -5,6 +5,7 @@
 
 use super::access::KnownCredentials;
 use super::options::HttpOptions;
+use flotilla_node::protocol::access::TokenHash;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -65,6 +66,8 @@ pub(super) struct ConnectionState {
     /// The response was sent before the whole request was read.
     pub(super) unread: Cell<bool>,
     pub(super) credentials: RefCell<Option<KnownCredentials>>,
+    /// The hash of the public key in the client's certificate.
+    pub(super) client_key: Cell<Option<TokenHash>>,
     /// Requests with wrong credentials.
     pub(super) refusals: Cell<u32>,
     /// Of the client.
@@ -97,6 +100,7 @@ impl Connections {
             response_lengths: RefCell::default(),
             unread: Cell::new(false),
             credentials: RefCell::new(None),
+            client_key: Cell::new(None),
             refusals: Cell::new(0),
             address,
             id,

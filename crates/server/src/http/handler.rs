@@ -1,7 +1,6 @@
 //! Handles one request: from its head to the response.
 
 use super::HttpServer;
-use super::access::KnownCredentials;
 use super::backend::Backend;
 use super::connections::{ConnectionState, Phase};
 use super::request::{HttpRequest, is_write};
@@ -15,7 +14,6 @@ use crate::metrics::add;
 use flotilla_types::Outcome;
 use http_body_util::Either;
 use hyper::body::Incoming;
-use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 use std::rc::Rc;
 use std::time::Instant;
@@ -85,8 +83,7 @@ pub(super) async fn respond<B: Backend>(
 
 fn audit<B: Backend>(server: &HttpServer<B>, connection: &ConnectionState, parts: &Parts, path: &str, status: u16) {
     let Some(audit) = server.options.audit.as_ref().filter(|_| server.backend.starting().is_none()) else { return };
-    let credentials = connection.credentials.borrow();
-    let user = credentials.as_ref().filter(|_| parts.headers.contains_key(AUTHORIZATION)).and_then(KnownCredentials::user);
+    let user = connection.credentials.borrow().as_ref().and_then(|known| known.user(&parts.headers));
     audit.add(AuditLine {
         at_ms: server.clock.now().wall.0,
         user,

@@ -39,6 +39,10 @@ pub(super) enum Route<'a> {
     Rebalance,
     /// `POST /v1/cluster/recover`
     Recover,
+    /// `POST /v1/cluster/authority`
+    AuthorityRotate,
+    /// `POST /v1/cluster/upgrade`
+    Upgrade,
     /// `GET /v1/users`
     Users,
     /// `POST /v1/users`
@@ -146,6 +150,8 @@ impl<'a> Route<'a> {
             "/v1/cluster/join-tokens" => (Route::JoinTokenCreate, method == Method::POST, "GET, HEAD, POST"),
             "/v1/cluster/rebalance" => (Route::Rebalance, method == Method::POST, "POST"),
             "/v1/cluster/recover" => (Route::Recover, method == Method::POST, "POST"),
+            "/v1/cluster/authority" => (Route::AuthorityRotate, method == Method::POST, "POST"),
+            "/v1/cluster/upgrade" => (Route::Upgrade, method == Method::POST, "POST"),
             "/livez" => (Route::Livez, read, "GET, HEAD"),
             "/readyz" => (Route::Readyz, read, "GET, HEAD"),
             "/metrics" => (Route::Metrics, read, "GET, HEAD"),
@@ -210,7 +216,7 @@ impl<'a> Route<'a> {
             Route::Batch => RouteKind::Batch,
             Route::Cluster | Route::Join | Route::Locate(_) | Route::Stats => RouteKind::Cluster,
             Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => RouteKind::Admin,
-            Route::JoinTokens | Route::JoinTokenCreate => RouteKind::Admin,
+            Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => RouteKind::Admin,
             Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => RouteKind::Admin,
             Route::Livez | Route::Readyz | Route::Metrics | Route::Authority | Route::OpenApi | Route::Dashboard(_) => RouteKind::Probe,
             Route::NotBuilt | Route::WrongMethod(_) | Route::Unknown => RouteKind::Other,
@@ -231,6 +237,8 @@ impl<'a> Route<'a> {
             Route::ShardLeader(_) => Some(&["timeout", "to", "dry_run"]),
             Route::Rebalance => Some(&["timeout", "paused", "bytes_per_second", "dry_run"]),
             Route::Recover => Some(&["timeout", "plan", "dry_run"]),
+            Route::AuthorityRotate => Some(&["timeout", "finish"]),
+            Route::Upgrade => Some(&["timeout", "hold"]),
             Route::Cluster => Some(&["timeout", "consistency"]),
             Route::UserRotate(_) => Some(&["timeout", "now"]),
             Route::JoinTokenCreate => Some(&["timeout", "expires", "rotate"]),

@@ -9,7 +9,7 @@ use crate::handle::{DriverStats, NodeHandle};
 use crate::peer::LinkStats;
 use crate::threads::{LogNumbers, StoreNumbers};
 use flotilla_node::NodeStats;
-use flotilla_node::protocol::request::FORMAT;
+use flotilla_node::protocol::request::Formats;
 use std::time::Duration;
 
 /// Name, help and value of a metric per peer.
@@ -22,11 +22,15 @@ pub(crate) fn write_node_metrics(handle: &NodeHandle, exposition: &mut Expositio
         name: "flotilla_build_info",
         help: "Always 1. The labels contain the version and the highest supported format.",
         kind: MetricKind::Gauge,
-        labels: &[("version", env!("CARGO_PKG_VERSION")), ("format", &FORMAT.to_string())],
+        labels: &[("version", env!("CARGO_PKG_VERSION")), ("format", &Formats::SUPPORTED.max.to_string())],
         value: MetricValue::Count(1),
     });
     let clock = handle.clock().now().wall.0 as f64 / 1_000.0;
     exposition.sample(&Sample::measure("flotilla_clock_seconds", "Wall clock of the machine, in Unix time.", clock));
+    if let Some(time) = handle.0.certificate.remaining() {
+        let (name, help) = ("flotilla_certificate_remaining_seconds", "Time until the certificate that clients see expires.");
+        exposition.sample(&Sample::measure(name, help, time.as_secs_f64()));
+    }
     write_health(exposition, handle);
     write_requests(exposition, &node, &driver, handle.admission());
     write_raft(exposition, &node, handle.0.unapplied_bytes_max);

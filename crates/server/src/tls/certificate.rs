@@ -1,5 +1,6 @@
 //! HTTPS for clients. Each node issues its own certificate with the cluster's authority, so users create none.
 
+use super::client_key::AnyClient;
 use super::{TlsError, provider};
 use crate::handle::NodeHandle;
 use crate::local_access::LocalAccess;
@@ -10,25 +11,27 @@ use flotilla_client::CLUSTER_NAME;
 use flotilla_node::protocol::access::Authority;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest};
 use flotilla_node::protocol::request::Request;
-use flotilla_types::ClusterId;
+use flotilla_types::{ClusterId, Timestamp};
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, RootCertStore};
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio_rustls::TlsAcceptor;
 
 const DAY: Duration = Duration::from_secs(86_400);
-const LIFETIME: Duration = Duration::from_secs(30 * 86_400);
-const RENEW_AFTER: Duration = Duration::from_secs(20 * 86_400);
 
-/// How often a node checks whether its certificate is valid or has changed.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a node checks whether its certificate is valid or has changed, and whether clients have certificates.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const AUTHORITY_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The node's certificates. Clones share them.
@@ -42,6 +45,7 @@ struct Current {
     own: RwLock<Option<Arc<CertifiedKey>>>,
     /// The user's own, if there is one.
     users: RwLock<Option<Arc<CertifiedKey>>>,
+    clients: Arc<AnyClient>,
 }
 
 /// A certificate of the user, in PEM files.
@@ -61,21 +65,29 @@ impl ResolvesServerCert for Current {
 
 impl Certificate {
     pub(crate) fn new() -> Certificate {
-        Certificate(Arc::new(Current { provider: provider(), own: RwLock::default(), users: RwLock::default() }))
+        let clients = Arc::new(AnyClient::new(provider()));
+        Certificate(Arc::new(Current { provider: provider(), own: RwLock::default(), users: RwLock::default(), clients }))
     }
 
     /// Accepts TLS connections with the certificate that the node has then.
     pub(crate) fn acceptor(&self) -> Result<TlsAcceptor, TlsError> {
         let builder = rustls::ServerConfig::builder_with_provider(Arc::clone(&self.0.provider)).with_safe_default_protocol_versions()?;
-        let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::clone(&self.0) as Arc<dyn ResolvesServerCert>);
+        let clients = Arc::clone(&self.0.clients) as Arc<dyn ClientCertVerifier>;
+        let mut config = builder.with_client_cert_verifier(clients).with_cert_resolver(Arc::clone(&self.0) as Arc<dyn ResolvesServerCert>);
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
 
     /// Issues a certificate for `names`, which may be IP addresses. Returns how long to use it: if the clock goes back, it
     /// is not valid yet.
-    pub(crate) fn issue(&self, authority: &Authority, cluster: ClusterId, names: &[String]) -> Result<Range<SystemTime>, TlsError> {
-        let now = SystemTime::now();
+    fn issue(
+        &self,
+        authority: &Authority,
+        cluster: ClusterId,
+        names: &[String],
+        now: SystemTime,
+        lifetime: Duration,
+    ) -> Result<Range<SystemTime>, TlsError> {
         let key = KeyPair::try_from(&authority.private_key[..])?;
         let issuer = Issuer::new(authority_params(cluster), key);
         let mut params = CertificateParams::new([names, &[CLUSTER_NAME.to_owned()]].concat())?;
@@ -84,13 +96,13 @@ impl Certificate {
         params.use_authority_key_identifier_extension = true;
         // Clocks of clients may be slow.
         let date = |time: SystemTime| date_time_ymd(1970, 1, 1) + time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        (params.not_before, params.not_after) = (date(now - DAY), date(now + LIFETIME));
+        (params.not_before, params.not_after) = (date(now - DAY), date(now + lifetime));
         let own = KeyPair::generate()?;
         let certificate = params.signed_by(&own, &issuer)?;
         let own = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.serialize_der()));
         let chain = vec![certificate.der().clone(), CertificateDer::from(authority.certificate.to_vec())];
         self.set(&self.0.own, chain, own)?;
-        Ok(now - DAY..now + RENEW_AFTER)
+        Ok(now - DAY..now + lifetime * 2 / 3)
     }
 
     /// Uses the user's certificate. The previous one stays if the files do not belong together.
@@ -99,6 +111,21 @@ impl Certificate {
         let chain = chain.map_err(|error| TlsError::of_file(&files.certificate, error))?;
         let key = PrivateKeyDer::from_pem_file(&files.private_key).map_err(|error| TlsError::of_file(&files.private_key, error))?;
         self.set(&self.0.users, chain, key)
+    }
+
+    /// How long the certificate that clients see is still valid. `None` if there is none yet.
+    pub(crate) fn remaining(&self) -> Option<Duration> {
+        let key = [&self.0.users, &self.0.own].into_iter().find_map(|key| key.read().expect("no thread panics with this lock").clone())?;
+        let certificate = ParsedCertificate::try_from(key.end_entity_cert().ok()?).ok()?;
+        // The verifier tells the date only as an error.
+        let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
+        let algorithms = self.0.provider.signature_verification_algorithms.all;
+        match verify_server_cert_signed_by_trust_anchor(&certificate, &RootCertStore::empty(), &[], never, algorithms) {
+            Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
+                Some(Duration::from_secs(not_after.as_secs().saturating_sub(UnixTime::now().as_secs())))
+            }
+            _ => None,
+        }
     }
 
     /// Fails if certificate and key do not match.
@@ -118,26 +145,35 @@ impl Certificate {
 pub(crate) async fn maintain(
     handle: NodeHandle,
     certificate: Certificate,
-    names: Vec<String>,
+    (names, lifetime): (Vec<String>, Duration),
     files: Option<CertificateFiles>,
     mut local_access: Option<LocalAccess>,
 ) {
     let (mut issued, mut last_error) = (None, String::new());
     loop {
-        let (authority, cluster) = handle.with_node(|node| (node.control().authority.clone(), node.control().cluster));
-        if authority.is_none()
+        let (authorities, cluster, has_clients, time) = handle.with_node(|node| {
+            let control = node.control();
+            (control.authorities.clone(), control.cluster, control.users.values().any(|user| user.has_certificate), node.view().time())
+        });
+        // The clock of this machine may be wrong. Clients would refuse its certificate.
+        let now = if time == Timestamp(0) { SystemTime::now() } else { UNIX_EPOCH + Duration::from_millis(time.0) };
+        certificate.0.clients.is_asked.store(has_clients, Ordering::Relaxed);
+        if authorities.is_empty()
             && let Ok(authority) = new_authority(cluster)
         {
-            let request = AdminRequest { action: AdminAction::CreateAuthority { authority }, dry_run: false, token: None };
+            let request =
+                AdminRequest { action: AdminAction::AddAuthority { authority, is_successor: false }, dry_run: false, token: None };
             handle.request(Request::Admin(request), None, AUTHORITY_TIME_MAX).await;
         }
-        let own = match (authority, &issued) {
-            (Some(authority), Some((of, valid))) if *of == authority && Range::contains(valid, &SystemTime::now()) => Ok(()),
-            (Some(authority), _) => certificate.issue(&authority, cluster, &names).map(|valid| issued = Some((authority, valid))),
+        let own = match (authorities.first(), &issued) {
+            (Some(authority), Some((of, valid))) if of == authority && Range::contains(valid, &now) => Ok(()),
+            (Some(authority), _) => {
+                certificate.issue(authority, cluster, &names, now, lifetime).map(|valid| issued = Some((authority.clone(), valid)))
+            }
             (None, _) => Ok(()),
         };
-        if let (Some(access), Some((authority, _))) = (&mut local_access, &issued) {
-            access.set_authority(&to_pem(&authority.certificate));
+        if let (Some(access), Some(_)) = (&mut local_access, &issued) {
+            access.set_authorities(&to_pem(&authorities));
         }
         let users = files.as_ref().map_or(Ok(()), |files| certificate.load(files));
         let error = own.and(users).err().map(|error| error.to_string()).unwrap_or_default();
@@ -149,7 +185,7 @@ pub(crate) async fn maintain(
     }
 }
 
-fn new_authority(cluster: ClusterId) -> Result<Authority, TlsError> {
+pub(crate) fn new_authority(cluster: ClusterId) -> Result<Authority, TlsError> {
     let key = KeyPair::generate()?;
     let certificate = authority_params(cluster).self_signed(&key)?;
     Ok(Authority { certificate: Bytes::copy_from_slice(certificate.der()), private_key: key.serialize_der().into() })
@@ -166,11 +202,14 @@ fn authority_params(cluster: ClusterId) -> CertificateParams {
     params
 }
 
-/// The file for clients.
-pub(crate) fn to_pem(certificate: &[u8]) -> String {
-    let text = BASE64_STANDARD.encode(certificate);
-    let lines: Vec<&str> = text.as_bytes().chunks(64).map(|line| std::str::from_utf8(line).expect("base64 is ASCII")).collect();
-    format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+/// The certificates of the authorities, for clients.
+pub(crate) fn to_pem(authorities: &[Authority]) -> String {
+    let certificate = |authority: &Authority| {
+        let text = BASE64_STANDARD.encode(&authority.certificate);
+        let lines: Vec<&str> = text.as_bytes().chunks(64).map(|line| std::str::from_utf8(line).expect("base64 is ASCII")).collect();
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    };
+    authorities.iter().map(certificate).collect()
 }
 
 #[cfg(test)]
@@ -181,7 +220,7 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     async fn connect(certificate: &Certificate, authority: &Authority, name: &'static str) -> std::io::Result<u8> {
-        let mut roots = rustls::RootCertStore::empty();
+        let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(authority.certificate.to_vec())).expect("a certificate");
         let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&certificate.0.provider));
         let config = config.with_safe_default_protocol_versions().expect("versions").with_root_certificates(roots).with_no_client_auth();
@@ -203,7 +242,10 @@ mod tests {
         let (authority, other) = (new_authority(cluster).expect("keys"), new_authority(cluster).expect("keys"));
         let certificate = Certificate::new();
         assert!(connect(&certificate, &authority, "localhost").await.is_err(), "there is no certificate yet");
-        certificate.issue(&authority, cluster, &["localhost".to_owned(), "10.0.0.1".to_owned()]).expect("a certificate");
+        assert_eq!(certificate.remaining(), None);
+        let names = ["localhost".to_owned(), "10.0.0.1".to_owned()];
+        certificate.issue(&authority, cluster, &names, SystemTime::now(), 9 * DAY).expect("a certificate");
+        assert!(certificate.remaining().is_some_and(|time| time.abs_diff(9 * DAY) < Duration::from_secs(100)));
         for name in ["localhost", "10.0.0.1"] {
             assert_eq!(connect(&certificate, &authority, name).await.expect("a connection"), 7);
         }

@@ -1,11 +1,13 @@
 //! TLS. Clients check certificates, which each node issues for itself. Nodes check each other's public keys, which the cluster lists.
 
 mod certificate;
+mod client_key;
 mod node_key;
 mod socket;
 
 pub use certificate::CertificateFiles;
-pub(crate) use certificate::{Certificate, maintain, to_pem};
+pub(crate) use certificate::{Certificate, maintain, new_authority, to_pem};
+pub(crate) use client_key::client_key;
 pub(crate) use node_key::NodeKey;
 pub(crate) use socket::Socket;
 

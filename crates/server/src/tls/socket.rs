@@ -1,7 +1,10 @@
 //! An accepted connection, with or without TLS. The first byte decides.
 
+use super::client_key;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use flotilla_node::protocol::access::TokenHash;
+use rustls::pki_types::CertificateDer;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -34,8 +37,17 @@ impl Socket {
 
     /// The public key that the other node has proven, in the form of [`super::NodeKey::public`]. `None` without TLS.
     pub(crate) fn peer_key(&self) -> Option<String> {
+        self.certificate().map(|key| BASE64_STANDARD.encode(key))
+    }
+
+    /// The hash of the public key that a client has proven with a certificate.
+    pub(crate) fn client_key(&self) -> Option<TokenHash> {
+        client_key(self.certificate()?)
+    }
+
+    fn certificate(&self) -> Option<&CertificateDer<'static>> {
         let Socket::Tls(stream) = self else { return None };
-        stream.get_ref().1.peer_certificates()?.first().map(|key| BASE64_STANDARD.encode(key))
+        stream.get_ref().1.peer_certificates()?.first()
     }
 }
 

@@ -135,9 +135,10 @@ async fn metrics_of_cluster(directory: &Path) -> BTreeMap<String, Family> {
     let second = start(join).await.expect("n2 joins");
     second.put("k", "v").await;
     assert_eq!(first.ask("GET", "/v1/kv/absent", "").await.0, 404);
+    let is_complete = |text: &str| text.contains("flotilla_link_up{peer=\"n2\"} 1") && text.contains("flotilla_certificate_");
     // The threads publish their counters once per second.
     let mut text = first.ask_until(200, "GET", "/metrics", "").await;
-    while value(&parse(&text), "flotilla_log_batches_total", &[]) < 1.0 || !text.contains("flotilla_link_up{peer=\"n2\"} 1") {
+    while value(&parse(&text), "flotilla_log_batches_total", &[]) < 1.0 || !is_complete(&text) {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         text = first.ask_until(200, "GET", "/metrics", "").await;
     }

@@ -1,6 +1,7 @@
 //! `flotilla cluster`: shows and manages nodes and shards. Each subcommand has its own file.
 
 mod drain;
+mod finish_upgrade;
 mod join_token;
 mod leader;
 mod locate;
@@ -9,6 +10,7 @@ mod rebalance;
 mod recover;
 mod remove;
 mod replace;
+mod rotate_ca;
 mod shards;
 mod status;
 mod table;
@@ -58,6 +60,10 @@ enum ClusterCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Replace the certificate authority, in two steps, after a disk was stolen.
+    RotateCa(rotate_ca::RotateCaArgs),
+    /// End an upgrade now. Otherwise, nodes can return to the earlier release for 24 hours.
+    FinishUpgrade(finish_upgrade::FinishUpgradeArgs),
     /// Recover shards that permanently lost a majority of their replicas. Changes nothing without --plan.
     Recover(recover::RecoverArgs),
 }
@@ -85,6 +91,8 @@ impl ClusterArgs {
             ClusterCommand::Rebalance(command) => command.run().await?,
             ClusterCommand::JoinToken(args) => args.run().await?,
             ClusterCommand::Ca { target } => print(&target.client().get("/ca.pem").await?)?,
+            ClusterCommand::RotateCa(args) => args.run().await?,
+            ClusterCommand::FinishUpgrade(args) => args.run().await?,
             ClusterCommand::Recover(args) => args.run().await?,
         }
         Ok(ExitCode::SUCCESS)

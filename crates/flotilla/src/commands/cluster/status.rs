@@ -6,11 +6,11 @@ use super::{ShowArgs, print_json};
 use crate::commands::{CommandError, print};
 use anyhow::Context;
 use clap::Args;
-use flotilla_node::status::{ClusterStatus, MoveStatus};
+use flotilla_node::status::{ClusterStatus, MoveStatus, UpgradeStatus};
 use flotilla_types::ByteSize;
 use indicatif::{HumanBytes, HumanDuration};
 use std::io::IsTerminal;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const MOVES_SHOWN_MAX: usize = 10;
@@ -60,6 +60,7 @@ fn text(status: &ClusterStatus) -> String {
     if !status.authoritative {
         lines.push(format!("{} cannot reach the leader of the control group; this is its local view", status.seen_by));
     }
+    lines.extend(status.upgrade.as_ref().map(upgrade_line));
     if status.rebalancing.paused {
         lines.push("rebalancing is paused: resume it with `flotilla cluster rebalance resume`".to_owned());
     }
@@ -69,6 +70,18 @@ fn text(status: &ClusterStatus) -> String {
     }
     let moves = if status.moves.is_empty() { String::new() } else { format!("\n{}", move_table(status)) };
     format!("{}\n\n{}{moves}", lines.join("\n"), node_table(status))
+}
+
+fn upgrade_line(upgrade: &UpgradeStatus) -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    match upgrade.earlier_release_until_ms.map(|until| Duration::from_millis(until).saturating_sub(now)) {
+        _ if !upgrade.waits_for.is_empty() => format!("the upgrade waits for {}", upgrade.waits_for.join(", ")),
+        Some(left) => format!(
+            "nodes can return to the earlier release for {}: end the upgrade now with `flotilla cluster finish-upgrade`",
+            HumanDuration(left)
+        ),
+        None => "nodes can return to the earlier release: end the upgrade with `flotilla cluster finish-upgrade`".to_owned(),
+    }
 }
 
 /// The moves that have sent the most bytes.
@@ -107,6 +120,7 @@ mod tests {
                      {"name":"n2","id":"2","http":"127.0.0.1:7072","peer":null,"resp":null,"zone":"b","state":"up","replicas":1,"leaders":0,"bytes":0}],
             "shards":[{"id":0,"slots":[0,16383],"leader":null,"term":4,"replicas":[{"node":"n1","role":"voter"},{"node":"n2","role":"learner"}]}],
             "moves":[{"shard":0,"from":null,"to":"n2","phase":"catching-up","bytes_done":512,"bytes_total":2048,"eta_ms":3000}],
+            "upgrade":{"earlier_release_until_ms":null,"waits_for":["n2"]},
             "rebalancing":{"paused":true,"bytes_per_second":1048576,"throttled":true},
             "health":{"level":"degraded","can_lose_nodes":0,"summary":"2 nodes, 1 shard: cannot lose another node","problems":["n2 does not answer"],
                       "unreachable":[],"shards_incomplete":1},
@@ -116,7 +130,7 @@ mod tests {
         let text = text(&status);
         assert!(text.contains("degraded: 2 nodes, 1 shard: cannot lose another node\n- n2 does not answer\n"), "{text}");
         assert!(text.contains("rebalancing is paused: resume it with `flotilla cluster rebalance resume`"), "{text}");
-        assert!(text.contains("at 1MiB/s"), "{text}");
+        assert!(text.contains("at 1MiB/s") && text.contains("the upgrade waits for n2\n"), "{text}");
         assert!(
             text.contains("MOVE  FROM  TO  PHASE        SENT   OF        LEFT\ns0    -     n2  catching-up  512 B  2.00 KiB  3 seconds"),
             "{text}"

@@ -16,6 +16,8 @@ const DISK_FREE_MIN: f64 = (4_u64 << 30) as f64;
 const MEMORY_AVAILABLE_MIN: f64 = (256 << 20) as f64;
 /// A node needs about 2,000 for its own files. The others are for client connections.
 const FILES_MIN: f64 = 4096.0;
+/// The alert `FlotillaCertificateExpires` has the same limit. Nodes renew their own certificates earlier.
+const CERTIFICATE_SECONDS_MIN: f64 = 7.0 * 86_400.0;
 /// A finding names at most this many shards.
 const NAMES_MAX: usize = 5;
 
@@ -42,8 +44,14 @@ const CAUSES: [Check; 6] = [
     ("disk latency", disk_latency),
     ("disk space", disk_space),
 ];
-const OTHERS: [Check; 5] =
-    [("open files", open_files), ("memory", memory), ("versions", versions), ("rebalancing", rebalancing), ("stored data", stored_data)];
+const OTHERS: [Check; 6] = [
+    ("open files", open_files),
+    ("memory", memory),
+    ("versions", versions),
+    ("certificates", certificates),
+    ("rebalancing", rebalancing),
+    ("stored data", stored_data),
+];
 
 /// One finding per problem, and one per check without problems.
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
@@ -250,6 +258,19 @@ fn versions(facts: &Facts) -> Judgement {
 fn rebalancing(facts: &Facts) -> Judgement {
     let problem = || ("paused".to_owned(), "run `flotilla cluster rebalance resume`".to_owned());
     (facts.status.rebalancing.paused.then(problem).into_iter().collect(), Some("on".to_owned()))
+}
+
+fn certificates(facts: &Facts) -> Judgement {
+    let nodes = facts.metrics(["flotilla_certificate_remaining_seconds"]);
+    let problem = |(name, [seconds]): &(&str, [f64; 1])| {
+        let text = match *seconds {
+            0.0 => format!("the certificate of {name} has expired"),
+            seconds => format!("the certificate of {name} expires in {}", HumanDuration(Duration::from_secs_f64(seconds))),
+        };
+        let fix = format!("replace the files of --tls-cert and --tls-key on {name}; it reads them again without a restart");
+        (*seconds < CERTIFICATE_SECONDS_MIN).then_some((text, fix))
+    };
+    (nodes.iter().filter_map(problem).collect(), least(&nodes).map(|_| "none expires within a week".to_owned()))
 }
 
 fn stored_data(facts: &Facts) -> Judgement {

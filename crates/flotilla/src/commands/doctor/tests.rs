@@ -39,6 +39,7 @@ fn healthy() -> Facts {
             ("process_max_fds", 65536.0),
             ("flotilla_memory_available_bytes", 8.0 * GIB),
             ("flotilla_damaged_replicas", 0.0),
+            ("flotilla_certificate_remaining_seconds", 20.0 * 86_400.0),
         ];
         let metrics: BTreeMap<String, f64> = links.chain(values.map(|(name, value)| (name.to_owned(), value))).collect();
         NodeFacts { metrics, clock: Some((0.001, 0.001)) }
@@ -92,6 +93,7 @@ fn healthy_cluster_has_one_line_per_check() {
         "open files: each node may open at least 65536",
         "memory: at least 8.00 GiB available",
         "versions: all nodes run 0.9.0 (format 1)",
+        "certificates: none expires within a week",
         "rebalancing: on",
         "stored data: no damaged replicas",
     ];
@@ -103,7 +105,7 @@ type Case = (fn(&mut Facts), &'static [(&'static str, &'static str)]);
 
 #[test]
 fn each_problem_is_found_with_its_fix_and_nothing_else() {
-    let cases: [Case; 15] = [
+    let cases: [Case; 16] = [
         (
             |facts| facts.set("n2", "flotilla_link_up{peer=\"n3\"}", 0.0),
             &[(
@@ -120,6 +122,13 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             &[(
                 "n1 needs 250 ms to sync its log",
                 "run `iostat -x 1` on n1 to see what uses its disk, or move its data directory to a faster one",
+            )],
+        ),
+        (
+            |facts| facts.set("n2", "flotilla_certificate_remaining_seconds", 2.0 * 86_400.0),
+            &[(
+                "the certificate of n2 expires in 2 days",
+                "replace the files of --tls-cert and --tls-key on n2; it reads them again without a restart",
             )],
         ),
         (

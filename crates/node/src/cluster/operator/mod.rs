@@ -56,8 +56,8 @@ impl OperatorRequests {
             let review = Review::new(reports, cx);
             match review.decide(&request.action) {
                 Decision::Answer(answer) => self.answer_first(answer, turn),
-                Decision::Propose(command, plan) if request.dry_run => {
-                    let answer = review.describe_dry_run(&request.action, &command, plan);
+                Decision::Propose(_, plan) if request.dry_run => {
+                    let answer = review.describe_dry_run(&request.action, plan);
                     self.answer_first(answer, turn);
                 }
                 Decision::Propose(command, _) => {

@@ -4,14 +4,16 @@
 use crate::cluster::plan_limits;
 use crate::cluster::reports::Reports;
 use crate::control::{
-    Change, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeRecord, NodeState, Observed, Rebalancing, Removal, preview,
+    Change, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeRecord, NodeState, Observed, Rebalancing, Removal, Upgrade, preview,
 };
 use crate::protocol::admin::{AdminAction, AdminReply, AdminStatus, LeaderTask, NodeTask, PlannedChange, RebalancingTask, RemovalMode};
 use crate::protocol::report::GroupReport;
+use crate::status::UpgradeStatus;
 use crate::turn::Context;
 use bytes::Bytes;
 use flotilla_types::{GroupId, Membership, NodeId, ShardId};
 use serde::Serialize;
+use serde_json::json;
 
 pub(super) enum Decision {
     Answer(AdminReply),
@@ -53,13 +55,12 @@ impl<'a> Review<'a> {
             AdminAction::Undrain { node } => self.decide_undrain(node),
             AdminAction::MoveLeader { shard, to } => self.decide_leader(*shard, to.as_deref()),
             AdminAction::SetRebalancing { paused, bytes_per_second } => Ok(self.decide_rebalancing(*paused, *bytes_per_second)),
-            AdminAction::CreateUser { name, rights, token } => self.decide_create_user(name, rights, *token),
-            AdminAction::RotateToken { name, token, is_urgent } => self.decide_rotate_token(name, *token, *is_urgent),
+            AdminAction::FinishUpgrade { is_held } => self.decide_upgrade(*is_held),
+            AdminAction::CreateUser { name, rights, credentials } => self.decide_create_user(name, rights, *credentials),
+            AdminAction::RotateToken { name, credentials, is_urgent } => self.decide_rotate_token(name, *credentials, *is_urgent),
             AdminAction::DeleteUser { name } => Ok(self.decide_delete_user(name)),
-            AdminAction::CreateAuthority { authority } => Ok(match self.cx.control.authority {
-                Some(_) => Decision::Answer(reply(AdminStatus::Done, "")),
-                None => Decision::Propose(ControlCommand::SetAuthority { authority: authority.clone() }, Vec::new()),
-            }),
+            AdminAction::AddAuthority { authority, is_successor } => self.decide_add_authority(authority, *is_successor),
+            AdminAction::RetireAuthority => Ok(self.decide_retire_authority()),
             AdminAction::CreateJoinToken { token, lifetime_ms, revokes_earlier } => {
                 self.decide_join_token(*token, *lifetime_ms, *revokes_earlier)
             }
@@ -255,6 +256,30 @@ impl<'a> Review<'a> {
         self.observed.groups.get(&group).map_or(0, |report| report.bytes)
     }
 
+    // ---- upgrades ----
+
+    fn decide_upgrade(&self, is_held: bool) -> Result<Decision, Refused> {
+        let (control, now) = (&self.cx.control, self.cx.time());
+        let status = UpgradeStatus::of(control, now);
+        let Some(upgrade) = control.upgrade else {
+            return match status {
+                Some(UpgradeStatus { waits_for, .. }) if !waits_for.is_empty() => {
+                    Err(refusal(format!("{} still runs an earlier release: upgrade it first", waits_for.join(", "))))
+                }
+                Some(_) => Err(refusal("the cluster does not know the time yet: try again shortly")),
+                None => Ok(Decision::Answer(json(AdminStatus::Done, &json!({"format_level": control.format_level})))),
+            };
+        };
+        let is_set = if is_held { upgrade.at == Upgrade::HELD } else { upgrade.at <= now };
+        if is_set {
+            let state = if is_held { AdminStatus::Done } else { AdminStatus::InProgress };
+            return Ok(Decision::Answer(json(state, &status)));
+        }
+        let at = if is_held { Upgrade::HELD } else { now };
+        let command = ControlCommand::SetUpgrade { expected: Some(upgrade), upgrade: Some(Upgrade { at, ..upgrade }) };
+        Ok(Decision::Propose(command, Vec::new()))
+    }
+
     // ---- leaders ----
 
     fn decide_leader(&self, shard: u32, to: Option<&str>) -> Result<Decision, Refused> {
@@ -350,7 +375,7 @@ impl<'a> Review<'a> {
     }
 
     /// Describes what a request would do.
-    pub(super) fn describe_dry_run(&self, action: &AdminAction, command: &ControlCommand, changes: Vec<Change>) -> AdminReply {
+    pub(super) fn describe_dry_run(&self, action: &AdminAction, changes: Vec<Change>) -> AdminReply {
         let names = |nodes: &[NodeId]| nodes.iter().map(|node| self.cx.control.name_of(*node)).collect::<Vec<_>>();
         let planned = |change: Change| PlannedChange {
             shard: change.group.shard(),
@@ -358,6 +383,7 @@ impl<'a> Review<'a> {
             to: names(&change.gains),
             bytes: self.bytes_of(change.group) * change.gains.len() as u64,
         };
+        let nothing = || reply(AdminStatus::Done, "{}");
         let described = match action {
             AdminAction::SetRebalancing { paused, bytes_per_second } => {
                 Ok(json(AdminStatus::Done, &self.rebalancing_task(*paused, *bytes_per_second)))
@@ -374,8 +400,9 @@ impl<'a> Review<'a> {
             AdminAction::CreateUser { name, .. } | AdminAction::RotateToken { name, .. } | AdminAction::DeleteUser { name } => {
                 Ok(json(AdminStatus::Done, &serde_json::json!({"name": name})))
             }
-            AdminAction::CreateJoinToken { .. } => Ok(reply(AdminStatus::Done, "{}")),
-            AdminAction::Recover { .. } | AdminAction::CreateAuthority { .. } => unreachable!("no operator requests {command:?}"),
+            // Their routes have no dry run.
+            AdminAction::CreateJoinToken { .. } | AdminAction::AddAuthority { .. } | AdminAction::RetireAuthority => Ok(nothing()),
+            AdminAction::FinishUpgrade { .. } | AdminAction::Recover { .. } => Ok(nothing()),
         };
         described.unwrap_or_else(|refused| refused)
     }

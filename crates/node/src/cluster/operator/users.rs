@@ -1,9 +1,9 @@
-//! Decides on requests to create, change and delete users, and on join tokens.
+//! Decides on requests to change users, join tokens and certificate authorities.
 
 use super::review::{Decision, Refused, Review, json, refusal, reply};
 use crate::control::{ControlCommand, JoinToken, User};
-use crate::protocol::access::{Rights, TokenHash};
-use crate::protocol::admin::AdminStatus;
+use crate::protocol::access::{Authority, Rights, TokenHash};
+use crate::protocol::admin::{AdminStatus, Credentials};
 use flotilla_types::Timestamp;
 use serde_json::json;
 use std::time::Duration;
@@ -15,17 +15,19 @@ const PREVIOUS_TOKENS_MAX: usize = 4;
 const TIME_IS_UNKNOWN: &str = "the cluster does not know the time yet: try again shortly";
 
 impl Review<'_> {
-    pub(super) fn decide_create_user(&self, name: &str, rights: &Rights, token: TokenHash) -> Result<Decision, Refused> {
+    pub(super) fn decide_create_user(&self, name: &str, rights: &Rights, credentials: Credentials) -> Result<Decision, Refused> {
+        let (token, has_certificate) = (credentials.hash(), matches!(credentials, Credentials::Certificate(_)));
         match self.cx.control.users.get(name) {
             Some(user) if (&user.rights, user.token) == (rights, token) => Ok(done(name)),
             Some(_) => Err(reply(AdminStatus::NameTaken, format!("user {name} exists: choose another name, or delete it first"))),
-            None => Ok(set(name, Some(User { rights: rights.clone(), token, previous_tokens: Vec::new() }))),
+            None => Ok(set(name, Some(User { rights: rights.clone(), token, previous_tokens: Vec::new(), has_certificate }))),
         }
     }
 
-    pub(super) fn decide_rotate_token(&self, name: &str, token: TokenHash, is_urgent: bool) -> Result<Decision, Refused> {
+    pub(super) fn decide_rotate_token(&self, name: &str, credentials: Credentials, is_urgent: bool) -> Result<Decision, Refused> {
         let users = &self.cx.control.users;
         let user = users.get(name).ok_or_else(|| reply(AdminStatus::UnknownUser, format!("unknown user {name}")))?;
+        let token = credentials.hash();
         if user.token == token {
             return Ok(done(name));
         }
@@ -40,7 +42,8 @@ impl Review<'_> {
             previous_tokens.truncate(PREVIOUS_TOKENS_MAX - 1);
             previous_tokens.push((user.token, until));
         }
-        Ok(set(name, Some(User { rights: user.rights.clone(), token, previous_tokens })))
+        let has_certificate = matches!(credentials, Credentials::Certificate(_)) || user.has_certificate && !is_urgent;
+        Ok(set(name, Some(User { rights: user.rights.clone(), token, previous_tokens, has_certificate })))
     }
 
     pub(super) fn decide_join_token(&self, hash: TokenHash, lifetime_ms: Option<u64>, revokes_earlier: bool) -> Result<Decision, Refused> {
@@ -56,9 +59,30 @@ impl Review<'_> {
         Ok(Decision::Propose(ControlCommand::AddJoinToken { token, revokes_earlier }, Vec::new()))
     }
 
+    pub(super) fn decide_add_authority(&self, authority: &Authority, is_successor: bool) -> Result<Decision, Refused> {
+        match (self.cx.control.authorities.len(), is_successor) {
+            (0, true) => Err(refusal("the cluster has no certificate authority yet: try again shortly")),
+            (0, false) | (1, true) => {
+                Ok(Decision::Propose(ControlCommand::AddAuthority { authority: authority.clone(), is_successor }, Vec::new()))
+            }
+            (count, _) => Ok(authorities(count)),
+        }
+    }
+
+    pub(super) fn decide_retire_authority(&self) -> Decision {
+        match self.cx.control.authorities.len() {
+            count @ (0 | 1) => authorities(count),
+            _ => Decision::Propose(ControlCommand::RetireAuthority, Vec::new()),
+        }
+    }
+
     pub(super) fn decide_delete_user(&self, name: &str) -> Decision {
         if self.cx.control.users.contains_key(name) { set(name, None) } else { done(name) }
     }
+}
+
+fn authorities(count: usize) -> Decision {
+    Decision::Answer(json(AdminStatus::Done, &json!({"authorities": count})))
 }
 
 fn done(name: &str) -> Decision {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::effect::StoreJob;
+use crate::protocol::message::{LeaderCommit, LeaderCommits};
 use crate::shards::log_queue::ENTRY_OVERHEAD;
 use flotilla_types::Mutation;
 
@@ -176,4 +177,19 @@ fn only_replica_with_damaged_rows_is_read_and_not_written() {
     assert!(is_read(false, false));
     assert!(is_read(true, false), "the other rows can be exported");
     assert!(!is_read(false, true), "other replicas may be right");
+}
+
+/// A rolling restart waits for it before it stops the next node.
+#[test]
+fn restarted_node_has_caught_up_once_it_applied_what_was_committed() {
+    let mut test = TestShards::following(NodeConfig::default(), 1);
+    test.at(5).handle_raft(SHARD.group, heartbeat(2));
+    test.turn();
+    assert!(!test.shards.has_caught_up(&test.cx), "the leader has not sent its commit index");
+    let commit = LeaderCommit { group: SHARD.group, term: Term(2), commit: LogIndex(START.0.0 + 1), unconfirmed_ms: 0 };
+    let commits = LeaderCommits { sent_at: at(5).instant, receiver_clock: at(5).instant, groups: vec![commit] };
+    test.shards.handle_commits(NodeId(2), &commits, &test.cx, &mut test.turn);
+    assert!(!test.shards.has_caught_up(&test.cx));
+    test.shard().applied = commits.groups[0].commit;
+    assert!(test.shards.has_caught_up(&test.cx));
 }

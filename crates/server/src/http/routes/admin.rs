@@ -1,4 +1,5 @@
-//! The routes of operators: drain and remove nodes, move leaders, rebalance, recover.
+//! The routes of operators: drain and remove nodes, move leaders, rebalance, recover, rotate the certificate
+//! authority, finish an upgrade.
 
 use super::unexpected;
 use crate::http::backend::Backend;
@@ -48,6 +49,20 @@ pub(super) async fn rebalance<B: Backend>(request: &HttpRequest<'_, B>) -> Resul
 /// `POST /v1/cluster/recover`
 pub(super) async fn recover<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     run(request, AdminAction::Recover { plan: request.query.text("plan")?.map(str::to_owned) }).await
+}
+
+/// `POST /v1/cluster/authority`
+pub(super) async fn rotate_authority<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+    if is_set(request, "finish")? {
+        return run(request, AdminAction::RetireAuthority).await;
+    }
+    let authority = request.server.backend.new_authority().map_err(|error| Problem::new(ErrorCode::Internal, error))?;
+    run(request, AdminAction::AddAuthority { authority, is_successor: true }).await
+}
+
+/// `POST /v1/cluster/upgrade`
+pub(super) async fn finish_upgrade<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+    run(request, AdminAction::FinishUpgrade { is_held: is_set(request, "hold")? }).await
 }
 
 fn is_set<B: Backend>(request: &HttpRequest<'_, B>, parameter: &str) -> Result<bool, Problem> {

@@ -18,9 +18,9 @@ pub(super) fn readyz<B: Backend>(server: &HttpServer<B>) -> Result<Response, Pro
 }
 
 /// `GET /ca.pem`
-pub(super) fn authority<B: Backend>(server: &HttpServer<B>) -> Result<Response, Problem> {
+pub(super) fn authorities<B: Backend>(server: &HttpServer<B>) -> Result<Response, Problem> {
     let missing = || Problem::new(ErrorCode::NotReady, "the cluster has no certificate authority yet: try again shortly");
-    Ok(Response::new(StatusCode::OK, "application/x-pem-file", server.backend.authority().ok_or_else(missing)?))
+    Ok(Response::new(StatusCode::OK, "application/x-pem-file", server.backend.authorities().ok_or_else(missing)?))
 }
 
 pub(super) fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {

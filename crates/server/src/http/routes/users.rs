@@ -6,13 +6,16 @@ use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
+use crate::tls::client_key;
 use bytes::Bytes;
 use flotilla_api::http::decode_segment;
 use flotilla_api::{ErrorCode, Problem, Token};
 use flotilla_node::control::User;
 use flotilla_node::protocol::access::{Rights, TokenHash};
-use flotilla_node::protocol::admin::AdminAction;
+use flotilla_node::protocol::admin::{AdminAction, Credentials};
 use hyper::StatusCode;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -32,6 +35,16 @@ struct UserDocument {
     read: Vec<String>,
     #[serde(default)]
     write: Vec<String>,
+    /// In PEM. The user needs no token then.
+    #[serde(default, skip_serializing)]
+    certificate: Option<String>,
+}
+
+/// The body of a rotation, which may be empty.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RotationDocument {
+    certificate: Option<String>,
 }
 
 /// `GET /v1/users`
@@ -53,17 +66,21 @@ pub(super) async fn create<B: Backend>(request: &HttpRequest<'_, B>, body: &mut 
     }
     let prefixes = |texts: Vec<String>| texts.into_iter().map(Bytes::from).collect();
     let rights = Rights { is_admin: user.admin, read: prefixes(user.read), write: prefixes(user.write) };
-    let (name, token) = (user.name, new_token()?);
-    let action = AdminAction::CreateUser { name: name.clone(), rights, token: TokenHash(token.sha256()) };
-    with_token(admin::run(request, action).await?, &name, &token)
+    let (name, (credentials, token)) = (user.name, new_credentials(user.certificate.as_deref())?);
+    let action = AdminAction::CreateUser { name: name.clone(), rights, credentials };
+    with_token(admin::run(request, action).await?, &name, token.as_ref())
 }
 
 /// `POST /v1/users/{name}/rotate`
-pub(super) async fn rotate<B: Backend>(request: &HttpRequest<'_, B>, name: &str) -> Result<Response, Problem> {
-    let (name, token) = (decode_segment(name)?, new_token()?);
+pub(super) async fn rotate<B: Backend>(request: &HttpRequest<'_, B>, name: &str, body: &mut RequestBody) -> Result<Response, Problem> {
+    let body = request.read_body(body, BODY_BYTES_MAX).await?;
+    let invalid = |error| Problem::new(ErrorCode::BadBody, format!("invalid credentials: {error}"));
+    let RotationDocument { certificate } =
+        if body.is_empty() { Ok(RotationDocument::default()) } else { serde_json::from_slice(&body) }.map_err(invalid)?;
+    let (name, (credentials, token)) = (decode_segment(name)?, new_credentials(certificate.as_deref())?);
     let is_urgent = request.query.switch("now")?.unwrap_or(false);
-    let action = AdminAction::RotateToken { name: name.clone(), token: TokenHash(token.sha256()), is_urgent };
-    with_token(admin::run(request, action).await?, &name, &token)
+    let action = AdminAction::RotateToken { name: name.clone(), credentials, is_urgent };
+    with_token(admin::run(request, action).await?, &name, token.as_ref())
 }
 
 /// `DELETE /v1/users/{name}`
@@ -71,14 +88,22 @@ pub(super) async fn delete<B: Backend>(request: &HttpRequest<'_, B>, name: &str)
     admin::run(request, AdminAction::DeleteUser { name: decode_segment(name)? }).await
 }
 
-fn new_token() -> Result<Token, Problem> {
-    random_bytes().map(Token::new).map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot read /dev/urandom: {error}")))
+/// Those of a client certificate in PEM, or a new token.
+fn new_credentials(certificate: Option<&str>) -> Result<(Credentials, Option<Token>), Problem> {
+    if let Some(pem) = certificate {
+        let key = CertificateDer::from_pem_slice(pem.as_bytes()).ok().and_then(|certificate| client_key(&certificate));
+        let key = key.ok_or_else(|| Problem::new(ErrorCode::BadBody, "invalid certificate: expected an X.509 certificate in PEM"))?;
+        return Ok((Credentials::Certificate(key), None));
+    }
+    let token = random_bytes().map(Token::new);
+    let token = token.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot read /dev/urandom: {error}")))?;
+    Ok((Credentials::Token(TokenHash(token.sha256())), Some(token)))
 }
 
 /// Only this response has the token. The cluster stores its hash.
-fn with_token(response: Response, name: &str, token: &Token) -> Result<Response, Problem> {
+fn with_token(response: Response, name: &str, token: Option<&Token>) -> Result<Response, Problem> {
     Ok(match response.status {
-        StatusCode::OK => Response::json(StatusCode::OK, format!("{}\n", json!({"name": name, "token": token.as_str()}))),
+        StatusCode::OK => Response::json(StatusCode::OK, format!("{}\n", json!({"name": name, "token": token.map(Token::as_str)}))),
         _ => response,
     })
 }
@@ -90,6 +115,7 @@ pub fn users_json(users: &BTreeMap<String, User>) -> Bytes {
         admin: rights.is_admin,
         read: texts(&rights.read),
         write: texts(&rights.write),
+        certificate: None,
     };
     let documents: Vec<UserDocument> = users.iter().map(document).collect();
     serde_json::to_vec(&documents).expect("text is JSON").into()

@@ -1,0 +1,148 @@
+//! Tests certificates and upgrades, which need real servers.
+#![allow(clippy::disallowed_methods, reason = "real servers need files and time")]
+
+use crate::servers::{config, on_one_thread, start};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use flotilla_node::protocol::request::Formats;
+use flotilla_server::ServerConfig;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+fn certificate_count(pem: &str) -> usize {
+    pem.matches("BEGIN CERTIFICATE").count()
+}
+
+type ClientCertificate = rcgen::CertifiedKey<rcgen::KeyPair>;
+
+async fn connect(address: SocketAddr, authorities: &str, client: Option<&ClientCertificate>) -> io::Result<TlsStream<TcpStream>> {
+    let mut roots = rustls::RootCertStore::empty();
+    CertificateDer::pem_slice_iter(authorities.as_bytes()).for_each(|root| roots.add(root.expect("PEM")).expect("a certificate"));
+    let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    let config = config.with_safe_default_protocol_versions().expect("versions").with_root_certificates(roots);
+    let config = match client {
+        Some(client) => {
+            let key = PrivateKeyDer::try_from(client.signing_key.serialize_der()).expect("a key");
+            config.with_client_auth_cert(vec![client.cert.der().clone()], key).expect("a certificate with its key")
+        }
+        None => config.with_no_client_auth(),
+    };
+    let name = ServerName::try_from("localhost").expect("a name");
+    TlsConnector::from(Arc::new(config)).connect(name, TcpStream::connect(address).await?).await
+}
+
+/// Reads `path` over TLS with a client certificate. `None` if there is no connection yet.
+async fn get(address: SocketAddr, authorities: &str, client: &ClientCertificate, path: &str) -> Option<String> {
+    let mut stream = connect(address, authorities, Some(client)).await.ok()?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.ok()?;
+    Some(response)
+}
+
+#[test]
+fn user_is_known_by_the_key_of_its_certificate() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        let authorities = server.ask_until(200, "GET", "/ca.pem", "").await;
+        let create = || rcgen::generate_simple_self_signed(vec!["billing".to_owned()]).expect("a certificate");
+        let (billing, stranger) = (create(), create());
+        let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64_STANDARD.encode(billing.cert.der()));
+        let user = json!({"name": "billing", "read": ["a"], "certificate": pem});
+        let response = server.ask_until(200, "POST", "/v1/users", &user.to_string()).await;
+        assert_eq!(serde_json::from_str::<Value>(&response).expect("JSON"), json!({"name": "billing", "token": null}));
+        server.put("a", "1").await;
+        // The server soon asks for certificates. Until then, requests have all rights, because this listener requires no credentials.
+        while !get(server.started.http, &authorities, &billing, "/v1/kv/b").await.is_some_and(|response| response.contains(" 403 ")) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let allowed = get(server.started.http, &authorities, &billing, "/v1/kv/a").await.expect("a response");
+        assert!(allowed.starts_with("HTTP/1.1 200 ") && allowed.ends_with("\r\n\r\n1"), "{allowed}");
+        let refused = get(server.started.http, &authorities, &stranger, "/v1/kv/a").await.expect("a response");
+        assert!(refused.contains(" 401 ") && refused.contains("no user has this client certificate"), "{refused}");
+        server.stop().await;
+    });
+}
+
+#[test]
+fn certificates_are_renewed_before_they_expire() {
+    on_one_thread(async |directory| {
+        let lifetime = Duration::from_secs(3);
+        let server = start(ServerConfig { certificate_lifetime: lifetime, ..config(directory.path(), |_| ()) }).await.expect("a start");
+        let authorities = server.ask_until(200, "GET", "/ca.pem", "").await;
+        let mut seen = BTreeSet::new();
+        while seen.len() < 4 {
+            match connect(server.started.http, &authorities, None).await {
+                Ok(stream) => _ = seen.insert(stream.get_ref().1.peer_certificates().expect("it has one")[0].to_vec()),
+                Err(error) => assert!(seen.is_empty(), "{error}"),
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn authority_is_replaced_in_two_steps() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        let before = server.ask_until(200, "GET", "/ca.pem", "").await;
+        server.ask_until(200, "POST", "/v1/cluster/join-tokens", "").await;
+        for _ in 0..2 {
+            assert_eq!(server.ask("POST", "/v1/cluster/authority", "").await, (200, r#"{"authorities":2}"#.to_owned()));
+        }
+        let both = server.ask("GET", "/ca.pem", "").await.1;
+        assert!(certificate_count(&both) == 2 && both.starts_with(&before), "nodes still use the first one");
+        assert_eq!(server.ask("POST", "/v1/cluster/authority?finish=true", "").await, (200, r#"{"authorities":1}"#.to_owned()));
+        assert_eq!(before + &server.ask("GET", "/ca.pem", "").await.1, both);
+        assert_eq!(server.ask("GET", "/v1/cluster/join-tokens", "").await.1.trim(), "[]");
+        server.stop().await;
+    });
+}
+
+/// The settings of a node that runs the release with these formats.
+fn release(directory: &Path, name: &str, max: u32, join: Option<Vec<String>>) -> ServerConfig {
+    let config = config(&directory.join(name), |s| (s.name, s.join) = (Some(name.to_owned()), join));
+    ServerConfig { formats: Formats { min: 1, max }, ..config }
+}
+
+#[test]
+fn earlier_release_can_return_until_the_upgrade_ends() {
+    on_one_thread(async |directory| {
+        let start = async |name: &str, max, join| start(release(directory.path(), name, max, join)).await;
+        let first = start("n1", 1, None).await.expect("a start");
+        let (join, _) = (first.url(), first.ask_until(200, "GET", "/readyz", "").await);
+        let second = start("n2", 2, Some(join.clone())).await.expect("a newer release joins");
+        let refusal = first.ask_until(409, "POST", "/v1/cluster/upgrade", "").await;
+        assert!(refusal.contains("n1 still runs an earlier release"), "{refusal}");
+        second.stop().await;
+        let second = start("n2", 1, Some(join.clone())).await.expect("the earlier release returns");
+        second.stop().await;
+        first.stop().await;
+
+        let first = start("n1", 2, None).await.expect("the newer release");
+        let second = start("n2", 2, Some(first.url())).await.expect("the newer release");
+        first.ask_until(202, "POST", "/v1/cluster/upgrade", "").await;
+        first.ask_until(200, "POST", "/v1/cluster/upgrade", "").await;
+        let status: Value = serde_json::from_str(&first.ask("GET", "/v1/cluster", "").await.1).expect("JSON");
+        assert_eq!(status["upgrade"], Value::Null);
+        second.stop().await;
+        first.stop().await;
+        for name in ["n1", "n2"] {
+            let refused = start(name, 1, None).await.err().expect("the earlier release cannot return").to_string();
+            assert!(refused.contains("has format 2, and this release supports formats 1 to 1"), "{refused}");
+        }
+    });
+}
