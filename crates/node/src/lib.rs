@@ -49,4 +49,4 @@ pub use protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request}
 pub use state_machine::run_scan;
 pub use stats::NodeStats;
 pub use status::{ClusterStatus, Location};
-pub use store_worker::{StoreWorker, StoredStates, read_may_block, run_read};
+pub use store_worker::{StoreWorker, StoredStates, run_read};

@@ -5,7 +5,7 @@ use crate::effect::{ReadJob, StoreJob};
 use crate::event::{SnapshotRead, StoreEvent};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::state_machine::{Applier, ApplyError, ApplyJob, InstallError, ReplicaState, SnapshotReader, StateMachineFaults, read};
-use flotilla_storage::store::layout::{self, RowKind};
+use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{Persist, StateStore, StoreError};
 use flotilla_types::{LogIndex, PlantedFault, ReplicaKey};
 use std::collections::BTreeMap;
@@ -215,11 +215,6 @@ fn describe(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
-}
-
-/// Whether a read may have to wait for a sync. Then it must not run on the loop's thread.
-pub fn read_may_block<S: StateStore>(store: &S, job: &ReadJob) -> bool {
-    store.may_block(|| layout::key_row(job.filing.under, job.filing.generation, job.key.as_bytes()))
 }
 
 /// Reads a key, on any thread. The event reports damaged rows.

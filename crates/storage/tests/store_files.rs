@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
 use flotilla_storage::verify::Silent;
-use flotilla_types::Rng;
+use flotilla_types::{ByteSize, Rng};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -153,22 +153,22 @@ fn damaged_table_does_not_end_writes() {
     assert!(found < store.disk_bytes() + (1 << 20), "failed merges left {found} bytes, {} are in use", store.disk_bytes());
 }
 
-/// The engine keeps readers waiting while it syncs a table.
 #[test]
-fn reads_may_block_only_while_tables_are_written() {
+fn get_reads_few_bytes_if_the_index_exceeds_the_cache() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let engine = open(folder.path()).expect("a new store");
-    let store = RecentStore::new(engine.clone());
-    let mut batch = WriteBatch::default();
-    batch.put("recent".into(), "value".into());
-    store.write(batch).expect("there is space");
-    let may_block = |key: &str| store.may_block(|| key.into());
-    let mut rows = ["a", "b"].into_iter().map(|key| {
-        assert_eq!((may_block("recent"), may_block("other")), (false, true));
-        RowWrite { key: key.into(), value: Some(Bytes::new()) }
-    });
-    engine.write_sorted(&mut rows).expect("there is space");
-    assert_eq!((may_block("recent"), may_block("other")), (false, false));
+    let store = EngineStore::open(folder.path(), EngineOptions { cache_bytes: ByteSize(64 << 10) }).expect("a new store");
+    let key = |number: u32| Bytes::from(format!("{number:020}"));
+    let mut rows = (0..100_000).map(|number| RowWrite { key: key(number), value: Some(key(number)) });
+    store.write_sorted(&mut rows).expect("there is space");
+    let bytes_read = || {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").expect("Linux has it");
+        counters.split_whitespace().nth(1).expect("rchar is first").parse::<u64>().expect("a number")
+    };
+    let before = bytes_read();
+    for number in (0..100_000).step_by(1_000) {
+        assert_eq!(store.get(&key(number)).expect("no fault"), Some(key(number)));
+    }
+    assert!((bytes_read() - before) / 100 < 32 << 10);
 }
 
 #[test]

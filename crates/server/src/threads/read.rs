@@ -1,6 +1,6 @@
 //! Runs reads and scans.
 //!
-//! Fast reads run on the loop's thread. If the disk makes them slow, or a merge may block them, they go to reader threads, so
+//! Fast reads run on the loop's thread. If the disk makes them slow, they go to reader threads, so
 //! that heartbeats do not wait. Scans have separate threads, so that they do not delay reads.
 
 use super::spawn;
@@ -11,7 +11,7 @@ use flotilla_node::effect::ReadJob;
 use flotilla_node::event::StoreEvent;
 use flotilla_node::protocol::request::Reply;
 use flotilla_node::state_machine::ScanJob;
-use flotilla_node::{Event, read_may_block, run_read, run_scan};
+use flotilla_node::{Event, run_read, run_scan};
 use flotilla_storage::store::StateStore;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -74,7 +74,7 @@ impl<S: StateStore> Readers<S> {
 
     /// Runs a read and returns its reply, with the damage that it found. On a thread, both go to the mailbox instead.
     pub(crate) fn run(&mut self, job: ReadJob) -> Option<(Reply, Option<StoreEvent>)> {
-        if self.pace.use_threads || read_may_block(&self.store, &job) {
+        if self.pace.use_threads {
             self.jobs.push_all([job]);
             return None;
         }

@@ -146,6 +146,7 @@ fn run<S: StateStore>(
 ) {
     let mut jobs = VecDeque::new();
     let mut published = Instant::ZERO;
+    background.merges.push_all([()]);
     while queue.take_all(&mut jobs, None) != Waited::Closed {
         while let Some(mut job) = jobs.pop_front() {
             if let StoreJob::Apply(runs) = &mut job {
@@ -164,9 +165,13 @@ fn run<S: StateStore>(
                 continue;
             }
             let entries = if let StoreJob::Apply(runs) = &job { runs.iter().map(|run| run.entries.len() as u64).sum() } else { 0 };
+            let adds_tables = matches!(job, StoreJob::FinishInstall { .. } | StoreJob::Recover(_));
             let began = watch.begin(clock);
             let event = worker.run(job);
             watch.end();
+            if adds_tables {
+                background.merges.push_all([()]);
+            }
             let ended = clock.instant();
             let took = ended.saturating_since(began);
             if entries > 0 {

@@ -15,11 +15,13 @@ use bytes::Bytes;
 use flotilla_types::ByteSize;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
+use lsm_tree::config::PinningPolicy;
+use lsm_tree::table::filter::standard_bloom;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SeqNo, SequenceNumberCounter, Table, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -51,23 +53,34 @@ struct Engine {
     tree: AnyTree,
     /// Views see all writes with lower numbers.
     next_number: SequenceNumberCounter,
-    /// The open views by their number, with their count.
-    views: Mutex<BTreeMap<SeqNo, usize>>,
+    readers: Mutex<Readers>,
     merging: Mutex<()>,
     /// Tables that are or were listed. Views may still use them.
     listed: Mutex<BTreeSet<TableId>>,
     /// Each write and merge reads it, so that no other tables than theirs are unfinished.
     unfinished: RwLock<()>,
     stop: Stop,
-    /// Writes and merges in progress. They sync files while readers wait.
-    busy: AtomicU32,
     _lock: <FileDisk as Disk>::Lock,
+}
+
+struct Readers {
+    newest: Arc<Tables>,
+    /// The open views by their number, with their count.
+    views: BTreeMap<SeqNo, usize>,
+}
+
+/// Our own list of tables. The engine locks its list while it syncs and deletes files, so reads of single rows avoid that one.
+struct Tables {
+    /// They have all writes with lower numbers.
+    number: SeqNo,
+    /// The newest run first. The tables of a run are sorted and do not overlap.
+    runs: Vec<Vec<Table>>,
 }
 
 /// A view of the store on disk. While it exists, merges keep the rows that it sees.
 pub struct EngineView {
     engine: Arc<Engine>,
-    number: SeqNo,
+    tables: Arc<Tables>,
 }
 
 /// Ends the merge that is in progress.
@@ -116,6 +129,9 @@ impl EngineStore {
         let (next_write, next_number) = (SequenceNumberCounter::new(1), SequenceNumberCounter::new(1));
         let tree = Config::new(folder, next_write.clone(), next_number.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes.0)))
+            // The cache refuses large blocks, the more cores the sooner. Each read would load a whole index again.
+            .index_block_partitioning_policy(PinningPolicy::all(true))
+            .filter_block_partitioning_policy(PinningPolicy::all(true))
             .with_compaction_filter_factory(Some(Arc::new(MergeWatch { stop: stop.clone(), writeback: Writeback::new(folder) })))
             .open()
             .map_err(|error| store_error("opening", error))?;
@@ -130,12 +146,11 @@ impl EngineStore {
         Ok(EngineStore(Arc::new(Engine {
             listed: Mutex::new(listed),
             unfinished: RwLock::default(),
+            readers: Mutex::new(Readers { newest: Tables::of(&tree, next_number.get()), views: BTreeMap::new() }),
             tree,
             next_number,
-            views: Mutex::default(),
             merging: Mutex::default(),
             stop,
-            busy: AtomicU32::new(0),
             _lock: lock,
         })))
     }
@@ -160,10 +175,21 @@ impl EngineStore {
 }
 
 impl Engine {
-    /// The oldest view sees the writes before this number.
+    /// Present and future views see at least the writes before this number.
     fn oldest_number(&self) -> SeqNo {
-        let views = lock(&self.views);
-        views.keys().next().copied().unwrap_or_else(|| self.next_number.get())
+        let readers = lock(&self.readers);
+        readers.views.keys().next().copied().unwrap_or(readers.newest.number)
+    }
+
+    /// Shows readers the result of a write or a merge.
+    fn publish(&self) {
+        // With this lock, an older list cannot replace a newer one.
+        let mut listed = lock(&self.listed);
+        let tables = Tables::of(&self.tree, self.next_number.get());
+        listed.extend(tables.runs.iter().flatten().map(Table::id));
+        let old = std::mem::replace(&mut lock(&self.readers).newest, tables);
+        // This may delete files, so readers must not wait for it.
+        drop(old);
     }
 
     fn error(&self, attempted: &str, error: lsm_tree::Error) -> StoreError {
@@ -190,10 +216,9 @@ impl Engine {
     /// Runs a write or a merge. If it fails, deletes the tables that it has not finished.
     fn change_tables<T>(&self, change: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
         let result = {
-            let _busy = Busy::new(&self.busy);
             let _unfinished = self.unfinished.read().expect("no thread panics with this lock");
             let result = change();
-            lock(&self.listed).extend(self.tree.current_version().iter_tables().map(Table::id));
+            self.publish();
             result
         };
         // If another change is in progress, it does this when it ends.
@@ -230,7 +255,8 @@ impl StateStore for EngineStore {
     type View = EngineView;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.0.tree.get(key, SeqNo::MAX).map(|value| value.map(Bytes::from)).map_err(|error| store_error("reading a row", error))
+        let tables = Arc::clone(&lock(&self.0.readers).newest);
+        tables.get(key)
     }
 
     fn write(&self, mut batch: WriteBatch) -> Result<(), StoreError> {
@@ -274,10 +300,6 @@ impl StateStore for EngineStore {
         FileDisk::read_only(&self.0.tree.tree_config().path).space().is_none_or(|(free, _)| free >= bytes as u64)
     }
 
-    fn may_block(&self, _key: impl FnOnce() -> Vec<u8>) -> bool {
-        self.0.busy.load(Ordering::Relaxed) > 0
-    }
-
     fn merge(&self) -> Result<bool, StoreError> {
         let engine = &*self.0;
         let _merging = lock(&engine.merging);
@@ -303,46 +325,45 @@ impl StateStore for EngineStore {
     }
 
     fn view(&self) -> Result<EngineView, StoreError> {
-        let mut views = lock(&self.0.views);
-        let number = self.0.next_number.get();
-        *views.entry(number).or_default() += 1;
-        Ok(EngineView { engine: Arc::clone(&self.0), number })
+        let mut readers = lock(&self.0.readers);
+        let tables = Arc::clone(&readers.newest);
+        *readers.views.entry(tables.number).or_default() += 1;
+        Ok(EngineView { engine: Arc::clone(&self.0), tables })
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.0.tree.disk_space()
+        lock(&self.0.readers).newest.runs.iter().flatten().map(|table| table.metadata.file_size).sum()
     }
 }
 
 impl Drop for EngineView {
     fn drop(&mut self) {
-        let mut views = lock(&self.engine.views);
-        let count = views.get_mut(&self.number).expect("each view is counted");
+        let views = &mut lock(&self.engine.readers).views;
+        let count = views.get_mut(&self.tables.number).expect("each view is counted");
         *count -= 1;
         if *count == 0 {
-            views.remove(&self.number);
+            views.remove(&self.tables.number);
         }
     }
 }
 
 impl StoreView for EngineView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.engine.tree.get(key, self.number).map_err(|error| store_error("reading a row", error))?;
-        Ok(value.map(Bytes::from))
+        self.tables.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
         if from >= to {
             return Ok(());
         }
-        visit_rows(self.engine.tree.range(from..to, self.number, None), visit)
+        visit_rows(self.engine.tree.range(from..to, self.tables.number, None), visit)
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
         if from >= to {
             return Ok(());
         }
-        visit_rows(self.engine.tree.range(from..to, self.number, None).rev(), visit)
+        visit_rows(self.engine.tree.range(from..to, self.tables.number, None).rev(), visit)
     }
 }
 
@@ -356,19 +377,24 @@ fn visit_rows(rows: impl Iterator<Item = impl Guard>, visit: RowVisitor<'_>) -> 
     Ok(())
 }
 
-/// Counts a write or a merge until it is dropped.
-struct Busy<'a>(&'a AtomicU32);
-
-impl Busy<'_> {
-    fn new(count: &AtomicU32) -> Busy<'_> {
-        count.fetch_add(1, Ordering::Relaxed);
-        Busy(count)
+impl Tables {
+    fn of(tree: &AnyTree, number: SeqNo) -> Arc<Tables> {
+        let runs = tree.current_version().iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
+        Arc::new(Tables { number, runs })
     }
-}
 
-impl Drop for Busy<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+    /// The engine's memtable is always empty, so the tables have all rows.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let hash = standard_bloom::Builder::get_hash(key);
+        for run in &self.runs {
+            let table = run.get(run.partition_point(|table| **table.metadata.key_range.max() < *key));
+            if let Some(table) = table.filter(|table| **table.metadata.key_range.min() <= *key)
+                && let Some(row) = table.get(key, self.number, hash).map_err(|error| store_error("reading a row", error))?
+            {
+                return Ok((!row.is_tombstone()).then(|| row.value.into()));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -504,6 +530,16 @@ mod tests {
     #![expect(clippy::disallowed_methods, reason = "the engine uses real files")]
 
     use super::*;
+
+    #[test]
+    fn get_does_not_wait_for_the_lock_of_the_engine() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
+        store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
+        let _syncing = store.0.tree.get_version_history_lock();
+        assert_eq!(store.get(b"k").expect("no fault"), Some("v".into()));
+        assert_eq!(store.view().and_then(|view| view.get(b"k")).expect("no fault"), Some("v".into()));
+    }
 
     #[test]
     fn full_disk_is_an_error_if_the_new_list_of_tables_is_in_force() {

@@ -108,11 +108,6 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         true
     }
 
-    /// Whether reading this row now may have to wait for a sync.
-    fn may_block(&self, _key: impl FnOnce() -> Vec<u8>) -> bool {
-        false
-    }
-
     /// Does a part of the work that keeps reads fast. Returns whether there may be more of it.
     fn merge(&self) -> Result<bool, StoreError> {
         Ok(false)

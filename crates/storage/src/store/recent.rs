@@ -29,7 +29,7 @@ const CHECKPOINT_BYTES: usize = 96 << 20;
 const RECENT_BYTES_MAX: usize = 128 << 20;
 /// Memory of a row beside its key and value.
 const ROW_OVERHEAD: usize = 250;
-const LEAF_ROWS_MAX: usize = 64;
+const LEAF_ROWS_MAX: usize = 32;
 
 /// Clones share the store.
 #[derive(Clone, Debug)]
@@ -105,22 +105,29 @@ type Prefix = [u8; GENERATION_PREFIX_BYTES];
 #[derive(Clone, Debug, Default)]
 struct Part(Arc<Vec<Leaf>>);
 
-type Leaf = Arc<Vec<Row>>;
+#[derive(Clone, Debug)]
+struct Leaf {
+    /// Of the first row, so that a search reads only the leaf that it finds.
+    start: Start,
+    rows: Arc<Vec<Row>>,
+}
 
 #[derive(Clone, Debug)]
 struct Row {
-    /// The start of the key after the part's prefix. It decides most comparisons, without reading the key.
-    start: u128,
+    start: Start,
     write: RowWrite,
 }
 
-fn start_of(key: &[u8]) -> u128 {
+/// The start of a key after the part's prefix. It decides most comparisons, without reading the key.
+type Start = (u128, u128);
+
+fn start_of(key: &[u8]) -> Start {
     let shared = if key[0] == TABLE_DATA { GENERATION_PREFIX_BYTES } else { 1 };
     let rest = key.get(shared..).unwrap_or_default();
-    let mut start = [0; size_of::<u128>()];
-    let known = rest.len().min(start.len());
-    start[..known].copy_from_slice(&rest[..known]);
-    u128::from_be_bytes(start)
+    let mut start = [[0; size_of::<u128>()]; 2];
+    let known = rest.len().min(size_of::<Start>());
+    start.as_flattened_mut()[..known].copy_from_slice(&rest[..known]);
+    (u128::from_be_bytes(start[0]), u128::from_be_bytes(start[1]))
 }
 
 fn prefix_of(key: &[u8]) -> Prefix {
@@ -145,45 +152,56 @@ impl Rows {
 }
 
 impl Row {
-    fn compare(&self, start: u128, key: &[u8]) -> Ordering {
+    fn compare(&self, start: Start, key: &[u8]) -> Ordering {
         self.start.cmp(&start).then_with(|| self.write.key[..].cmp(key))
     }
 }
 
+impl Leaf {
+    fn new(rows: Vec<Row>) -> Leaf {
+        Leaf { start: rows[0].start, rows: Arc::new(rows) }
+    }
+
+    fn first_key(&self) -> &[u8] {
+        &self.rows[0].write.key
+    }
+}
+
 impl Part {
+    /// The position of the leaf that a key belongs in.
+    fn find(&self, start: Start, key: &[u8]) -> usize {
+        self.0.partition_point(|leaf| leaf.start.cmp(&start).then_with(|| leaf.first_key().cmp(key)).is_le()).saturating_sub(1)
+    }
+
     fn get(&self, key: &[u8]) -> Option<&RowWrite> {
         let start = start_of(key);
-        let leaf = self.0.partition_point(|leaf| leaf[0].compare(start, key).is_le()).checked_sub(1)?;
-        let leaf = &self.0[leaf];
-        leaf.binary_search_by(|row| row.compare(start, key)).ok().map(|at| &leaf[at].write)
+        let rows = &self.0.get(self.find(start, key))?.rows;
+        rows.binary_search_by(|row| row.compare(start, key)).ok().map(|at| &rows[at].write)
     }
 
     fn insert(&mut self, write: RowWrite) {
         let row = Row { start: start_of(&write.key), write };
+        let number = self.find(row.start, &row.write.key);
         let leaves = Arc::make_mut(&mut self.0);
-        if leaves.is_empty() {
-            return leaves.push(Arc::new(vec![row]));
+        let Some(leaf) = leaves.get_mut(number) else { return leaves.push(Leaf::new(vec![row])) };
+        leaf.start = leaf.start.min(row.start);
+        let rows = Arc::make_mut(&mut leaf.rows);
+        match rows.binary_search_by(|other| other.compare(row.start, &row.write.key)) {
+            Ok(at) => rows[at] = row,
+            Err(at) => rows.insert(at, row),
         }
-        let number = leaves.partition_point(|leaf| leaf[0].compare(row.start, &row.write.key).is_le()).saturating_sub(1);
-        let leaf = Arc::make_mut(&mut leaves[number]);
-        match leaf.binary_search_by(|other| other.compare(row.start, &row.write.key)) {
-            Ok(at) => leaf[at] = row,
-            Err(at) => {
-                leaf.insert(at, row);
-                if leaf.len() > LEAF_ROWS_MAX {
-                    let upper = leaf.split_off(LEAF_ROWS_MAX / 2);
-                    leaves.insert(number + 1, Arc::new(upper));
-                }
-            }
+        if rows.len() == LEAF_ROWS_MAX {
+            let upper = rows.split_off(LEAF_ROWS_MAX / 2);
+            leaves.insert(number + 1, Leaf::new(upper));
         }
     }
 
     fn range<'a>(&'a self, from: &'a [u8], to: &'a [u8]) -> impl DoubleEndedIterator<Item = &'a RowWrite> {
-        let first = self.0.partition_point(|leaf| leaf[0].write.key <= from).saturating_sub(1);
-        let end = self.0.partition_point(|leaf| leaf[0].write.key < to).max(first);
-        self.0[first..end].iter().flat_map(move |leaf| {
-            let first = leaf.partition_point(|row| row.write.key < from);
-            leaf[first..leaf.partition_point(|row| row.write.key < to).max(first)].iter().map(|row| &row.write)
+        let first = self.0.partition_point(|leaf| leaf.first_key() <= from).saturating_sub(1);
+        let end = self.0.partition_point(|leaf| leaf.first_key() < to).max(first);
+        self.0[first..end].iter().flat_map(move |Leaf { rows, .. }| {
+            let first = rows.partition_point(|row| row.write.key < from);
+            rows[first..rows.partition_point(|row| row.write.key < to).max(first)].iter().map(|row| &row.write)
         })
     }
 }
@@ -206,7 +224,7 @@ impl Layer {
     }
 
     fn rows(&self) -> impl Iterator<Item = &RowWrite> {
-        self.parts.values().flat_map(|part| part.0.iter().flat_map(|leaf| leaf.iter().map(|row| &row.write)))
+        self.parts.values().flat_map(|part| part.0.iter().flat_map(|leaf| leaf.rows.iter().map(|row| &row.write)))
     }
 }
 
@@ -238,8 +256,8 @@ impl<S: StateStore> RecentStore<S> {
         Ok(state)
     }
 
-    /// Begins a checkpoint, and returns its rows.
-    fn begin_checkpoint(&self) -> Result<Layer, StoreError> {
+    /// Begins a checkpoint, and returns its rows and those of the previous one.
+    fn begin_checkpoint(&self) -> Result<(Layer, Rows), StoreError> {
         let mut state = self.wait_for_checkpoint()?;
         let mut layers = self.change();
         if !self.engine.has_room(layers.recent.sorted.bytes) {
@@ -253,10 +271,7 @@ impl<S: StateStore> RecentStore<S> {
         let sorted = recent.sorted.clone();
         let old = std::mem::replace(&mut layers.written, recent);
         layers.is_writing = true;
-        drop(layers);
-        // Without the lock, because it takes long.
-        drop(old);
-        Ok(sorted)
+        Ok((sorted, old))
     }
 
     fn finish_checkpoint(&self, rows: &Layer) -> Result<(), StoreError> {
@@ -319,22 +334,18 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn begin_persist(&self) -> Result<Persist, StoreError> {
-        let (store, rows) = (self.clone(), self.begin_checkpoint()?);
-        Ok(Box::new(move || store.finish_checkpoint(&rows)))
+        let (store, (rows, old)) = (self.clone(), self.begin_checkpoint()?);
+        Ok(Box::new(move || {
+            // Freeing many rows takes too long for the apply thread.
+            drop(old);
+            store.finish_checkpoint(&rows)
+        }))
     }
 
     fn has_room(&self, bytes: usize) -> bool {
         let layers = self.read();
         let unwritten = if layers.is_writing { layers.written.sorted.bytes } else { 0 };
         self.engine.has_room(layers.recent.sorted.bytes + unwritten + bytes)
-    }
-
-    fn may_block(&self, key: impl FnOnce() -> Vec<u8>) -> bool {
-        self.engine.may_block(Vec::new) && {
-            let (key, layers) = (key(), self.read());
-            let hash = xxh3_64(&key);
-            layers.recent.get(&key, hash).or_else(|| layers.written.get(&key, hash)).is_none()
-        }
     }
 
     fn merge(&self) -> Result<bool, StoreError> {
