@@ -7,14 +7,9 @@ use flotilla_api::http::write_etag;
 use flotilla_api::{EXPIRES_HEADER, ErrorCode, LAG_HEADER, OUTCOME_HEADER, PROBLEM_CONTENT_TYPE, Problem};
 use flotilla_node::protocol::request::{Failure, FailureReason};
 use flotilla_types::{Outcome, Timestamp, Version};
-use hyper::header::{ALLOW, CONNECTION, CONTENT_TYPE, DATE, ETAG, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
+use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode};
-use std::io::Write;
 use std::rc::Rc;
-
-const OUTCOME: HeaderName = HeaderName::from_static(OUTCOME_HEADER);
-const LAG: HeaderName = HeaderName::from_static(LAG_HEADER);
-const EXPIRES: HeaderName = HeaderName::from_static(EXPIRES_HEADER);
 
 pub(super) struct Response {
     pub(super) status: StatusCode,
@@ -97,12 +92,15 @@ impl Response {
         for part in ["HTTP/1.1 ", self.status.as_str(), " ", reason, "\r\n"] {
             head.extend_from_slice(part.as_bytes());
         }
-        self.for_each_header(date, |name, value| {
-            for part in [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"] {
-                head.extend_from_slice(part);
-            }
-        });
-        write!(head, "content-length: {}\r\n\r\n", self.body.len()).expect("memory has no I/O errors");
+        let mut add = |name: &str, value: &[u8]| {
+            head.extend_from_slice(name.as_bytes());
+            head.extend_from_slice(b": ");
+            head.extend_from_slice(value);
+            head.extend_from_slice(b"\r\n");
+        };
+        self.for_each_header(date, &mut add);
+        add("content-length", itoa::Buffer::new().format(self.body.len()).as_bytes());
+        head.extend_from_slice(b"\r\n");
     }
 
     /// `headers` is empty: only its memory is reused.
@@ -114,7 +112,7 @@ impl Response {
     ) -> hyper::Response<ResponseBody> {
         debug_assert!(headers.is_empty());
         self.for_each_header(date, |name, value| {
-            headers.insert(name, value);
+            headers.insert(name, HeaderValue::from_bytes(value).expect("our headers are visible ASCII"));
         });
         let body = match self.stream {
             Some(first) => ResponseBody::stream(first, connection.clone()),
@@ -127,36 +125,37 @@ impl Response {
     }
 
     /// Calls `add` with each header, except for the framing of the body.
-    fn for_each_header(&self, date: &HeaderValue, mut add: impl FnMut(HeaderName, HeaderValue)) {
-        add(DATE, date.clone());
+    fn for_each_header(&self, date: &HeaderValue, mut add: impl FnMut(&'static str, &[u8])) {
+        let mut digits = itoa::Buffer::new();
+        add("date", date.as_bytes());
         if let Some(content_type) = self.content_type {
-            add(CONTENT_TYPE, HeaderValue::from_static(content_type));
+            add("content-type", content_type.as_bytes());
         }
         if let Some(version) = self.etag {
             let mut tag = Vec::with_capacity(22);
             write_etag(&mut tag, version);
-            add(ETAG, HeaderValue::from_maybe_shared(Bytes::from(tag)).expect("digits and quotes are visible ASCII"));
+            add("etag", &tag);
         }
         if let Some(deadline) = self.expires_at {
-            add(EXPIRES, HeaderValue::from(deadline.0));
+            add(EXPIRES_HEADER, digits.format(deadline.0).as_bytes());
         }
         if let Some(outcome) = self.outcome {
-            add(OUTCOME, HeaderValue::from_static(outcome.as_str()));
+            add(OUTCOME_HEADER, outcome.as_str().as_bytes());
         }
         if let Some(allow) = self.allow {
-            add(ALLOW, HeaderValue::from_static(allow));
+            add("allow", allow.as_bytes());
         }
         if let Some(lag_ms) = self.lag_ms {
-            add(LAG, HeaderValue::from(lag_ms));
+            add(LAG_HEADER, digits.format(lag_ms).as_bytes());
         }
         if let Some(seconds) = self.retry_after_seconds {
-            add(RETRY_AFTER, HeaderValue::from(seconds));
+            add("retry-after", digits.format(seconds).as_bytes());
         }
         for (name, value) in self.headers {
-            add(HeaderName::from_static(name), HeaderValue::from_static(value));
+            add(name, value.as_bytes());
         }
         if self.close {
-            add(CONNECTION, HeaderValue::from_static("close"));
+            add("connection", b"close");
         }
     }
 }
