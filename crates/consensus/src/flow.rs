@@ -8,9 +8,11 @@
 use crate::Group;
 use crate::entry_cache::entry_bytes;
 use crate::message::Message;
-use flotilla_types::ReplicaId;
+use flotilla_types::{NodeId, ReplicaId};
 use raft::{GetEntriesContext, ProgressState, StateRole};
 
+/// Deferring more bytes for a follower would save nothing: the cost per message no longer matters.
+const DEFERRED_BYTES_MAX: usize = 64 << 10;
 /// A larger entry is not resent while it may be in flight.
 const LARGE_ENTRY_BYTES: usize = 64 << 10;
 /// A replica that lacks this many entries or bytes has not caught up.
@@ -42,39 +44,89 @@ impl Group {
     }
 
     /// Closes a follower's window if the library could send more than `inflight_bytes_max`.
-    pub(crate) fn limit_window(&mut self, follower: u64) {
+    fn limit_window(&mut self, follower: u64) {
         let Some(matched) = self.raw.raft.prs().get(follower).map(|progress| progress.matched) else { return };
         let fits = self.bytes_after(matched) <= self.config.inflight_bytes_max;
         self.raw.raft.adjust_max_inflight_msgs(follower, if fits { self.config.inflight_messages_max } else { 0 });
     }
 
-    /// Sends an entry that was just appended to all followers whose window has room.
-    pub(crate) fn send_new_entry(&mut self) {
+    /// Sends an entry that was just appended. Defers it for the followers that the quorum does not need.
+    pub(crate) fn send_new_entry(&mut self, preferred: &[NodeId]) {
+        let quorum = (1..=preferred.len()).map(|count| &preferred[..count]).find(|nodes| self.can_commit_with(nodes));
+        let mut followers = std::mem::take(&mut self.deferred);
         let raft = &self.raw.raft;
-        let replicas: Vec<u64> = raft.prs().iter().map(|(replica, _)| *replica).filter(|replica| *replica != raft.id).collect();
-        for follower in replicas {
-            match self.raw.raft.prs().get(follower).map(|progress| progress.state) {
-                Some(ProgressState::Replicate) => self.send_entries(follower),
-                _ => self.raw.raft.send_append(follower),
+        followers.clear();
+        followers.extend(raft.prs().iter().map(|(replica, _)| *replica).filter(|replica| *replica != raft.id));
+        followers.retain(|&follower| {
+            let Some(next) = self.replicating(follower).map(|progress| progress.next_idx) else {
+                self.raw.raft.send_append(follower);
+                return false;
+            };
+            let is_spare = quorum.zip(self.membership.node_of(ReplicaId(follower))).is_some_and(|(nodes, node)| !nodes.contains(&node));
+            let may_wait = is_spare && self.bytes_after(next - 1) <= DEFERRED_BYTES_MAX;
+            if !may_wait {
+                self.send_entries(follower);
             }
+            may_wait
+        });
+        self.deferred = followers;
+    }
+
+    /// Whether this leader and the followers on `nodes` are a quorum that accepts entries now.
+    fn can_commit_with(&self, nodes: &[NodeId]) -> bool {
+        let accepts = |replica: ReplicaId| self.replicating(replica.0).is_some_and(|progress| !progress.is_paused());
+        self.membership.is_quorum(|replica, node| replica == self.replica() || (nodes.contains(&node) && accepts(replica)))
+    }
+
+    /// The progress of a follower that needs neither a probe nor a snapshot.
+    fn replicating(&self, follower: u64) -> Option<&raft::Progress> {
+        self.raw.raft.prs().get(follower).filter(|progress| progress.state == ProgressState::Replicate)
+    }
+
+    /// Whether a follower is left out while an entry from before the last tick still waits for its quorum.
+    pub fn needs_deferred(&self) -> bool {
+        !self.deferred.is_empty() && self.commit().0 < self.last_index_at_tick
+    }
+
+    /// Sends the entries that [`Group::propose_to`] deferred.
+    pub fn send_deferred(&mut self) {
+        while let Some(follower) = self.deferred.pop() {
+            self.send_entries(follower);
         }
+    }
+
+    /// The library follows each answer with all entries that the window allows, so the window is set first.
+    pub(crate) fn step_append_answer(&mut self, answer: Message) -> raft::Result<()> {
+        let follower = answer.from().0;
+        if self.deferred.contains(&follower) {
+            self.raw.raft.adjust_max_inflight_msgs(follower, 0);
+            let result = self.raw.step(answer.0);
+            self.limit_window(follower);
+            return result;
+        }
+        self.limit_window(follower);
+        let result = self.raw.step(answer.0);
+        self.send_entries(follower);
+        result
     }
 
     /// Sends entries to a follower until its window is full. An empty window has room for any
     /// entry.
-    pub(crate) fn send_entries(&mut self, follower: u64) {
+    fn send_entries(&mut self, follower: u64) {
         let (messages_max, bytes_max) = (self.config.inflight_messages_max, self.config.inflight_bytes_max);
         loop {
             let raft = &self.raw.raft;
             let Some(progress) = raft.prs().get(follower).filter(|_| raft.state == StateRole::Leader) else { return };
-            let (next, is_replicating) = (progress.next_idx, progress.state == ProgressState::Replicate);
+            let next = progress.next_idx;
+            if progress.state != ProgressState::Replicate || next > raft.raft_log.last_index() {
+                break;
+            }
             let (unsent, unanswered) = (self.bytes_after(next - 1), self.bytes_after(progress.matched));
             // If a follower lost acknowledged entries, `next` is below `matched`.
             let in_flight = unanswered.saturating_sub(unsent);
             let first = unsent - self.bytes_after(next);
             let message = first.max(self.config.message_bytes_max as usize).min(unsent);
-            let has_room = in_flight == 0 || in_flight + message <= bytes_max;
-            if !is_replicating || next > raft.raft_log.last_index() || !has_room {
+            if in_flight > 0 && in_flight + message > bytes_max {
                 break;
             }
             self.raw.raft.adjust_max_inflight_msgs(follower, messages_max);

@@ -17,7 +17,7 @@ use crate::snapshot::SnapshotMeta;
 use crate::status::RaftRole;
 use crate::{membership, validate};
 use bytes::Bytes;
-use flotilla_types::{Entry, EntryKind, HardState, LogIndex, Membership, MembershipChange, ReplicaId, Rng, Term};
+use flotilla_types::{Entry, EntryKind, HardState, LogIndex, Membership, MembershipChange, NodeId, ReplicaId, Rng, Term};
 use raft::eraftpb::{self, EntryType};
 use raft::{Changer, INVALID_ID, RaftState, RawNode, SnapshotStatus, StateRole};
 use std::collections::{BTreeMap, VecDeque};
@@ -57,6 +57,10 @@ pub struct Group {
     pub(crate) ticks: u64,
     /// Followers that answer but do not advance.
     pub(crate) stalled: BTreeMap<ReplicaId, Stalled>,
+    /// Followers whose new entries wait for [`Group::send_deferred`].
+    pub(crate) deferred: Vec<u64>,
+    /// The end of the leader's log at the last tick.
+    pub(crate) last_index_at_tick: u64,
 }
 
 impl Group {
@@ -111,6 +115,8 @@ impl Group {
             installing: VecDeque::new(),
             ticks: 0,
             stalled: BTreeMap::new(),
+            deferred: Vec::new(),
+            last_index_at_tick: 0,
         })
     }
 
@@ -123,10 +129,19 @@ impl Group {
         self.tick_with_timeout_factor(3);
     }
 
+    /// Counts ticks that the node slept through. A follower that heard its leader meanwhile skips
+    /// them, so sleep never shortens an election timeout.
+    pub fn add_missed_ticks(&mut self, count: usize) {
+        if count > 0 && (self.role() == RaftRole::Leader || self.raw.raft.election_elapsed > 0) {
+            (0..count).for_each(|_| self.tick());
+        }
+    }
+
     fn tick_with_timeout_factor(&mut self, factor: usize) {
         self.ticks += 1;
         if self.role() == RaftRole::Leader {
             let before = self.term_and_role();
+            self.last_index_at_tick = self.raw.raft.raft_log.last_index();
             self.raw.raft.tick();
             self.redraw_if_changed(before);
             return;
@@ -187,13 +202,7 @@ impl Group {
         let before = self.term_and_role();
         let (from, snapshot) = (message.from(), message.snapshot_meta());
         let is_append_answer = message.kind() == MessageKind::AppendAnswer;
-        if is_append_answer {
-            self.limit_window(from.0);
-        }
-        let result = self.raw.step(message.0);
-        if is_append_answer {
-            self.send_entries(from.0);
-        }
+        let result = if is_append_answer { self.step_append_answer(message) } else { self.raw.step(message.0) };
         self.redraw_if_changed(before);
         // The library uses the membership of a snapshot before the snapshot is installed.
         if let Some(meta) = snapshot
@@ -218,13 +227,20 @@ impl Group {
     /// Proposes `data` as one entry. If another entry is committed at the returned index, the
     /// proposal was lost.
     pub fn propose(&mut self, data: Bytes) -> Result<(Term, LogIndex), ProposeError> {
+        self.propose_to(data, &[])
+    }
+
+    /// Like [`Group::propose`], but sends the entry only to as many of the `preferred` nodes as a
+    /// quorum needs. The other followers get it with [`Group::send_deferred`]. If these nodes are
+    /// not enough, all followers get it now.
+    pub fn propose_to(&mut self, data: Bytes, preferred: &[NodeId]) -> Result<(Term, LogIndex), ProposeError> {
         self.check_may_propose()?;
         // The same as a step with `MsgPropose`, but without creating the message.
         let raft = &mut self.raw.raft;
         if !raft.append_entry(&mut [eraftpb::Entry { data, ..Default::default() }]) {
             return Err(ProposeError::TooMuchUncommitted);
         }
-        self.send_new_entry();
+        self.send_new_entry(preferred);
         Ok((self.term(), self.last_index()))
     }
 

@@ -17,6 +17,8 @@ pub struct NodeConfig {
     pub persist_bytes: usize,
     /// The longest time between two checkpoints if there is something to write.
     pub persist_interval: Duration,
+    /// From this load on, leaders defer entries for the followers that a quorum does not need.
+    pub busy_writes_per_tick: usize,
     pub snapshot_chunk_bytes: usize,
     /// Snapshots sent at the same time.
     pub transfers_max: usize,
@@ -44,6 +46,7 @@ impl Default for NodeConfig {
             log_keep_bytes: 64 << 20,
             persist_bytes: 64 << 20,
             persist_interval: Duration::from_secs(600),
+            busy_writes_per_tick: 32,
             snapshot_chunk_bytes: 256 << 10,
             transfers_max: 4,
             scrub_bytes_per_second: 8 << 20,

@@ -33,6 +33,8 @@ use std::time::Duration;
 pub const TICK: Duration = Duration::from_millis(30);
 /// A process that has handled no event for this long was paused or starved. It still has to read the messages that arrived meanwhile.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// After this time with only heartbeats and reports, a node wakes up once per heartbeat instead of once per tick.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// How often the node compares its groups with the control state.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(100);
 /// How often each node reports, and the control group's leader plans.
@@ -51,6 +53,10 @@ pub struct Node {
     shards: Shards,
     cluster: Cluster,
     next_tick: Instant,
+    /// The node is idle after this time, unless something happens.
+    busy_until: Instant,
+    /// Ticks from `next_tick` on that the idle node sleeps through.
+    idle_ticks: u32,
     next_reconcile: Instant,
     next_report: Instant,
     /// Another node has asked for a report.
@@ -90,6 +96,8 @@ impl Node {
             shards: Shards::start(recovered, stored, rng, &cx, &mut turn)?,
             cluster: Cluster::new(now.instant),
             next_tick: now.instant + TICK,
+            busy_until: now.instant + IDLE_AFTER,
+            idle_ticks: 0,
             next_reconcile: now.instant,
             next_report: now.instant,
             report_is_due: false,
@@ -111,7 +119,7 @@ impl Node {
     // ---- events ----
 
     fn set_time(&mut self, now: Now) {
-        if now.instant.saturating_since(self.cx.now.instant) >= PAUSE_MIN {
+        if now.instant.saturating_since(self.cx.now.instant) >= PAUSE_MIN + TICK * self.idle_ticks {
             self.cx.awake_since = now.instant;
             self.cx.peers.handle_pause(now.instant);
         }
@@ -121,6 +129,13 @@ impl Node {
     /// Handles an event. Its effects come with the next [`Node::flush`].
     pub fn handle(&mut self, event: Event, now: Now) {
         self.set_time(now);
+        self.busy_until = self.busy_until.max(match &event {
+            Event::Timer => Instant::ZERO,
+            Event::Messages { messages, .. } if messages.iter().all(PeerMessage::is_periodic) => Instant::ZERO,
+            // Ticks enforce the deadline.
+            Event::Request { expires, .. } => *expires + IDLE_AFTER,
+            _ => now.instant + IDLE_AFTER,
+        });
         let Node { cx, turn, shards, cluster, .. } = self;
         match event {
             Event::Request { ticket, request, expires } => self.handle_request(Waiter { to: ReplyTo::Local(ticket), expires }, request),
@@ -231,7 +246,11 @@ impl Node {
 
     /// Passes the follow-ups of the last call to their parts. Each one is complete, with its own follow-ups, before the next one.
     fn deliver(&mut self) {
-        for follow_up in std::mem::take(&mut self.turn.follow_ups) {
+        if self.turn.follow_ups.is_empty() {
+            return;
+        }
+        let mut follow_ups = std::mem::take(&mut self.turn.follow_ups);
+        for follow_up in follow_ups.drain(..) {
             let Node { cx, turn, router, shards, cluster, .. } = self;
             match follow_up {
                 FollowUp::Serve(served) => match served.request {
@@ -259,6 +278,8 @@ impl Node {
             }
             self.deliver();
         }
+        // Most requests have a follow-up, so the memory is reused.
+        self.turn.follow_ups = follow_ups;
     }
 
     // ---- the control state ----
@@ -350,15 +371,17 @@ impl Node {
         if now < self.next_tick {
             return;
         }
-        // At most one tick per turn: after a pause, the waiting events come first, and missed ticks are dropped.
-        self.next_tick = (self.next_tick + TICK).max(now + TICK / 2);
+        // Only ticks of a planned sleep count. After a pause, the waiting events come first, and missed ticks are dropped.
+        let missed = (now.saturating_since(self.next_tick).as_nanos() / TICK.as_nanos()).min(self.idle_ticks.into()) as u32;
+        self.next_tick = (self.next_tick + TICK * (missed + 1)).max(now + TICK / 2);
         self.watch_own_health();
         if std::mem::take(&mut self.report_is_due) {
             self.report();
         }
         self.answer_status_requests();
         let Node { cx, turn, router, shards, .. } = self;
-        shards.tick(cx, turn);
+        shards.tick(missed as usize, cx, turn);
+        self.idle_ticks = if now > self.busy_until { shards.idle_ticks(cx) as u32 } else { 0 };
         router.tick(&|group| shards.local(group), cx, turn);
         cx.peers.advance_time(&cx.control, cx.now);
         if shards.is_heartbeat_tick(cx) {
@@ -421,8 +444,12 @@ impl Node {
 
     fn watch_own_health(&mut self) {
         let Node { cx, turn, shards, .. } = self;
-        let signs =
-            Signs { oldest_log_job: shards.oldest_log_job(), has_full_disk: shards.has_full_disk(), is_shutting_down: cx.is_shutting_down };
+        let signs = Signs {
+            planned_sleep: TICK * self.idle_ticks,
+            oldest_log_job: shards.oldest_log_job(),
+            has_full_disk: shards.has_full_disk(),
+            is_shutting_down: cx.is_shutting_down,
+        };
         cx.peers.watch_own_health(signs, &mut turn.effects, cx.now);
     }
 
@@ -455,7 +482,7 @@ impl Node {
 
     /// When [`Event::Timer`] is due.
     pub fn next_timer(&self) -> Instant {
-        self.next_tick
+        if self.cx.now.instant > self.busy_until { self.next_tick + TICK * self.idle_ticks } else { self.next_tick }
     }
 
     pub fn id(&self) -> NodeId {

@@ -45,10 +45,11 @@ impl World {
         let host = &mut self.hosts[number];
         let (clock, incarnation) = (host.clock, host.incarnation);
         let Some(running) = host.running() else { return };
-        if running.timer_scheduled > now {
+        // An event that wakes an idle node makes the timer earlier.
+        let at = clock.when(running.node.next_timer()).max(Moment(now.0 + 1));
+        if now < running.timer_scheduled && running.timer_scheduled <= at {
             return;
         }
-        let at = clock.when(running.node.next_timer()).max(Moment(now.0 + 1));
         running.timer_scheduled = at;
         self.queue.push(at, SimEvent::Timer(number, incarnation));
     }

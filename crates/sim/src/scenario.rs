@@ -179,6 +179,8 @@ impl Scenario {
             _ => 15,
         };
         scenario.workload.ttl_percent = if matches!(family, Family::Mixed | Family::Retries) { 12 } else { 0 };
+        // Simulated clients are slow, so a node counts as busy much earlier.
+        scenario.node.busy_writes_per_tick = rng.below(3) as usize;
         scenario
     }
 

@@ -7,8 +7,8 @@ use crate::report::Report;
 use flotilla::process_cpu::processor_times;
 use std::time::{Duration, Instant};
 
-/// Work that remains from the start of the nodes.
-const START_TIME: Duration = Duration::from_secs(3);
+/// Nodes become idle two seconds after the deadline of their last request.
+const START_TIME: Duration = Duration::from_secs(13);
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&context.binary, loopback_specs(&context.directory, context.options.nodes)?).await?;

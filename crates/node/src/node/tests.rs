@@ -208,3 +208,17 @@ fn identity_is_saved_if_only_voter_changes() {
     assert!(!saves_identity(false));
     assert!(saves_identity(true));
 }
+
+#[test]
+fn idle_node_sleeps_until_the_heartbeat_or_a_request() {
+    let mut alone = Alone::start();
+    // Late timers are not pauses, although the gaps between them are long enough.
+    for late_ms in [0, 400, 400, 0] {
+        alone.now.instant = alone.node.next_timer() + Duration::from_millis(late_ms);
+        alone.node.handle(Event::Timer, alone.now);
+        alone.run();
+    }
+    assert_eq!(alone.node.next_timer(), alone.now.instant + 7 * TICK);
+    alone.ask(get());
+    assert_eq!(alone.node.next_timer(), alone.now.instant + TICK);
+}

@@ -32,6 +32,8 @@ const FRESH_TIME: Duration = Duration::from_secs(3);
 pub(crate) struct Signs {
     /// The number of the oldest log job that is not synced.
     pub(crate) oldest_log_job: Option<u64>,
+    /// The idle node delayed its timer by this time, which is not a pause.
+    pub(crate) planned_sleep: Duration,
     pub(crate) has_full_disk: bool,
     pub(crate) is_shutting_down: bool,
 }
@@ -85,6 +87,7 @@ impl LeaderEligibility {
 
     /// Checks the signs. Returns why this node should not lead before, and whether the peers must be notified of the present reason.
     pub(super) fn watch(&mut self, signs: Signs, offset_ms: Option<i64>, now: Instant) -> (Option<DegradedReason>, bool) {
+        self.last_timer = self.last_timer + signs.planned_sleep;
         self.note(signs.oldest_log_job, now);
         self.note_clock(offset_ms, now);
         let reason = match signs {

@@ -221,6 +221,16 @@ pub enum Channel {
 }
 
 impl PeerMessage {
+    /// Whether nodes also send it when nothing happens.
+    pub(crate) fn is_periodic(&self) -> bool {
+        match self {
+            PeerMessage::Raft { message, .. } => matches!(message.kind(), MessageKind::Heartbeat | MessageKind::HeartbeatAnswer),
+            PeerMessage::LeaderCommits(_) | PeerMessage::LeaderCommitsSeen { .. } | PeerMessage::Clock { .. } => true,
+            PeerMessage::Report(_) | PeerMessage::ControlEpoch { .. } => true,
+            _ => false,
+        }
+    }
+
     pub fn channel(&self) -> Channel {
         match self {
             PeerMessage::SnapshotChunk { .. } => Channel::Bulk,

@@ -29,6 +29,11 @@ impl Expiry {
         self.proposed = None;
     }
 
+    /// Whether a key may have expired at this time.
+    pub(super) fn is_due(&self, time: Timestamp) -> bool {
+        self.due.is_some_and(|due| due <= time.max(self.clock))
+    }
+
     pub(super) fn take_applied(&mut self, applied: &GroupApplied) {
         self.clock = applied.clock;
         if let Some(deadline) = applied.deadline {
@@ -48,8 +53,7 @@ impl Shards {
         for (group, replica) in &mut self.replicas {
             let expiry = &mut replica.expiry;
             let is_idle = !expiry.is_finding && expiry.proposed.is_none();
-            let is_due = expiry.due.is_some_and(|due| due <= wall.max(expiry.clock));
-            if is_idle && is_due && *group != GroupId::CONTROL && replica.group.serves_reads() && replica.install.is_none() {
+            if is_idle && expiry.is_due(wall) && *group != GroupId::CONTROL && replica.group.serves_reads() && replica.install.is_none() {
                 expiry.is_finding = true;
                 turn.effects.store.push(StoreJob::FindExpired { replica: replica.key, clock: wall });
             }

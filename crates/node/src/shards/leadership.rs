@@ -6,7 +6,7 @@ use crate::cluster_health::{JOIN_TIME, names};
 use crate::effect::Notice;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_consensus::RaftRole;
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaId};
+use flotilla_types::{GroupId, Instant, NodeId, ReplicaId, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ const CAMPAIGN_TIME_MAX: Duration = Duration::from_secs(2);
 /// Groups without a leader for this long are logged. By then, leaders have noticed too that they lost their quorum, so one line has all
 /// groups.
 const OUTAGE_TIME: Duration = Duration::from_secs(4);
+/// A node does not sleep if a key expires within this time.
+const EXPIRY_SOON_MS: u64 = 1_000;
 
 impl Replica {
     /// Forgets the leader if its process has ended, and returns its node. A replica with a leader grants no votes.
@@ -157,13 +159,23 @@ impl Shards {
         self.ticks.is_multiple_of(cx.config.group.heartbeat_ticks)
     }
 
+    /// The ticks that an idle node may sleep through: those before the next heartbeat, if all is well and no key expires.
+    pub(crate) fn idle_ticks(&self, cx: &Context) -> usize {
+        let interval = cx.config.group.heartbeat_ticks;
+        let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
+        let expires = |replica: &Replica| replica.expiry.is_due(soon) && replica.is_leader() && replica.key.group != GroupId::CONTROL;
+        let needs_ticks = self.replicas.values().any(|replica| replica.leaderless_since.is_some() || expires(replica));
+        if needs_ticks || cx.peers.degraded(cx.me, cx.now.instant).is_some() { 0 } else { interval - 1 - self.ticks % interval }
+    }
+
     /// One tick for each replica. On a degraded node, they campaign later if another node can lead.
-    pub(super) fn tick_replicas(&mut self, cx: &Context) {
+    pub(super) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
         self.proposed_bytes = 0;
         let others = cx.peers.degraded(cx.me, cx.now.instant).map(|_| cx.peers.able_to_lead(cx.now.instant));
         for (group, replica) in &mut self.replicas {
             self.proposed_bytes += replica.clients.proposed_bytes();
             let yields = others.as_ref().is_some_and(|able| replica.group.membership().voters.values().any(|node| able.contains(node)));
+            replica.group.add_missed_ticks(missed);
             match replica.ticks_to_skip.checked_sub(1) {
                 Some(left) => replica.ticks_to_skip = left,
                 None if yields => replica.group.tick_patiently(),
@@ -259,6 +271,7 @@ impl Shards {
     pub(crate) fn handle_link_down(&mut self, peer: NodeId, refused: bool, cx: &Context, turn: &mut Turn) {
         self.drop_transfers_to(peer, turn);
         self.scans.drop_for(peer);
+        self.send_deferred();
         for replica in self.replicas.values_mut() {
             if let Some(there) = replica.group.membership().replica_on(peer)
                 && replica.is_leader()

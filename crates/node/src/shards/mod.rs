@@ -8,6 +8,7 @@
 //! | `replica`, `clients` | one member of a Raft group, and the clients that wait for it |
 //! | `requests`, `writes`, `reads`, `scan` | requests of clients |
 //! | `raft` | passes what Raft has ready to the log, to other nodes and to the apply thread |
+//! | `fast_followers` | the followers that a busy leader sends entries to first |
 //! | `log_queue`, `apply_queue` | work for the log and apply threads |
 //! | `snapshot_sender`, `snapshot_receiver` | snapshots for replicas that lack purged entries |
 //! | `membership`, `leadership` | the desired members and leaders of each group |
@@ -20,6 +21,7 @@ mod clients;
 mod damage;
 mod divergence;
 mod expiry;
+mod fast_followers;
 mod lag;
 mod leadership;
 mod log_queue;
@@ -50,6 +52,7 @@ use crate::turn::{Context, ScanPartRequest, Turn};
 use apply_queue::ApplyQueue;
 use bytes::Bytes;
 use damage::Damaged;
+use fast_followers::FastFollowers;
 use flotilla_consensus::{Group, GroupConfig, ReadConfirm, ReadConfirmed, Restored};
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, PlantedFault, ReplicaId, ReplicaKey, Rng, Term};
@@ -67,7 +70,8 @@ use std::time::Duration;
 /// A replica without a leader for this long asks whether it was removed: 10 election timeouts.
 const ORPHAN_AFTER: Duration = Duration::from_secs(12);
 
-type Replicas = BTreeMap<GroupId, Replica>;
+/// Boxed, so that a lookup touches little memory.
+type Replicas = BTreeMap<GroupId, Box<Replica>>;
 
 /// The replicas on this node, and their work for the log and apply threads.
 pub(crate) struct Shards {
@@ -78,6 +82,9 @@ pub(crate) struct Shards {
     may_hide_replicas: bool,
     /// Groups that may have something to propose or to send.
     dirty: BTreeSet<GroupId>,
+    fast_followers: FastFollowers,
+    /// Groups whose writes wait for a sync of the log.
+    waiting: BTreeSet<GroupId>,
     rng: Rng,
     log: LogQueue,
     apply: ApplyQueue,
@@ -98,8 +105,6 @@ pub(crate) struct Shards {
     disk_is_low: bool,
     /// The log waits for space: nothing is proposed.
     log_is_full: bool,
-    /// Writes wait for a sync of the log.
-    proposals_wait: bool,
     /// Bytes of writes that were proposed here and are not applied yet, as of the last tick and since.
     proposed_bytes: usize,
     unapplied_bytes: usize,
@@ -141,9 +146,11 @@ impl Shards {
         }
     }
 
-    pub(crate) fn tick(&mut self, cx: &Context, turn: &mut Turn) {
-        self.ticks += 1;
-        self.tick_replicas(cx);
+    /// `missed`: ticks before this one that the idle node slept through.
+    pub(crate) fn tick(&mut self, missed: usize, cx: &Context, turn: &mut Turn) {
+        self.ticks += missed + 1;
+        self.tick_fast_followers(cx);
+        self.tick_replicas(missed, cx);
         self.send_commits(cx, turn);
         self.has_caught_up = self.has_caught_up(cx);
         self.apply.release_all();
@@ -233,7 +240,7 @@ impl Shards {
     // ---- reads and scans ----
 
     pub(crate) fn handle_read_confirm(&self, from: NodeId, question: &ReadConfirm, turn: &mut Turn) {
-        let answer = question.answer(|group, term| self.replicas.get(&group).and_then(Replica::voter_term) == Some(term));
+        let answer = question.answer(|group, term| self.replicas.get(&group).and_then(|replica| replica.voter_term()) == Some(term));
         turn.send(from, PeerMessage::ReadConfirmed(answer));
     }
 
@@ -300,7 +307,7 @@ impl Shards {
         let group = Group::new(config, restored, self.rng.fork()).expect("an empty replica is consistent");
         let mut replica = Replica::new(key, group, cx.now.instant);
         replica.synced_wait = self.log.next_job();
-        self.replicas.insert(key.group, replica);
+        self.replicas.insert(key.group, Box::new(replica));
         turn.effects.store.push(StoreJob::Create { replica: key, state: Box::new(state) });
     }
 

@@ -9,7 +9,7 @@ use super::snapshot_receiver::Install;
 use crate::effect::{Notice, StoreJob};
 use crate::protocol::message::PeerMessage;
 use crate::turn::{Context, Turn};
-use flotilla_consensus::{Message, Ready, StepError};
+use flotilla_consensus::{Message, MessageKind, Ready, StepError};
 use flotilla_storage::log::{InstallPhase, LogRecord};
 use flotilla_types::{GroupId, LogIndex, NodeId, PlantedFault, ReplicaKey};
 use std::collections::BTreeMap;
@@ -83,9 +83,7 @@ impl Shards {
 
     pub(crate) fn handle_log_synced(&mut self, job: u64, cx: &Context, turn: &mut Turn) {
         self.log_is_full = false;
-        if std::mem::take(&mut self.proposals_wait) {
-            self.dirty.extend(self.replicas.iter().filter(|(_, replica)| replica.clients.has_pending()).map(|(group, _)| *group));
-        }
+        self.dirty.append(&mut self.waiting);
         for Held { replica: key, number, messages, install } in self.log.handle_synced(job) {
             let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { continue };
             match install {
@@ -144,7 +142,8 @@ impl Shards {
         if candidate_end.is_some() {
             replica.forget_dead_leader(cx);
         }
-        let (sender, term) = (message.from(), message.term());
+        let (sender, term, commit) = (message.from(), message.term(), replica.group.commit());
+        let is_ack = message.kind() == MessageKind::AppendAnswer;
         let sent_after = cx.peers.sent_after(from);
         match replica.group.step(message) {
             // A voter that already takes part in a later election does not confirm this leader.
@@ -155,9 +154,12 @@ impl Shards {
         if replica.has_work() {
             self.dirty.insert(group);
         }
+        if is_ack && replica.group.progress(sender).is_some_and(|progress| progress.matched > commit) {
+            self.fast_followers.note_needed_ack(from);
+        }
         // It refuses the candidate, which lacks some of its entries. Without a third voter, no other can win.
-        let replica = self.replicas.get_mut(&group).filter(|replica| replica.group.leader().is_none());
-        if let Some((replica, end)) = replica.zip(candidate_end)
+        if let Some(end) = candidate_end
+            && replica.group.leader().is_none()
             && end < replica.group.end()
             && cx.peers.degraded(cx.me, cx.now.instant).is_none()
         {

@@ -47,7 +47,8 @@ impl Shards {
             ticks: 0,
             disk_is_low: false,
             log_is_full: false,
-            proposals_wait: false,
+            fast_followers: Default::default(),
+            waiting: Default::default(),
             proposed_bytes: 0,
             unapplied_bytes: 0,
             applied_bytes: 0,
@@ -177,7 +178,7 @@ impl Shards {
         replica.keys = state.keys;
         replica.bytes = state.bytes;
         self.dirty.insert(key.group);
-        self.replicas.insert(key.group, replica);
+        self.replicas.insert(key.group, Box::new(replica));
         Ok(())
     }
 }

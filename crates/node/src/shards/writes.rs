@@ -22,25 +22,26 @@ impl Shards {
         }
         // The next sync cannot start earlier, so these writes share it, and often an entry.
         if self.log.has_unsynced_proposals() {
-            self.proposals_wait = true;
+            self.waiting.insert(group);
             return;
         }
         let clock = cx.time();
         let mut bytes_here = 0;
         while replica.clients.has_pending() {
             if self.log.unsynced_bytes() + bytes_here > cx.config.unsynced_bytes_max {
-                self.proposals_wait = true;
+                self.waiting.insert(group);
                 return;
             }
             let count = replica.clients.fill(&mut self.mutations);
             let entry = self.mutations.finish(clock);
             let bytes = entry.len() + ENTRY_OVERHEAD;
-            match replica.group.propose(entry) {
+            match replica.group.propose_to(entry, self.fast_followers.preferred()) {
                 Ok((term, index)) => {
                     bytes_here += bytes;
                     self.proposed_bytes += bytes;
                     turn.stats.proposals += 1;
                     self.log.note_proposal();
+                    self.fast_followers.note_writes(count);
                     turn.stats.mutations += count as u64;
                     replica.clients.note_proposed(count, index, term, bytes);
                 }

@@ -1,6 +1,7 @@
 //! The replicas of one node without disk and network. The tests play the other nodes.
 
 mod damage;
+mod fast_followers;
 mod members;
 mod replication;
 
