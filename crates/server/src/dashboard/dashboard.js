@@ -100,7 +100,8 @@ function credentials() {
   return token ? { authorization: `Bearer ${token}` } : {};
 }
 
-function askForToken() {
+function askForToken(reason) {
+  byId("login-error").textContent = sessionStorage.getItem(TOKEN) ? reason : "";
   const login = byId("login");
   if (!login.open) login.showModal();
 }
@@ -112,8 +113,8 @@ async function request(url, options = {}) {
     throw new Failure("the node does not answer");
   });
   if (response.ok) return response;
-  if (response.status === 401) askForToken();
   const problem = await response.json().catch(() => ({}));
+  if (response.status === 401) askForToken(problem.detail);
   throw new Failure(problem.detail ?? `status ${response.status}`, response.status, versionOf(response));
 }
 
@@ -130,7 +131,7 @@ async function pollCluster() {
     showCluster();
   } catch (failure) {
     state.failures += 1;
-    showFailure(failure);
+    if (failure.status !== 401) showFailure(failure);
   }
   // Doubles the time with each failed request.
   return Math.min(POLL_MS * 2 ** state.failures, BACKOFF_MS_MAX);
@@ -634,7 +635,7 @@ function pathByte(byte) {
 const versionOf = (response) => (response.headers.get("etag") ?? "").replaceAll('"', "");
 
 /** The last key that was read or written, with its version; null if it did not exist. */
-let known = { path: null, version: null };
+let lastKey = { path: null, version: null };
 
 /** The condition that the key still has this version, or does not exist. */
 function unchanged(version) {
@@ -644,10 +645,10 @@ function unchanged(version) {
 async function getKey(fields) {
   const key = fields.key.bytes;
   const path = keyPath(key);
-  known = { path, version: null };
+  lastKey = { path, version: null };
   const response = await request(path);
   const value = new Uint8Array(await response.arrayBuffer());
-  known.version = versionOf(response);
+  lastKey.version = versionOf(response);
   const isShown = value.length <= VALUE_BYTES_SHOWN_MAX;
   fields.value.bytes = isShown ? value : new Uint8Array();
   // Otherwise, Put would write an empty value.
@@ -661,13 +662,13 @@ async function putKey(fields) {
   const key = fields.key.bytes;
   const path = keyPath(key);
   const body = fields.value.bytes;
-  let wasShown = known.path === path;
-  let version = wasShown ? known.version : null;
+  let wasShown = lastKey.path === path;
+  let version = wasShown ? lastKey.version : null;
   for (;;) {
     try {
       const response = await request(path, { method: "PUT", body, headers: unchanged(version) });
-      known = { path, version: versionOf(response) };
-      showKeyResult(`${formatValue(key)}: ${response.status === 201 ? "created" : "replaced"}, version ${known.version}`, "good");
+      lastKey = { path, version: versionOf(response) };
+      showKeyResult(`${formatValue(key)}: ${response.status === 201 ? "created" : "replaced"}, version ${lastKey.version}`, "good");
       return;
     } catch (failure) {
       if (failure.status !== 412) throw failure;
@@ -776,8 +777,16 @@ function listenToLogin() {
   byId("login-form").addEventListener("submit", (event) => {
     event.preventDefault();
     sessionStorage.setItem(TOKEN, byId("token").value.trim());
-    byId("login").close();
+    location.reload();
   });
+  byId("logout").addEventListener("click", () => {
+    sessionStorage.removeItem(TOKEN);
+    location.reload();
+  });
+  // A link cannot send the token.
+  const hasToken = sessionStorage.getItem(TOKEN) !== null;
+  byId("raw-links").hidden = hasToken;
+  byId("logout").hidden = !hasToken;
 }
 
 listenToLogin();
