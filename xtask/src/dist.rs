@@ -5,6 +5,7 @@
 #![expect(clippy::disallowed_methods, reason = "it writes files")]
 
 use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,6 +17,7 @@ const PACKAGE_FILES: [(&str, &str); 4] = [
     ("flotilla.needrestart", "etc/needrestart/conf.d/flotilla.conf"),
     ("flotilla.toml", "etc/flotilla/flotilla.toml"),
 ];
+const LICENSES: &str = "LICENSES";
 const SCRIPTS: [&str; 3] = ["conffiles", "postinst", "postrm"];
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "usr/share/bash-completion/completions/flotilla"),
@@ -31,10 +33,14 @@ pub(crate) fn run() -> Result<()> {
     let version = version.rsplit(' ').next().context("a version")?.to_owned();
     let files = root.join("target/dist-files");
     let _ = fs::remove_dir_all(&files);
+    fs::create_dir_all(&files)?;
+    fs::write(files.join(LICENSES), licenses(root, &target)?)?;
+    let symbols = format!("flotilla-{version}-{target}.debug");
+    run_in(&files, Command::new("objcopy").args(["--only-keep-debug", "--compress-debug-sections"]).arg(&binary).arg(&symbols))?;
     let archive = archive(root, &binary, &files, &format!("flotilla-{version}-{target}"))?;
     let package = package(root, &binary, &files, &version)?;
     let image = image(&binary, &files, &version)?;
-    let sums = output(Command::new("sha256sum").args([&archive, &package, &image]).current_dir(&files))?;
+    let sums = output(Command::new("sha256sum").args([&archive, &package, &image, &symbols]).current_dir(&files))?;
     fs::write(files.join("SHA256SUMS"), format!("{sums}\n"))?;
     println!("{sums}\nin {}", files.display());
     Ok(())
@@ -52,10 +58,34 @@ fn build(root: &Path, target: &str) -> Result<PathBuf> {
     Ok(binary)
 }
 
+/// The license texts of everything in the binary: Flotilla, its crates and glibc.
+fn licenses(root: &Path, target: &str) -> Result<String> {
+    let cargo = |arguments: &str| output(Command::new("cargo").args(arguments.split(' ')).current_dir(root));
+    let used = cargo("tree --package flotilla --edges normal --prefix none")?;
+    let metadata: Value = serde_json::from_str(&cargo(&format!("metadata --format-version 1 --filter-platform {target}"))?)?;
+    let mut text = fs::read_to_string(root.join("LICENSE"))?;
+    for package in metadata["packages"].as_array().context("a list of packages")? {
+        let [name, version, license, manifest] =
+            ["name", "version", "license", "manifest_path"].map(|field| package[field].as_str().unwrap_or_default());
+        if !used.contains(&format!("\n{name} v{version}")) {
+            continue;
+        }
+        text += &format!("\n==== {name} {version}: {license} ====\n");
+        for entry in fs::read_dir(Path::new(manifest).with_file_name(""))?.flatten() {
+            let file = entry.file_name().to_string_lossy().to_uppercase();
+            if entry.path().is_file() && ["LICEN", "COPYING", "NOTICE"].iter().any(|start| file.starts_with(start)) {
+                text += &String::from_utf8_lossy(&fs::read(entry.path())?);
+            }
+        }
+    }
+    Ok(text + "\n==== glibc: LGPL-2.1-or-later ====\n" + &fs::read_to_string("/usr/share/common-licenses/LGPL-2.1")?)
+}
+
 fn archive(root: &Path, binary: &Path, files: &Path, name: &str) -> Result<String> {
     let folder = files.join(name);
     fs::create_dir_all(folder.join("man"))?;
     strip(binary, &folder.join("flotilla"))?;
+    fs::copy(files.join(LICENSES), folder.join(LICENSES))?;
     for file in ["LICENSE", "README.md", "CHANGELOG.md", "config/flotilla.toml"] {
         let path = Path::new(file);
         fs::copy(root.join(path), folder.join(path.file_name().context("a file")?)).with_context(|| file.to_owned())?;
@@ -76,6 +106,7 @@ fn package(root: &Path, binary: &Path, files: &Path, version: &str) -> Result<St
         Ok(path)
     };
     strip(binary, &place("usr/bin/flotilla")?)?;
+    fs::copy(files.join(LICENSES), place("usr/share/doc/flotilla/copyright")?)?;
     for (source, file) in PACKAGE_FILES {
         fs::copy(sources.join(source), place(file)?).with_context(|| source.to_owned())?;
     }
@@ -105,6 +136,7 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
         fs::create_dir_all(root.join(directory))?;
     }
     strip(binary, &root.join("flotilla"))?;
+    fs::copy(files.join(LICENSES), root.join(LICENSES))?;
     // New volumes get the owner of the directory.
     let owned = ["--owner=65532", "--group=65532", "--sort=name", "--mtime=@0", "-cf", "layer", "-C", "image-root", "."];
     run_in(files, Command::new("tar").args(owned))?;
