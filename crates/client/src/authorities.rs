@@ -1,12 +1,13 @@
 //! The certificate authorities that a client trusts.
 
 use flotilla_api::Token;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -30,18 +31,16 @@ impl Authorities {
     /// # Errors
     /// If the text has no valid certificate.
     pub fn from_pem(text: &[u8]) -> Result<Authorities, String> {
-        let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(text) {
-            roots.add(certificate.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
-        }
-        if roots.is_empty() {
-            return Err("there is no certificate in it".to_owned());
-        }
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let connector = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
-        Ok(Authorities { connector, name: None })
+        Ok(Authorities { connector: Arc::new(trust(text)?.with_no_client_auth()).into(), name: None })
+    }
+
+    /// Trusts the nodes of a cluster at any address, and proves the key of a member to them.
+    ///
+    /// # Errors
+    /// If the text has no valid certificate.
+    pub fn for_member(text: &[u8], key: Arc<CertifiedKey>) -> Result<Authorities, String> {
+        let config = trust(text)?.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+        Ok(Authorities { connector: Arc::new(config).into(), name: Some(CLUSTER_NAME) })
     }
 
     /// Trusts the nodes of the cluster of a join token.
@@ -61,6 +60,18 @@ impl Authorities {
         let name = ServerName::try_from(self.name.unwrap_or(host).to_owned()).map_err(io::Error::other)?;
         self.connector.connect(name, stream).await
     }
+}
+
+fn trust(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(pem) {
+        roots.add(certificate.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
+    }
+    if roots.is_empty() {
+        return Err("it contains no certificate".to_owned());
+    }
+    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    Ok(config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?.with_root_certificates(roots))
 }
 
 impl fmt::Debug for Authorities {
@@ -86,7 +97,8 @@ impl ServerCertVerifier for ClusterVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let authority = others.iter().find(|other| self.token.names_authority(other));
-        let authority = authority.ok_or_else(|| Error::General("it belongs to another cluster than the join token".to_owned()))?;
+        let authority =
+            authority.ok_or_else(|| Error::General("the join token is for another cluster, or predates `rotate-ca`".to_owned()))?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider)).build();

@@ -113,7 +113,8 @@ impl Client {
             if !endpoint.is_tls() {
                 return Ok(Box::new(stream) as Box<dyn Stream>);
             }
-            let unknown = || io::Error::other("its certificate cannot be verified: save /ca.pem of a node, and pass the file with --ca");
+            let unknown =
+                || io::Error::other("unknown certificate: run `sudo flotilla cluster ca > ca.pem` on a node, then pass --ca ca.pem");
             let stream = self.authorities.as_ref().ok_or_else(unknown)?.connect(endpoint.host(), stream).await?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         };

@@ -44,7 +44,7 @@ impl Machines {
         let [program, arguments @ ..] = self.networks.wrapper(machine);
         let search = format!("{}:{}", self.binary.parent().expect("a directory").display(), std::env::var("PATH").expect("a path"));
         let mut command = Command::new(program);
-        command.args(arguments).args(["sh", "-c", &format!("exec {line}")]).env("PATH", search);
+        command.args(arguments).args(["sh", "-c", &format!("exec {line}")]).env("PATH", search).env_remove("SUDO_USER");
         command.env("XDG_RUNTIME_DIR", &directory).env("FLOTILLA_DATA_DIR", "data").current_dir(directory);
         command.stdin(Stdio::null()).stdout(output.try_clone().expect("a file")).stderr(output);
         (spawn_bound(&mut command).expect("it starts"), path)

@@ -26,7 +26,7 @@ use crate::status::{GroupView, View};
 use crate::store_worker::StoredStates;
 use crate::turn::{Context, ControlApplied, FollowUp, ScanPartRequest, Turn};
 use flotilla_storage::log::Recovered;
-use flotilla_types::{GroupId, Instant, NodeId, Rng};
+use flotilla_types::{GroupId, Instant, NodeId, PlantedFault, Rng};
 use std::time::Duration;
 
 /// One Raft tick.
@@ -175,6 +175,10 @@ impl Node {
         if let Request::Join(join) = &request {
             // The nodes must find each other before they can agree on a new address.
             cx.peers.note_address(join.id, join.profile.peer.clone(), &cx.control, &mut turn.effects);
+            // A member that only lacks the control state may be needed for the quorum, so it must not wait for one.
+            if join.token.is_none() && cx.control.members().any(|(id, record)| id == join.id && record.profile == join.profile) {
+                return turn.answer(waiter.to, Reply::Joined { state: cx.control.encode() });
+            }
         }
         match request {
             Request::Scan(request) => router.scan(waiter, request, &|group| shards.local(group), cx, turn),
@@ -309,19 +313,23 @@ impl Node {
         let has_only_voter = |control: &ControlState| control.groups.values().any(|record| record.is_only_on(cx.me));
         let (peers_before, had_only_voter) = (cx.peers.list(&cx.control), has_only_voter(&cx.control));
         let has_only_voter = has_only_voter(control);
+        let has_new_access = (&control.users, &control.authorities, &control.join_tokens)
+            != (&cx.control.users, &cx.control.authorities, &cx.control.join_tokens);
         cx.control = control.clone();
         cx.peers.drop_agreed_addresses(&cx.control);
         let peers = cx.peers.list(&cx.control);
         let has_new_peers = peers != peers_before;
         if has_new_peers {
-            turn.effects.peers = Some(peers);
+            if !cx.config.has_fault(PlantedFault::RemovedKeyAccepted) || peers.removed == peers_before.removed {
+                turn.effects.peers = Some(peers);
+            }
             for node in cx.peers.drop_removed(&cx.control) {
                 router.handle_link_down(node, cx, turn);
                 shards.handle_link_down(node, false, cx, turn);
             }
         }
-        // A node that restarts without a control replica must know how to reach the others, and whether they have the data.
-        if has_new_peers || has_only_voter != had_only_voter {
+        // A node that restarts without a control replica must know its peers, its users, and whether others have its data.
+        if has_new_peers || has_new_access || has_only_voter != had_only_voter {
             identity.control = cx.control.encode();
             shards.save_identity(identity.encode());
         }

@@ -3,11 +3,11 @@
 mod view;
 
 use crate::cluster_health::Health;
-use crate::control::{ControlState, Upgrade};
+pub use crate::control::UpgradeStatus;
 pub use crate::protocol::report::Figures;
 pub use crate::shards::GroupView;
 use bytes::Bytes;
-use flotilla_types::{ClusterId, NodeId, ShardId, Timestamp};
+use flotilla_types::{ClusterId, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 pub use view::View;
@@ -38,25 +38,6 @@ pub struct ClusterStatus {
     pub health: Health,
 }
 
-/// An upgrade that has not ended: the cluster still uses the formats of the earlier release.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct UpgradeStatus {
-    /// Until when nodes can return to the earlier release, in milliseconds since 1970. Null: until an operator ends the upgrade, or as long
-    /// as a node runs that release.
-    pub earlier_release_until_ms: Option<u64>,
-    /// Nodes that run the earlier release, or are down.
-    pub waits_for: Vec<String>,
-}
-
-impl UpgradeStatus {
-    pub(crate) fn of(control: &ControlState, now: Timestamp) -> Option<UpgradeStatus> {
-        (control.newest_level() > control.format_level).then(|| UpgradeStatus {
-            earlier_release_until_ms: control.upgrade.map(|upgrade| upgrade.at).filter(|at| *at != Upgrade::HELD).map(|at| at.0),
-            waits_for: control.blocks_upgrade(now).map(|record| record.profile.name.clone()).collect(),
-        })
-    }
-}
-
 /// Whether and how fast replicas move.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RebalancingStatus {
@@ -85,6 +66,9 @@ pub struct NodeStatus {
     /// HOST:PORT for Redis clients.
     pub resp: Option<String>,
     pub zone: String,
+    /// Whether it accepts other nodes without TLS: on loopback, or with `--insecure`.
+    #[serde(default)]
+    pub plain_links: bool,
     /// up, suspect, down, joining, draining or removed.
     pub state: Cow<'static, str>,
     /// Null if it is not down.

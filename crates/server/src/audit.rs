@@ -21,7 +21,10 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 const OLD_FILES: usize = 3;
 /// Equal refusals in this time are one line.
 const REPEATED_MS: u64 = 60_000;
-const REFUSALS_MAX: usize = 1_024;
+/// Further refusals are counted without their address.
+const REFUSALS_MAX: usize = 128;
+/// Of the method and the path of a refused request.
+const REFUSED_BYTES_MAX: usize = 128;
 
 /// One line. Refused requests for keys contain the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -33,6 +36,8 @@ pub(crate) struct AuditLine {
     pub(crate) address: Option<IpAddr>,
     pub(crate) method: String,
     pub(crate) path: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) detail: Option<String>,
     pub(crate) status: u16,
     /// Further refusals of the same user, address and status in the minute after it.
     #[serde(skip_serializing_if = "is_zero")]
@@ -75,19 +80,19 @@ impl AuditLog {
         Ok(AuditLog { lines, dropped, refusals: Rc::default() })
     }
 
-    pub(crate) fn add(&self, line: AuditLine) {
-        if matches!(line.status, 401 | 403) {
-            let mut refusals = self.refusals.borrow_mut();
-            let kind = (line.user.clone(), line.address, line.status);
-            if let Some(first) = refusals.get_mut(&kind) {
-                first.repeated += 1;
-                return;
-            }
-            if refusals.len() < REFUSALS_MAX {
-                refusals.insert(kind, line.clone());
-            }
+    /// Anyone can cause refusals, so they must not push other lines out of the log.
+    pub(crate) fn add_refusal(&self, mut line: AuditLine) {
+        for text in [&mut line.method, &mut line.path] {
+            *text = text[..text.floor_char_boundary(REFUSED_BYTES_MAX)].to_owned();
         }
-        self.send(line);
+        let mut refusals = self.refusals.borrow_mut();
+        if refusals.len() >= REFUSALS_MAX {
+            line.address = None;
+        }
+        refusals.entry((line.user.clone(), line.address, line.status)).and_modify(|first| first.repeated += 1).or_insert_with(|| {
+            self.add(line.clone());
+            line
+        });
     }
 
     /// Writes how often refusals were repeated. Call this regularly.
@@ -95,7 +100,7 @@ impl AuditLog {
         let mut refusals = self.refusals.borrow_mut();
         for (_, first) in refusals.extract_if(.., |_, first| now_ms.saturating_sub(first.at_ms) >= REPEATED_MS) {
             if first.repeated > 0 {
-                self.send(first);
+                self.add(first);
             }
         }
     }
@@ -105,7 +110,7 @@ impl AuditLog {
         self.dropped.load(Ordering::Relaxed)
     }
 
-    fn send(&self, line: AuditLine) {
+    pub(crate) fn add(&self, line: AuditLine) {
         if self.lines.try_send(line).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -160,16 +165,17 @@ mod tests {
             address: None,
             method: "PUT".to_owned(),
             path: "/v1/kv/a".to_owned(),
+            detail: None,
             status,
             repeated: 0,
         };
         for at_ms in 1..=5 {
-            log.add(line(at_ms, 403));
+            log.add_refusal(line(at_ms, 403));
         }
         log.add(line(6, 200));
         log.sweep(REPEATED_MS);
         log.sweep(REPEATED_MS + 1);
-        log.add(line(REPEATED_MS + 2, 403));
+        log.add_refusal(line(REPEATED_MS + 2, 403));
         let found: Vec<AuditLine> = received.try_iter().collect();
         let expected = [line(1, 403), line(6, 200), AuditLine { repeated: 4, ..line(1, 403) }, line(REPEATED_MS + 2, 403)];
         assert_eq!(found, expected);

@@ -10,12 +10,12 @@ use crate::metrics::{Exposition, resident_bytes, write_node_metrics};
 use crate::start_progress::StartProgress;
 use crate::tls;
 use bytes::Bytes;
-use flotilla_api::Token;
+use flotilla_api::{ErrorCode, Problem, Token};
 use flotilla_node::Location;
 use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
 use flotilla_node::status::Figures;
-use flotilla_types::Key;
+use flotilla_types::{Key, NodeId, Timestamp};
 use std::cell::OnceCell;
 use std::io;
 use std::time::Duration;
@@ -63,8 +63,28 @@ impl Backend for NodeBackend {
         self.node.get()?.with_node(|node| node.view().user_of(token))
     }
 
-    fn is_join_token(&self, token: TokenHash) -> bool {
-        self.node.get().is_some_and(|node| node.with_node(|node| node.control().join_tokens.iter().any(|join| join.hash == token)))
+    fn epoch(&self) -> u64 {
+        self.node.get().map_or(0, |node| node.with_node(|node| node.control().epoch))
+    }
+
+    fn member_of(&self, key: TokenHash) -> Option<NodeId> {
+        self.node.get()?.with_node(|node| {
+            let mut members = node.control().members();
+            members.find(|(_, record)| tls::hash_of_node_key(&record.profile.security.public_key) == Some(key)).map(|(id, _)| id)
+        })
+    }
+
+    fn is_join_token(&self, token: TokenHash) -> Result<bool, Problem> {
+        let Some(node) = self.node.get() else { return Ok(false) };
+        match node.with_node(|node| (node.view().accepts_join_token(token), node.view().time())) {
+            (Some(false), Timestamp(0)) => {
+                Err(Problem::new(ErrorCode::NotReady, "this node does not know the time yet: try again shortly"))
+            }
+            (Some(false), _) => {
+                Err(Problem::new(ErrorCode::Unauthorized, "the join token has expired: create one with `flotilla cluster join-token`"))
+            }
+            (accepts, _) => Ok(accepts.is_some()),
+        }
     }
 
     async fn new_join_token(&self) -> io::Result<Token> {
@@ -93,10 +113,7 @@ impl Backend for NodeBackend {
     }
 
     async fn reach(&self, join: &JoinRequest) -> Result<(), String> {
-        let (is_member, may_join) = self.node().with_node(|node| (node.control().nodes.contains_key(&join.id), node.view().may_join(join)));
-        if !may_join {
-            return Err("the join token has expired: create one with `flotilla cluster join-token`".to_owned());
-        }
+        let is_member = self.node().with_node(|node| node.control().nodes.contains_key(&join.id));
         // All nodes may have new addresses at once. Without TLS, there is nothing to verify.
         if is_member && join.profile.security.accepts_plain {
             return Ok(());

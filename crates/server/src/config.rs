@@ -4,6 +4,7 @@
 //! `config/flotilla.toml` documents all settings. A test compares it with this file.
 
 use crate::audit::AuditTarget;
+use crate::data_dir::DataDir;
 use crate::tls::CertificateFiles;
 use clap::builder::BoolishValueParser;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
@@ -33,7 +34,6 @@ const WEIGHT_MAX: u32 = 1_000_000;
 /// Long enough to restart a node.
 const REPLACE_AFTER_MIN: Duration = Duration::from_secs(10);
 const REPLACE_AFTER_MAX: Duration = Duration::from_secs(365 * 86_400);
-const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 const LIMITS: &str = "Limits of this process";
 
 /// Unchecked settings. The keys of the file are the names of the flags.
@@ -83,6 +83,9 @@ pub struct Settings {
     /// Private key of --tls-cert. Both files are read again when they change.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_KEY", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
+    /// Lifetime of the certificates that the node issues. It renews them after two thirds of it [default: 30d].
+    #[arg(long, value_name = "TIME", env = "FLOTILLA_CERTIFICATE_LIFETIME")]
+    pub certificate_lifetime: Option<String>,
     /// Refuse requests without credentials also on loopback. Create users with `flotilla user create`.
     #[arg(long, env = "FLOTILLA_REQUIRE_CREDENTIALS", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub require_credentials: Option<bool>,
@@ -279,8 +282,10 @@ impl Settings {
         }
         let is_insecure = self.insecure.unwrap_or(false);
         let is_open = |address: SocketAddr| is_insecure || address.ip().is_loopback();
+        let require_credentials = self.require_credentials.unwrap_or(false) || !is_open(http_addr);
         let join_token = self.join_token.as_deref().map(read_token).transpose().map_err(ConfigError::JoinToken)?;
-        if join.iter().any(Endpoint::is_tls) && !join_token.as_ref().is_some_and(Token::is_for_join) {
+        if join.iter().any(Endpoint::is_tls) && !join_token.as_ref().is_some_and(Token::is_for_join) && !DataDir::marker(&data_dir).exists()
+        {
             return Err(ConfigError::NoJoinToken);
         }
         let advertise_http = advertised("--advertise-http", self.advertise_http, "--http-addr", http_addr, &join)?;
@@ -313,9 +318,9 @@ impl Settings {
             join,
             join_token,
             certificate: self.tls_cert.zip(self.tls_key).map(|(certificate, private_key)| CertificateFiles { certificate, private_key }),
-            require_credentials: self.require_credentials.unwrap_or(false) || !is_open(http_addr),
+            require_credentials,
             requires_tls: !is_open(http_addr),
-            accepts_plain_links: is_open(peer_addr),
+            accepts_plain_links: is_insecure || (is_open(peer_addr) && !require_credentials),
             prints_secrets: false,
             replace: self.replace.unwrap_or(false),
             shards,
@@ -324,7 +329,7 @@ impl Settings {
             weight: in_range("--weight", self.weight.unwrap_or(100), 1, WEIGHT_MAX)?,
             replace_after: replace_after(self.replace_after.as_deref().unwrap_or("5m"))?,
             formats: Formats::SUPPORTED,
-            certificate_lifetime: CERTIFICATE_LIFETIME,
+            certificate_lifetime: certificate_lifetime(self.certificate_lifetime.as_deref().unwrap_or("30d"))?,
             limits: Limits {
                 value_bytes_max: size("--value-bytes-max", self.value_bytes_max, 8 << 20, 1, VALUE_BYTES_CEILING)?,
                 requests_max: in_range("--requests-max", self.requests_max.unwrap_or(16_384), 1, 1 << 20)?,
@@ -435,6 +440,13 @@ fn replace_after(text: &str) -> Result<Option<Duration>, ConfigError> {
     }
 }
 
+fn certificate_lifetime(text: &str) -> Result<Duration, ConfigError> {
+    match flotilla_api::http::parse_duration(text) {
+        Ok(time) if (Duration::from_mins(1)..=Duration::from_hours(365 * 24)).contains(&time) => Ok(time),
+        _ => invalid("--certificate-lifetime", text, "a time from 1m to 365d"),
+    }
+}
+
 fn in_range<T: PartialOrd + ToString + Copy>(setting: &'static str, value: T, min: T, max: T) -> Result<T, ConfigError> {
     let expected = || format!("a number from {} to {}", min.to_string(), max.to_string());
     if value < min || value > max { invalid(setting, value, expected()) } else { Ok(value) }
@@ -522,6 +534,7 @@ mod tests {
             (config.require_credentials, config.requires_tls, config.accepts_plain_links)
         };
         assert_eq!(security(&|_| ()), (false, false, true));
+        assert_eq!(security(&|s| s.require_credentials = Some(true)), (true, false, false), "a plain link needs no credentials");
         assert_eq!(security(&|s| s.http_addr = Some("192.0.2.1:7070".to_owned())), (true, true, false), "--peer-addr has the same host");
         assert_eq!(security(&|s| s.peer_addr = Some("192.0.2.1:7071".to_owned())), (false, false, false));
         assert_eq!(security(&|s| (s.insecure, s.http_addr) = (Some(true), Some("192.0.2.1:7070".to_owned()))), (false, false, true));

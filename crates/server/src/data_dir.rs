@@ -15,7 +15,7 @@ use flotilla_node::protocol::request::Formats;
 use flotilla_types::Rng;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 const MARKER: &str = "flotilla-data";
@@ -70,8 +70,8 @@ impl DataDir {
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let mut found = fs::read_dir(path).map_err(failed("list the data directory", path))?;
-                // An interrupted start may have left a temporary marker.
-                let ours = |entry: &fs::DirEntry| entry.file_name() == temporary(&marker).file_name().unwrap_or_default();
+                // An interrupted start may have left a temporary marker. A new volume has `lost+found`.
+                let ours = |entry: &fs::DirEntry| entry.path() == temporary(&marker) || entry.file_name() == "lost+found";
                 if found.any(|entry| entry.is_ok_and(|entry| !ours(&entry))) {
                     return Err(DataDirError::Foreign(path.display().to_string()));
                 }
@@ -107,6 +107,10 @@ impl DataDir {
         path.join(MARKER)
     }
 
+    pub(crate) fn key_file(path: &Path) -> PathBuf {
+        path.join("node-key")
+    }
+
     /// The format in the marker file; `None` if the file is damaged.
     pub fn parse_marker(text: &[u8]) -> Option<u32> {
         std::str::from_utf8(text).ok()?.strip_suffix('\n')?.strip_prefix(MARKER_START)?.parse().ok()
@@ -117,7 +121,7 @@ impl DataDir {
     /// # Errors
     /// If the file cannot be read or written.
     pub fn node_key(&self) -> Result<NodeKey, TlsError> {
-        let file = self.path.join("node-key");
+        let file = DataDir::key_file(&self.path);
         NodeKey::load(&file, |private| write_durably(&self.path, &file, private))
     }
 
@@ -278,7 +282,7 @@ fn sync_parents(path: &Path) -> io::Result<()> {
 /// Creates a file of the directory atomically.
 fn write_durably(directory: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
-    let mut file = File::create(&temporary)?;
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
@@ -309,6 +313,22 @@ mod tests {
 
     fn error(path: &Path) -> String {
         open(path).expect_err("it must be refused").to_string()
+    }
+
+    #[test]
+    fn new_volume_counts_as_empty() {
+        let volume = directory();
+        fs::create_dir(volume.path().join("lost+found")).expect("a writable directory");
+        assert!(open(volume.path()).is_ok());
+    }
+
+    #[test]
+    fn format_rises_only_after_the_marker_is_synced() {
+        let folder = directory();
+        let mut data_dir = open(folder.path()).expect("an empty directory");
+        // This device accepts writes, but no sync.
+        std::os::unix::fs::symlink("/dev/null", temporary(&DataDir::marker(folder.path()))).expect("a writable directory");
+        assert!(data_dir.raise_format(2).is_err() && data_dir.format() == 1);
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! Asks the nodes of `--join` to add this node to their cluster, or which cluster it is.
 
+use crate::config::ServerConfig;
 use crate::error::chain;
 use crate::http::join::{decode_answer, encode_request};
 use crate::start_progress::StartProgress;
+use crate::tls::{NodeKey, to_pem};
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Token};
 use flotilla_client::{Authorities, Client, ClientError, Endpoint, Method, Request, Response};
@@ -32,12 +34,31 @@ pub struct Seeds {
 }
 
 impl Seeds {
-    /// # Errors
-    /// If TLS cannot be configured.
-    pub fn new(endpoints: &[Endpoint], token: Option<&Token>) -> Result<Seeds, String> {
-        let authorities = token.filter(|token| token.is_for_join()).cloned().map(Authorities::of_cluster).transpose()?;
-        let endpoints = endpoints.iter().map(|endpoint| endpoint.clone().with_token(token.cloned())).collect();
-        Ok(Seeds { endpoints, authorities })
+    /// For a new node, which has only its token. A join token is never sent without TLS.
+    pub(crate) fn with_token(config: &ServerConfig) -> Result<Seeds, String> {
+        let authorities = config.join_token.clone().filter(Token::is_for_join).map(Authorities::of_cluster).transpose()?;
+        Ok(Seeds::new(&config.join, config.join_token.as_ref(), authorities))
+    }
+
+    /// For a member, which proves its key. It trusts only the present authorities: the one in its token may have been stolen and
+    /// retired. It sends the token only if it has lost its key.
+    pub(crate) fn for_member(config: &ServerConfig, key: &NodeKey, control: &ControlState) -> Seeds {
+        if config.accepts_plain_links && config.join_token.is_none() && !config.join.iter().any(Endpoint::is_tls) {
+            return Seeds::new(&config.join, None, None);
+        }
+        let is_listed = control.members().any(|(_, record)| record.profile.security.public_key == key.public());
+        match Authorities::for_member(to_pem(&control.authorities).as_bytes(), key.client_certificate()) {
+            Ok(authorities) => Seeds::new(&config.join, config.join_token.as_ref().filter(|_| !is_listed), Some(authorities)),
+            Err(_) => Seeds::new(&[], None, None),
+        }
+    }
+
+    fn new(endpoints: &[Endpoint], token: Option<&Token>, authorities: Option<Authorities>) -> Seeds {
+        let secured = |endpoint: &Endpoint| match authorities {
+            Some(_) => format!("https://{}", endpoint.authority()).parse().expect("only the scheme differs"),
+            None => endpoint.clone(),
+        };
+        Seeds { endpoints: endpoints.iter().map(|endpoint| secured(endpoint).with_token(token.cloned())).collect(), authorities }
     }
 }
 
@@ -177,7 +198,8 @@ impl Seeds {
                 Failure::Temporary(format!("{endpoint} closed the connection: use the --http-addr of that node, not its --peer-addr"))
             }
             ClientError::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData => {
-                Failure::Refused(format!("{source}; use the join token of this cluster, from `flotilla cluster join-token`"))
+                let reason = source.to_string().replace("unexpected error: ", "");
+                Failure::Refused(format!("{reason}; create a token with `flotilla cluster join-token`"))
             }
             error => Failure::Temporary(chain(&error)),
         })
@@ -211,7 +233,7 @@ mod tests {
                 let _ = stream.write_all(response.as_bytes()).await;
             }
         };
-        let (seeds, progress) = (Seeds::new(std::slice::from_ref(&target), None).expect("no TLS"), StartProgress::default());
+        let (seeds, progress) = (Seeds::new(std::slice::from_ref(&target), None, None), StartProgress::default());
         let joined = tokio::select! {
             joined = join(&seeds, &request, Duration::from_millis(600), &progress) => joined,
             () = serve => unreachable!("the server never stops"),

@@ -1,10 +1,14 @@
 //! Gives the commands on a node's own machine access to the node, without a user.
 //!
-//! If a node requires credentials, it writes a token to a file that only its owner and root can read. The token has all rights on this
+//! A node on a network, or one that requires credentials, writes its URL and a token
+//! to a file that only its owner and root can read. The token has all rights on this
 //! node until the process ends. So an operator can always create the first user, or replace a lost token.
 
-use crate::data_dir::random_bytes;
+use crate::config::ServerConfig;
+use crate::data_dir::{DataDir, random_bytes};
+use crate::tls::NodeKey;
 use flotilla_api::Token;
+use flotilla_client::Authorities;
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, Write};
@@ -19,6 +23,8 @@ pub struct LocalNode {
     token: String,
     /// The certificates of the cluster's authorities, as PEM.
     pub authorities: Option<String>,
+    #[serde(default)]
+    key_file: PathBuf,
 }
 
 pub(crate) struct LocalAccess {
@@ -41,14 +47,15 @@ impl LocalAccess {
     }
 
     /// Writes the file of the node that listens on `listener`.
-    pub(crate) fn create(listener: SocketAddr, requires_tls: bool) -> Result<LocalAccess, LocalAccessError> {
+    pub(crate) fn create(listener: SocketAddr, config: &ServerConfig) -> Result<LocalAccess, LocalAccessError> {
         let folder = folders().swap_remove(0);
         let file = folder.join(file_name(listener));
         let create = || {
             let token = Token::new(random_bytes()?);
-            let url = format!("{}://{}", if requires_tls { "https" } else { "http" }, reachable(listener));
+            let url = format!("{}://{}", if config.requires_tls { "https" } else { "http" }, reachable(listener));
             DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-            let node = LocalNode { url, token: token.as_str().to_owned(), authorities: None };
+            let key_file = std::path::absolute(DataDir::key_file(&config.data_dir))?;
+            let node = LocalNode { url, key_file, token: token.as_str().to_owned(), authorities: None };
             node.write(&file)?;
             Ok((token, node))
         };
@@ -81,7 +88,7 @@ impl Drop for LocalAccess {
 }
 
 impl LocalNode {
-    /// The nodes on this machine that require credentials and whose files this user may read.
+    /// The nodes on this machine whose files this user may read.
     pub fn all() -> Vec<LocalNode> {
         let entries = folders().into_iter().filter_map(|folder| std::fs::read_dir(folder).ok()).flatten().flatten();
         entries.filter_map(|entry| LocalNode::read(&entry.path())).collect()
@@ -89,6 +96,12 @@ impl LocalNode {
 
     pub fn token(&self) -> Option<Token> {
         Token::parse(&self.token).ok()
+    }
+
+    /// Connects to other nodes with this node's key, which gives access to their status and metrics.
+    pub fn as_member(&self) -> Option<Authorities> {
+        let key = NodeKey::load(&self.key_file, |_| Err(io::ErrorKind::NotFound.into())).ok()?;
+        Authorities::for_member(self.authorities.as_ref()?.as_bytes(), key.client_certificate()).ok()
     }
 
     /// Whether the node listens at HOST:PORT. It must be exactly the address of the listener: otherwise, another process could get the

@@ -13,24 +13,26 @@ use crate::file_limit;
 use crate::first_access::FirstAccess;
 use crate::handle::{DriverStats, NodeHandle, Shared};
 use crate::http::{self, HttpOptions};
-use crate::join::{JoinError, Seeds};
+use crate::join::JoinError;
 use crate::local_access::LocalAccess;
 use crate::mailbox::{Inbox, Mailbox};
 use crate::peer::{self, LinkOptions, Links};
+use crate::profile;
 use crate::start_progress::StartProgress;
 use crate::start_up::{OpenedNode, start_up};
+use crate::systemd;
 use crate::threads::{LogThread, Readers, StoreThread};
 use crate::tls::{self, Certificate, TlsError};
 use crate::unread_replies::UnreadReplies;
 use flotilla_node::boot::{BootError, NodeData, StartKind};
 use flotilla_node::event::Event;
 use flotilla_node::protocol::access::TokenHash;
-use flotilla_node::protocol::message::PeerMessage;
-use flotilla_node::protocol::request::{JoinRequest, LinkSecurity, NodeProfile, Reply, Request};
+use flotilla_node::protocol::request::{LinkSecurity, NodeProfile};
 use flotilla_node::{Node, NodeConfig, StartError};
 use flotilla_storage::disk::DiskError;
 use flotilla_storage::log::LogError;
 use flotilla_types::{ClusterId, NodeId};
+use rustls::pki_types::DnsName;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::io;
@@ -53,9 +55,6 @@ const LAST_MESSAGES_TIME: Duration = Duration::from_millis(100);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a node checks whether the replicas of a damaged store are replaced.
 const DAMAGE_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a node checks whether the cluster knows its addresses and formats.
-const PROFILE_INTERVAL: Duration = Duration::from_secs(1);
-const MARK_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A node that has started.
 #[derive(Clone, Debug)]
@@ -143,15 +142,17 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     // Tasks that end with this function.
     let mut tasks = JoinSet::new();
     let http_closed = async { drop(http_closes.await) };
-    let local_access = match config.require_credentials {
-        true => LocalAccess::create(http_address, config.requires_tls).inspect_err(|error| tracing::warn!("{error}")).ok(),
+    // Commands find a node on loopback without the file.
+    let local_access = match config.require_credentials || !http_address.ip().is_loopback() {
+        true => LocalAccess::create(http_address, &config).inspect_err(|error| tracing::warn!("{error}")).ok(),
         false => {
             LocalAccess::remove(http_address);
             None
         }
     };
-    let certificate = Certificate::new();
-    let tls = certificate.acceptor().inspect_err(|error| tracing::error!("{error}: HTTPS does not work")).ok();
+    let certificate = Certificate::new()?;
+    config.certificate.as_ref().map_or(Ok(()), |files| certificate.load(files))?;
+    let tls = Some(certificate.acceptor()?);
     let audit = AuditLog::start(config.audit_log.clone()).inspect_err(|error| tracing::error!("there is no audit log: {error}")).ok();
     let options = HttpOptions { audit, tls, requires_tls: config.requires_tls, ..http_options(&config, local_access.as_ref()) };
     let serving = http::serve(http_listener, Rc::clone(&backend), Rc::clone(&admission), options, http_closed);
@@ -162,18 +163,17 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let new_format = if config.join.is_empty() { config.formats.max } else { config.formats.min };
     let mut data_dir = DataDir::open(&config.data_dir, config.formats, new_format)?;
     let key = data_dir.node_key()?;
-    let seeds = Seeds::new(&config.join, config.join_token.as_ref()).map_err(ServerError::Mismatch)?;
     let security = LinkSecurity { public_key: key.public().to_owned(), accepts_plain: config.accepts_plain_links };
     let profile = NodeProfile { security, formats: config.formats, data_format: data_dir.format(), ..profile };
     let OpenedNode { data, log, store } = tokio::select! {
         () = &mut shutdown => return Ok(()),
-        opened = start_up(&config, &data_dir, &profile, (&peer_listener, &key), &seeds, &mut rng, &progress) => opened?,
+        opened = start_up(&config, &data_dir, &profile, (&peer_listener, &key), &mut rng, &progress) => opened?,
         never = progress.log() => match never {},
     };
     let NodeData { identity, recovered, stored, start, .. } = data;
     let cluster = identity.cluster.expect("a node that starts has a cluster");
     if let Some(control) = identity.last_control().ok().flatten() {
-        data_dir.raise_format(control.format_level)?;
+        data_dir.raise_format(control.format_level.min(config.formats.max))?;
     }
     let profile = NodeProfile { name: identity.name.clone(), data_format: data_dir.format(), ..profile };
     let started = Started {
@@ -207,7 +207,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         buffer_bytes_max: config.limits.link_bytes_max,
         advertised: Some(profile.peer.clone()),
         accepts_plain: config.accepts_plain_links,
-        ..LinkOptions::new(started.node, cluster, key)
+        ..LinkOptions::new(started.node, cluster, key.clone())
     };
     let links = Links::new(link_options, Rc::clone(&inbox), rng.fork())?;
     let unread = UnreadReplies::new(usize_of(config.limits.request_bytes_max.0));
@@ -236,7 +236,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     tasks.spawn_local(peer::listen(links.clone(), peer_listener));
     backend.set_started(handle.clone());
     tasks.spawn_local(remove_damaged_store(handle.clone(), data_dir.clone()));
-    tasks.spawn_local(report_profile(handle.clone(), profile, seeds, data_dir));
+    tasks.spawn_local(profile::report(handle.clone(), profile, config.clone(), key, data_dir));
     tasks.spawn_local(tls::maintain(
         handle.clone(),
         certificate,
@@ -249,6 +249,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         let needs_access = start == StartKind::CreatedCluster && config.require_credentials && config.prints_secrets;
         let first_access = if needs_access { FirstAccess::create(&handle).await } else { None };
         on_started(&Started { first_access, ..started });
+        systemd::notify("READY=1\nSTATUS=serving");
         std::future::pending().await
     };
     let stopped = {
@@ -345,52 +346,11 @@ fn certificate_names(config: &ServerConfig, http: SocketAddr) -> Vec<String> {
     let advertised = config.advertise_http.as_deref().and_then(|address| address.rsplit_once(':'));
     names.extend(advertised.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));
     names.extend(config.host_names.iter().cloned());
+    let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    names.extend(DnsName::try_from(machine.trim()).map(|name| name.as_ref().to_owned()));
     names.sort_unstable();
     names.dedup();
     names
-}
-
-/// Reports new addresses and formats of this node to the cluster. It also sends them to each node of `--join`: if the addresses of all
-/// nodes have changed, no node finds another before one of them got a new address.
-async fn report_profile(handle: NodeHandle, mut profile: NodeProfile, seeds: Seeds, mut data_dir: DataDir) {
-    loop {
-        let known = handle.with_node(|node| {
-            let (id, control) = (node.id(), node.control());
-            (id, control.nodes.get(&id).map(|record| record.profile.clone()), node.view().data_format())
-        });
-        let (id, Some(known), data_format) = known else { return };
-        if data_dir.format() < data_format {
-            let marking = tokio::task::spawn_blocking(move || (data_dir.raise_format(data_format), data_dir));
-            let marked;
-            (marked, data_dir) = marking.await.expect("it neither panics nor is aborted");
-            if let Err(error) = marked {
-                tracing::warn!("the upgrade waits for this node: {error}");
-                tokio::time::sleep(MARK_RETRY_INTERVAL).await;
-                continue;
-            }
-            profile.data_format = data_format;
-        }
-        if profile == known {
-            tokio::time::sleep(PROFILE_INTERVAL).await;
-            continue;
-        }
-        let request = JoinRequest { id, profile: profile.clone(), replace: false, token: None };
-        // If all nodes that this one knows were replaced meanwhile, it learns only here which others there are.
-        if let Some(state) = seeds.introduce(&request).await
-            && let Some((member, _)) = state.members().find(|(member, _)| *member != id)
-        {
-            handle.0.inbox.push(Event::Messages { from: member, messages: vec![PeerMessage::ControlCopy(state.encode())] });
-        }
-        match handle.request(Request::Join(request), None, Duration::from_secs(5)).await {
-            Reply::Joined { .. } => tracing::info!("the cluster has this node's new addresses and formats"),
-            Reply::NameTaken { holder, .. } => {
-                tracing::error!("node {holder} now has the name {}: this node cannot report its new addresses", profile.name);
-                return;
-            }
-            other => tracing::debug!(?other, "the cluster does not accept this node's new addresses yet"),
-        }
-        tokio::time::sleep(PROFILE_INTERVAL).await;
-    }
 }
 
 /// Waits until the leaderships are transferred and all requests are answered, or until the time is over.

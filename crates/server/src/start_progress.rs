@@ -1,4 +1,4 @@
-//! The current step of a starting node, for `/readyz` and the log.
+//! The current step of a starting node, for `/readyz`, systemd and the log.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -16,6 +16,7 @@ impl StartProgress {
     /// Sets the current step, such as `reading the Raft log`.
     pub fn set(&self, step: impl Into<String>) {
         *self.0.borrow_mut() = step.into();
+        crate::systemd::notify(&format!("STATUS={}", self.0.borrow().replace('\n', " ")));
     }
 
     /// The current step.

@@ -33,12 +33,12 @@ pub(crate) async fn start_up(
     data_dir: &DataDir,
     profile: &NodeProfile,
     (peer_listener, key): (&TcpListener, &NodeKey),
-    seeds: &Seeds,
     rng: &mut Rng,
     progress: &StartProgress,
 ) -> Result<OpenedNode, ServerError> {
     let (mut log, mut recovered) = open_log(&config.limits, data_dir, progress).await?;
     let mut boot = Boot::new(boot_options(config, profile, rng), recovered, data_dir.store().exists());
+    let seeds = &Seeds::with_token(config).map_err(ServerError::Mismatch)?;
     let mut store = None;
     let data = loop {
         let step = boot.next_step().map_err(|reason| ServerError::Boot { path: data_dir.path().display().to_string(), reason })?;
@@ -98,7 +98,7 @@ pub(crate) async fn start_up(
         tracing::warn!("cannot remove the note that the store has failed: {error}");
     }
     if data.start == StartKind::Restarted {
-        check_cluster(seeds, data_dir, &data.identity, profile).await?;
+        check_cluster(find_cluster(config, key, seeds, &data.identity).await, data_dir, &data.identity, profile).await?;
     }
     Ok(OpenedNode { data, log, store: store.expect("the last step before `Run` opens it") })
 }
@@ -113,12 +113,24 @@ fn boot_options(config: &ServerConfig, profile: &NodeProfile, rng: &mut Rng) -> 
     BootOptions { name: config.name.clone(), profile: profile.clone(), new_ids: (NodeId(rng.next_u64()), cluster), new_node }
 }
 
+/// Asks the nodes of `--join` for their cluster. A token that this cluster does not list may belong to another one.
+async fn find_cluster(config: &ServerConfig, key: &NodeKey, with_token: &Seeds, identity: &Identity) -> Option<ClusterInfo> {
+    let control = identity.last_control().ok()??;
+    let found = Seeds::for_member(config, key, &control).find_cluster(identity.node).await;
+    let is_foreign = config.join_token.as_ref().is_some_and(|token| control.join_tokens.iter().all(|own| own.hash.0 != token.sha256()));
+    if found.is_none() && is_foreign { with_token.find_cluster(identity.node).await } else { found }
+}
+
 /// Refuses to start a member with the address of another cluster in `--join`, with addresses that the others cannot reach, or from a
 /// copy of a data directory whose node runs.
-async fn check_cluster(seeds: &Seeds, data_dir: &DataDir, identity: &Identity, profile: &NodeProfile) -> Result<(), ServerError> {
+async fn check_cluster(
+    seen: Option<ClusterInfo>,
+    data_dir: &DataDir,
+    identity: &Identity,
+    profile: &NodeProfile,
+) -> Result<(), ServerError> {
     let path = data_dir.path().display();
     let cluster = identity.cluster.expect("a restarted node has a cluster");
-    let seen = seeds.find_cluster(identity.node).await;
     if let Some(ClusterInfo { target, cluster: other, .. }) = seen.as_ref().filter(|seen| seen.cluster != cluster) {
         return Err(ServerError::Mismatch(format!(
             "data directory {path} belongs to cluster {cluster}, but {target} of --join belongs to cluster {other}: correct --join, or use an empty data directory to join that cluster"

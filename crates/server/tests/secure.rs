@@ -1,11 +1,13 @@
-//! Tests certificates and upgrades, which need real servers.
+//! Tests certificates, joins and upgrades, which need real servers.
 #![allow(clippy::disallowed_methods, reason = "real servers need files and time")]
 
-use crate::servers::{config, on_one_thread, start};
+use crate::servers::{Server, config, on_one_thread, start};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use flotilla_node::protocol::request::Formats;
+use flotilla_node::control::ControlState;
+use flotilla_node::protocol::request::{Formats, JoinRequest, NodeProfile};
 use flotilla_server::ServerConfig;
+use flotilla_server::http::join;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
@@ -16,9 +18,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 fn certificate_count(pem: &str) -> usize {
     pem.matches("BEGIN CERTIFICATE").count()
@@ -63,6 +65,8 @@ fn user_is_known_by_the_key_of_its_certificate() {
         let user = json!({"name": "billing", "read": ["a"], "certificate": pem});
         let response = server.ask_until(200, "POST", "/v1/users", &user.to_string()).await;
         assert_eq!(serde_json::from_str::<Value>(&response).expect("JSON"), json!({"name": "billing", "token": null}));
+        let twin = json!({"name": "twin", "certificate": pem});
+        assert_eq!(server.ask("POST", "/v1/users", &twin.to_string()).await.0, 409);
         server.put("a", "1").await;
         // The server soon asks for certificates. Until then, requests have all rights, because this listener requires no credentials.
         while !get(server.started.http, &authorities, &billing, "/v1/kv/b").await.is_some_and(|response| response.contains(" 403 ")) {
@@ -100,6 +104,7 @@ fn authority_is_replaced_in_two_steps() {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         let before = server.ask_until(200, "GET", "/ca.pem", "").await;
         server.ask_until(200, "POST", "/v1/cluster/join-tokens", "").await;
+        assert_eq!(server.ask("POST", "/v1/cluster/authority?finish=true", "").await.0, 409, "there is nothing to finish");
         for _ in 0..2 {
             assert_eq!(server.ask("POST", "/v1/cluster/authority", "").await, (200, r#"{"authorities":2}"#.to_owned()));
         }
@@ -144,5 +149,145 @@ fn earlier_release_can_return_until_the_upgrade_ends() {
             let refused = start(name, 1, None).await.err().expect("the earlier release cannot return").to_string();
             assert!(refused.contains("has format 2, and this release supports formats 1 to 1"), "{refused}");
         }
+    });
+}
+
+#[test]
+fn earlier_release_never_marks_a_later_format() {
+    on_one_thread(async |directory| {
+        let start = async |max| start(release(directory.path(), "n1", max, None)).await.expect("a start");
+        start(1).await.stop().await;
+        // The upgrade is due, but the newer release cannot write its mark.
+        let obstacle = directory.path().join("n1/flotilla-data.new");
+        std::fs::create_dir(&obstacle).expect("a writable directory");
+        let newer = start(2).await;
+        newer.ask_until(202, "POST", "/v1/cluster/upgrade", "").await;
+        newer.stop().await;
+        std::fs::remove_dir(obstacle).expect("a writable directory");
+        let earlier = start(1).await;
+        assert_eq!(earlier.ask_until(200, "POST", "/v1/cluster/upgrade", "").await, r#"{"format_level":1}"#);
+        earlier.stop().await;
+        start(1).await.stop().await;
+    });
+}
+
+async fn join_token(server: &Server, expires: &str) -> String {
+    let response = server.ask_until(200, "POST", &format!("/v1/cluster/join-tokens?expires={expires}"), "").await;
+    serde_json::from_str::<Value>(&response).expect("JSON")["token"].as_str().expect("a token").to_owned()
+}
+
+/// The control state of a single node that requires no credentials.
+async fn control_state(server: &Server) -> ControlState {
+    let node = &server.started;
+    let mut profile = NodeProfile::new(&node.name, &node.advertised_http, &node.advertised_peer);
+    profile.security.accepts_plain = true;
+    let request = join::encode_request(&JoinRequest { id: node.node, profile, replace: false, token: None });
+    let response = server.send("POST", "/v1/cluster/nodes", &[], request).await;
+    ControlState::decode(join::decode_answer(&response.body).expect("an answer").into()).expect("a control state")
+}
+
+#[test]
+fn expired_join_token_gets_nothing_and_makes_no_node_dial() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        let header = format!("Authorization: Bearer {}", join_token(&server, "1ms").await);
+        while server.send("GET", "/v1/cluster", &[&header], "").await.status != 401 {}
+        let target = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let address = target.local_addr().expect("an address").to_string();
+        for id in [server.started.node, flotilla_types::NodeId(7)] {
+            let request = JoinRequest { id, profile: NodeProfile::new("n", &address, &address), replace: false, token: None };
+            assert_eq!(server.send("POST", "/v1/cluster/nodes", &[&header], join::encode_request(&request)).await.status, 401);
+        }
+        target.set_nonblocking(true).expect("a socket");
+        assert!(target.accept().is_err());
+        server.stop().await;
+    });
+}
+
+#[test]
+fn no_document_contains_the_key_of_the_authority() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        server.ask_until(200, "GET", "/ca.pem", "").await;
+        // The secret number in PKCS #8.
+        let secret = control_state(&server).await.authorities[0].private_key.slice(36..48);
+        let hex = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+        let numbers = json!(secret[..]).to_string().replace(['[', ']'], "");
+        let forms = [BASE64_STANDARD.encode(&secret), hex, numbers];
+        for path in ["/v1/cluster", "/v1/stats", "/metrics", "/ca.pem", "/v1/users", "/v1/cluster/join-tokens"] {
+            let text = server.ask_until(200, "GET", path, "").await.replace([' ', '\n'], "");
+            assert!(!forms.iter().any(|form| text.contains(form)), "{path}");
+        }
+        server.stop().await;
+    });
+}
+
+/// The authority's certificate is public, so an impostor can present it.
+#[test]
+fn impostor_does_not_get_the_join_token() {
+    on_one_thread(async |directory| {
+        let server = start(config(&directory.path().join("n1"), |_| ())).await.expect("a start");
+        let token = join_token(&server, "never").await;
+        let authority = CertificateDer::from_pem_slice(server.ask("GET", "/ca.pem", "").await.1.as_bytes()).expect("PEM");
+        let own = rcgen::generate_simple_self_signed([flotilla_client::CLUSTER_NAME.to_owned()]).expect("a certificate");
+        let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).expect("a key");
+        let tls = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+        let tls = tls
+            .with_safe_default_protocol_versions()
+            .expect("versions")
+            .with_no_client_auth()
+            .with_single_cert(vec![own.cert.der().clone(), authority], key);
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        let impostor = async {
+            let (stream, _) = listener.accept().await.expect("a connection");
+            let error = TlsAcceptor::from(Arc::new(tls.expect("a matching key"))).accept(stream).await.expect_err("the node must refuse");
+            assert!(error.to_string().contains("received fatal alert"), "the node uses TLS despite http://, but: {error}");
+        };
+        let joiner = config(&directory.path().join("n2"), |s| (s.join, s.join_token) = (Some(vec![url]), Some(token)));
+        assert!(tokio::join!(start(joiner), impostor).0.is_err());
+        server.stop().await;
+    });
+}
+
+#[test]
+fn members_find_each_other_by_their_keys_after_a_rotation() {
+    on_one_thread(async |directory| {
+        let start = async |name: &str, join, token| {
+            let config = config(&directory.path().join(name), |s| (s.join, s.join_token) = (join, token));
+            start(ServerConfig { accepts_plain_links: false, ..config }).await.expect("a start")
+        };
+        let first = start("n1", None, None).await;
+        let token = join_token(&first, "never").await;
+        let second = start("n2", Some(first.url()), Some(token.clone())).await;
+        second.ask_until(200, "POST", "/v1/cluster/authority", "").await;
+        second.ask_until(200, "POST", "/v1/cluster/authority?finish=true", "").await;
+        while second.ask("GET", "/v1/cluster/join-tokens", "").await.1.trim() != "[]" {}
+        second.put("k", "v").await;
+        second.stop().await;
+        first.stop().await;
+        // Both get new ports. The token is revoked and names the retired authority.
+        let first = start("n1", None, None).await;
+        let second = start("n2", Some(first.url()), Some(token)).await;
+        assert_eq!(second.read("k").await, "v");
+        second.stop().await;
+        first.stop().await;
+    });
+}
+
+#[test]
+fn strangers_cannot_flood_the_audit_log() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        for _ in 0..50 {
+            assert_eq!(server.ask("DELETE", &format!("/v1/users/{}?x=1", "u".repeat(9_000)), "").await.0, 400);
+        }
+        server.ask_until(200, "POST", "/v1/users", r#"{"name":"shop"}"#).await;
+        let log = || std::fs::read_to_string(directory.path().join("audit.log")).unwrap_or_default();
+        while !log().contains("user shop") {
+            tokio::task::yield_now().await;
+        }
+        assert!(log().len() < 9_000, "{}", log());
+        server.stop().await;
     });
 }

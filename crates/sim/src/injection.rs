@@ -96,7 +96,10 @@ impl World {
             }
             Fault::Isolation => {
                 let cuts = others().flat_map(|other| [(host, other), (other, host)]).collect();
-                self.cut(cuts, short);
+                // Only one machine is away for long, so that the others can replace each other.
+                let is_long = self.scenario.family == Family::Keys && host == 1;
+                let time_left = (Moment(0) + self.scenario.fault_time).since(self.now);
+                self.cut(cuts, if is_long { (short * 20).min(time_left) } else { short });
             }
             Fault::Loss => self.loss = (until, self.rng.faults.between(10, 400)),
             Fault::Delay => self.delay = (until, self.rng.faults.between(5, 400)),

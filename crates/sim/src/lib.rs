@@ -19,6 +19,7 @@ pub mod fleet;
 pub mod history;
 pub mod host;
 mod injection;
+mod keys;
 mod links;
 pub mod move_kill;
 pub mod moves;

@@ -2,6 +2,7 @@
 
 use crate::host::Host;
 use crate::network::{HostNumber, Pipe, Stream};
+use crate::scenario::Family;
 use crate::world::{SimEvent, World};
 use bytes::Bytes;
 use flotilla_node::{Event, PeerMessage};
@@ -83,6 +84,10 @@ impl World {
                 self.connect(a, b);
             }
         }
+        if self.scenario.family == Family::Keys {
+            self.ask_seeds();
+            self.check_keys();
+        }
         let after = CONNECT_INTERVAL + Duration::from_millis(self.rng.network.below(50));
         self.schedule(after, SimEvent::Connect);
     }
@@ -101,7 +106,8 @@ impl World {
             }
         }
         let knows = |host: &mut Host, node, number| host.running().is_some_and(|r| r.peers.contains(&(node, number)));
-        if !knows(&mut self.hosts[a], node_b, b) && !knows(&mut self.hosts[b], node_a, a) {
+        let known = [knows(&mut self.hosts[a], node_b, b), knows(&mut self.hosts[b], node_a, a)];
+        if known == [false; 2] || (known != [true; 2] && self.scenario.family == Family::Keys) {
             return;
         }
         // A new connection replaces the old one.

@@ -34,6 +34,8 @@ pub enum Family {
     Retries,
     /// Operators drain and remove nodes, and new nodes join.
     Members,
+    /// The same with TLS: a link needs both nodes to list each other. Nodes are cut off for long, while others are replaced.
+    Keys,
 }
 
 impl Family {
@@ -50,10 +52,11 @@ impl Family {
             Family::Forwarding => "forwarding",
             Family::Retries => "retries",
             Family::Members => "members",
+            Family::Keys => "keys",
         }
     }
 
-    pub const ALL: [Family; 11] = [
+    pub const ALL: [Family; 12] = [
         Family::Mixed,
         Family::PowerCuts,
         Family::Elections,
@@ -65,6 +68,7 @@ impl Family {
         Family::Forwarding,
         Family::Retries,
         Family::Members,
+        Family::Keys,
     ];
 
     /// The family in which a planted bug causes violations most often.
@@ -84,6 +88,7 @@ impl Family {
             PlantedFault::TableNotInSnapshot | PlantedFault::PutKeepsDeadline => Family::Retries,
             PlantedFault::RefusedDeleteDeletes => Family::Mixed,
             PlantedFault::RemovedReplicaStays => Family::Members,
+            PlantedFault::RemovedKeyAccepted => Family::Keys,
             PlantedFault::RowLost | PlantedFault::RowChanged => Family::Damage,
         }
     }
@@ -136,7 +141,7 @@ impl Scenario {
         let hosts = match family {
             Family::Mixed => rng.between(1, 5).max(rng.between(1, 5)) as usize,
             Family::LoneVoter => rng.between(2, 3) as usize,
-            Family::Members => rng.between(4, 5) as usize,
+            Family::Members | Family::Keys => rng.between(4, 5) as usize,
             _ => rng.between(3, 5).min(rng.between(3, 5)) as usize,
         };
         let grows = hosts > 1 && (family == Family::LoneVoter || rng.chance(1, 4));
@@ -203,7 +208,7 @@ impl Scenario {
                 self.link.max_us = rng.between(5_000, 40_000);
             }
             Family::Damage | Family::Wipes => self.fault_interval = ms(rng.between(2_000, 4_000)),
-            Family::Members => {
+            Family::Members | Family::Keys => {
                 self.fault_interval = ms(rng.between(1_000, 3_000));
                 // Some nodes are replaced while they are down, and return later.
                 self.node.replace_after = Some(ms(rng.between(4_000, 20_000)));
@@ -285,7 +290,7 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         Family::Snapshots => vec![Crash, PowerCut, Isolation, Isolation, Pause, SlowStore],
         Family::Forwarding => vec![Reconnect, Reconnect, Reconnect, Crash, Delay, Loss],
         Family::Retries => vec![Isolation, Isolation, Pause, SlowStore, Crash],
-        Family::Members => vec![Operator, Operator, Operator, Operator, Crash, Isolation, Pause],
+        Family::Members | Family::Keys => vec![Operator, Operator, Operator, Operator, Crash, Isolation, Pause],
     };
     let kinds = faults.len() + rng.between(if faults.is_empty() { 3 } else { 0 }, 5) as usize;
     let usable: Vec<Fault> = match alone {

@@ -58,6 +58,9 @@ impl World {
         self.heal();
         self.run_until(self.now + LOAD_AFTER_FAULTS);
         self.load = Load::List(Default::default());
+        if self.scenario.family == crate::scenario::Family::Keys {
+            self.check_members_link();
+        }
         self.wait_until_converged();
         if let Some(fault) = self.scenario.plant.filter(|fault| fault.is_to_be_healed()) {
             self.tamper_and_wait(fault);

@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "the engine uses real files")]
 
 use bytes::Bytes;
-use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
+use flotilla_storage::store::{EngineOptions, EngineStore, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
 use flotilla_storage::verify::Silent;
 use flotilla_types::{ByteSize, Rng};
 use std::collections::BTreeMap;

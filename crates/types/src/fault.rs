@@ -37,6 +37,8 @@ pub enum PlantedFault {
     RefusedDeleteDeletes,
     /// A replica that moved away stays on its node.
     RemovedReplicaStays,
+    /// Nodes still accept the key of a removed node.
+    RemovedKeyAccepted,
     /// The store of one replica loses a row. Not a bug of the node, which must repair it.
     RowLost,
     /// A row of one replica and its checksum change. The node must repair this too.
@@ -47,7 +49,7 @@ impl PlantedFault {
     /// Whether planted bugs take effect. Only the simulation enables the feature, so the compiler removes them from releases.
     pub const ENABLED: bool = cfg!(feature = "planted-bugs");
 
-    pub const ALL: [PlantedFault; 19] = [
+    pub const ALL: [PlantedFault; 20] = [
         PlantedFault::AcknowledgeBeforeSync,
         PlantedFault::VoteNotPersisted,
         PlantedFault::LoneVoterSendsBeforeSync,
@@ -65,6 +67,7 @@ impl PlantedFault {
         PlantedFault::PutKeepsDeadline,
         PlantedFault::RefusedDeleteDeletes,
         PlantedFault::RemovedReplicaStays,
+        PlantedFault::RemovedKeyAccepted,
         PlantedFault::RowLost,
         PlantedFault::RowChanged,
     ];
@@ -94,6 +97,7 @@ impl PlantedFault {
             PlantedFault::PutKeepsDeadline => "put-keeps-deadline",
             PlantedFault::RefusedDeleteDeletes => "refused-delete-deletes",
             PlantedFault::RemovedReplicaStays => "removed-replica-stays",
+            PlantedFault::RemovedKeyAccepted => "removed-key-accepted",
             PlantedFault::RowLost => "row-lost",
             PlantedFault::RowChanged => "row-changed",
         }

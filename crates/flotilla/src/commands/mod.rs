@@ -173,12 +173,15 @@ impl Target {
         given.into_iter().map(with_token).collect()
     }
 
+    /// The first endpoint that is a node on this machine.
+    fn local_node(&self) -> Option<LocalNode> {
+        let endpoints = self.endpoints();
+        LocalNode::all().into_iter().find(|node| endpoints.iter().any(|endpoint| node.is_at(endpoint.authority())))
+    }
+
     /// For `https` endpoints.
     pub(crate) fn authorities(&self) -> Option<Authorities> {
-        let endpoints = self.endpoints();
-        let is_target = |node: &LocalNode| endpoints.iter().any(|endpoint| node.is_at(endpoint.authority()));
-        let local = || LocalNode::all().into_iter().find(is_target)?.authorities;
-        self.ca.clone().or_else(|| Authorities::from_pem(local()?.as_bytes()).ok())
+        self.ca.clone().or_else(|| Authorities::from_pem(self.local_node()?.authorities?.as_bytes()).ok())
     }
 
     pub(crate) fn client(&self) -> Client {

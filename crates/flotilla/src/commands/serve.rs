@@ -12,9 +12,6 @@ use flotilla_server::server::{Started, serve_blocking};
 use flotilla_server::{ConfigError, LogFormat, ServerConfig, Settings, is_loopback};
 use std::ffi::OsString;
 use std::io::IsTerminal;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -32,11 +29,7 @@ pub(super) fn run(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, Co
     let config = settings.check().map_err(|error| usage(&error))?;
     let config = ServerConfig { prints_secrets: std::io::stdout().is_terminal(), ..config };
     let data_dir = config.data_dir.clone();
-    let announce = |started: &Started| {
-        announce(started, &data_dir);
-        notify_systemd();
-    };
-    match serve_blocking(config, announce) {
+    match serve_blocking(config, |started| announce(started, &data_dir)) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         // Programs that read the log also need this error.
         Err(error) if format == LogFormat::Json && tracing::enabled!(tracing::Level::ERROR) => {
@@ -59,19 +52,6 @@ fn hide_join_token() -> Result<(), CommandError> {
     };
     let error = Command::new(std::env::current_exe()?).arg0(&arguments[0]).args(&arguments[1..]).env("FLOTILLA_JOIN_TOKEN", value).exec();
     Err(error.into())
-}
-
-/// Reports that the node serves requests, for a service with `Type=notify`.
-fn notify_systemd() {
-    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    let address = match path.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name),
-        None => SocketAddr::from_pathname(&path),
-    };
-    let sent = address.and_then(|address| UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address));
-    if let Err(error) = sent {
-        tracing::warn!("cannot notify systemd at {}: {error}", path.display());
-    }
 }
 
 fn usage(error: &ConfigError) -> CommandError {
@@ -100,6 +80,8 @@ fn announce(started: &Started, data_dir: &Path) {
 /// How to start the second node: a command that works as printed.
 fn next_node(started: &Started, data_dir: &str) -> String {
     let (http, peer) = (&started.advertised_http, &started.advertised_peer);
+    // The default data directory depends on the user.
+    let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
     let (http_port, peer_port) = (started.http.port(), started.peer.port());
     match (is_loopback(http), is_loopback(peer)) {
         (true, true) => {
@@ -115,7 +97,7 @@ fn next_node(started: &Started, data_dir: &str) -> String {
         (false, false) if started.requires_tls => match &started.first_access {
             Some(FirstAccess { join, .. }) => format!(
                 "Start two more nodes to survive the loss of one. Within 24 hours, on each of two other machines:\n  \
-                 flotilla serve --join https://{http} --join-token {}",
+                 {sudo}flotilla serve --join https://{http} --join-token {}",
                 join.as_str()
             ),
             None => {

@@ -70,6 +70,9 @@ impl UserArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         match self.command {
             UserCommand::Create { name, read, write, admin, cert, target } => {
+                if read.iter().chain(&write).any(|prefix| prefix.ends_with('*')) {
+                    eprintln!("flotilla: * is not a wildcard: a prefix covers all keys that start with it, and '' covers all keys");
+                }
                 let user = json!({"name": name, "admin": admin, "read": read, "write": write, "certificate": read_certificate(cert)?});
                 print_token(&target, Request::new(Method::POST, "/v1/users").body(user.to_string())).await?;
             }
@@ -102,7 +105,7 @@ fn read_certificate(file: Option<PathBuf>) -> Result<Option<String>, CommandErro
 async fn print_token(target: &Target, request: Request) -> Result<(), CommandError> {
     let response: Value = serde_json::from_slice(&target.send(&request).await?.body).context("invalid response")?;
     match &response["token"] {
-        Value::Null => print_line("the user has this certificate"),
+        Value::Null => print_line("certificate registered: nodes accept it within a second"),
         token => print_line(token.as_str().context("the response has no token")?),
     }
 }

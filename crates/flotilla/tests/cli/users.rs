@@ -42,7 +42,7 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
     let (code, error) = remote(None, &["put", "shop/1", "v"]);
     assert!(code == 1 && error.contains("credentials are required"), "{error}");
     assert_eq!(remote(Some(&shop), &["put", "shop/1", "v"]).0, 0);
-    assert!(remote(Some(&shop), &["get", "shop/1"]).1.contains("this user may not do that"));
+    assert!(remote(Some(&shop), &["get", "shop/1"]).1.contains("permission denied"));
     assert_eq!(remote(Some(&admin), &["get", "shop/1"]), (0, "v".to_owned()));
     let listed = remote(Some(&admin), &["user", "list"]);
     assert_eq!(listed, (0, "me: admin\nshop: write shop/".to_owned()));
@@ -66,11 +66,13 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
         assert_eq!(remote(Some(token), &["put", "shop/1", "w"]).0, 0, "both tokens work for a day");
     }
     assert_eq!(remote(Some(&admin), &["user", "delete", "shop"]).0, 0);
+    assert!(remote(Some(&admin), &["user", "delete", "shop"]).1.contains("unknown user shop"));
     wait_for("end of the token", || (remote(Some(&rotated), &["put", "shop/1", "x"]).0 != 0).then_some(()));
 
     let mut second = NodeSpec::new("n2", dir.path(), addresses[2], addresses[3], vec![first.http]);
     second.environment = vec![("FLOTILLA_JOIN_TOKEN".into(), admin.into()), ("XDG_RUNTIME_DIR".into(), elsewhere.path().into())];
+    second.flags = vec!["--require-credentials".into()];
     let _second = start(&second);
-    let listens = std::fs::read_dir(dir.path().join("flotilla")).expect("the directory of tokens").count();
-    assert_eq!(listens, 1, "only a node that requires credentials has a token");
+    // The local token works only on its own node, so `doctor` shows that node's key to the other one.
+    wait_for("answer of both nodes", || run(dir.path(), None, &["doctor"]).1.contains("nodes: 2 of 2 responding").then_some(()));
 }

@@ -117,7 +117,7 @@ impl ControlCopy {
     }
 
     /// Whether the control group's leader has not answered for so long that there is none, or none for this node.
-    fn misses_leader(&self, control: &ControlGroup, cx: &Context) -> bool {
+    pub(crate) fn misses_leader(&self, control: &ControlGroup, cx: &Context) -> bool {
         // After a pause, there may be answers that are not read yet.
         let is_silent = cx.now.instant.saturating_since(self.leader_heard.max(cx.awake_since)) >= CONFIRMED_FOR;
         is_silent && !control.is_current

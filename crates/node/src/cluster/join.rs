@@ -43,6 +43,11 @@ impl Joins {
 
 /// Checks a join on the control group's leader, and proposes it.
 pub(super) fn handle_join(waiter: Waiter, join: JoinRequest, reports: &Reports, cx: &Context, turn: &mut Turn) {
+    let is_secure = cx.control.members().all(|(_, record)| !record.profile.security.accepts_plain);
+    if is_secure && join.profile.security.accepts_plain && !cx.control.nodes.contains_key(&join.id) {
+        let detail = "all members require TLS: start the node without --insecure, or on loopback with --require-credentials";
+        return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
+    }
     let named = cx.control.node_by_name(&join.profile.name);
     let replaces = named.filter(|(id, record)| *id != join.id && record.state != NodeState::Removed).map(|(id, _)| id);
     if let Some(holder) = replaces {

@@ -29,5 +29,5 @@ pub use recovery::{RecoveredGroup, Recovery};
 pub use replacement::replace_damaged;
 pub use row::RowKey;
 pub use state::{Applied, ControlState, MOVE_BYTES_PER_SECOND, NodeRecord, NodeState, Rebalancing, Removal};
-pub use upgrade::Upgrade;
+pub use upgrade::{Upgrade, UpgradeStatus};
 pub use user::{JoinToken, User};

@@ -11,6 +11,7 @@ use super::row::RowKey;
 use super::state::{ControlState, NodeRecord};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::Timestamp;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 const EARLIER_RELEASE_TIME: Duration = Duration::from_secs(86_400);
@@ -19,12 +20,31 @@ const EARLIER_RELEASE_TIME: Duration = Duration::from_secs(86_400);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Upgrade {
     pub level: u32,
-    /// When nodes give up the earlier release. [`Upgrade::HELD`]: when an operator says so.
+    /// When nodes start to refuse the earlier release. [`Upgrade::HELD`]: when an operator finishes the upgrade.
     pub at: Timestamp,
 }
 
 impl Upgrade {
     pub const HELD: Timestamp = Timestamp(u64::MAX);
+}
+
+/// An upgrade that has not ended: the cluster still uses the formats of the earlier release.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UpgradeStatus {
+    /// Until when nodes can return to the earlier release, in milliseconds since 1970. Null: until an operator ends the upgrade, or as long
+    /// as a node runs that release.
+    pub earlier_release_until_ms: Option<u64>,
+    /// Nodes that run the earlier release, or are down.
+    pub waits_for: Vec<String>,
+}
+
+impl UpgradeStatus {
+    pub(crate) fn of(control: &ControlState, now: Timestamp) -> Option<UpgradeStatus> {
+        (control.newest_level() > control.format_level).then(|| UpgradeStatus {
+            earlier_release_until_ms: control.upgrade.map(|upgrade| upgrade.at).filter(|at| *at != Upgrade::HELD).map(|at| at.0),
+            waits_for: control.blocks_upgrade(now).map(|record| record.profile.name.clone()).collect(),
+        })
+    }
 }
 
 impl ControlState {
@@ -51,10 +71,12 @@ impl ControlState {
         let common = self.members().map(|(_, record)| record.profile.formats.max).min()?;
         let set = |upgrade| Some(ControlCommand::SetUpgrade { expected: self.upgrade, upgrade });
         match self.upgrade {
-            Some(Upgrade { level, .. }) if level == common => {
+            Some(Upgrade { level, at }) if level == common => {
                 let is_marked = self.members().all(|(_, record)| record.profile.data_format >= level);
-                is_marked.then_some(ControlCommand::RaiseFormat { level })
+                (is_marked && at <= now).then_some(ControlCommand::RaiseFormat { level })
             }
+            // A hold lasts while some nodes return to the earlier release.
+            Some(Upgrade { level, at: Upgrade::HELD }) if level == self.newest_level() => None,
             Some(_) if common <= self.format_level => set(None),
             _ if common > self.format_level && now != Timestamp(0) => {
                 let at = Timestamp(now.0 + EARLIER_RELEASE_TIME.as_millis() as u64);
@@ -137,6 +159,16 @@ mod tests {
         set_node(&mut control, 2, 2, 2);
         assert_eq!(step(&mut control, due), Some(ControlAnswer::FormatRaised { level: 2 }));
         assert_eq!((control.format_level, control.upgrade, step(&mut control, due)), (2, None, None));
+    }
+
+    #[test]
+    fn hold_outlasts_a_rollback_and_early_marks() {
+        let mut control = ControlState::genesis(ClusterId(1), NodeId(1), profile(1, 1, 1), 1, 1);
+        control.upgrade = Some(Upgrade { level: 2, at: Upgrade::HELD });
+        for node in [2, 1] {
+            set_node(&mut control, node, 2, 2);
+            assert_eq!(step(&mut control, 9 * DAY), None);
+        }
     }
 
     #[test]

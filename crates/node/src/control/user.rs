@@ -2,7 +2,7 @@
 
 use super::command::{ControlAnswer, Refusal};
 use super::row::RowKey;
-use super::state::{ControlState, NodeState};
+use super::state::ControlState;
 use crate::protocol::access::{Authority, Rights, TokenHash};
 use crate::protocol::request::JoinRequest;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -51,13 +51,15 @@ impl ControlState {
         token.is_none_or(|token| self.user_of(token, now).is_some_and(|(_, user)| user.rights.is_admin))
     }
 
-    /// Whether a node may join with its token, or report its new addresses. Members can use an expired one, because it is still in
-    /// their settings. But they must prove their old key.
+    /// Whether a join token is still valid; `None` if the cluster does not list it. `now` is 0 while the time is not known.
+    pub fn accepts_join_token(&self, hash: TokenHash, now: Timestamp) -> Option<bool> {
+        let token = self.join_tokens.iter().find(|token| token.hash == hash)?;
+        Some(token.expires_at.is_none_or(|at| now != Timestamp(0) && now < at))
+    }
+
+    /// Whether a node may join, or report its new addresses. A member that proved its key has no token.
     pub fn may_join(&self, join: &JoinRequest, now: Timestamp) -> bool {
-        let member = self.nodes.get(&join.id).filter(|record| record.state != NodeState::Removed);
-        let has_same_key = member.is_some_and(|record| record.profile.security.public_key == join.profile.security.public_key);
-        let is_valid = |token: &JoinToken| has_same_key || token.expires_at.is_none_or(|at| now != Timestamp(0) && now < at);
-        self.is_admin(join.token, now) || self.join_tokens.iter().any(|token| Some(token.hash) == join.token && is_valid(token))
+        self.is_admin(join.token, now) || join.token.is_some_and(|token| self.accepts_join_token(token, now) == Some(true))
     }
 
     pub(super) fn apply_join_token(&mut self, token: JoinToken, revokes_earlier: bool, rows: &mut Vec<RowKey>) -> ControlAnswer {
@@ -115,7 +117,7 @@ mod tests {
     use flotilla_types::{ClusterId, NodeId};
 
     #[test]
-    fn expired_join_token_is_only_for_members_with_their_key() {
+    fn expired_join_token_admits_no_node() {
         let profile = |key: &str| {
             let mut profile = NodeProfile::new("n1", "h:1", "h:2");
             profile.security.public_key = key.to_owned();
@@ -128,7 +130,7 @@ mod tests {
             control.may_join(&JoinRequest { id: NodeId(node), profile: profile(key), replace: false, token }, Timestamp(now))
         };
         assert!(may_join(2, "k2", Some(hash), 9) && !may_join(2, "k2", Some(hash), 10) && !may_join(2, "k2", Some(other), 9));
-        assert!(may_join(1, "k1", Some(hash), 10) && !may_join(1, "other", Some(hash), 10) && may_join(1, "other", Some(hash), 9));
+        assert!(!may_join(1, "k1", Some(hash), 10), "anyone can know the public key of a member");
         assert!(!may_join(2, "k2", Some(hash), 0), "the time is not known");
     }
 

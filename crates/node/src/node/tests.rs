@@ -1,8 +1,10 @@
 //! Work that several parts share.
 
 use super::*;
+use crate::control::JoinToken;
 use crate::event::Ticket;
 use crate::fixtures::{SHARD, START, add_nodes, at, control, members};
+use crate::protocol::access::TokenHash;
 use crate::protocol::message::{DegradedReason, Forward};
 use crate::protocol::request::Failure;
 use crate::protocol::scan::{PageFill, ScanRequest};
@@ -11,7 +13,7 @@ use crate::store_worker::{StoreWorker, run_read};
 use crate::turn::LocalRequest;
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
 use flotilla_storage::store::SimulatedStore;
-use flotilla_types::{Key, KeyRange, Membership, Mutation, MutationResult, ReplicaKey};
+use flotilla_types::{Key, KeyRange, Membership, Mutation, MutationResult, ReplicaKey, Timestamp};
 
 /// A node with a replica of the shard, in a control state.
 fn start(control: &ControlState, membership: Membership) -> Node {
@@ -221,4 +223,32 @@ fn idle_node_sleeps_until_the_heartbeat_or_a_request() {
     assert_eq!(alone.node.next_timer(), alone.now.instant + 7 * TICK);
     alone.ask(get());
     assert_eq!(alone.node.next_timer(), alone.now.instant + TICK);
+}
+
+/// Adopts a control state with a join token that expires at 5,000 ms.
+fn with_join_token(token: TokenHash) -> Node {
+    let mut control = three_nodes();
+    let mut node = start(&control, Membership::of_voters(members()));
+    node.flush(at(0));
+    control.join_tokens.push(JoinToken { hash: token, expires_at: Some(Timestamp(5_000)) });
+    node.adopt_control(&control);
+    node
+}
+
+#[test]
+fn changed_credentials_survive_a_restart() {
+    let job = with_join_token(TokenHash([1; 32])).flush(at(0)).log.expect("a log write");
+    assert!(job.batch.records.iter().any(|record| matches!(record, LogRecord::Identity(_))));
+}
+
+#[test]
+fn join_token_expires_although_the_own_clock_is_slow() {
+    let token = TokenHash([1; 32]);
+    let mut node = with_join_token(token);
+    for (wall, is_valid) in [(4_000, true), (6_000, false)] {
+        for from in [NodeId(2), NodeId(3)] {
+            node.handle(Event::Messages { from, messages: vec![PeerMessage::Clock { wall: Timestamp(wall) }] }, at(0));
+        }
+        assert_eq!(node.view().accepts_join_token(token), Some(is_valid));
+    }
 }

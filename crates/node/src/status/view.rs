@@ -10,7 +10,7 @@ use crate::control::{MOVE_BYTES_PER_SECOND, Move, NodeRecord, NodeState, Observe
 use crate::keyspace;
 use crate::protocol::access::{Rights, TokenHash};
 use crate::protocol::report::{GroupReport, Report, ScrubResult, Sending};
-use crate::protocol::request::{Failure, JoinRequest};
+use crate::protocol::request::Failure;
 use crate::router::Router;
 use crate::shards::Shards;
 use crate::state_machine::REPLICA_MARGIN_BITS;
@@ -43,9 +43,14 @@ impl View<'_> {
         self.cx.control.user_of(token, self.cx.time()).map(|(name, user)| (name.to_owned(), user.rights.clone()))
     }
 
-    /// Whether a node may join with its token.
-    pub fn may_join(&self, join: &JoinRequest) -> bool {
-        self.cx.control.may_join(join, self.cx.time())
+    /// Whether a join token is still valid; `None` if the cluster does not list it.
+    pub fn accepts_join_token(&self, token: TokenHash) -> Option<bool> {
+        self.cx.control.accepts_join_token(token, self.cx.time())
+    }
+
+    /// Whether the control group's leader has been silent for some seconds. The members may have changed without this node.
+    pub fn is_lost(&self) -> bool {
+        self.cluster.control_copy.misses_leader(&self.shards.control_group(), self.cx)
     }
 
     /// The time by the clocks of the nodes; 0 while it is not known.
@@ -262,6 +267,7 @@ impl View<'_> {
             peer: Some(record.profile.peer.clone()),
             resp: record.profile.resp.clone(),
             zone: record.profile.zone.clone(),
+            plain_links: record.profile.security.accepts_plain,
             state: state.into(),
             down_for_ms: down_for.map(|time| time.as_millis() as u64),
             unfit: unfit.map(|reason| reason.as_str().into()),

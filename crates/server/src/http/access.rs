@@ -7,17 +7,18 @@ use super::HttpServer;
 use super::backend::Backend;
 use super::connections::ConnectionState;
 use super::route::Route;
+use crate::metrics::increment;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::{Query, ScanParameters, decode_key, parse_range};
 use flotilla_api::{ErrorCode, Problem, Token};
 use flotilla_node::protocol::access::{KeyAccess, Rights, TokenHash};
-use flotilla_types::KeyRange;
+use flotilla_types::{KeyRange, NodeId};
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// A connection remembers the rights of its last credentials for this time.
+/// A connection remembers the rights of its last credentials until the epoch changes, or for this time, because tokens expire.
 const REMEMBERED_TIME: Duration = Duration::from_secs(1);
 
 /// Who sends a request.
@@ -26,26 +27,36 @@ pub(super) struct Caller {
     pub(super) rights: Rights,
     /// The user, with its token. `None` for requests with all rights.
     pub(super) user: Option<(String, TokenHash)>,
-    /// It has a join token.
-    is_joining: bool,
+    pub(super) kind: CallerKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CallerKind {
+    Client,
+    /// It has a valid join token.
+    Joiner,
+    /// It has proven the key of this node.
+    Member(NodeId),
 }
 
 pub(super) struct KnownCredentials {
     header: Option<HeaderValue>,
     caller: Rc<Caller>,
     since: Instant,
+    epoch: u64,
 }
 
 impl KnownCredentials {
     /// The name of the user, if the request with these headers has the same credentials.
     pub(super) fn user(&self, headers: &HeaderMap) -> Option<String> {
-        self.caller.user.as_ref().filter(|_| self.header.as_ref() == headers.get(AUTHORIZATION)).map(|(name, _)| name.clone())
+        let name = self.caller.user.as_ref().map_or("(local)", |(name, _)| name);
+        (self.header.as_ref() == headers.get(AUTHORIZATION)).then(|| name.to_owned())
     }
 }
 
 impl Caller {
     pub(super) fn with_all_rights() -> Caller {
-        Caller { rights: Rights::ADMIN, user: None, is_joining: false }
+        Caller { rights: Rights::ADMIN, user: None, kind: CallerKind::Client }
     }
 
     /// Whether the user still exists and may read the range. Long responses check this again.
@@ -67,38 +78,41 @@ pub(super) fn authenticate<B: Backend>(
 ) -> Result<Option<Rc<Caller>>, Problem> {
     let (header, client_key) = (headers.get(AUTHORIZATION), connection.client_key.get());
     if header.is_none() && client_key.is_none() {
+        increment(&server.metrics.without_credentials);
         return Ok((!server.options.require_credentials).then(|| Rc::clone(&server.anyone)));
     }
-    let mut known = connection.credentials.borrow_mut();
-    if let Some(known) = known.as_ref().filter(|known| known.header.as_ref() == header && now.duration_since(known.since) < REMEMBERED_TIME)
-    {
-        return Ok(Some(Rc::clone(&known.caller)));
+    let (mut known, epoch) = (connection.credentials.borrow_mut(), server.backend.epoch());
+    known.take_if(|known| known.header.as_ref() != header || known.epoch != epoch || now - known.since >= REMEMBERED_TIME);
+    if known.is_none() {
+        let caller = Rc::new(identify(server, header, client_key)?);
+        server.connections.note_known(connection);
+        *known = Some(KnownCredentials { header: header.cloned(), caller, since: now, epoch });
     }
+    Ok(known.as_ref().map(|known| Rc::clone(&known.caller)))
+}
+
+fn identify<B: Backend>(server: &HttpServer<B>, header: Option<&HeaderValue>, client_key: Option<TokenHash>) -> Result<Caller, Problem> {
     let unauthorized = |detail: &str| Problem::new(ErrorCode::Unauthorized, detail);
-    let token = match (header, client_key) {
-        (None, Some(key)) => key,
-        _ => {
-            let token = header.and_then(|header| parse_credentials(header.as_bytes()));
-            let token = token.ok_or_else(|| unauthorized("invalid Authorization header: expected Bearer TOKEN"))?;
-            TokenHash(Token::parse(token.trim()).map_err(unauthorized)?.sha256())
+    let node = |name: String, hash, kind| Ok(Caller { rights: Rights::default(), user: Some((name, hash)), kind });
+    let (hash, unknown) = if let (None, Some(key)) = (header, client_key) {
+        if let Some(id) = server.backend.member_of(key) {
+            return node(format!("(node {id})"), key, CallerKind::Member(id));
         }
-    };
-    let caller = match server.options.local_token == Some(token) {
-        true => Rc::clone(&server.anyone),
-        false => {
-            let is_joining = server.backend.is_join_token(token);
-            let user = if is_joining { Some(("a joining node".to_owned(), Rights::default())) } else { server.backend.user_of(token) };
-            let unknown = match header {
-                Some(_) => "unknown token: it was revoked, or belongs to another cluster",
-                None => "no user has this client certificate: create one with `flotilla user create --cert`",
-            };
-            let (name, rights) = user.ok_or_else(|| unauthorized(unknown))?;
-            Rc::new(Caller { rights, user: Some((name, token)), is_joining })
+        (key, "no user has this client certificate: create one with `flotilla user create --cert`")
+    } else {
+        let token = header.and_then(|header| parse_credentials(header.as_bytes()));
+        let token = token.ok_or_else(|| unauthorized("invalid Authorization header: expected Bearer TOKEN"))?;
+        let token = TokenHash(Token::parse(token.trim()).map_err(unauthorized)?.sha256());
+        if server.options.local_token == Some(token) {
+            return Ok(Caller::with_all_rights());
         }
+        if server.backend.is_join_token(token)? {
+            return node("(join token)".to_owned(), token, CallerKind::Joiner);
+        }
+        (token, "unknown token: it was revoked, or belongs to another cluster")
     };
-    server.connections.note_known(connection);
-    *known = Some(KnownCredentials { header: header.cloned(), caller: Rc::clone(&caller), since: now });
-    Ok(Some(caller))
+    let (name, rights) = server.backend.user_of(hash).ok_or_else(|| unauthorized(unknown))?;
+    Ok(Caller { rights, user: Some((name, hash)), kind: CallerKind::Client })
 }
 
 fn parse_credentials(header: &[u8]) -> Option<String> {
@@ -122,13 +136,16 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
     let require = |is_allowed: &dyn Fn(&Rights) -> bool| match rights {
         Some(rights) if is_allowed(rights) => Ok(()),
         Some(_) => Err(forbidden()),
-        None => Err(Problem::new(ErrorCode::Unauthorized, "credentials are required: send the header Authorization: Bearer TOKEN")),
+        None => {
+            Err(Problem::new(ErrorCode::Unauthorized, "credentials are required: set FLOTILLA_TOKEN, or send Authorization: Bearer TOKEN"))
+        }
     };
     // Each new route needs a decision, so there is no default.
     match route {
         Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_) => Ok(()),
         Route::NotBuilt | Route::WrongMethod(_) | Route::Unknown => Ok(()),
-        Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics | Route::Batch => require(&|_| true),
+        Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics => require(&|_| true),
+        Route::Batch => require(&|rights| *rights != Rights::default()),
         Route::KvGet(key) => {
             let key = decode_key(key)?;
             require(&|rights| rights.allows_key(KeyAccess::Read, key.as_bytes()))
@@ -151,7 +168,7 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
             let range = parse_range(query)?.unwrap_or_default();
             require(&|rights| rights.allows_range(KeyAccess::Write, &range))
         }
-        Route::Join => require(&|_| caller.is_some_and(|caller| caller.is_joining)),
+        Route::Join => require(&|_| caller.is_some_and(|caller| caller.kind != CallerKind::Client)),
         Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => require(&|_| false),
         Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => require(&|_| false),
         Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => require(&|_| false),
@@ -159,7 +176,7 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
 }
 
 pub(super) fn forbidden() -> Problem {
-    Problem::new(ErrorCode::Forbidden, "this user may not do that: `flotilla user list` shows its rights")
+    Problem::new(ErrorCode::Forbidden, "permission denied: ask an administrator for a token with this right")
 }
 
 #[cfg(test)]

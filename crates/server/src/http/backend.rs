@@ -5,12 +5,12 @@
 use crate::admission::Permit;
 use crate::metrics::Exposition;
 use bytes::Bytes;
-use flotilla_api::Token;
+use flotilla_api::{Problem, Token};
 use flotilla_node::Location;
 use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
 use flotilla_node::status::Figures;
-use flotilla_types::Key;
+use flotilla_types::{Key, NodeId};
 use std::future::Future;
 use std::io;
 use std::time::Duration;
@@ -31,9 +31,22 @@ pub trait Backend: 'static {
         None
     }
 
-    /// Whether nodes may join with this token, or could before it expired.
-    fn is_join_token(&self, _token: TokenHash) -> bool {
-        false
+    /// Changes whenever users, tokens or members may have changed.
+    fn epoch(&self) -> u64 {
+        0
+    }
+
+    /// The member whose public key has this hash.
+    fn member_of(&self, _key: TokenHash) -> Option<NodeId> {
+        None
+    }
+
+    /// Whether nodes may join with this token.
+    ///
+    /// # Errors
+    /// If it has expired, or the time is not known yet.
+    fn is_join_token(&self, _token: TokenHash) -> Result<bool, Problem> {
+        Ok(false)
     }
 
     /// A join token that the cluster does not accept yet. A new cluster needs a moment for it.

@@ -33,12 +33,9 @@ pub(super) async fn serve_connection<B: Backend>(server: Rc<HttpServer<B>>, sock
     let is_draining = || server.connections.draining.get();
     let accept = poll_fn(|cx| if is_draining() { Poll::Ready(None) } else { accept.as_mut().poll(cx) });
     let Some(Some(socket)) = until_closed(&state, accept).await else { return };
-    let socket = match socket {
-        Socket::Plain(socket) if server.options.requires_tls => {
-            return refuse(socket, &Problem::new(ErrorCode::TlsRequired, "this node needs https:// URLs")).await;
-        }
-        socket => socket,
-    };
+    if server.options.requires_tls && matches!(socket, Socket::Plain(_)) {
+        return refuse(socket, &Problem::new(ErrorCode::TlsRequired, "this node needs https:// URLs")).await;
+    }
     state.client_key.set(socket.client_key());
     let mut stream = HttpStream::new(socket, server.connections.clone(), state.clone());
     let Some(Some(received)) = until_closed(&state, serve_plain_requests(&server, &state, &mut stream)).await else { return };

@@ -68,6 +68,8 @@ pub(super) struct ConnectionState {
     pub(super) credentials: RefCell<Option<KnownCredentials>>,
     /// The hash of the public key in the client's certificate.
     pub(super) client_key: Cell<Option<TokenHash>>,
+    /// For the audit line of the current request.
+    pub(super) audit_detail: Cell<Option<String>>,
     /// Requests with wrong credentials.
     pub(super) refusals: Cell<u32>,
     /// Of the client.
@@ -101,6 +103,7 @@ impl Connections {
             unread: Cell::new(false),
             credentials: RefCell::new(None),
             client_key: Cell::new(None),
+            audit_detail: Cell::new(None),
             refusals: Cell::new(0),
             address,
             id,

@@ -49,7 +49,9 @@ pub(super) async fn respond<B: Backend>(
     connection.head_began_ms.set(None);
     connection.phase.set(Phase::Node);
     let route = Route::of(&parts.method, path);
-    let result = match HttpRequest::new(server, connection, parts, route, began) {
+    let request = HttpRequest::new(server, connection, parts, route, began);
+    let is_allowed = request.is_ok();
+    let result = match request {
         Ok(request) => routes::respond(route, &request, body).await,
         Err(problem) => Err(problem),
     };
@@ -70,8 +72,21 @@ pub(super) async fn respond<B: Backend>(
         connection.refusals.set(connection.refusals.get() + 1);
         response.close |= connection.refusals.get() >= REFUSALS_MAX;
     }
-    if matches!(status, 401 | 403) || route.is_administrative() {
-        audit(server, connection, parts, path, status);
+    let detail = connection.audit_detail.take();
+    if (matches!(status, 401 | 403) || route.is_administrative() || detail.is_some())
+        && let Some(audit) = server.options.audit.as_ref().filter(|_| server.backend.starting().is_none())
+    {
+        let line = AuditLine {
+            at_ms: server.clock.now().wall.0,
+            user: connection.credentials.borrow().as_ref().and_then(|known| known.user(&parts.headers)),
+            address: connection.address,
+            method: parts.method.to_string(),
+            path: path.to_owned(),
+            detail,
+            status,
+            repeated: 0,
+        };
+        if is_allowed && route.is_administrative() { audit.add(line) } else { audit.add_refusal(line) }
     }
     server.metrics.record(route.kind(), response.status, response.outcome == Some(Outcome::Unknown), began.elapsed());
     // A stream counts its own bytes, and ends its connection.
@@ -79,18 +94,4 @@ pub(super) async fn respond<B: Backend>(
     connection.progress_ms.set(server.connections.now_ms.get());
     connection.phase.set(Phase::Head);
     response
-}
-
-fn audit<B: Backend>(server: &HttpServer<B>, connection: &ConnectionState, parts: &Parts, path: &str, status: u16) {
-    let Some(audit) = server.options.audit.as_ref().filter(|_| server.backend.starting().is_none()) else { return };
-    let user = connection.credentials.borrow().as_ref().and_then(|known| known.user(&parts.headers));
-    audit.add(AuditLine {
-        at_ms: server.clock.now().wall.0,
-        user,
-        address: connection.address,
-        method: parts.method.to_string(),
-        path: path.to_owned(),
-        status,
-        repeated: 0,
-    });
 }

@@ -31,6 +31,7 @@ pub(super) struct HttpMetrics {
     durations: [Histogram; RouteKind::ALL.len()],
     pub(super) body_bytes_in: Cell<u64>,
     pub(super) body_bytes_out: Cell<u64>,
+    pub(super) without_credentials: Cell<u64>,
     pub(super) connections_refused: Cell<u64>,
 }
 
@@ -87,6 +88,11 @@ impl HttpMetrics {
                 "flotilla_http_connections_refused_total",
                 "HTTP connections refused because too many were open.",
                 self.connections_refused.get(),
+            ),
+            Sample::counter(
+                "flotilla_requests_without_credentials_total",
+                "Requests without a token or client certificate, except for probes and public files.",
+                self.without_credentials.get(),
             ),
             Sample::counter("flotilla_http_request_body_bytes_total", "Bytes of request bodies received.", self.body_bytes_in.get()),
             Sample::counter("flotilla_http_response_body_bytes_total", "Bytes of response bodies sent.", self.body_bytes_out.get()),

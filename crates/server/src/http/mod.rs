@@ -32,6 +32,7 @@ pub use routes::{join, join_tokens_json, users_json};
 use crate::admission::Admission;
 use crate::clock::Clock;
 use crate::metrics::increment;
+use crate::tls::{Acceptor, Socket};
 use crate::unread_replies::UnreadReplies;
 use access::Caller;
 use connection::serve_connection;
@@ -47,6 +48,7 @@ use std::future::Future;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -121,9 +123,7 @@ pub async fn serve<B: Backend>(
                     } else {
                         increment(&server.metrics.connections_refused);
                         if refusals.len() < REFUSALS_MAX {
-                            let detail = "this node has too many connections: use another node, or try again later";
-                            let problem = Problem::new(ErrorCode::Overloaded, detail);
-                            refusals.spawn_local(async move { refuse(socket, &problem).await });
+                            refusals.spawn_local(refuse_connection(socket, server.options.tls.clone()));
                         }
                     }
                 }
@@ -161,11 +161,25 @@ fn set_socket_options(socket: &TcpStream) {
     let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 }
 
+/// Answers a connection over the limit, with TLS if the client uses it.
+async fn refuse_connection(stream: TcpStream, tls: Option<Acceptor>) {
+    let accepted = match tls {
+        Some(tls) => tokio::time::timeout(REFUSAL_TIMEOUT, Socket::accept(stream, &tls)).await,
+        None => Ok(Ok(Socket::Plain(stream))),
+    };
+    if let Ok(Ok(socket)) = accepted {
+        let detail = "this node has too many connections: use another node, or try again later";
+        refuse(socket, &Problem::new(ErrorCode::Overloaded, detail)).await;
+    }
+}
+
 /// Responds with an error before the request is read.
-async fn refuse(mut socket: TcpStream, problem: &Problem) {
-    let _ = socket.try_write(&raw_problem(problem));
-    let _ = tokio::io::AsyncWriteExt::shutdown(&mut socket).await;
-    // Closing a socket with unread data resets the connection, and the client loses the response.
-    let discard = async { while matches!(tokio::io::AsyncReadExt::read(&mut socket, &mut [0; 1024]).await, Ok(1..)) {} };
-    let _ = tokio::time::timeout(REFUSAL_TIMEOUT, discard).await;
+async fn refuse(mut socket: Socket, problem: &Problem) {
+    let respond = async {
+        socket.write_all(&raw_problem(problem)).await?;
+        socket.shutdown().await?;
+        // Closing a socket with unread data resets the connection, and the client loses the response.
+        tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(REFUSAL_TIMEOUT, respond).await;
 }

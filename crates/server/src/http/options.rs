@@ -1,10 +1,10 @@
 //! Limits of the HTTP server.
 
 use crate::audit::AuditLog;
+use crate::tls::Acceptor;
 use flotilla_node::protocol::access::TokenHash;
 use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
 use std::time::Duration;
-use tokio_rustls::TlsAcceptor;
 
 #[derive(Clone)]
 pub struct HttpOptions {
@@ -15,7 +15,7 @@ pub struct HttpOptions {
     /// The token of commands on this machine, which has all rights.
     pub local_token: Option<TokenHash>,
     /// Accepts TLS connections.
-    pub tls: Option<TlsAcceptor>,
+    pub tls: Option<Acceptor>,
     /// Whether plain connections are refused.
     pub requires_tls: bool,
     pub audit: Option<AuditLog>,

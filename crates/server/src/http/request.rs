@@ -57,7 +57,8 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         began: Instant,
     ) -> Result<HttpRequest<'a, B>, Problem> {
         let host = parse_host(&parts.uri, parts.version, &parts.headers)?;
-        if let Some(host) = &host {
+        // A website has no credentials.
+        if let Some(host) = host.as_ref().filter(|_| !server.options.require_credentials) {
             check_host(host, &server.options.host_names)?;
         }
         if is_write(&parts.method) {
@@ -113,6 +114,11 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
     /// The caller's token. The control leader checks it again.
     pub(super) fn token(&self) -> Option<TokenHash> {
         self.caller.as_ref()?.user.as_ref().map(|(_, token)| *token)
+    }
+
+    /// Puts the request into the audit log, with a detail that its path does not show.
+    pub(super) fn audit(&self, detail: String) {
+        self.connection.audit_detail.set(Some(detail));
     }
 
     pub(super) fn method(&self) -> &Method {

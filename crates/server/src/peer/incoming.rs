@@ -13,6 +13,7 @@ use flotilla_node::event::Event;
 use flotilla_node::protocol::message::Channel;
 use flotilla_types::NodeId;
 use std::cell::Cell;
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -51,16 +52,6 @@ impl Current {
     }
 }
 
-/// Counts an open connection.
-struct Accepted(Links);
-
-impl Drop for Accepted {
-    fn drop(&mut self) {
-        let accepted = &self.0.0.accepted;
-        accepted.set(accepted.get() - 1);
-    }
-}
-
 pub(super) fn channel_number(channel: Channel) -> u8 {
     match channel {
         Channel::Main => 0,
@@ -70,19 +61,18 @@ pub(super) fn channel_number(channel: Channel) -> u8 {
 
 /// Accepts connections from other nodes until it is aborted.
 pub async fn listen(links: Links, listener: TcpListener) {
+    let mut greetings = VecDeque::<AbortHandle>::new();
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                let accepted = &links.0.accepted;
-                if accepted.get() >= links.0.options.connections_max {
-                    links.warn_once(format!("more than {} connections from other nodes: new ones are closed", accepted.get()));
-                    continue;
+                greetings.retain(|greeting| !greeting.is_finished());
+                // The oldest one goes, so that silent connections cannot lock members out.
+                if greetings.len() >= links.0.options.connections_max
+                    && let Some(oldest) = greetings.pop_front()
+                {
+                    oldest.abort();
                 }
-                accepted.set(accepted.get() + 1);
-                let counted = Accepted(links.clone());
-                tokio::task::spawn_local(async move {
-                    greet(&counted.0, stream, from).await;
-                });
+                greetings.push_back(tokio::task::spawn_local(greet(links.clone(), stream, from)).abort_handle());
             }
             Err(error) => {
                 // Usually, the process has run out of file descriptors.
@@ -109,13 +99,16 @@ impl Links {
         }
         match hello.check(options.cluster, options.node) {
             Ok(_) if self.0.removed.borrow().contains(&hello.node) => Answer::Removed,
+            Ok(_) if self.0.incoming.borrow().len() >= options.connections_max && !self.0.peers.borrow().contains_key(&hello.node) => {
+                Answer::Unknown
+            }
             Ok(format) => Answer::Accepted { format },
             Err(reason) => Answer::Refused { reason },
         }
     }
 }
 
-async fn greet(links: &Links, stream: TcpStream, from: SocketAddr) {
+async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
     let greeting = async {
         socket::set_options(&stream)?;
         let mut stream = Socket::accept(stream, &links.0.acceptor).await?;
@@ -125,7 +118,7 @@ async fn greet(links: &Links, stream: TcpStream, from: SocketAddr) {
         Ok::<_, handshake::HandshakeError>((hello, answer, stream))
     };
     let refusal = match timeout(links.0.options.handshake_time_max, greeting).await {
-        Ok(Ok((hello, Answer::Accepted { .. }, stream))) => return serve(links, hello, stream).await,
+        Ok(Ok((hello, Answer::Accepted { .. }, stream))) => return drop(tokio::task::spawn_local(serve(links, hello, stream))),
         // The other node tries again, and logs it if that does not help.
         Ok(Ok((_, Answer::NeedsTls | Answer::Unknown, _))) => return,
         Ok(Ok((_, Answer::Refused { reason }, _))) => reason,
@@ -140,7 +133,7 @@ async fn greet(links: &Links, stream: TcpStream, from: SocketAddr) {
 }
 
 /// Receives messages on a connection after its handshake, if it is the newest of its peer.
-async fn serve(links: &Links, hello: Hello, stream: Socket) {
+async fn serve(links: Links, hello: Hello, stream: Socket) {
     let key = (hello.node, channel_number(hello.channel));
     let main = hello.channel == Channel::Main;
     let replaced = {

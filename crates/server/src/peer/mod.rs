@@ -28,6 +28,7 @@ pub use reach::{answer_while_joining, runs_at};
 pub use socket::bind;
 
 use crate::mailbox::Inbox;
+use crate::tls::Acceptor;
 use crate::tls::{NodeKey, TlsError};
 use crate::unread_replies::too_many_unread;
 use flotilla_node::effect::PeerAddress;
@@ -41,7 +42,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
-use tokio_rustls::TlsAcceptor;
 
 #[derive(Clone, Debug)]
 pub struct LinkOptions {
@@ -56,7 +56,7 @@ pub struct LinkOptions {
     pub accepts_plain: bool,
     /// Limit for the queue of each of a peer's two connections.
     pub buffer_bytes_max: ByteSize,
-    /// Limit for connections from other nodes.
+    /// Limit for handshakes in progress, and for plain connections of unknown nodes.
     pub connections_max: usize,
     pub handshake_time_max: Duration,
     pub connect_time_max: Duration,
@@ -121,7 +121,7 @@ pub struct Links(Rc<Shared>);
 
 struct Shared {
     options: LinkOptions,
-    acceptor: TlsAcceptor,
+    acceptor: Acceptor,
     inbox: Rc<Inbox>,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
     incoming: RefCell<BTreeMap<(NodeId, u8), incoming::Current>>,
@@ -132,7 +132,6 @@ struct Shared {
     rng: RefCell<Rng>,
     incarnation: u64,
     connection_number: Cell<u64>,
-    accepted: Cell<usize>,
     warnings: RefCell<BTreeMap<String, Instant>>,
     /// Of peers and of other connected nodes.
     counts: RefCell<BTreeMap<NodeId, PeerCount>>,
@@ -179,7 +178,6 @@ impl Links {
             rng: RefCell::new(rng),
             incarnation,
             connection_number: Cell::new(0),
-            accepted: Cell::new(0),
             warnings: RefCell::default(),
             counts: RefCell::default(),
             refused: Cell::new(0),
@@ -213,6 +211,9 @@ impl Links {
         peers.retain(|node, _| desired.contains_key(node));
         for (node, address) in desired {
             if let Some(peer) = peers.get(&node) {
+                if !peer.main.has_key(&address.security.public_key) {
+                    self.0.incoming.borrow().range((node, 0)..=(node, u8::MAX)).for_each(|(_, current)| current.close());
+                }
                 peer.main.set_address(&address);
                 peer.bulk.set_address(&address);
             } else {
@@ -383,8 +384,8 @@ impl Links {
         if warnings.len() >= WARNINGS_MAX {
             warnings.retain(|_, at| now - *at < WARNING_INTERVAL);
         }
-        tracing::warn!("{line}");
         if warnings.len() < WARNINGS_MAX {
+            tracing::warn!("{line}");
             warnings.insert(line, now);
         }
     }

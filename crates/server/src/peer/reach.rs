@@ -6,6 +6,7 @@
 
 use super::handshake::{self, Answer, Hello};
 use super::{Links, connection, socket};
+use crate::tls::Acceptor;
 use crate::tls::Socket;
 use flotilla_node::effect::PeerAddress;
 use flotilla_node::protocol::message::Channel;
@@ -15,7 +16,6 @@ use std::io;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
 
 /// For the hello of one connection. Other connections wait meanwhile.
 const GREETING_TIME_MAX: Duration = Duration::from_millis(500);
@@ -23,7 +23,7 @@ const RUNS_TIME_MAX: Duration = Duration::from_secs(1);
 const REACH_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Answers all connections that this node is joining, until it is dropped.
-pub async fn answer_while_joining(listener: &TcpListener, node: NodeId, tls: &TlsAcceptor) {
+pub async fn answer_while_joining(listener: &TcpListener, node: NodeId, tls: &Acceptor) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             // Usually, the process has run out of file descriptors.

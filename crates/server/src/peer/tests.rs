@@ -256,6 +256,11 @@ fn nodes_prove_their_keys() {
         assert_eq!(answer(&hello(&b, 9), &b.address).await.expect("an answer"), Answer::Unknown);
         let other_key = PeerAddress { security: thief.address.security.clone(), ..b.address.clone() };
         assert!(answer(&hello(&b, 9), &other_key).await.is_err(), "the dialed node has another key than expected");
+
+        b.links.set_removed([a.node].into());
+        let stream = TcpStream::connect(&b.address.address).await.expect("it listens");
+        let greeted = connection::greet(&a.links.0.options, &b.address, stream, &hello(&b, 9)).await;
+        assert_eq!(greeted.expect("an answer").2, Answer::Removed);
     });
 }
 
@@ -389,6 +394,15 @@ fn silent_connections_are_limited_and_closed() {
         assert_eq!(one_too_many.read(&mut [0; 1]).await.unwrap_or(0), 0);
         assert_eq!(silent.read(&mut [0; 1]).await.unwrap_or(0), 0);
         assert!(matches!(dial(&end, &hello(&end, 1)).await.1, Answer::Accepted { .. }), "the limit is free again");
+    });
+}
+
+#[test]
+fn silent_connections_do_not_lock_members_out() {
+    run(|| async {
+        let end = End::with(2, |options| options.connections_max = 1);
+        let _silent = TcpStream::connect(&end.address.address).await.expect("it listens");
+        assert!(matches!(dial(&end, &hello(&end, 1)).await.1, Answer::Accepted { .. }));
     });
 }
 

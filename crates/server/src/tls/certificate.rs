@@ -4,6 +4,7 @@ use super::client_key::AnyClient;
 use super::{TlsError, provider};
 use crate::handle::NodeHandle;
 use crate::local_access::LocalAccess;
+use crate::tls::Acceptor;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -18,15 +19,14 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
+use rustls::server::{ClientHello, NoClientAuth, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, RootCertStore};
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tokio_rustls::TlsAcceptor;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -45,7 +45,10 @@ struct Current {
     own: RwLock<Option<Arc<CertifiedKey>>>,
     /// The user's own, if there is one.
     users: RwLock<Option<Arc<CertifiedKey>>>,
-    clients: Arc<AnyClient>,
+    /// Self-signed, so that probes get an answer while the node starts.
+    starting: RwLock<Option<Arc<CertifiedKey>>>,
+    /// Whether any user has a certificate. Otherwise, browsers would ask for one in vain.
+    asks_clients: AtomicBool,
 }
 
 /// A certificate of the user, in PEM files.
@@ -55,54 +58,74 @@ pub struct CertificateFiles {
     pub private_key: PathBuf,
 }
 
+impl Current {
+    fn choose(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
+        let read = |key: &RwLock<Option<Arc<CertifiedKey>>>| key.read().expect("no thread panics with this lock").clone();
+        match name {
+            Some(CLUSTER_NAME) => read(&self.own),
+            _ => [&self.users, &self.own, &self.starting].into_iter().find_map(read),
+        }
+    }
+}
+
 impl ResolvesServerCert for Current {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let read = |key: &RwLock<Option<Arc<CertifiedKey>>>| key.read().expect("no thread panics with this lock").clone();
-        let users = read(&self.users).filter(|_| hello.server_name() != Some(CLUSTER_NAME));
-        users.or_else(|| read(&self.own))
+        self.choose(hello.server_name())
     }
 }
 
 impl Certificate {
-    pub(crate) fn new() -> Certificate {
-        let clients = Arc::new(AnyClient::new(provider()));
-        Certificate(Arc::new(Current { provider: provider(), own: RwLock::default(), users: RwLock::default(), clients }))
+    pub(crate) fn new() -> Result<Certificate, TlsError> {
+        let (own, users, starting, asks_clients) = Default::default();
+        let certificate = Certificate(Arc::new(Current { provider: provider(), own, users, starting, asks_clients }));
+        let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["starting.flotilla.internal".to_owned()])?;
+        certificate.set(&certificate.0.starting, vec![cert.der().clone()], PrivatePkcs8KeyDer::from(signing_key.serialize_der()).into())?;
+        Ok(certificate)
     }
 
     /// Accepts TLS connections with the certificate that the node has then.
-    pub(crate) fn acceptor(&self) -> Result<TlsAcceptor, TlsError> {
-        let builder = rustls::ServerConfig::builder_with_provider(Arc::clone(&self.0.provider)).with_safe_default_protocol_versions()?;
-        let clients = Arc::clone(&self.0.clients) as Arc<dyn ClientCertVerifier>;
-        let mut config = builder.with_client_cert_verifier(clients).with_cert_resolver(Arc::clone(&self.0) as Arc<dyn ResolvesServerCert>);
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(TlsAcceptor::from(Arc::new(config)))
+    pub(crate) fn acceptor(&self) -> Result<Acceptor, TlsError> {
+        let builder = rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+        let verifiers: [Arc<dyn ClientCertVerifier>; 2] = [Arc::new(NoClientAuth), Arc::new(AnyClient { provider: provider() })];
+        let [usual, asking] = verifiers.map(|verifier| {
+            let mut config = builder.clone().with_client_cert_verifier(verifier).with_cert_resolver(self.0.clone());
+            config.alpn_protocols = vec![b"http/1.1".to_vec()];
+            config.ignore_client_order = true;
+            Arc::new(config)
+        });
+        let current = Arc::clone(&self.0);
+        Acceptor::start(Arc::new(move |name| {
+            let asks = name == Some(CLUSTER_NAME) || current.asks_clients.load(Ordering::Relaxed);
+            current.choose(name).map(|_| Arc::clone(if asks { &asking } else { &usual }))
+        }))
     }
 
-    /// Issues a certificate for `names`, which may be IP addresses. Returns how long to use it: if the clock goes back, it
-    /// is not valid yet.
+    /// Issues a certificate for `names`, which may be IP addresses. It is valid by both `clocks`. Returns when to use it.
     fn issue(
         &self,
         authority: &Authority,
         cluster: ClusterId,
         names: &[String],
-        now: SystemTime,
+        clocks: [SystemTime; 2],
         lifetime: Duration,
     ) -> Result<Range<SystemTime>, TlsError> {
+        let (earlier, later) = (clocks[0].min(clocks[1]), clocks[0].max(clocks[1]));
         let key = KeyPair::try_from(&authority.private_key[..])?;
         let issuer = Issuer::new(authority_params(cluster), key);
         let mut params = CertificateParams::new([names, &[CLUSTER_NAME.to_owned()]].concat())?;
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, "Flotilla node");
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
         // Clocks of clients may be slow.
         let date = |time: SystemTime| date_time_ymd(1970, 1, 1) + time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        (params.not_before, params.not_after) = (date(now - DAY), date(now + lifetime));
+        (params.not_before, params.not_after) = (date(earlier - DAY), date(later + lifetime));
         let own = KeyPair::generate()?;
         let certificate = params.signed_by(&own, &issuer)?;
         let own = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.serialize_der()));
         let chain = vec![certificate.der().clone(), CertificateDer::from(authority.certificate.to_vec())];
         self.set(&self.0.own, chain, own)?;
-        Ok(now - DAY..now + lifetime * 2 / 3)
+        Ok(earlier - DAY..later + lifetime * 2 / 3)
     }
 
     /// Uses the user's certificate. The previous one stays if the files do not belong together.
@@ -155,9 +178,10 @@ pub(crate) async fn maintain(
             let control = node.control();
             (control.authorities.clone(), control.cluster, control.users.values().any(|user| user.has_certificate), node.view().time())
         });
-        // The clock of this machine may be wrong. Clients would refuse its certificate.
-        let now = if time == Timestamp(0) { SystemTime::now() } else { UNIX_EPOCH + Duration::from_millis(time.0) };
-        certificate.0.clients.is_asked.store(has_clients, Ordering::Relaxed);
+        // Either clock may be wrong: this machine's, or the cluster's, which never goes back.
+        let here = SystemTime::now();
+        let clocks = [here, if time == Timestamp(0) { here } else { UNIX_EPOCH + Duration::from_millis(time.0) }];
+        certificate.0.asks_clients.store(has_clients, Ordering::Relaxed);
         if authorities.is_empty()
             && let Ok(authority) = new_authority(cluster)
         {
@@ -166,9 +190,9 @@ pub(crate) async fn maintain(
             handle.request(Request::Admin(request), None, AUTHORITY_TIME_MAX).await;
         }
         let own = match (authorities.first(), &issued) {
-            (Some(authority), Some((of, valid))) if of == authority && Range::contains(valid, &now) => Ok(()),
+            (Some(authority), Some((of, valid))) if of == authority && clocks.iter().all(|now| Range::contains(valid, now)) => Ok(()),
             (Some(authority), _) => {
-                certificate.issue(authority, cluster, &names, now, lifetime).map(|valid| issued = Some((authority.clone(), valid)))
+                certificate.issue(authority, cluster, &names, clocks, lifetime).map(|valid| issued = Some((authority.clone(), valid)))
             }
             (None, _) => Ok(()),
         };
@@ -240,16 +264,19 @@ mod tests {
     async fn clients_trust_only_the_authority_and_the_names() {
         let cluster = ClusterId(5);
         let (authority, other) = (new_authority(cluster).expect("keys"), new_authority(cluster).expect("keys"));
-        let certificate = Certificate::new();
+        let certificate = Certificate::new().expect("a key");
         assert!(connect(&certificate, &authority, "localhost").await.is_err(), "there is no certificate yet");
         assert_eq!(certificate.remaining(), None);
         let names = ["localhost".to_owned(), "10.0.0.1".to_owned()];
-        certificate.issue(&authority, cluster, &names, SystemTime::now(), 9 * DAY).expect("a certificate");
+        certificate.issue(&authority, cluster, &names, [SystemTime::now(); 2], 9 * DAY).expect("a certificate");
         assert!(certificate.remaining().is_some_and(|time| time.abs_diff(9 * DAY) < Duration::from_secs(100)));
         for name in ["localhost", "10.0.0.1"] {
             assert_eq!(connect(&certificate, &authority, name).await.expect("a connection"), 7);
         }
         assert!(connect(&certificate, &authority, "10.0.0.2").await.is_err());
         assert!(connect(&certificate, &other, "localhost").await.is_err());
+        // The cluster's time stays ahead after all clocks were wrong.
+        certificate.issue(&authority, cluster, &names, [SystemTime::now(), SystemTime::now() + 365 * DAY], DAY).expect("a certificate");
+        assert!(connect(&certificate, &authority, "localhost").await.is_ok());
     }
 }

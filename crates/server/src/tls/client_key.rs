@@ -1,8 +1,10 @@
 //! Client certificates, which users can have instead of a token.
 //!
-//! The handshake proves only that the client has the private key. Whose key it is, the list of users says. So self-signed certificates
+//! The handshake proves only that the client has the private key. The control state names its owner. So self-signed certificates
 //! work, and their dates do not matter.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use flotilla_node::protocol::access::TokenHash;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
@@ -12,7 +14,6 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The hash of the public key in a certificate; `None` if the certificate is invalid.
 pub(crate) fn client_key(certificate: &CertificateDer<'_>) -> Option<TokenHash> {
@@ -20,24 +21,17 @@ pub(crate) fn client_key(certificate: &CertificateDer<'_>) -> Option<TokenHash> 
     Some(TokenHash(Sha256::digest(&key).into()))
 }
 
-#[derive(Debug)]
-pub(super) struct AnyClient {
-    provider: Arc<CryptoProvider>,
-    /// Whether any user has a certificate. Otherwise, browsers would ask for one in vain.
-    pub(super) is_asked: AtomicBool,
+/// The same hash for a key in the form of [`super::NodeKey::public`].
+pub(crate) fn hash_of_node_key(public: &str) -> Option<TokenHash> {
+    Some(TokenHash(Sha256::digest(BASE64_STANDARD.decode(public).ok()?).into()))
 }
 
-impl AnyClient {
-    pub(super) fn new(provider: Arc<CryptoProvider>) -> AnyClient {
-        AnyClient { provider, is_asked: AtomicBool::new(false) }
-    }
+#[derive(Debug)]
+pub(super) struct AnyClient {
+    pub(super) provider: Arc<CryptoProvider>,
 }
 
 impl ClientCertVerifier for AnyClient {
-    fn offer_client_auth(&self) -> bool {
-        self.is_asked.load(Ordering::Relaxed)
-    }
-
     fn client_auth_mandatory(&self) -> bool {
         false
     }

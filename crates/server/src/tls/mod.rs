@@ -1,13 +1,15 @@
 //! TLS. Clients check certificates, which each node issues for itself. Nodes check each other's public keys, which the cluster lists.
 
+mod acceptor;
 mod certificate;
 mod client_key;
 mod node_key;
 mod socket;
 
+pub(crate) use acceptor::Acceptor;
 pub use certificate::CertificateFiles;
 pub(crate) use certificate::{Certificate, maintain, new_authority, to_pem};
-pub(crate) use client_key::client_key;
+pub(crate) use client_key::{client_key, hash_of_node_key};
 pub(crate) use node_key::NodeKey;
 pub(crate) use socket::Socket;
 
@@ -21,6 +23,8 @@ pub enum TlsError {
     Issue(#[from] rcgen::Error),
     #[error("cannot use the certificate: {0}")]
     Use(#[from] rustls::Error),
+    #[error("cannot start the thread for TLS handshakes: {0}")]
+    Thread(std::io::Error),
     #[error("cannot use {file}: {reason}")]
     File { file: String, reason: String },
 }

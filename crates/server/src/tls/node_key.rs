@@ -4,6 +4,7 @@
 //! separate nodes.
 
 use super::{TlsError, provider};
+use crate::tls::Acceptor;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -20,13 +21,15 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 /// Clones share the private key.
 #[derive(Clone)]
 pub struct NodeKey {
     key: Arc<CertifiedKey>,
+    /// The same key in a self-signed certificate.
+    certified: Arc<CertifiedKey>,
     public: String,
 }
 
@@ -36,7 +39,7 @@ impl NodeKey {
         let failed = |error: io::Error| TlsError::of_file(file, error);
         match std::fs::read(file) {
             Ok(bytes) => match bytes.split(|byte| *byte == b'\n').find_map(decode_line) {
-                Some(private) => return Ok(NodeKey::decode(private)?),
+                Some(private) => return NodeKey::decode(private),
                 None => tracing::error!(
                     "{} is damaged, so this node has a new key: if nodes refuse its links, restart it with --join and --join-token",
                     file.display()
@@ -49,26 +52,33 @@ impl NodeKey {
         let line = BASE64_STANDARD.encode([&private[..], &crc32c::crc32c(&private).to_le_bytes()].concat());
         // The second copy is for damage to the first one. So no single byte belongs to both.
         write(format!("{line}\n\n{line}\n").as_bytes()).map_err(failed)?;
-        Ok(NodeKey::decode(private)?)
+        NodeKey::decode(private)
     }
 
     /// # Errors
     /// If the system has no random numbers.
     pub fn generate() -> Result<NodeKey, TlsError> {
-        Ok(NodeKey::decode(rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519)?.serialize_der())?)
+        NodeKey::decode(rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519)?.serialize_der())
     }
 
     /// `private` is PKCS #8 in DER.
-    fn decode(private: Vec<u8>) -> Result<NodeKey, Error> {
+    fn decode(private: Vec<u8>) -> Result<NodeKey, TlsError> {
+        let certificate = rcgen::CertificateParams::default().self_signed(&rcgen::KeyPair::try_from(&private[..])?)?;
         let key = aws_lc_rs::sign::any_supported_type(&PrivateKeyDer::from(PrivatePkcs8KeyDer::from(private)))?;
         let public = key.public_key().ok_or_else(|| Error::General("it has no public key".to_owned()))?.into_owned();
         let public = CertificateDer::from(public.as_ref().to_vec());
-        Ok(NodeKey { public: BASE64_STANDARD.encode(&public), key: Arc::new(CertifiedKey::new(vec![public], key)) })
+        let certified = Arc::new(CertifiedKey::new(vec![certificate.der().clone()], Arc::clone(&key)));
+        Ok(NodeKey { certified, public: BASE64_STANDARD.encode(&public), key: Arc::new(CertifiedKey::new(vec![public], key)) })
     }
 
     /// As base64 of a SubjectPublicKeyInfo.
     pub fn public(&self) -> &str {
         &self.public
+    }
+
+    /// Proves to the HTTP API of other nodes that this one is a member.
+    pub(crate) fn client_certificate(&self) -> Arc<CertifiedKey> {
+        Arc::clone(&self.certified)
     }
 
     /// Connects to the node with the public key `peer`, and to no other.
@@ -87,7 +97,7 @@ impl NodeKey {
     }
 
     /// Accepts nodes with any key. [`super::Socket::peer_key`] returns it.
-    pub(crate) fn acceptor(&self) -> Result<TlsAcceptor, TlsError> {
+    pub(crate) fn acceptor(&self) -> Result<Acceptor, TlsError> {
         let provider = provider();
         let verifier = KeyVerifier { expected: None, algorithms: provider.signature_verification_algorithms };
         let mut config = ServerConfig::builder_with_provider(provider)
@@ -96,7 +106,8 @@ impl NodeKey {
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&self.key))));
         // The accepting side sends nothing after its answer.
         config.send_tls13_tickets = 0;
-        Ok(TlsAcceptor::from(Arc::new(config)))
+        let config = Arc::new(config);
+        Acceptor::start(Arc::new(move |_| Some(Arc::clone(&config))))
     }
 }
 
@@ -225,6 +236,19 @@ impl ClientCertVerifier for KeyVerifier {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn public_key_alone_proves_nothing() {
+        let [node, victim, thief] = [(); 3].map(|()| NodeKey::generate().expect("a key"));
+        let forged = NodeKey { key: Arc::new(CertifiedKey::new(victim.key.cert.clone(), Arc::clone(&thief.key.key))), ..victim.clone() };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        for (from, to, is_accepted) in [(&victim, &node, true), (&forged, &node, false), (&node, &forged, false)] {
+            let dialed = TcpStream::connect(listener.local_addr().expect("an address")).await.expect("it listens");
+            let (acceptor, (stream, _)) = (to.acceptor().expect("a thread"), listener.accept().await.expect("a connection"));
+            let (dialed, accepted) = tokio::join!(from.connect(dialed, to.public()), acceptor.accept(stream));
+            assert_eq!(dialed.is_ok() && accepted.is_ok(), is_accepted);
+        }
+    }
 
     #[test]
     fn key_survives_damage_to_one_copy() {

@@ -1,6 +1,7 @@
 //! An accepted connection, with or without TLS. The first byte decides.
 
 use super::client_key;
+use crate::tls::Acceptor;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_node::protocol::access::TokenHash;
@@ -8,13 +9,10 @@ use rustls::pki_types::CertificateDer;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 /// A TLS record with a handshake message. Neither an HTTP method nor the handshake of a link begins with it.
 const HANDSHAKE: u8 = 0x16;
 
@@ -25,14 +23,13 @@ pub(crate) enum Socket {
 
 impl Socket {
     /// Waits for the first byte, and for the TLS handshake if it is one.
-    pub(crate) async fn accept(stream: TcpStream, tls: &TlsAcceptor) -> io::Result<Socket> {
+    pub(crate) async fn accept(stream: TcpStream, tls: &Acceptor) -> io::Result<Socket> {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first != [HANDSHAKE] {
             return Ok(Socket::Plain(stream));
         }
-        let accepted = tokio::time::timeout(HANDSHAKE_TIME_MAX, tls.accept(stream)).await;
-        accepted.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(|stream| Socket::Tls(Box::new(stream)))
+        tls.accept(stream).await.map(Socket::Tls)
     }
 
     /// The public key that the other node has proven, in the form of [`super::NodeKey::public`]. `None` without TLS.

@@ -5,7 +5,7 @@ use flotilla_api::Token;
 use flotilla_node::protocol::access::{Rights, TokenHash};
 use flotilla_node::protocol::request::Request;
 use flotilla_server::http::HttpOptions;
-use flotilla_types::Version;
+use flotilla_types::{Rng, Version};
 
 /// Creates a user, and returns the header with its token.
 fn user(server: &Server, number: u8, rights: Rights) -> String {
@@ -45,6 +45,7 @@ fn each_route_needs_its_right() {
             ("GET", "/v1/kv?prefix=a", "", [401, 401, 403, 403, 403, 403, 200]),
             ("GET", "/v1/kv", "", [401, 401, 403, 403, 403, 403, 200]),
             ("DELETE", "/v1/kv?prefix=a/", "", [401, 401, 403, 403, 200, 200, 200]),
+            ("POST", "/v1/batch", "{", [401, 401, 403, 400, 400, 400, 400]),
             ("GET", "/v1/users", "", [401, 401, 403, 403, 403, 403, 200]),
             ("POST", "/v1/cluster/nodes", "{", [401, 401, 403, 403, 403, 403, 400]),
             ("PUT", "/v1/kv/a/1", "v", [401, 401, 403, 403, 201, 200, 200]),
@@ -167,5 +168,63 @@ fn idempotency_keys_belong_to_their_users() {
         let ids: Vec<_> = seen.iter().map(|request| if let Request::Write(write) = request { write.request_id } else { None }).collect();
         assert_eq!(ids[0], ids[1]);
         assert!(ids[0] != ids[2] && ids[0] != ids[3] && ids[2] != ids[3]);
+    });
+}
+
+#[test]
+fn open_connection_loses_its_rights_with_its_user() {
+    with_server(secured(), |server| async move {
+        let request = format!("GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n{}\r\n\r\n", user(&server, 1, Rights::ADMIN));
+        let mut client = server.connect().await;
+        assert_eq!(client.request(&request).await.status, 404);
+        server.node.users.borrow_mut().clear();
+        assert_eq!(client.request(&request).await.status, 401);
+    });
+}
+
+#[test]
+fn only_admins_change_the_cluster() {
+    with_server(secured(), |server| async move {
+        let all_keys = user(&server, 1, Rights { read: vec!["".into()], write: vec!["".into()], is_admin: false });
+        let posts = "cluster/join-tokens cluster/rebalance cluster/recover cluster/authority cluster/upgrade cluster/nodes/n/drain \
+                     shards/0/leader users users/u/rotate";
+        let others = [("DELETE", "users/u"), ("DELETE", "cluster/nodes/n"), ("GET", "cluster/join-tokens")];
+        for (method, path) in posts.split(' ').map(|path| ("POST", path)).chain(others) {
+            for (header, status) in [("X: 1", 401), (&all_keys, 403)] {
+                assert_eq!(server.request(method, &format!("/v1/{path}"), &[header], "").await.status, status, "{method} {path}");
+            }
+        }
+    });
+}
+
+/// No response can depend on other keys if the node is never asked for them.
+#[test]
+fn random_requests_reach_only_keys_within_the_prefixes() {
+    with_server(secured(), |server| async move {
+        let token = user(&server, 1, Rights { read: vec!["b".into()], write: vec!["bb".into()], is_admin: false });
+        let mut rng = Rng::new(1);
+        for _ in 0..100 {
+            let [a, b] = [(); 2].map(|()| (0..rng.between(1, 3)).map(|_| *rng.pick(&['a', 'b', 'b', 'c']).unwrap()).collect::<String>());
+            for target in
+                [format!("/{a}"), format!("/{a}/incr"), format!("?start={a}&end={b}"), format!("?prefix={a}"), format!("?start={a}")]
+            {
+                server.request(rng.pick(&["GET", "PUT", "DELETE", "POST"]).unwrap(), &format!("/v1/kv{target}"), &[&token], "").await;
+            }
+            let ops = format!(r#"{{"ops":[{{"get":{{"key":"{a}"}}}},{{"delete":{{"key":"{b}"}}}}]}}"#);
+            server.request("POST", "/v1/batch", &[&token], ops.as_str()).await;
+        }
+        let seen = server.node.seen.borrow();
+        assert!(seen.len() > 50);
+        for request in seen.iter() {
+            let is_inside = match request {
+                Request::Get { key } => key.as_bytes().starts_with(b"b"),
+                Request::Write(write) => write.key.as_bytes().starts_with(b"bb"),
+                Request::Scan(scan) => {
+                    scan.range.end.as_ref().is_some_and(|end| *end <= scan.range.start || (scan.range.start >= "b" && *end <= "c"))
+                }
+                _ => false,
+            };
+            assert!(is_inside, "{request:?}");
+        }
     });
 }

@@ -61,8 +61,12 @@ impl Backend for FakeNode {
         Some((format!("user{found}"), users[found].1.clone()))
     }
 
-    fn is_join_token(&self, token: TokenHash) -> bool {
-        self.join_tokens.borrow().contains(&token)
+    fn is_join_token(&self, token: TokenHash) -> Result<bool, flotilla_api::Problem> {
+        Ok(self.join_tokens.borrow().contains(&token))
+    }
+
+    fn epoch(&self) -> u64 {
+        self.users.borrow().len() as u64
     }
 
     fn refusal_of_put(&self, key: &Key) -> Option<Failure> {

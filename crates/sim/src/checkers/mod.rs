@@ -49,6 +49,7 @@ pub fn checker_of(fault: PlantedFault) -> &'static str {
         PlantedFault::AcknowledgeBeforeSync | PlantedFault::RefusedDeleteDeletes => durability::PROPERTY,
         PlantedFault::PutKeepsDeadline => expiry::PROPERTY,
         PlantedFault::RemovedReplicaStays => convergence::PROPERTY,
+        PlantedFault::RemovedKeyAccepted => "keys",
         PlantedFault::RowLost | PlantedFault::RowChanged => "scrub",
     }
 }

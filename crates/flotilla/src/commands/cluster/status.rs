@@ -7,6 +7,7 @@ use crate::commands::{CommandError, print};
 use anyhow::Context;
 use clap::Args;
 use flotilla_node::status::{ClusterStatus, MoveStatus, UpgradeStatus};
+use flotilla_server::is_loopback;
 use flotilla_types::ByteSize;
 use indicatif::{HumanBytes, HumanDuration};
 use std::io::IsTerminal;
@@ -61,6 +62,11 @@ fn text(status: &ClusterStatus) -> String {
         lines.push(format!("{} cannot reach the leader of the control group; this is its local view", status.seen_by));
     }
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
+    let open = status.members().filter(|node| node.plain_links && !node.peer.as_deref().is_some_and(is_loopback));
+    let open: Vec<&str> = open.map(|node| node.name.as_str()).collect();
+    if !open.is_empty() {
+        lines.push(format!("warning: anyone on the network has full access, because of --insecure on {}", open.join(", ")));
+    }
     if status.rebalancing.paused {
         lines.push("rebalancing is paused: resume it with `flotilla cluster rebalance resume`".to_owned());
     }
@@ -116,8 +122,8 @@ mod tests {
     fn status_of_contract_is_printed() {
         let status: ClusterStatus = serde_json::from_str(
             r#"{"cluster_id":"c1","replicas_wanted":3,"shards_total":1,"control":{"leader":"n1","voters":["n1"]},
-            "nodes":[{"name":"n1","id":"1","http":"127.0.0.1:7070","peer":"127.0.0.1:7071","resp":null,"zone":"a","state":"up","replicas":1,"leaders":1,"bytes":2048},
-                     {"name":"n2","id":"2","http":"127.0.0.1:7072","peer":null,"resp":null,"zone":"b","state":"up","replicas":1,"leaders":0,"bytes":0}],
+            "nodes":[{"name":"n1","id":"1","http":"127.0.0.1:7070","peer":"127.0.0.1:7071","resp":null,"zone":"a","plain_links":true,"state":"up","replicas":1,"leaders":1,"bytes":2048},
+                     {"name":"n2","id":"2","http":"127.0.0.1:7072","peer":null,"resp":null,"zone":"b","plain_links":true,"state":"up","replicas":1,"leaders":0,"bytes":0}],
             "shards":[{"id":0,"slots":[0,16383],"leader":null,"term":4,"replicas":[{"node":"n1","role":"voter"},{"node":"n2","role":"learner"}]}],
             "moves":[{"shard":0,"from":null,"to":"n2","phase":"catching-up","bytes_done":512,"bytes_total":2048,"eta_ms":3000}],
             "upgrade":{"earlier_release_until_ms":null,"waits_for":["n2"]},
@@ -130,6 +136,7 @@ mod tests {
         let text = text(&status);
         assert!(text.contains("degraded: 2 nodes, 1 shard: cannot lose another node\n- n2 does not answer\n"), "{text}");
         assert!(text.contains("rebalancing is paused: resume it with `flotilla cluster rebalance resume`"), "{text}");
+        assert!(text.contains("--insecure on n2\n"), "{text}");
         assert!(text.contains("at 1MiB/s") && text.contains("the upgrade waits for n2\n"), "{text}");
         assert!(
             text.contains("MOVE  FROM  TO  PHASE        SENT   OF        LEFT\ns0    -     n2  catching-up  512 B  2.00 KiB  3 seconds"),

@@ -30,12 +30,14 @@ impl Facts {
     /// If no endpoint responds.
     pub(super) async fn collect(target: &Target) -> anyhow::Result<Facts> {
         let first = target.cluster_status().await;
-        let mut views = vec![first.context("no endpoint responds: start one of these nodes, or name another one with --endpoint")?];
+        let mut views = vec![first.context("cannot get the status of the cluster from --endpoint")?];
         let mut nodes = BTreeMap::new();
+        // The local token is valid only on its own node.
+        let member = target.local_node().filter(|_| target.token.is_none()).and_then(|node| node.as_member());
         // A view may be old, so others can have more members.
         loop {
             let members = views.iter().flat_map(ClusterStatus::members).filter(|node| !nodes.contains_key(&node.name));
-            let scheme = if target.endpoints().iter().any(Endpoint::is_tls) { "https" } else { "http" };
+            let scheme = if member.is_some() || target.endpoints().iter().any(Endpoint::is_tls) { "https" } else { "http" };
             let endpoints =
                 members.filter_map(|node| Some((node.name.clone(), format!("{scheme}://{}", node.http.as_ref()?).parse().ok()?)));
             let unknown: BTreeMap<String, Endpoint> = endpoints.collect();
@@ -44,7 +46,8 @@ impl Facts {
             }
             let mut requests = JoinSet::new();
             for (name, endpoint) in unknown {
-                let client = Target { endpoint: vec![endpoint], ..target.clone() }.client();
+                let client = Client::new(vec![endpoint.with_token(target.token.clone())], target.timeout);
+                let client = client.with_authorities(member.clone().or_else(|| target.authorities()));
                 requests.spawn_local(async move { (name, ask(&client).await) });
             }
             for (name, (facts, view)) in requests.join_all().await {

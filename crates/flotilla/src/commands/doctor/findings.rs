@@ -121,7 +121,7 @@ fn nodes(facts: &Facts) -> Judgement {
             Some((format!("{name} {state}: {error}"), format!("start it again with the same flags{removal}")))
         }
     };
-    (facts.nodes.iter().filter_map(problem).collect(), Some(format!("all {} respond", facts.nodes.len())))
+    (facts.nodes.iter().filter_map(problem).collect(), Some(format!("{0} of {0} responding", facts.nodes.len())))
 }
 
 fn links(facts: &Facts) -> Judgement {

@@ -83,7 +83,7 @@ fn healthy_cluster_has_one_line_per_check() {
     assert!(findings.iter().all(|finding| finding.fix.is_none()), "{findings:?}");
     let lines: Vec<String> = findings.iter().map(|finding| format!("{}: {}", finding.check, finding.text)).collect();
     let expected = [
-        "nodes: all 3 respond",
+        "nodes: 3 of 3 responding",
         "links: all running nodes are connected to each other",
         "shards: all 2 have a leader",
         "clocks: differ by at most 2 ms",

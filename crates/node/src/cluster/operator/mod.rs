@@ -11,7 +11,7 @@ mod users;
 
 use super::reports::Reports;
 use crate::control::{ControlAnswer, Refusal};
-use crate::effect::Waiter;
+use crate::effect::{ReplyTo, Waiter};
 use crate::protocol::admin::{AdminReply, AdminRequest};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::turn::{Context, ControlGroup, FollowUp, Proposer, Turn};
@@ -26,6 +26,8 @@ pub(super) struct OperatorRequests {
     waiting: VecDeque<(Option<Waiter>, AdminRequest)>,
     /// The command of the first request.
     proposed: Option<(LogIndex, Term)>,
+    /// The client of the last request that needed a command. Its request is not new when it is decided again.
+    proposer: Option<ReplyTo>,
 }
 
 impl OperatorRequests {
@@ -45,7 +47,7 @@ impl OperatorRequests {
     /// Decides on the waiting requests, up to the first one that needs a command.
     fn decide(&mut self, control: &ControlGroup, reports: &Reports, cx: &Context, turn: &mut Turn) {
         while self.proposed.is_none()
-            && let Some((_, request)) = self.waiting.front()
+            && let Some((waiter, request)) = self.waiting.front()
         {
             if !control.leads {
                 return self.refuse_all(turn);
@@ -54,13 +56,16 @@ impl OperatorRequests {
                 return;
             }
             let review = Review::new(reports, cx);
-            match review.decide(&request.action) {
+            let client = waiter.map(|waiter| waiter.to);
+            let refused = review.check_revocation(&request.action).filter(|_| client != self.proposer);
+            match refused.map_or_else(|| review.decide(&request.action), Decision::Answer) {
                 Decision::Answer(answer) => self.answer_first(answer, turn),
                 Decision::Propose(_, plan) if request.dry_run => {
                     let answer = review.describe_dry_run(&request.action, plan);
                     self.answer_first(answer, turn);
                 }
                 Decision::Propose(command, _) => {
+                    self.proposer = client;
                     return turn.follow_ups.push(FollowUp::Propose { command, proposer: Proposer::Operator });
                 }
             }
@@ -123,7 +128,7 @@ impl OperatorRequests {
     }
 
     fn refuse_all(&mut self, turn: &mut Turn) {
-        let OperatorRequests { waiting, proposed } = std::mem::take(self);
+        let OperatorRequests { waiting, proposed, .. } = std::mem::take(self);
         for (place, (waiter, _)) in waiting.into_iter().enumerate() {
             let Some(waiter) = waiter else { continue };
             let detail = "the control group's leader changed: repeat the request, which is safe";

@@ -4,11 +4,11 @@
 use crate::cluster::plan_limits;
 use crate::cluster::reports::Reports;
 use crate::control::{
-    Change, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeRecord, NodeState, Observed, Rebalancing, Removal, Upgrade, preview,
+    Change, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeRecord, NodeState, Observed, Rebalancing, Removal, Upgrade,
+    UpgradeStatus, preview,
 };
 use crate::protocol::admin::{AdminAction, AdminReply, AdminStatus, LeaderTask, NodeTask, PlannedChange, RebalancingTask, RemovalMode};
 use crate::protocol::report::GroupReport;
-use crate::status::UpgradeStatus;
 use crate::turn::Context;
 use bytes::Bytes;
 use flotilla_types::{GroupId, Membership, NodeId, ShardId};
@@ -270,10 +270,16 @@ impl<'a> Review<'a> {
                 None => Ok(Decision::Answer(json(AdminStatus::Done, &json!({"format_level": control.format_level})))),
             };
         };
+        if is_held && upgrade.at <= now {
+            return Err(refusal("the upgrade cannot be held any more: nodes already refuse the earlier release"));
+        }
         let is_set = if is_held { upgrade.at == Upgrade::HELD } else { upgrade.at <= now };
         if is_set {
             let state = if is_held { AdminStatus::Done } else { AdminStatus::InProgress };
             return Ok(Decision::Answer(json(state, &status)));
+        }
+        if let Some(old) = control.blocks_upgrade(now).next().filter(|_| !is_held) {
+            return Err(refusal(format!("{} still runs an earlier release: upgrade it first", old.profile.name)));
         }
         let at = if is_held { Upgrade::HELD } else { now };
         let command = ControlCommand::SetUpgrade { expected: Some(upgrade), upgrade: Some(Upgrade { at, ..upgrade }) };

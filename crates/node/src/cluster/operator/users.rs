@@ -3,7 +3,7 @@
 use super::review::{Decision, Refused, Review, json, refusal, reply};
 use crate::control::{ControlCommand, JoinToken, User};
 use crate::protocol::access::{Authority, Rights, TokenHash};
-use crate::protocol::admin::{AdminStatus, Credentials};
+use crate::protocol::admin::{AdminAction, AdminStatus, Credentials};
 use flotilla_types::Timestamp;
 use serde_json::json;
 use std::time::Duration;
@@ -15,7 +15,27 @@ const PREVIOUS_TOKENS_MAX: usize = 4;
 const TIME_IS_UNKNOWN: &str = "the cluster does not know the time yet: try again shortly";
 
 impl Review<'_> {
+    /// Refuses a new request that would seem to revoke access, but would not.
+    pub(super) fn check_revocation(&self, action: &AdminAction) -> Option<Refused> {
+        let control = &self.cx.control;
+        match action {
+            AdminAction::DeleteUser { name } if !control.users.contains_key(name) => {
+                Some(reply(AdminStatus::UnknownUser, format!("unknown user {name}")))
+            }
+            AdminAction::RetireAuthority if control.authorities.len() < 2 => {
+                Some(refusal("no rotation is in progress: start one with `flotilla cluster rotate-ca`"))
+            }
+            _ => None,
+        }
+    }
+
+    fn check_unused(&self, name: &str, credentials: Credentials) -> Result<(), Refused> {
+        let owner = self.cx.control.user_of(credentials.hash(), self.cx.time()).filter(|(owner, _)| *owner != name);
+        owner.map_or(Ok(()), |(owner, _)| Err(refusal(format!("user {owner} has this certificate: use one with another key"))))
+    }
+
     pub(super) fn decide_create_user(&self, name: &str, rights: &Rights, credentials: Credentials) -> Result<Decision, Refused> {
+        self.check_unused(name, credentials)?;
         let (token, has_certificate) = (credentials.hash(), matches!(credentials, Credentials::Certificate(_)));
         match self.cx.control.users.get(name) {
             Some(user) if (&user.rights, user.token) == (rights, token) => Ok(done(name)),
@@ -25,6 +45,7 @@ impl Review<'_> {
     }
 
     pub(super) fn decide_rotate_token(&self, name: &str, credentials: Credentials, is_urgent: bool) -> Result<Decision, Refused> {
+        self.check_unused(name, credentials)?;
         let users = &self.cx.control.users;
         let user = users.get(name).ok_or_else(|| reply(AdminStatus::UnknownUser, format!("unknown user {name}")))?;
         let token = credentials.hash();

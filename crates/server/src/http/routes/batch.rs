@@ -68,6 +68,9 @@ pub(super) async fn batch<B: Backend>(request: &HttpRequest<'_, B>, body: &mut R
     let caller = request.caller.clone().expect("the route is not public");
     let batch = Batch { backend: request.server.backend.clone(), caller, permit, deadline, id, gets, bytes_left };
     let mut results = run(batch, ops).await;
+    if results.iter().any(|result| matches!(result, BatchResult::Failed { problem, .. } if problem.code == ErrorCode::Forbidden)) {
+        request.audit("some operations were refused".to_owned());
+    }
     // Without space for the values, the response still reports the writes.
     let json = request.server.unread.add(batch_response(&results).into()).unwrap_or_else(|| {
         results.iter_mut().filter(|result| matches!(result, BatchResult::Value { .. })).for_each(|result| {

@@ -3,10 +3,12 @@
 //! Both sides use this file. The bodies are JSON, with the control group's state in base64.
 
 use super::unexpected;
+use crate::http::access::{CallerKind, forbidden};
 use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
+use crate::tls::hash_of_node_key;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::{ErrorCode, Problem};
@@ -24,7 +26,14 @@ struct JoinAnswer {
 
 pub(super) async fn join<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody) -> Result<Response, Problem> {
     let json = request.read_body(body, JOIN_BYTES_MAX).await?;
-    let join = JoinRequest { token: request.token(), ..decode_request(&json)? };
+    let mut join = JoinRequest { token: request.token(), ..decode_request(&json)? };
+    if let Some(CallerKind::Member(id)) = request.caller.as_ref().map(|caller| caller.kind) {
+        // A member may speak only for itself, and needs no token for that.
+        if id != join.id || join.token.take() != hash_of_node_key(&join.profile.security.public_key) {
+            return Err(forbidden());
+        }
+    }
+    request.audit(format!("node {} at {}", join.profile.name, join.profile.peer));
     check_address(request, &join).await?;
     Ok(match request.submit(Request::Join(join)).await? {
         Reply::Joined { state } => Response::json(StatusCode::OK, encode_answer(&state)),

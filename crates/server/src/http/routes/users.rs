@@ -64,6 +64,7 @@ pub(super) async fn create<B: Backend>(request: &HttpRequest<'_, B>, body: &mut 
     if user.read.len().max(user.write.len()) > PREFIXES_MAX {
         return Err(invalid(format!("a user can have up to {PREFIXES_MAX} prefixes to read and to write")));
     }
+    request.audit(format!("user {}: admin {}, read {:?}, write {:?}", user.name, user.admin, user.read, user.write));
     let prefixes = |texts: Vec<String>| texts.into_iter().map(Bytes::from).collect();
     let rights = Rights { is_admin: user.admin, read: prefixes(user.read), write: prefixes(user.write) };
     let (name, (credentials, token)) = (user.name, new_credentials(user.certificate.as_deref())?);
@@ -92,7 +93,7 @@ pub(super) async fn delete<B: Backend>(request: &HttpRequest<'_, B>, name: &str)
 fn new_credentials(certificate: Option<&str>) -> Result<(Credentials, Option<Token>), Problem> {
     if let Some(pem) = certificate {
         let key = CertificateDer::from_pem_slice(pem.as_bytes()).ok().and_then(|certificate| client_key(&certificate));
-        let key = key.ok_or_else(|| Problem::new(ErrorCode::BadBody, "invalid certificate: expected an X.509 certificate in PEM"))?;
+        let key = key.ok_or_else(|| Problem::new(ErrorCode::BadBody, "invalid certificate: expected an X.509 v3 certificate in PEM"))?;
         return Ok((Credentials::Certificate(key), None));
     }
     let token = random_bytes().map(Token::new);
