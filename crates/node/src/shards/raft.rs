@@ -13,6 +13,9 @@ use flotilla_consensus::{Message, MessageKind, Ready, StepError};
 use flotilla_storage::log::{InstallPhase, LogRecord};
 use flotilla_types::{GroupId, LogIndex, NodeId, PlantedFault, ReplicaKey};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+const FULL_DISK_PERSIST_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Shards {
     /// Takes everything that a group has ready.
@@ -219,8 +222,9 @@ impl Shards {
     /// Has the store synced when enough entries were applied, so that the log can purge them.
     pub(super) fn persist(&mut self, cx: &Context, turn: &mut Turn) {
         let applied = self.applied_bytes;
-        let due = applied >= cx.config.persist_bytes
-            || (applied > 0 && cx.now.instant.saturating_since(self.last_persist) >= cx.config.persist_interval);
+        // Deletes free space only after a checkpoint.
+        let interval = if self.disk_is_low { FULL_DISK_PERSIST_INTERVAL } else { cx.config.persist_interval };
+        let due = applied >= cx.config.persist_bytes || (applied > 0 && cx.now.instant.saturating_since(self.last_persist) >= interval);
         if due && !self.persisting {
             self.persisting = true;
             self.applied_bytes = 0;

@@ -32,6 +32,10 @@ const RUNS_END: usize = 250;
 /// A merge ends if less space is free. On a small file system, it is a part of it.
 const MERGE_FREE_BYTES_MIN: u64 = 64 << 20;
 const MERGE_FREE_PART_MIN: u64 = 32;
+/// With less free space, deletes start a merge of all tables. It is slightly more than a node needs to accept puts.
+const LOW_FREE_BYTES: u64 = 300 << 20;
+const LOW_FREE_PART: u64 = 7;
+const TABLE_BYTES: u64 = 64 << 20;
 const TABLES: &str = "tables";
 /// The disk writes each part of this size at once. Otherwise the sync at the end of a table would block those of the Raft log.
 const PART_BYTES: usize = 1 << 20;
@@ -181,7 +185,7 @@ impl Engine {
         readers.views.keys().next().copied().unwrap_or(readers.newest.number)
     }
 
-    /// Shows readers the result of a write or a merge.
+    /// Shows readers the result of a write or a merge. Number and list match, because only one write runs at a time.
     fn publish(&self) {
         // With this lock, an older list cannot replace a newer one.
         let mut listed = lock(&self.listed);
@@ -229,6 +233,19 @@ impl Engine {
             let _ = self.delete_unlisted();
         }
         result
+    }
+
+    fn merge(&self, compact: impl FnOnce(SeqNo) -> lsm_tree::Result<()>) -> Result<(), StoreError> {
+        self.change_tables(|| compact(self.oldest_number()).map_err(|error| self.error("merging tables", error)))?;
+        // Otherwise, the merged tables would stay until the next merge.
+        let cleaned = self.tree.get_version_history_lock().maintenance(&self.tree.tree_config().path, self.oldest_number());
+        cleaned.map_err(|error| self.error("removing merged tables", error))
+    }
+
+    fn lacks_space(&self) -> bool {
+        FileDisk::read_only(&self.tree.tree_config().path)
+            .space()
+            .is_some_and(|(free, total)| free < LOW_FREE_BYTES.min(total / LOW_FREE_PART))
     }
 
     fn delete_unlisted(&self) -> Result<(), DiskError> {
@@ -307,17 +324,14 @@ impl StateStore for EngineStore {
             return Ok(false);
         }
         let before = engine.tree.current_version().id();
-        let merge = || engine.tree.compact(Arc::new(Leveled::default()), engine.oldest_number());
-        match engine.change_tables(|| merge().map_err(|error| engine.error("merging tables", error))) {
-            Ok(()) => {}
-            Err(_) if engine.stop.is_set() => return Ok(false),
-            Err(error) => return Err(error),
+        let mut merged = engine.merge(|oldest| engine.tree.compact(Arc::new(Leveled::default()), oldest));
+        let has_more = engine.tree.current_version().id() != before;
+        // Tombstones are small, so they may never reach the rows that they delete. This needs space only for the remaining rows.
+        if !has_more && matches!(merged, Ok(()) | Err(StoreError::DiskFull(_))) && engine.tree.tombstone_count() > 0 && engine.lacks_space()
+        {
+            merged = engine.merge(|oldest| engine.tree.major_compact(TABLE_BYTES, oldest));
         }
-        // Otherwise, the merged tables would stay until the next merge.
-        let folder = &engine.tree.tree_config().path;
-        let cleaned = engine.tree.get_version_history_lock().maintenance(folder, engine.oldest_number());
-        cleaned.map_err(|error| engine.error("removing merged tables", error))?;
-        Ok(engine.tree.current_version().id() != before)
+        if engine.stop.is_set() { Ok(false) } else { merged.map(|()| has_more) }
     }
 
     fn stop_merging(&self) {
