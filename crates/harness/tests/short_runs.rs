@@ -11,13 +11,19 @@ use flotilla_harness::runs::parse;
 use flotilla_harness::scenario::browser::find_chromium;
 use flotilla_harness::workload::packages::packages;
 use requirements::{can_run, has_root_and};
+use std::sync::RwLock;
 
 const NETWORK_PROGRAMS: [(&str, &str); 2] = [("ip", "iproute2"), ("iptables", "iptables")];
 const DISK_PROGRAMS: [(&str, &str); 2] = [("mkfs.ext4", "e2fsprogs"), ("mount", "mount")];
 
+/// `pressure` overloads the machine and counts timeouts, so no other run may share it.
+static MACHINE: RwLock<()> = RwLock::new(());
+
 /// Runs a command line of the harness. The bars are for a release build on an idle machine, so they do not matter here.
 fn run(command: &str) -> Report {
     let (run, options) = parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
+    let _alone = (run.name == "pressure").then(|| MACHINE.write());
+    let _shared = (run.name != "pressure").then(|| MACHINE.read());
     let directory = tempfile::tempdir().expect("a temporary directory");
     let context = RunContext { binary: flotilla_binary().expect("the binary"), directory: directory.path().to_owned(), options };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
