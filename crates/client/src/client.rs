@@ -95,7 +95,9 @@ impl Client {
             match result {
                 Err(ClientError::Refused(response)) if can_retry(request, &response) => last = ClientError::Refused(response),
                 Ok(_) | Err(ClientError::Refused(_)) => return result,
-                Err(error) if request.is_write() && !matches!(error, ClientError::Connect { .. }) => {
+                Err(error)
+                    if request.is_write() && !matches!(error, ClientError::Connect { .. } | ClientError::HandshakeTimedOut { .. }) =>
+                {
                     return Err(ClientError::WriteUnknown(Box::new(error)));
                 }
                 // A response explains more than a failed connection.
@@ -108,19 +110,16 @@ impl Client {
 
     async fn connect(&self, endpoint: &Endpoint, by: Instant) -> Result<Box<dyn Stream>, ClientError> {
         let by = by.min(Instant::now() + CONNECT_TIME_MAX);
-        let connect = async {
-            let stream = TcpStream::connect(endpoint.authority()).await?;
-            if !endpoint.is_tls() {
-                return Ok(Box::new(stream) as Box<dyn Stream>);
-            }
-            let unknown =
-                || io::Error::other("unknown certificate: run `sudo flotilla cluster ca > ca.pem` on a node, then pass --ca ca.pem");
-            let stream = self.authorities.as_ref().ok_or_else(unknown)?.connect(endpoint.host(), stream).await?;
-            Ok(Box::new(stream) as Box<dyn Stream>)
-        };
-        let connected = timeout_at(by, connect).await;
-        let connected = connected.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out")));
-        connected.map_err(|source| ClientError::Connect { endpoint: endpoint.clone(), source })
+        let failed = |source| ClientError::Connect { endpoint: endpoint.clone(), source };
+        let connected = timeout_at(by, TcpStream::connect(endpoint.authority())).await;
+        let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(failed)?;
+        if !endpoint.is_tls() {
+            return Ok(Box::new(stream));
+        }
+        let unknown = "unknown certificate: run `sudo flotilla cluster ca > ca.pem` on a node, then pass --ca ca.pem";
+        let authorities = self.authorities.as_ref().ok_or_else(|| failed(io::Error::other(unknown)))?;
+        let secured = timeout_at(by, authorities.connect(endpoint.host(), stream)).await;
+        Ok(Box::new(secured.map_err(|_| ClientError::HandshakeTimedOut { endpoint: endpoint.clone() })?.map_err(failed)?))
     }
 
     /// The endpoints with the time that each may take, until the timeout has passed.

@@ -11,6 +11,9 @@ pub enum ClientError {
     /// The request was not sent.
     #[error("cannot connect to {endpoint}")]
     Connect { endpoint: Endpoint, source: io::Error },
+    /// The server accepted the connection, but the request was not sent.
+    #[error("{endpoint} did not finish the TLS handshake in time")]
+    HandshakeTimedOut { endpoint: Endpoint },
     /// The server closed the connection before the end of its response.
     #[error("{endpoint} closed the connection")]
     Disconnected { endpoint: Endpoint, source: hyper::Error },

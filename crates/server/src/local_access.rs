@@ -10,7 +10,7 @@ use crate::tls::NodeKey;
 use flotilla_api::Token;
 use flotilla_client::Authorities;
 use serde::{Deserialize, Serialize};
-use std::fs::{DirBuilder, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -31,6 +31,8 @@ pub(crate) struct LocalAccess {
     file: PathBuf,
     token: Token,
     node: LocalNode,
+    /// The lock shows that the node runs. A killed node leaves its file behind.
+    locked: File,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -41,11 +43,6 @@ pub(crate) struct LocalAccessError {
 }
 
 impl LocalAccess {
-    /// Deletes the file of an earlier process that was killed.
-    pub(crate) fn remove(listener: SocketAddr) {
-        folders().iter().for_each(|folder| _ = remove(&folder.join(file_name(listener))));
-    }
-
     /// Writes the file of the node that listens on `listener`.
     pub(crate) fn create(listener: SocketAddr, config: &ServerConfig) -> Result<LocalAccess, LocalAccessError> {
         let folder = folders().swap_remove(0);
@@ -56,11 +53,9 @@ impl LocalAccess {
             DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
             let key_file = std::path::absolute(DataDir::key_file(&config.data_dir))?;
             let node = LocalNode { url, key_file, token: token.as_str().to_owned(), authorities: None };
-            node.write(&file)?;
-            Ok((token, node))
+            Ok(LocalAccess { locked: node.write(&file)?, file: file.clone(), token, node })
         };
-        let created = create().map_err(|source| LocalAccessError { path: file.clone(), source });
-        created.map(|(token, node)| LocalAccess { file, token, node })
+        create().map_err(|source| LocalAccessError { path: file.clone(), source })
     }
 
     pub(crate) fn token(&self) -> &Token {
@@ -71,7 +66,7 @@ impl LocalAccess {
     pub(crate) fn set_authorities(&mut self, authorities: &str) {
         if self.node.authorities.as_deref() != Some(authorities) {
             self.node.authorities = Some(authorities.to_owned());
-            if let Err(error) = self.node.write(&self.file) {
+            if let Err(error) = self.node.write(&self.file).map(|locked| self.locked = locked) {
                 tracing::warn!("commands on this machine cannot use HTTPS, because {} cannot be written: {error}", self.file.display());
             }
         }
@@ -88,7 +83,7 @@ impl Drop for LocalAccess {
 }
 
 impl LocalNode {
-    /// The nodes on this machine whose files this user may read.
+    /// The running nodes on this machine whose files this user may read, the user's own first.
     pub fn all() -> Vec<LocalNode> {
         let entries = folders().into_iter().filter_map(|folder| std::fs::read_dir(folder).ok()).flatten().flatten();
         entries.filter_map(|entry| LocalNode::read(&entry.path())).collect()
@@ -111,16 +106,18 @@ impl LocalNode {
     }
 
     fn read(file: &Path) -> Option<LocalNode> {
-        serde_json::from_slice(&std::fs::read(file).ok()?).ok()
+        let file = File::open(file).ok().filter(|file| file.try_lock_shared().is_err())?;
+        serde_json::from_reader(io::BufReader::new(file)).ok()
     }
 
-    fn write(&self, file: &Path) -> io::Result<()> {
+    fn write(&self, file: &Path) -> io::Result<File> {
         let temporary = file.with_extension("new");
         // A file of an earlier process may have other permissions.
         remove(&temporary)?;
         let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
         out.write_all(&serde_json::to_vec(self)?)?;
-        std::fs::rename(&temporary, file)
+        out.lock()?;
+        std::fs::rename(&temporary, file).map(|()| out)
     }
 }
 

@@ -143,13 +143,8 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let mut tasks = JoinSet::new();
     let http_closed = async { drop(http_closes.await) };
     // Commands find a node on loopback without the file.
-    let local_access = match config.require_credentials || !http_address.ip().is_loopback() {
-        true => LocalAccess::create(http_address, &config).inspect_err(|error| tracing::warn!("{error}")).ok(),
-        false => {
-            LocalAccess::remove(http_address);
-            None
-        }
-    };
+    let local_access = (config.require_credentials || !http_address.ip().is_loopback()).then(|| LocalAccess::create(http_address, &config));
+    let local_access = local_access.and_then(|created| created.inspect_err(|error| tracing::warn!("{error}")).ok());
     let certificate = Certificate::new()?;
     config.certificate.as_ref().map_or(Ok(()), |files| certificate.load(files))?;
     let tls = Some(certificate.acceptor()?);

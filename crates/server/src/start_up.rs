@@ -113,12 +113,12 @@ fn boot_options(config: &ServerConfig, profile: &NodeProfile, rng: &mut Rng) -> 
     BootOptions { name: config.name.clone(), profile: profile.clone(), new_ids: (NodeId(rng.next_u64()), cluster), new_node }
 }
 
-/// Asks the nodes of `--join` for their cluster. A token that this cluster does not list may belong to another one.
+/// Asks the nodes of `--join` for their cluster. A single node also tries its token: it may have created a cluster by mistake.
 async fn find_cluster(config: &ServerConfig, key: &NodeKey, with_token: &Seeds, identity: &Identity) -> Option<ClusterInfo> {
     let control = identity.last_control().ok()??;
     let found = Seeds::for_member(config, key, &control).find_cluster(identity.node).await;
     let is_foreign = config.join_token.as_ref().is_some_and(|token| control.join_tokens.iter().all(|own| own.hash.0 != token.sha256()));
-    if found.is_none() && is_foreign { with_token.find_cluster(identity.node).await } else { found }
+    if found.is_none() && is_foreign && control.members().count() == 1 { with_token.find_cluster(identity.node).await } else { found }
 }
 
 /// Refuses to start a member with the address of another cluster in `--join`, with addresses that the others cannot reach, or from a

@@ -270,7 +270,12 @@ fn members_find_each_other_by_their_keys_after_a_rotation() {
         let first = start("n1", None, None).await;
         let second = start("n2", Some(first.url()), Some(token)).await;
         assert_eq!(second.read("k").await, "v");
+
+        let link_is_down = format!("flotilla_link_up{{peer=\"{}\"}} 0", second.started.name);
         second.stop().await;
+        while !first.ask("GET", "/metrics", "").await.1.contains(&link_is_down) {}
+        first.ask_until(200, "POST", "/v1/cluster/authority", "").await;
+        assert_eq!(first.ask("POST", "/v1/cluster/authority?finish=true", "").await.0, 409, "a member would miss the rotation");
         first.stop().await;
     });
 }

@@ -51,7 +51,11 @@ fn service_manager_is_notified_when_the_node_serves() {
     let mut spec = NodeSpec::new("n1", directory.path(), addresses[0], addresses[1], Vec::new());
     spec.environment = vec![("NOTIFY_SOCKET".into(), path.into())];
     let _node = spec.start(binary()).expect("started");
-    let mut message = [0; 64];
-    let length = socket.recv(&mut message).expect("a message");
-    assert_eq!(&message[..length], b"READY=1");
+    let next = || {
+        let mut message = [0; 64];
+        let length = socket.recv(&mut message).expect("a message");
+        String::from_utf8_lossy(&message[..length]).into_owned()
+    };
+    assert_eq!(next(), "STATUS=reading the Raft log");
+    while next() != "READY=1\nSTATUS=serving" {}
 }

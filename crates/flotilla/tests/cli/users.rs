@@ -18,7 +18,7 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
     let mut first = NodeSpec::new("n1", dir.path(), addresses[0], addresses[1], Vec::new());
     first.flags = ["--require-credentials", "--shards", "2"].iter().map(Into::into).collect();
     first.environment = vec![("XDG_RUNTIME_DIR".into(), dir.path().into())];
-    let _first = start(&first);
+    let mut process = start(&first);
     let url = first.endpoint().to_string();
     let run = |machine: &Path, token: Option<&str>, arguments: &[&str]| {
         let mut command = Command::new(binary());
@@ -75,4 +75,9 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
     let _second = start(&second);
     // The local token works only on its own node, so `doctor` shows that node's key to the other one.
     wait_for("answer of both nodes", || run(dir.path(), None, &["doctor"]).1.contains("nodes: 2 of 2 responding").then_some(()));
+
+    // The file of a killed node must not attract commands, or their token.
+    process.kill();
+    let output = Command::new(binary()).args(["get", "a", "--timeout", "1s"]).env("XDG_RUNTIME_DIR", dir.path()).output();
+    assert!(!String::from_utf8_lossy(&output.expect("the binary runs").stderr).contains(&url));
 }

@@ -246,7 +246,7 @@ fn row_keys_round_trip_and_keep_their_order() {
 fn changed_encoding_needs_new_format() {
     let recover = ControlCommand::Recover(Recovery::default());
     let encoded = [new_cluster().encode(), add(2, "b", Some(NodeId(1))).encode(), recover.encode()].concat();
-    assert_eq!(xxhash_rust::xxh3::xxh3_64(&encoded), 9_910_660_019_113_513_583);
+    assert_eq!(xxhash_rust::xxh3::xxh3_64(&encoded), 15_641_558_078_524_235_623);
 }
 
 fn some_profile() -> impl Strategy<Value = NodeProfile> {

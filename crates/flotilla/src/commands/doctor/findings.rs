@@ -105,7 +105,7 @@ fn nodes(facts: &Facts) -> Judgement {
     let problem = |(name, response): (&String, &Result<NodeFacts, ClientError>)| match response {
         Ok(node) if node.version().is_some() => None,
         Ok(_) => Some((format!("{name} is still starting"), "wait until it has read its data; /readyz shows the progress".to_owned())),
-        Err(ClientError::TimedOut { endpoint }) => Some((
+        Err(ClientError::TimedOut { endpoint } | ClientError::HandshakeTimedOut { endpoint }) => Some((
             format!("{name} accepts connections at {endpoint}, but does not respond: it is frozen or overloaded"),
             "run `kill -CONT $(pidof flotilla)` on its machine; if this does not help, restart the node".to_owned(),
         )),

@@ -20,10 +20,14 @@ impl Review<'_> {
         let control = &self.cx.control;
         match action {
             AdminAction::DeleteUser { name } if !control.users.contains_key(name) => {
-                Some(reply(AdminStatus::UnknownUser, format!("unknown user {name}")))
+                Some(reply(AdminStatus::UnknownUser, format!("unknown user {name}: it does not exist, or is already deleted")))
             }
             AdminAction::RetireAuthority if control.authorities.len() < 2 => {
-                Some(refusal("no rotation is in progress: start one with `flotilla cluster rotate-ca`"))
+                Some(refusal("no rotation is in progress: it is already finished, or `flotilla cluster rotate-ca` must start it first"))
+            }
+            AdminAction::RetireAuthority => {
+                let (_, away) = control.members().find(|(node, _)| !self.cx.is_reachable(*node))?;
+                Some(refusal(format!("{} is unreachable and would keep trusting the old authority: start or remove it", away.profile.name)))
             }
             _ => None,
         }
