@@ -296,3 +296,23 @@ fn strangers_cannot_flood_the_audit_log() {
         server.stop().await;
     });
 }
+
+#[test]
+fn stopping_node_answers_the_first_request_of_a_connection() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        let address = server.started.http;
+        server.put("k", "v").await;
+        let mut client = TcpStream::connect(address).await.expect("it listens");
+        // Connections are accepted in order.
+        server.ask("GET", "/livez", "").await;
+        let request = async {
+            while TcpStream::connect(address).await.is_ok() {}
+            client.write_all(b"DELETE /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n\r\n").await.expect("it is open");
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.expect("it is open");
+            assert!(response.starts_with("HTTP/1.1 "), "{response}");
+        };
+        tokio::join!(server.stop(), request);
+    });
+}

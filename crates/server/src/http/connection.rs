@@ -30,7 +30,7 @@ pub(super) async fn serve_connection<B: Backend>(server: Rc<HttpServer<B>>, sock
         let Some(tls) = &server.options.tls else { return Some(Socket::Plain(socket)) };
         Socket::accept(socket, tls).await.inspect_err(|error| tracing::debug!("no TLS connection with a client: {error}")).ok()
     });
-    let is_draining = || server.connections.draining.get();
+    let is_draining = || server.connections.dismisses(&state);
     let accept = poll_fn(|cx| if is_draining() { Poll::Ready(None) } else { accept.as_mut().poll(cx) });
     let Some(Some(socket)) = until_closed(&state, accept).await else { return };
     if server.options.requires_tls && matches!(socket, Socket::Plain(_)) {
@@ -56,7 +56,7 @@ pub(super) async fn serve_connection<B: Backend>(server: Rc<HttpServer<B>>, sock
     let mut connection = pin!(connection);
     let mut draining = false;
     let serving = poll_fn(|cx| {
-        if server.connections.draining.get() && !draining {
+        if server.connections.dismisses(&state) && !draining {
             draining = true;
             connection.as_mut().graceful_shutdown();
         }

@@ -13,6 +13,9 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+/// A server that shuts down waits this long for the first request of a new connection. Clients retry only on reused connections.
+const FIRST_REQUEST_MS: u64 = 1_000;
+
 #[derive(Default)]
 pub(super) struct Connections {
     /// Milliseconds from the start of the server to the last sweep.
@@ -59,6 +62,8 @@ pub(super) struct ConnectionState {
     pub(super) verdict: Cell<Option<Verdict>>,
     /// When the first byte of an incomplete request head arrived.
     pub(super) head_began_ms: Cell<Option<u64>>,
+    /// When it was opened, until its first request.
+    pub(super) unused_since_ms: Cell<Option<u64>>,
     /// When a byte was last read or written.
     pub(super) progress_ms: Cell<u64>,
     /// Body lengths of the handler's responses that are not completely written.
@@ -98,6 +103,7 @@ impl Connections {
             phase: Cell::new(Phase::Head),
             verdict: Cell::new(None),
             head_began_ms: Cell::new(None),
+            unused_since_ms: Cell::new(Some(self.now_ms.get())),
             progress_ms: Cell::new(self.now_ms.get()),
             response_lengths: RefCell::default(),
             unread: Cell::new(false),
@@ -134,6 +140,9 @@ impl Connections {
     /// Advances the clock and finds stalled connections.
     pub(super) fn sweep(&self, now_ms: u64, options: &HttpOptions) {
         self.now_ms.set(now_ms);
+        if self.draining.get() {
+            self.drain();
+        }
         let past = |since_ms: u64, timeout: Duration| u128::from(now_ms.saturating_sub(since_ms)) > timeout.as_millis();
         for connection in self.open.borrow().values() {
             let progress_ms = connection.progress_ms.get();
@@ -149,6 +158,11 @@ impl Connections {
             connection.verdict.set(Some(verdict));
             connection.wake();
         }
+    }
+
+    /// Whether a connection must stop waiting for a request, because the server shuts down.
+    pub(super) fn dismisses(&self, connection: &ConnectionState) -> bool {
+        self.draining.get() && connection.unused_since_ms.get().is_none_or(|since| self.now_ms.get() - since > FIRST_REQUEST_MS)
     }
 
     /// Ends each connection after its current request.

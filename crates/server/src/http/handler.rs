@@ -46,6 +46,7 @@ pub(super) async fn respond<B: Backend>(
     body: &mut RequestBody,
 ) -> Response {
     let began = Instant::now();
+    connection.unused_since_ms.set(None);
     connection.head_began_ms.set(None);
     connection.phase.set(Phase::Node);
     let route = Route::of(&parts.method, path);

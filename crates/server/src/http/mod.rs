@@ -98,6 +98,7 @@ pub async fn serve<B: Backend>(
     let mut connections = JoinSet::new();
     let mut refusals = JoinSet::new();
     let mut shutdown = pin!(shutdown);
+    let mut listener = Some(listener);
     while !(server.connections.draining.get() && connections.is_empty()) {
         tokio::select! {
             _ = sweeps.tick() => {
@@ -111,8 +112,12 @@ pub async fn serve<B: Backend>(
                     server.backend.set_figures(figures);
                 }
             }
-            () = &mut shutdown, if !server.connections.draining.get() => server.connections.drain(),
-            accepted = listener.accept(), if !server.connections.draining.get() => match accepted {
+            () = &mut shutdown, if !server.connections.draining.get() => {
+                // New clients are refused at once, so they can safely try another node.
+                listener = None;
+                server.connections.drain();
+            }
+            Some(accepted) = async { Some(listener.as_ref()?.accept().await) } => match accepted {
                 Ok((socket, from)) => {
                     set_socket_options(&socket);
                     if server.options.require_credentials {

@@ -68,7 +68,7 @@ impl HttpStream {
     /// Reads bytes without hyper. `None` if there are no more, or the server is shutting down.
     pub(super) async fn receive(&mut self, buffer: &mut BytesMut) -> Option<Bytes> {
         let mut read = pin!(self.socket.read_buf(buffer));
-        let is_draining = || self.connections.draining.get();
+        let is_draining = || self.connections.dismisses(&self.state);
         let count = poll_fn(|cx| if is_draining() { Poll::Ready(Ok(0)) } else { read.as_mut().poll(cx) }).await.ok()?;
         self.note_received(count);
         (count > 0).then(|| buffer.split().freeze())

@@ -26,12 +26,14 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// How often a node checks whether its certificate is valid or has changed, and whether clients have certificates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Until then, a starting node closes TLS connections: clients retry that, but not an unknown certificate.
+const SLOW_START: Duration = Duration::from_secs(10);
 const AUTHORITY_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The node's certificates. Clones share them.
@@ -45,10 +47,11 @@ struct Current {
     own: RwLock<Option<Arc<CertifiedKey>>>,
     /// The user's own, if there is one.
     users: RwLock<Option<Arc<CertifiedKey>>>,
-    /// Self-signed, so that probes get an answer while the node starts.
+    /// Self-signed, so that probes get an answer during a slow start.
     starting: RwLock<Option<Arc<CertifiedKey>>>,
     /// Whether any user has a certificate. Otherwise, browsers would ask for one in vain.
     asks_clients: AtomicBool,
+    since: Instant,
 }
 
 /// A certificate of the user, in PEM files.
@@ -63,7 +66,9 @@ impl Current {
         let read = |key: &RwLock<Option<Arc<CertifiedKey>>>| key.read().expect("no thread panics with this lock").clone();
         match name {
             Some(CLUSTER_NAME) => read(&self.own),
-            _ => [&self.users, &self.own, &self.starting].into_iter().find_map(read),
+            _ => {
+                read(&self.users).or_else(|| read(&self.own)).or_else(|| read(&self.starting).filter(|_| self.since.elapsed() > SLOW_START))
+            }
         }
     }
 }
@@ -77,7 +82,8 @@ impl ResolvesServerCert for Current {
 impl Certificate {
     pub(crate) fn new() -> Result<Certificate, TlsError> {
         let (own, users, starting, asks_clients) = Default::default();
-        let certificate = Certificate(Arc::new(Current { provider: provider(), own, users, starting, asks_clients }));
+        let certificate =
+            Certificate(Arc::new(Current { provider: provider(), own, users, starting, asks_clients, since: Instant::now() }));
         let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["starting.flotilla.internal".to_owned()])?;
         certificate.set(&certificate.0.starting, vec![cert.der().clone()], PrivatePkcs8KeyDer::from(signing_key.serialize_der()).into())?;
         Ok(certificate)
