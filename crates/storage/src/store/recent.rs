@@ -92,9 +92,9 @@ impl Hasher for IsHash {
 #[derive(Clone, Debug, Default)]
 struct Layer {
     parts: Arc<BTreeMap<Prefix, Part>>,
-    /// Keys and values. Includes replaced rows, so that the log is purged regularly.
+    /// Keys and values that a checkpoint writes.
     bytes: usize,
-    /// As `bytes`, with the memory that each row needs.
+    /// Includes replaced rows, which may share their buffers with others.
     memory_bytes: usize,
 }
 
@@ -179,21 +179,26 @@ impl Part {
         rows.binary_search_by(|row| row.compare(start, key)).ok().map(|at| &rows[at].write)
     }
 
-    fn insert(&mut self, write: RowWrite) {
+    /// Returns the replaced row.
+    fn insert(&mut self, write: RowWrite) -> Option<RowWrite> {
         let row = Row { start: start_of(&write.key), write };
         let number = self.find(row.start, &row.write.key);
         let leaves = Arc::make_mut(&mut self.0);
-        let Some(leaf) = leaves.get_mut(number) else { return leaves.push(Leaf::new(vec![row])) };
+        let Some(leaf) = leaves.get_mut(number) else {
+            leaves.push(Leaf::new(vec![row]));
+            return None;
+        };
         leaf.start = leaf.start.min(row.start);
         let rows = Arc::make_mut(&mut leaf.rows);
         match rows.binary_search_by(|other| other.compare(row.start, &row.write.key)) {
-            Ok(at) => rows[at] = row,
+            Ok(at) => return Some(std::mem::replace(&mut rows[at], row).write),
             Err(at) => rows.insert(at, row),
         }
         if rows.len() == LEAF_ROWS_MAX {
             let upper = rows.split_off(LEAF_ROWS_MAX / 2);
             leaves.insert(number + 1, Leaf::new(upper));
         }
+        None
     }
 
     fn range<'a>(&'a self, from: &'a [u8], to: &'a [u8]) -> impl DoubleEndedIterator<Item = &'a RowWrite> {
@@ -213,10 +218,10 @@ impl Layer {
 
     fn insert(&mut self, row: RowWrite) {
         let part = Arc::make_mut(&mut self.parts).entry(prefix_of(&row.key)).or_default();
-        let bytes = row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
-        self.bytes += bytes;
-        self.memory_bytes += bytes + ROW_OVERHEAD;
-        part.insert(row);
+        let bytes_of = |row: &RowWrite| row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        self.bytes += bytes_of(&row);
+        self.memory_bytes += bytes_of(&row) + ROW_OVERHEAD;
+        self.bytes -= part.insert(row).as_ref().map_or(0, bytes_of);
     }
 
     fn range<'a>(&'a self, from: &'a [u8], to: &'a [u8]) -> impl DoubleEndedIterator<Item = &'a RowWrite> {
@@ -564,6 +569,15 @@ mod tests {
             write().expect("no faults");
             assert!(waiting.join().expect("no panic"), "the write did not wait");
         });
+    }
+
+    /// Otherwise, a full disk would refuse the checkpoint that frees it.
+    #[test]
+    fn deleted_rows_need_no_space_in_a_checkpoint() {
+        let mut layer = Layer::default();
+        layer.insert(RowWrite { key: "k".into(), value: Some("value".into()) });
+        layer.insert(RowWrite { key: "k".into(), value: None });
+        assert_eq!(layer.bytes, 1);
     }
 
     #[test]
