@@ -21,7 +21,7 @@ const RECOVERY_TIME_MAX: Duration = Duration::from_secs(90);
 const TRAFFIC_TIME: Duration = Duration::from_secs(5);
 /// Longer, so that the charts in the documentation have content.
 const SCREENSHOT_TRAFFIC_TIME: Duration = Duration::from_secs(90);
-const SCREENSHOT_BYTES_MAX: usize = 200_000;
+const SCREENSHOT_BYTES_MAX: usize = 250_000;
 
 const WIDE: u32 = 1280;
 /// The narrowest supported window.

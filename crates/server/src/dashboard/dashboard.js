@@ -250,7 +250,7 @@ const known = (value, format) => (value === undefined || value === null ? "–" 
 function nodeRow(node, hasOtherVersions) {
   const { figures } = node;
   const number = (value, format = formatRate) => make("td", { class: "number" }, known(value, format));
-  const notes = [state.here === node.name ? "this node" : null, state.cluster.control.leader === node.name ? "leads the control group" : null];
+  const notes = [state.here === node.name ? "this node" : null, state.cluster.control.leader === node.name ? "control leader" : null];
   return make("tr", { class: `node ${node.state}` },
     make("th", { scope: "row" },
       make("span", { class: `swatch ${colorOf(node.name)}`, "aria-hidden": "true" }), node.name, " ",
