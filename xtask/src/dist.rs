@@ -18,7 +18,7 @@ const PACKAGE_FILES: [(&str, &str); 4] = [
     ("flotilla.toml", "etc/flotilla/flotilla.toml"),
 ];
 const LICENSES: &str = "LICENSES";
-const SCRIPTS: [&str; 3] = ["conffiles", "postinst", "postrm"];
+const SCRIPTS: [&str; 4] = ["conffiles", "postinst", "prerm", "postrm"];
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "usr/share/bash-completion/completions/flotilla"),
     ("zsh", "usr/share/zsh/vendor-completions/_flotilla"),
