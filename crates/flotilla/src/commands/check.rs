@@ -8,6 +8,7 @@ use anyhow::anyhow;
 use clap::Args;
 use flotilla_node::boot::Identity;
 use flotilla_node::check::compare;
+use flotilla_node::protocol::request::Formats;
 use flotilla_node::state_machine::check::{CheckedRows, RowCheck};
 use flotilla_server::data_dir::DataDir;
 use flotilla_storage::disk::{Disk, DiskError, FileDisk};
@@ -100,9 +101,11 @@ impl Report {
         };
         let (file, length) = (marker.display().to_string(), bytes.len() as u64);
         self.file(FileUse { file: file.clone(), bytes: length, bytes_used: length });
-        if DataDir::parse_marker(&bytes).is_none() {
+        let supported = Formats::SUPPORTED.min..=Formats::SUPPORTED.max;
+        if DataDir::parse_marker(&bytes).is_none_or(|format| !supported.contains(&format)) {
             let what = format!("invalid marker file: \"{}\"", bytes[..bytes.len().min(64)].escape_ascii());
-            self.finding(Finding::damage(file, 0..length, what, "replace its content with the line \"flotilla data-dir, format 1\""));
+            let fix = "if a later release wrote it, use that one; otherwise replace it with the line \"flotilla data-dir, format 1\"";
+            self.finding(Finding::damage(file, 0..length, what, fix));
         }
         Ok(())
     }

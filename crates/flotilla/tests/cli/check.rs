@@ -39,9 +39,11 @@ fn check_finds_damage_and_changes_nothing() {
     let (segment, current) = (data_dir.join("log/0000000000000001.log"), data_dir.join("store/current"));
     flip_bit(&segment, 200);
     flip_bit(&current, 9);
+    std::fs::write(data_dir.join("flotilla-data"), "flotilla data-dir, format 9\n").expect("writable");
     let (code, out, _) = flotilla(&["check", "--data-dir", dir]);
     assert_eq!(code, 1, "{out}");
     assert!(out.contains(&format!("damage: {} at byte 192", segment.display())), "{out}");
+    assert!(out.contains("invalid marker file"), "{out}");
     assert!(out.contains("store/current: the list of tables"), "{out}");
 }
 
