@@ -2,8 +2,8 @@
 
 use crate::log_model::{Log, Run, append, apply, created, entries, entry, key, open, options, purge, random_batch};
 use bytes::Bytes;
-use flotilla_storage::disk::{DiskError, FileDisk, SimulatedDisk};
-use flotilla_storage::log::{LogBatch, LogError, LogRecord, RaftLog, Recovered};
+use flotilla_storage::disk::{Disk, DiskError, FileDisk, SimulatedDisk};
+use flotilla_storage::log::{LogBatch, LogError, LogOptions, LogRecord, RaftLog, Recovered};
 use flotilla_types::{HardState, LogIndex, Rng, Term};
 
 #[test]
@@ -254,4 +254,15 @@ fn log_on_a_real_disk_matches_the_model() {
         log.sync().expect("the disk works");
         log.seal().expect("the disk works");
     }
+}
+
+/// Otherwise, the kernel reads each page of a reused segment from the disk, and the sync waits for that.
+#[test]
+fn first_write_to_a_page_fills_it() {
+    let disk = SimulatedDisk::new();
+    let (mut log, _) = RaftLog::open(disk.clone(), LogOptions { segment_bytes: 64 << 10, ..options() }).expect("a new log");
+    let name = format!("{:016x}.log", log.stats().segment);
+    disk.write_at(&disk.open(&name).expect("the segment"), 4096, &[1; 8192]).expect("no faults");
+    log.append(&LogBatch { records: vec![LogRecord::Identity(vec![2; 5000].into())] }).expect("no faults");
+    assert_eq!(disk.content(&name).expect("the segment")[8191..=8192], [0, 1]);
 }

@@ -61,6 +61,7 @@ use std::collections::BTreeMap;
 pub const BATCH_BYTES_MAX: usize = 1 << 30;
 /// A buffer that is larger after a batch is freed.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
+const PAGE_BYTES: usize = 4 << 10;
 /// Reserved at the end of each segment for a seal and the start of a run.
 const SEAL_ROOM_BYTES: u32 = 2 * BATCH_HEADER_BYTES;
 
@@ -171,7 +172,7 @@ impl<D: Disk> RaftLog<D> {
         }
         // One allocation: a growing buffer would be copied and end up half empty.
         self.buffer.clear();
-        self.buffer.reserve(length as usize);
+        self.buffer.reserve(length as usize + PAGE_BYTES);
         self.encode(batch);
         let number = self.number();
         if self.buffer.len() > BATCH_HEADER_BYTES as usize {
@@ -282,7 +283,14 @@ impl<D: Disk> RaftLog<D> {
     /// Writes the buffer at `position`.
     fn write_buffer(&mut self) -> Result<(), LogError> {
         let offset = u64::from(self.position);
+        let (start, length) = (self.position as usize, self.buffer.len());
+        // A page that is not cached must be read before a part of it is written. So the first write
+        // to a page fills it.
+        if start + length > start.next_multiple_of(PAGE_BYTES) {
+            self.buffer.resize((start + length).next_multiple_of(PAGE_BYTES).min(self.newest().size as usize) - start, 0);
+        }
         let written = self.disk.write_at(&self.newest().file, offset, &self.buffer);
+        self.buffer.truncate(length);
         if let Err(error @ DiskError::Full { .. }) = written {
             // Part of the batch may be written, so its header is erased. If that fails too, the
             // content decides. An incomplete batch is invalid, and the next one overwrites it. But
