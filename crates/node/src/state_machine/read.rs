@@ -49,13 +49,21 @@ pub fn get_with_head<S: StateStore>(
 
 /// Whether a generation is current. If it is current after a read, the read has seen all of its rows.
 pub fn is_in_force<S: StateStore>(store: &S, replica: ReplicaKey, generation: u32) -> Result<bool, ReadError> {
-    Ok(clock_in_force(&store.view()?, replica, generation)?.is_some())
+    Ok(clock_of(|key| store.get(key), replica, generation)?.is_some())
 }
 
 /// The shard's clock if the generation is current in this view. Then the view contains all of its rows.
 pub(super) fn clock_in_force<V: StoreView>(view: &V, replica: ReplicaKey, generation: u32) -> Result<Option<Timestamp>, StoreError> {
+    clock_of(|key| view.get(key), replica, generation)
+}
+
+fn clock_of(
+    get: impl FnOnce(&[u8]) -> Result<Option<Bytes>, StoreError>,
+    replica: ReplicaKey,
+    generation: u32,
+) -> Result<Option<Timestamp>, StoreError> {
     let key = layout::state_key(replica);
-    let Some(row) = view.get(&key)? else { return Ok(None) };
+    let Some(row) = get(&key)? else { return Ok(None) };
     let state = decode_state(&key, &row).map_err(StoreError::Damaged)?;
     Ok((state.generation == generation).then_some(state.clock))
 }

@@ -21,7 +21,7 @@ const KEY_ROW_HEADER_BYTES: usize = 9;
 const DEADLINE_BYTES: usize = 8;
 /// The state of a replica with three members.
 const OWN_BYTES_USUAL: usize = 192;
-/// Many small rows share a buffer. It stays in memory as long as one of them.
+/// The small rows of a job share a buffer.
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// The content of a key row without an inline value.
@@ -52,13 +52,13 @@ impl KeyHead {
     /// Returns the head and the inline value.
     pub fn decode(relative_key: &[u8], row: Bytes) -> Result<(KeyHead, Bytes), StoreError> {
         let wrong = |what: &str| StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()));
-        let body = layout::verify_shared(relative_key, row)?;
-        let Some((header, _)) = body.split_first_chunk::<KEY_ROW_HEADER_BYTES>() else {
+        let mut rest = layout::verify_shared(relative_key, row)?;
+        let Some((header, _)) = rest.split_first_chunk::<KEY_ROW_HEADER_BYTES>() else {
             return Err(wrong("is too short"));
         };
         let [tag, version @ ..] = *header;
         let version = Version(u64::from_le_bytes(version));
-        let mut rest = body.slice(KEY_ROW_HEADER_BYTES..);
+        rest.advance(KEY_ROW_HEADER_BYTES);
         let mut deadline = None;
         if tag & TAG_EXPIRING != 0 {
             let Some(bytes) = rest.first_chunk::<DEADLINE_BYTES>() else { return Err(wrong("has no deadline")) };

@@ -13,7 +13,7 @@
 //! damaged rows, and rows under a wrong key.
 
 use super::StoreError;
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use flotilla_types::{GroupId, ReplicaId, ReplicaKey};
 
 pub const TABLE_STATE: u8 = 0x00;
@@ -158,9 +158,10 @@ pub fn verify<'a>(relative_key: &[u8], value: &'a [u8]) -> Result<&'a [u8], Stor
 }
 
 /// Like [`verify`], but the result shares the memory of `value`.
-pub fn verify_shared(relative_key: &[u8], value: Bytes) -> Result<Bytes, StoreError> {
+pub fn verify_shared(relative_key: &[u8], mut value: Bytes) -> Result<Bytes, StoreError> {
     verify(relative_key, &value)?;
-    Ok(value.slice(CHECKSUM_BYTES..))
+    value.advance(CHECKSUM_BYTES);
+    Ok(value)
 }
 
 /// Adds the checksum to a value.

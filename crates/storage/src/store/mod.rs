@@ -6,12 +6,13 @@
 //! [`StateStore::persist`].
 //!
 //! - [`layout`]: keys and checksums of rows.
-//! - [`recent`]: recent rows in memory, in front of one of the other stores.
+//! - [`recent`]: recent rows in a `memtable`, in front of one of the other stores.
 //! - [`engine`]: the store on disk, based on an LSM tree.
 //! - [`simulated`]: a store in memory with simulated crashes and faults.
 
 pub mod engine;
 pub mod layout;
+mod memtable;
 pub mod recent;
 pub mod simulated;
 

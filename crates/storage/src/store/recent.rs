@@ -11,25 +11,17 @@
 //! engine    everything else
 //! ```
 
-#![expect(clippy::disallowed_types, reason = "nothing depends on the order of the hash map")]
-
-use super::layout::{GENERATION_PREFIX_BYTES, TABLE_DATA};
-use super::{Persist, RowVisitor, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
+use super::memtable::{Memtable, Row, SortedRows};
+use super::{Persist, RowVisitor, StateStore, StoreError, StoreView, WriteBatch};
 use bytes::Bytes;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasherDefault, Hasher};
 use std::ops::ControlFlow;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use xxhash_rust::xxh3::xxh3_64;
 
 /// From this size on, a checkpoint is due.
-const CHECKPOINT_BYTES: usize = 96 << 20;
+const CHECKPOINT_BYTES: usize = 64 << 20;
 /// A write that exceeds this size waits for a checkpoint.
-const RECENT_BYTES_MAX: usize = 128 << 20;
-/// Memory of a row beside its key and value.
-const ROW_OVERHEAD: usize = 250;
-const LEAF_ROWS_MAX: usize = 32;
+const RECENT_BYTES_MAX: usize = 96 << 20;
 
 /// Clones share the store.
 #[derive(Clone, Debug)]
@@ -50,187 +42,16 @@ enum Checkpoints {
 
 #[derive(Debug, Default)]
 struct Layers {
-    recent: Rows,
-    written: Rows,
-    /// Whether the engine does not have the rows of `written` yet.
-    is_writing: bool,
+    recent: Memtable,
+    /// Its sorted rows are those that the engine does not have yet.
+    written: Memtable,
 }
 
 /// A view of the rows in memory and in the engine.
 pub struct RecentView<V> {
     /// The newest first.
-    layers: Vec<Layer>,
+    layers: [SortedRows; 2],
     engine: V,
-}
-
-#[derive(Debug, Default)]
-struct Rows {
-    sorted: Layer,
-    /// Finds most single rows faster, by the hash of their key. If two keys have the same hash, it has one of them.
-    by_hash: HashMap<u64, RowWrite, BuildHasherDefault<IsHash>>,
-}
-
-/// The keys of the map are hashes already.
-#[derive(Debug, Default)]
-struct IsHash(u64);
-
-impl Hasher for IsHash {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write_u64(&mut self, hash: u64) {
-        self.0 = hash;
-    }
-
-    fn write(&mut self, _: &[u8]) {
-        unreachable!("the keys are u64");
-    }
-}
-
-/// Rows in the order of their keys. Copies share their leaves until one of them changes.
-#[derive(Clone, Debug, Default)]
-struct Layer {
-    parts: Arc<BTreeMap<Prefix, Part>>,
-    /// Keys and values that a checkpoint writes.
-    bytes: usize,
-    /// Includes replaced rows, which may share their buffers with others.
-    memory_bytes: usize,
-}
-
-/// The part of a key that all rows of a replica's generation share. Shorter keys end with zeros.
-type Prefix = [u8; GENERATION_PREFIX_BYTES];
-
-/// The rows with one prefix, in leaves that are sorted and not empty.
-#[derive(Clone, Debug, Default)]
-struct Part(Arc<Vec<Leaf>>);
-
-#[derive(Clone, Debug)]
-struct Leaf {
-    /// Of the first row, so that a search reads only the leaf that it finds.
-    start: Start,
-    rows: Arc<Vec<Row>>,
-}
-
-#[derive(Clone, Debug)]
-struct Row {
-    start: Start,
-    write: RowWrite,
-}
-
-/// The start of a key after the part's prefix. It decides most comparisons, without reading the key.
-type Start = (u128, u128);
-
-fn start_of(key: &[u8]) -> Start {
-    let shared = if key[0] == TABLE_DATA { GENERATION_PREFIX_BYTES } else { 1 };
-    let rest = key.get(shared..).unwrap_or_default();
-    let mut start = [[0; size_of::<u128>()]; 2];
-    let known = rest.len().min(size_of::<Start>());
-    start.as_flattened_mut()[..known].copy_from_slice(&rest[..known]);
-    (u128::from_be_bytes(start[0]), u128::from_be_bytes(start[1]))
-}
-
-fn prefix_of(key: &[u8]) -> Prefix {
-    let mut prefix = [0; GENERATION_PREFIX_BYTES];
-    let shared = if key.first() == Some(&TABLE_DATA) { key.len().min(prefix.len()) } else { key.len().min(1) };
-    prefix[..shared].copy_from_slice(&key[..shared]);
-    prefix
-}
-
-impl Rows {
-    fn get(&self, key: &[u8], hash: u64) -> Option<&RowWrite> {
-        match self.by_hash.get(&hash)? {
-            row if row.key == key => Some(row),
-            _ => self.sorted.get(key),
-        }
-    }
-
-    fn insert(&mut self, row: RowWrite) {
-        self.by_hash.insert(xxh3_64(&row.key), row.clone());
-        self.sorted.insert(row);
-    }
-}
-
-impl Row {
-    fn compare(&self, start: Start, key: &[u8]) -> Ordering {
-        self.start.cmp(&start).then_with(|| self.write.key[..].cmp(key))
-    }
-}
-
-impl Leaf {
-    fn new(rows: Vec<Row>) -> Leaf {
-        Leaf { start: rows[0].start, rows: Arc::new(rows) }
-    }
-
-    fn first_key(&self) -> &[u8] {
-        &self.rows[0].write.key
-    }
-}
-
-impl Part {
-    /// The position of the leaf that a key belongs in.
-    fn find(&self, start: Start, key: &[u8]) -> usize {
-        self.0.partition_point(|leaf| leaf.start.cmp(&start).then_with(|| leaf.first_key().cmp(key)).is_le()).saturating_sub(1)
-    }
-
-    fn get(&self, key: &[u8]) -> Option<&RowWrite> {
-        let start = start_of(key);
-        let rows = &self.0.get(self.find(start, key))?.rows;
-        rows.binary_search_by(|row| row.compare(start, key)).ok().map(|at| &rows[at].write)
-    }
-
-    /// Returns the replaced row.
-    fn insert(&mut self, write: RowWrite) -> Option<RowWrite> {
-        let row = Row { start: start_of(&write.key), write };
-        let number = self.find(row.start, &row.write.key);
-        let leaves = Arc::make_mut(&mut self.0);
-        let Some(leaf) = leaves.get_mut(number) else {
-            leaves.push(Leaf::new(vec![row]));
-            return None;
-        };
-        leaf.start = leaf.start.min(row.start);
-        let rows = Arc::make_mut(&mut leaf.rows);
-        match rows.binary_search_by(|other| other.compare(row.start, &row.write.key)) {
-            Ok(at) => return Some(std::mem::replace(&mut rows[at], row).write),
-            Err(at) => rows.insert(at, row),
-        }
-        if rows.len() == LEAF_ROWS_MAX {
-            let upper = rows.split_off(LEAF_ROWS_MAX / 2);
-            leaves.insert(number + 1, Leaf::new(upper));
-        }
-        None
-    }
-
-    fn range<'a>(&'a self, from: &'a [u8], to: &'a [u8]) -> impl DoubleEndedIterator<Item = &'a RowWrite> {
-        let first = self.0.partition_point(|leaf| leaf.first_key() <= from).saturating_sub(1);
-        let end = self.0.partition_point(|leaf| leaf.first_key() < to).max(first);
-        self.0[first..end].iter().flat_map(move |Leaf { rows, .. }| {
-            let first = rows.partition_point(|row| row.write.key < from);
-            rows[first..rows.partition_point(|row| row.write.key < to).max(first)].iter().map(|row| &row.write)
-        })
-    }
-}
-
-impl Layer {
-    fn get(&self, key: &[u8]) -> Option<&RowWrite> {
-        self.parts.get(&prefix_of(key))?.get(key)
-    }
-
-    fn insert(&mut self, row: RowWrite) {
-        let part = Arc::make_mut(&mut self.parts).entry(prefix_of(&row.key)).or_default();
-        let bytes_of = |row: &RowWrite| row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
-        self.bytes += bytes_of(&row);
-        self.memory_bytes += bytes_of(&row) + ROW_OVERHEAD;
-        self.bytes -= part.insert(row).as_ref().map_or(0, bytes_of);
-    }
-
-    fn range<'a>(&'a self, from: &'a [u8], to: &'a [u8]) -> impl DoubleEndedIterator<Item = &'a RowWrite> {
-        self.parts.range(prefix_of(from)..=prefix_of(to).max(prefix_of(from))).flat_map(move |(_, part)| part.range(from, to))
-    }
-
-    fn rows(&self) -> impl Iterator<Item = &RowWrite> {
-        self.parts.values().flat_map(|part| part.0.iter().flat_map(|leaf| leaf.rows.iter().map(|row| &row.write)))
-    }
 }
 
 impl<S: StateStore> RecentStore<S> {
@@ -262,30 +83,30 @@ impl<S: StateStore> RecentStore<S> {
     }
 
     /// Begins a checkpoint, and returns its rows and those of the previous one.
-    fn begin_checkpoint(&self) -> Result<(Layer, Rows), StoreError> {
+    fn begin_checkpoint(&self) -> Result<(SortedRows, Memtable), StoreError> {
         let mut state = self.wait_for_checkpoint()?;
-        let mut layers = self.change();
-        if !self.engine.has_room(layers.recent.sorted.bytes) {
+        let bytes = self.read().recent.sorted.bytes;
+        if !self.engine.has_room(bytes) {
             return Err(StoreError::DiskFull(std::io::ErrorKind::StorageFull.into()));
         }
         *state = Checkpoints::Running;
         drop(state);
-        // Usually, the next checkpoint is as large.
-        let by_hash = HashMap::with_capacity_and_hasher(layers.recent.by_hash.len(), BuildHasherDefault::default());
-        let recent = std::mem::replace(&mut layers.recent, Rows { sorted: Layer::default(), by_hash });
+        let mut layers = self.change();
+        let recent = layers.recent.take();
         let sorted = recent.sorted.clone();
         let old = std::mem::replace(&mut layers.written, recent);
-        layers.is_writing = true;
         Ok((sorted, old))
     }
 
-    fn finish_checkpoint(&self, rows: &Layer) -> Result<(), StoreError> {
-        let written = if rows.bytes == 0 { Ok(()) } else { self.engine.write_sorted(&mut rows.rows().cloned()) };
-        if let Err(StoreError::DiskFull(_)) = written {
-            self.change().take_back();
+    fn finish_checkpoint(&self, rows: &SortedRows) -> Result<(), StoreError> {
+        let written = if rows.bytes == 0 { Ok(()) } else { self.engine.write_sorted(&mut rows.rows().map(Row::to_write)) };
+        match written {
+            // Views now read them from the disk, as a scrub must. Single reads still find them by their hash.
+            Ok(()) => self.change().written.sorted = SortedRows::default(),
+            Err(StoreError::DiskFull(_)) => self.change().take_back(),
+            // Without them, a view would be older than the state.
+            Err(_) => {}
         }
-        // Without them, a view after a failure would be older than the state.
-        self.change().is_writing = !matches!(written, Ok(()) | Err(StoreError::DiskFull(_)));
         let (state, ended) = &*self.checkpoints;
         *state.lock().expect("no thread panics with this lock") = match written {
             Ok(()) | Err(StoreError::DiskFull(_)) => Checkpoints::Idle,
@@ -308,18 +129,20 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     type View = RecentView<S::View>;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let (hash, layers) = (xxh3_64(key), self.read());
-        if let Some(row) = layers.recent.get(key, hash).or_else(|| layers.written.get(key, hash)) {
-            return Ok(row.value.clone());
+        let layers = self.read();
+        if let Some(row) = layers.recent.get(key).or_else(|| layers.written.get(key)) {
+            return Ok(row.shared_value());
         }
         drop(layers);
         self.engine.get(key)
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        let mut scratch = Vec::with_capacity(1 << 10);
+        let rows: Vec<Row> = batch.into_writes().into_iter().map(|write| Row::new(&write, &mut scratch)).collect();
         let mut layers = self.change();
-        batch.into_writes().into_iter().for_each(|row| layers.recent.insert(row));
-        let is_full = layers.recent.sorted.memory_bytes > RECENT_BYTES_MAX;
+        rows.into_iter().for_each(|row| layers.recent.insert(row));
+        let is_full = layers.recent.memory_bytes() > RECENT_BYTES_MAX;
         drop(layers);
         let is_running = || *self.checkpoints.0.lock().expect("no thread panics with this lock") == Checkpoints::Running;
         match is_full {
@@ -349,8 +172,7 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn has_room(&self, bytes: usize) -> bool {
         let layers = self.read();
-        let unwritten = if layers.is_writing { layers.written.sorted.bytes } else { 0 };
-        self.engine.has_room(layers.recent.sorted.bytes + unwritten + bytes)
+        self.engine.has_room(layers.recent.sorted.bytes + layers.written.sorted.bytes + bytes)
     }
 
     fn merge(&self) -> Result<bool, StoreError> {
@@ -362,18 +184,13 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn is_persist_due(&self) -> bool {
-        self.read().recent.sorted.memory_bytes > CHECKPOINT_BYTES
+        self.read().recent.memory_bytes() > CHECKPOINT_BYTES
     }
 
     fn view(&self) -> Result<RecentView<S::View>, StoreError> {
         let layers = self.read();
-        let mut views = vec![layers.recent.sorted.clone()];
-        // Otherwise the engine has these rows. A scrub must read them from the disk.
-        if layers.is_writing {
-            views.push(layers.written.sorted.clone());
-        }
         // With the lock, so that no later checkpoint is in the view.
-        Ok(RecentView { layers: views, engine: self.engine.view()? })
+        Ok(RecentView { layers: [layers.recent.sorted.clone(), layers.written.sorted.clone()], engine: self.engine.view()? })
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -384,13 +201,13 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 impl<V: StoreView> StoreView for RecentView<V> {
     fn keep_only(&mut self, prefix: &[u8]) {
         for layer in &mut self.layers {
-            Arc::make_mut(&mut layer.parts).retain(|part, _| part.starts_with(prefix));
+            layer.keep_only(prefix);
         }
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.layers.iter().find_map(|layer| layer.get(key)) {
-            Some(row) => Ok(row.value.clone()),
+            Some(row) => Ok(row.shared_value()),
             None => self.engine.get(key),
         }
     }
@@ -406,14 +223,14 @@ impl<V: StoreView> StoreView for RecentView<V> {
     }
 }
 
-type Sorted<'a> = Box<dyn Iterator<Item = &'a RowWrite> + 'a>;
+type Sorted<'a> = Box<dyn Iterator<Item = &'a Row> + 'a>;
 
 /// Merges two layers. Rows of the first one hide those of the second.
 fn merge<'a>(newer: Sorted<'a>, older: Sorted<'a>, compare: fn(&[u8], &[u8]) -> Ordering) -> Sorted<'a> {
     let (mut newer, mut older) = (newer.peekable(), older.peekable());
     Box::new(std::iter::from_fn(move || {
         let (Some(new), Some(old)) = (newer.peek(), older.peek()) else { return newer.next().or_else(|| older.next()) };
-        match compare(&new.key, &old.key) {
+        match compare(new.key(), old.key()) {
             Ordering::Greater => return older.next(),
             Ordering::Equal => _ = older.next(),
             Ordering::Less => {}
@@ -435,11 +252,11 @@ fn overlay<'a>(
     scan(&mut |key, value| {
         let mut has_changed = false;
         while flow.is_continue()
-            && let Some(row) = changed.next_if(|row| compare(&row.key, key).is_le())
+            && let Some(row) = changed.next_if(|row| compare(row.key(), key).is_le())
         {
-            has_changed = row.key == key;
-            if let Some(value) = &row.value {
-                flow = visit(&row.key, value);
+            has_changed = row.key() == key;
+            if let Some(value) = row.value() {
+                flow = visit(row.key(), value);
             }
         }
         if flow.is_continue() && !has_changed {
@@ -451,8 +268,8 @@ fn overlay<'a>(
         if flow.is_break() {
             break;
         }
-        if let Some(value) = &row.value {
-            flow = visit(&row.key, value);
+        if let Some(value) = row.value() {
+            flow = visit(row.key(), value);
         }
     }
     Ok(())
@@ -464,6 +281,7 @@ mod tests {
     use crate::store::SimulatedStore;
     use crate::store::simulated::InjectedFault;
     use flotilla_types::Rng;
+    use std::collections::BTreeMap;
     use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
     type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -569,15 +387,6 @@ mod tests {
             write().expect("no faults");
             assert!(waiting.join().expect("no panic"), "the write did not wait");
         });
-    }
-
-    /// Otherwise, a full disk would refuse the checkpoint that frees it.
-    #[test]
-    fn deleted_rows_need_no_space_in_a_checkpoint() {
-        let mut layer = Layer::default();
-        layer.insert(RowWrite { key: "k".into(), value: Some("value".into()) });
-        layer.insert(RowWrite { key: "k".into(), value: None });
-        assert_eq!(layer.bytes, 1);
     }
 
     #[test]
