@@ -1,7 +1,7 @@
 //! A Raft message between replicas of a group, and its encoding (docs/formats.md, "Raft messages").
 //!
 //! The library's protobuf is not used: its old parser must not get bytes from a peer. Each kind of
-//! message has only the fields that it uses. Decoded entries are slices of the received frame. The
+//! message has only the fields that it uses. Large entries stay slices of the received frame. The
 //! library's messages for forwarded proposals, reads and transfers are never sent.
 
 use crate::membership;
@@ -36,6 +36,8 @@ pub enum MessageKind {
 }
 
 const FLAG_REJECT: u8 = 1;
+/// Entries stay in memory for minutes. As a slice, a small one would keep a whole socket buffer alive.
+const COPIED_BYTES_MAX: usize = 32 << 10;
 
 impl MessageKind {
     fn of(kind: MessageType) -> Option<MessageKind> {
@@ -201,6 +203,7 @@ impl Message {
                     let byte = reader.u8("entry kind")?;
                     let kind = EntryKind::from_byte(byte).ok_or(DecodeError::Invalid("entry kind", u64::from(byte)))?;
                     let data = reader.bytes("entry data")?;
+                    let data = if data.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&data) } else { data };
                     entries.push(entry_to_raft(Entry { index: LogIndex(index), term, kind, data }));
                 }
                 m.entries = entries.into();
@@ -300,5 +303,17 @@ mod tests {
         Message(probe).encode(&mut out);
         let decoded = Message::decode(&mut Reader::new(out.freeze())).expect("a valid message");
         assert_eq!((decoded.0.index, decoded.entry_count()), (u64::MAX, 0));
+    }
+
+    #[test]
+    fn small_entry_does_not_keep_its_frame_alive() {
+        let entries = vec![eraftpb::Entry { index: 1, data: "small".into(), ..Default::default() }].into();
+        let sent = Message(eraftpb::Message { msg_type: MessageType::MsgAppend, entries, ..Default::default() });
+        let mut frame = BytesMut::new();
+        sent.encode(&mut frame);
+        let frame = frame.freeze();
+        let received = Message::decode(&mut Reader::new(frame.clone()));
+        assert!(frame.is_unique());
+        assert_eq!(received, Ok(sent));
     }
 }

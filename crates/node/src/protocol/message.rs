@@ -1,6 +1,6 @@
 //! Messages between nodes and their encoding (docs/formats.md, "Messages between nodes").
 //!
-//! Keys, values and Raft entries are decoded as slices of the received frame, without a copy.
+//! Keys, values and large Raft entries are decoded as slices of the received frame, without a copy.
 
 use super::request::{Failure, Reply, Request};
 use super::scan::{ScanItem, ScanPart, ScanRequest};
