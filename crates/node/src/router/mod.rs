@@ -15,6 +15,7 @@ use crate::turn::{Context, FollowUp, Local, LocalRequest, Turn};
 use flotilla_types::{GroupId, Instant, NodeId, Outcome, PlantedFault};
 pub use merge::merge;
 use scan::Scans;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
@@ -32,7 +33,8 @@ const NOT_LEADER: &str = "another node leads the shard";
 pub(crate) struct Router {
     /// Requests that wait until a leader is known.
     parked: BTreeMap<GroupId, Vec<Parked>>,
-    forwarded: BTreeMap<u64, Forwarded>,
+    /// Boxed, because the map moves its values around.
+    forwarded: BTreeMap<u64, Box<Forwarded>>,
     /// The leaders of groups without a replica here, as far as other nodes have reported them.
     hints: BTreeMap<GroupId, NodeId>,
     /// Groups whose leader this node does not reach, while other nodes may.
@@ -133,7 +135,9 @@ impl Router {
     /// Passes a request to its shard's leader, on this node or another one, or parks it until a leader is known.
     pub(crate) fn route(&mut self, waiter: Waiter, request: Request, local: Local, cx: &Context, turn: &mut Turn) {
         let group = group_of(&request, cx);
-        let replica = local(group).unwrap_or_default();
+        // One lookup for all the steps below.
+        let found = local(group);
+        let (replica, local): (_, Local) = (found.unwrap_or_default(), &|_| found);
         let may_serve = replica.is_leader && !replica.is_transferring;
         if let Request::GetStale { .. } = &request {
             if replica.may_serve_stale {
@@ -171,7 +175,7 @@ impl Router {
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
         let may_relay = matches!(waiter.to, ReplyTo::Local(_)) && self.cut_off.contains_key(&group);
         let forward = Forward { id, expires_in_ms, term, may_relay, request: request.clone() };
-        self.forwarded.insert(id, Forwarded { waiter, node, group, request });
+        self.forwarded.insert(id, Box::new(Forwarded { waiter, node, group, request }));
         turn.send(node, PeerMessage::Forward(forward));
     }
 
@@ -208,14 +212,20 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        if self.forwarded.get(&id).is_none_or(|forwarded| forwarded.node != from) {
-            return; // It was answered when its time ran out or the link broke.
-        }
-        let Some(Forwarded { waiter, group, request, .. }) = self.forwarded.remove(&id) else { return };
+        let Forwarded { waiter, group, request, .. } = match self.forwarded.entry(id) {
+            Entry::Occupied(forwarded) if forwarded.get().node == from => *forwarded.remove(),
+            _ => return, // It was answered when its time ran out or the link broke.
+        };
         match reply {
             Reply::Failed(Failure { reason: FailureReason::NotLeader, .. }) => {
                 let not_before = self.note_not_leader(group, from, leader, cx);
-                self.park_or_refuse(group, waiter, request, not_before, turn);
+                // The replica here may have found the new leader while the request was on its way.
+                let successor = local(group).filter(|replica| replica.is_initialized).and_then(|replica| replica.leader);
+                let is_found = successor.is_some_and(|node| node != from && (node == cx.me || cx.peers.is_linked(node)));
+                match waiter.to {
+                    ReplyTo::Local(_) if is_found => self.route(waiter, request, local, cx, turn),
+                    _ => self.park_or_refuse(group, waiter, request, not_before, turn),
+                }
             }
             Reply::Failed(Failure { reason: FailureReason::ShuttingDown, outcome: Outcome::NotApplied, .. })
                 if matches!(waiter.to, ReplyTo::Local(_)) =>
@@ -282,9 +292,8 @@ impl Router {
 
     /// A connection broke. Requests that were forwarded over it may have arrived.
     pub(crate) fn handle_link_down(&mut self, node: NodeId, cx: &Context, turn: &mut Turn) {
-        let lost: Vec<u64> = self.forwarded.iter().filter(|(_, forwarded)| forwarded.node == node).map(|(id, _)| *id).collect();
-        for id in lost {
-            let Some(Forwarded { waiter, group, request, .. }) = self.forwarded.remove(&id) else { continue };
+        let lost: Vec<_> = self.forwarded.extract_if(.., |_, forwarded| forwarded.node == node).map(|(_, lost)| *lost).collect();
+        for Forwarded { waiter, group, request, .. } in lost {
             if request.is_write() && !cx.config.has_fault(PlantedFault::ForwardedWriteSentAgain) {
                 let detail = format!("the connection to the shard's leader, {}, was lost before it answered", cx.control.name_of(node));
                 turn.answer(waiter.to, Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)));
@@ -313,13 +322,13 @@ impl Router {
             }
         }
         self.parked.retain(|_, parked| !parked.is_empty());
-        for (_, Forwarded { waiter, request, .. }) in self.forwarded.extract_if(.., |_, forwarded| is_over(&forwarded.waiter)) {
+        for (_, late) in self.forwarded.extract_if(.., |_, forwarded| is_over(&forwarded.waiter)) {
             let detail = "the shard's leader did not answer in time";
-            let failure = match request.may_change_something() {
+            let failure = match late.request.may_change_something() {
                 true => Failure::unknown(FailureReason::Timeout, detail),
                 false => Failure::not_applied(FailureReason::Timeout, detail),
             };
-            turn.answer(waiter.to, Reply::Failed(failure));
+            turn.answer(late.waiter.to, Reply::Failed(failure));
         }
     }
 }

@@ -96,6 +96,17 @@ fn parked_request_continues_when_leader_is_found() {
     assert_eq!(forwards(effects)[0].0, NodeId(3));
 }
 
+#[test]
+fn refused_request_goes_at_once_to_a_leader_found_meanwhile() {
+    let mut test = TestRouter::new(Some(follower_of(2)));
+    let refusal = || Reply::Failed(Failure::not_applied(FailureReason::NotLeader, ""));
+    let first = test.route(1, get(), 0);
+    test.replicas.insert(SHARD.group, follower_of(3));
+    let second = forwards(test.reply(NodeId(2), first[0].1.id, refusal(), 0));
+    assert_eq!(second[0].0, NodeId(3));
+    assert!(forwards(test.reply(NodeId(3), second[0].1.id, refusal(), 0)).is_empty(), "the same node is not asked again");
+}
+
 /// The other node may have proposed the write.
 #[test]
 fn forwarded_write_is_not_repeated_after_connection_is_lost() {
