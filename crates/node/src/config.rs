@@ -19,6 +19,8 @@ pub struct NodeConfig {
     pub persist_interval: Duration,
     /// From this load on, leaders defer entries for the followers that a quorum does not need.
     pub busy_writes_per_tick: usize,
+    /// On such a node, later writes wait for a batch of at least this many. Not 0.
+    pub busy_writes_per_batch: usize,
     pub snapshot_chunk_bytes: usize,
     /// Snapshots sent at the same time.
     pub transfers_max: usize,
@@ -47,6 +49,7 @@ impl Default for NodeConfig {
             persist_bytes: 64 << 20,
             persist_interval: Duration::from_secs(600),
             busy_writes_per_tick: 32,
+            busy_writes_per_batch: 4,
             snapshot_chunk_bytes: 256 << 10,
             transfers_max: 4,
             scrub_bytes_per_second: 8 << 20,

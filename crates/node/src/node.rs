@@ -480,7 +480,7 @@ impl Node {
         }
         self.shards.begin_reads(&self.cx, &mut self.turn);
         self.deliver();
-        self.shards.send_jobs(&mut self.turn);
+        self.shards.send_jobs(&self.cx, &mut self.turn);
         // The next turn usually has as many.
         let Effects { messages, replies, .. } = &self.turn.effects;
         let next =

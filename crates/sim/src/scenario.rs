@@ -186,6 +186,7 @@ impl Scenario {
         scenario.workload.ttl_percent = if matches!(family, Family::Mixed | Family::Retries) { 12 } else { 0 };
         // Simulated clients are slow, so a node counts as busy much earlier.
         scenario.node.busy_writes_per_tick = rng.below(3) as usize;
+        scenario.node.busy_writes_per_batch = 1 + scenario.node.busy_writes_per_tick;
         scenario
     }
 

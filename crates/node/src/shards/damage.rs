@@ -131,7 +131,7 @@ impl Shards {
     pub(super) fn stop_replica(&mut self, key: ReplicaKey, reason: &StopReason, turn: &mut Turn) {
         match reason {
             StopReason::Damaged(detail) => {
-                let remains = self.replicas.get(&key.group).filter(|replica| replica.key == key).map(|replica| Remains::running(replica));
+                let remains = self.replicas.get(&key.group).filter(|replica| replica.key == key).map(Remains::running);
                 self.stop_damaged(key, detail, remains, turn);
             }
             // Every replica of this version stops at such an entry: another replica would not help.
@@ -163,7 +163,7 @@ impl Shards {
     /// Removes a replica permanently: it never votes again. [`Shards::delete_retired_rows`] deletes its rows later.
     pub(super) fn retire(&mut self, key: ReplicaKey, turn: &mut Turn) {
         let running = || self.replicas.get(&key.group).filter(|replica| replica.key == key && replica.is_initialized());
-        let remains = self.damaged.replicas.remove(&key).flatten().or_else(|| running().map(|replica| Remains::running(replica)));
+        let remains = self.damaged.replicas.remove(&key).flatten().or_else(|| running().map(Remains::running));
         self.tombstones.insert(key);
         self.log.push(LogRecord::Tombstone { replica: key });
         self.damaged.keep_rows(key, self.log.next_job(), remains);

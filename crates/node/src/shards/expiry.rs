@@ -50,7 +50,7 @@ impl Shards {
             return;
         }
         let wall = cx.time();
-        for (group, replica) in &mut self.replicas {
+        for (group, replica) in self.replicas.iter_mut() {
             let expiry = &mut replica.expiry;
             let is_idle = !expiry.is_finding && expiry.proposed.is_none();
             if is_idle && expiry.is_due(wall) && *group != GroupId::CONTROL && replica.group.serves_reads() && replica.install.is_none() {

@@ -47,7 +47,7 @@ impl Shards {
             return;
         }
         self.fast_followers.nodes.clear();
-        for (group, replica) in &mut self.replicas {
+        for (group, replica) in self.replicas.iter_mut() {
             replica.group.send_deferred();
             if replica.has_work() {
                 self.dirty.insert(*group);

@@ -134,7 +134,7 @@ impl Shards {
     /// group. Pre-votes and votes decide as always.
     pub(super) fn replace_dead_leaders(&mut self, cx: &Context) {
         let me = cx.me;
-        for (group, replica) in &mut self.replicas {
+        for (group, replica) in self.replicas.iter_mut() {
             if replica.campaign_at.is_none_or(|at| at > cx.now.instant) {
                 continue;
             }
@@ -172,7 +172,7 @@ impl Shards {
     pub(super) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
         self.proposed_bytes = 0;
         let others = cx.peers.degraded(cx.me, cx.now.instant).map(|_| cx.peers.able_to_lead(cx.now.instant));
-        for (group, replica) in &mut self.replicas {
+        for (group, replica) in self.replicas.iter_mut() {
             self.proposed_bytes += replica.clients.proposed_bytes();
             let yields = others.as_ref().is_some_and(|able| replica.group.membership().voters.values().any(|node| able.contains(node)));
             replica.group.add_missed_ticks(missed);

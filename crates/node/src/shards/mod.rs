@@ -5,10 +5,10 @@
 //! | Module | Content |
 //! |---|---|
 //! | `start` | creates the replicas from log and store |
-//! | `replica`, `clients` | one member of a Raft group, and the clients that wait for it |
+//! | `replicas`, `replica`, `clients` | the members of Raft groups, and the clients that wait for them |
 //! | `requests`, `writes`, `reads`, `scan` | requests of clients |
 //! | `raft` | passes what Raft has ready to the log, to other nodes and to the apply thread |
-//! | `fast_followers` | the followers that a busy leader sends entries to first |
+//! | `fast_followers`, `write_batch` | a busy leader sends entries to a quorum first, and in fuller batches |
 //! | `log_queue`, `apply_queue` | work for the log and apply threads |
 //! | `snapshot_sender`, `snapshot_receiver` | snapshots for replicas that lack purged entries |
 //! | `membership`, `leadership` | the desired members and leaders of each group |
@@ -31,6 +31,7 @@ mod rate_limit;
 mod reads;
 mod recovery;
 mod replica;
+mod replicas;
 mod report;
 mod requests;
 mod scan;
@@ -40,6 +41,7 @@ mod snapshot_sender;
 mod start;
 #[cfg(test)]
 mod tests;
+mod write_batch;
 mod writes;
 
 use crate::boot;
@@ -60,18 +62,17 @@ use log_queue::LogQueue;
 use reads::Reads;
 use recovery::Recoveries;
 use replica::Replica;
+use replicas::Replicas;
 pub use report::GroupView;
 use scan::ScanParts;
 use scrub::Scrubs;
 use snapshot_sender::Transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use write_batch::WriteBatch;
 
 /// A replica without a leader for this long asks whether it was removed: 10 election timeouts.
 const ORPHAN_AFTER: Duration = Duration::from_secs(12);
-
-/// Boxed, so that a lookup touches little memory.
-type Replicas = BTreeMap<GroupId, Box<Replica>>;
 
 /// The replicas on this node, and their work for the log and apply threads.
 pub(crate) struct Shards {
@@ -83,7 +84,10 @@ pub(crate) struct Shards {
     /// Groups that may have something to propose or to send.
     dirty: BTreeSet<GroupId>,
     fast_followers: FastFollowers,
-    /// Groups whose writes wait for a sync of the log.
+    write_batch: WriteBatch,
+    /// The end of the previous batch, if new writes wait for it.
+    awaited_entry: Option<(GroupId, LogIndex)>,
+    /// Groups whose writes wait for that entry, or for a sync of the log.
     waiting: BTreeSet<GroupId>,
     rng: Rng,
     log: LogQueue,
@@ -135,7 +139,8 @@ impl Shards {
     }
 
     /// Collects the jobs of this turn for the log and apply threads.
-    pub(crate) fn send_jobs(&mut self, turn: &mut Turn) {
+    pub(crate) fn send_jobs(&mut self, cx: &Context, turn: &mut Turn) {
+        self.end_write_batch(cx);
         if let Some(job) = self.log.take_job() {
             turn.stats.log_jobs += 1;
             turn.effects.log = Some(job);
@@ -149,6 +154,7 @@ impl Shards {
     /// `missed`: ticks before this one that the idle node slept through.
     pub(crate) fn tick(&mut self, missed: usize, cx: &Context, turn: &mut Turn) {
         self.ticks += missed + 1;
+        self.release_writes();
         self.tick_fast_followers(cx);
         self.tick_replicas(missed, cx);
         self.send_commits(cx, turn);
@@ -307,7 +313,7 @@ impl Shards {
         let group = Group::new(config, restored, self.rng.fork()).expect("an empty replica is consistent");
         let mut replica = Replica::new(key, group, cx.now.instant);
         replica.synced_wait = self.log.next_job();
-        self.replicas.insert(key.group, Box::new(replica));
+        self.replicas.insert(replica);
         turn.effects.store.push(StoreJob::Create { replica: key, state: Box::new(state) });
     }
 

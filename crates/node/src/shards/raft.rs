@@ -86,7 +86,9 @@ impl Shards {
 
     pub(crate) fn handle_log_synced(&mut self, job: u64, cx: &Context, turn: &mut Turn) {
         self.log_is_full = false;
-        self.dirty.append(&mut self.waiting);
+        if self.awaited_entry.is_none() {
+            self.release_writes();
+        }
         for Held { replica: key, number, messages, install } in self.log.handle_synced(job) {
             let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { continue };
             match install {
@@ -125,7 +127,6 @@ impl Shards {
         if !self.ensure_replica(key, from, cx, turn) {
             return;
         }
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
         if message.entry_count() > 0 {
             let unsynced_bytes = self.log.pending_bytes();
             if self.unapplied_bytes > cx.config.unapplied_bytes_max || unsynced_bytes > cx.config.unsynced_bytes_max {
@@ -133,7 +134,11 @@ impl Shards {
                 return; // Raft sends it again, as after a full link.
             }
             self.log.note_accepted(message.entries_bytes() + message.entry_count() * ENTRY_OVERHEAD);
+            if !self.log.has_unsynced_proposals() {
+                self.release_writes();
+            }
         }
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
         // The sender may be the leader that this replica could not find.
         if replica.senders.insert(message.from(), from) != Some(from) {
             self.dirty.insert(group);

@@ -98,7 +98,7 @@ impl Shards {
             };
             Some((replica.key.group, report))
         };
-        self.replicas.values().map(Box::as_ref).filter(|replica| replica.is_initialized()).filter_map(report).collect()
+        self.replicas.values().filter(|replica| replica.is_initialized()).filter_map(report).collect()
     }
 
     /// Averages the load of the groups led here. Call this before each report.

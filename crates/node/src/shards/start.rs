@@ -31,7 +31,7 @@ impl Shards {
         let mut shards = Shards {
             reads: Reads::new(cx.me, turn.next_number()),
             transfers: Transfers::new(cx.now.instant),
-            replicas: Replicas::new(),
+            replicas: Replicas::default(),
             tombstones: recovered.tombstones.clone(),
             may_hide_replicas: recovered.may_hide_replicas,
             dirty: BTreeSet::new(),
@@ -48,6 +48,8 @@ impl Shards {
             disk_is_low: false,
             log_is_full: false,
             fast_followers: Default::default(),
+            write_batch: Default::default(),
+            awaited_entry: None,
             waiting: Default::default(),
             proposed_bytes: 0,
             unapplied_bytes: 0,
@@ -178,7 +180,7 @@ impl Shards {
         replica.keys = state.keys;
         replica.bytes = state.bytes;
         self.dirty.insert(key.group);
-        self.replicas.insert(key.group, Box::new(replica));
+        self.replicas.insert(replica);
         Ok(())
     }
 }

@@ -20,8 +20,8 @@ impl Shards {
         if is_crowded && replica.clients.proposed_bytes() > share {
             return;
         }
-        // The next sync cannot start earlier, so these writes share it, and often an entry.
-        if self.log.has_unsynced_proposals() {
+        // These writes then share a sync, and often an entry.
+        if self.log.has_unsynced_proposals() || self.awaited_entry.is_some() {
             self.waiting.insert(group);
             return;
         }
@@ -41,6 +41,7 @@ impl Shards {
                     self.proposed_bytes += bytes;
                     turn.stats.proposals += 1;
                     self.log.note_proposal();
+                    self.write_batch.add((group, index), count, bytes);
                     self.fast_followers.note_writes(count);
                     turn.stats.mutations += count as u64;
                     replica.clients.note_proposed(count, index, term, bytes);
@@ -105,6 +106,9 @@ impl Shards {
         replica.clients.settle_superseded((term, index.next()), false, turn);
         if replica.has_work() {
             self.dirty.insert(group);
+        }
+        if self.awaited_entry.is_some_and(|awaited| awaited.0 == group && awaited.1 <= index) {
+            self.release_writes();
         }
         if applied.control.is_some() || !applied.control_answers.is_empty() {
             let applied = ControlApplied { state: applied.control, answers: applied.control_answers, is_recovered: false };

@@ -132,11 +132,12 @@ fn recover_lost_quorum(seed: u64) {
         if is_empty("lost") && is_empty("under_way") {
             break;
         }
+        // At the same index, the new replicas can have other data than the old ones.
+        test.world.hashes = Default::default();
         if !is_empty("lost") {
             test.recover(host, now["plan"].as_str());
         }
         let soon = Duration::from_micros(test.rng.below(400_000));
-        // At the same index, the new replicas can have other data than the old ones.
         test.world.run_until(test.world.now + soon);
         test.world.hashes = Default::default();
         if test.rng.chance(2, 3) {

@@ -1,7 +1,10 @@
 //! Which followers get a new entry, and when.
 
 use super::*;
-use flotilla_types::Mutation;
+use crate::effect::StoreJob;
+use crate::store_worker::StoreWorker;
+use flotilla_storage::store::SimulatedStore;
+use flotilla_types::{EntryKind, Mutation};
 
 type Sent = BTreeMap<NodeId, Vec<usize>>;
 
@@ -26,7 +29,7 @@ fn only(node: u64, entries: usize) -> Sent {
 
 /// A busy leader whose last entry went to node 2 alone.
 fn deferring() -> TestShards {
-    let mut test = TestShards::leading(1, usize::MAX);
+    let mut test = TestShards::leading(2, usize::MAX);
     test.cx.config.busy_writes_per_tick = 1;
     assert_eq!(write(&mut test, 1).len(), 2);
     tick(&mut test);
@@ -75,4 +78,40 @@ fn nothing_is_deferred_after_the_load_ends() {
 #[test]
 fn large_entries_are_not_deferred() {
     assert_eq!(write(&mut deferring(), 100_000).len(), 2);
+}
+
+/// A busy leader with two writes that wait for the previous batch.
+fn batching() -> TestShards {
+    let mut test = deferring();
+    test.cx.config.busy_writes_per_batch = 1;
+    assert_eq!(write(&mut test, 1), only(2, 1));
+    assert_eq!((write(&mut test, 1), write(&mut test, 1)), (Sent::new(), Sent::new()));
+    test
+}
+
+#[test]
+fn writes_wait_until_the_previous_batch_is_applied() {
+    let mut test = batching();
+    let (mut worker, _) = StoreWorker::open(SimulatedStore::new(), None).expect("no faults");
+    let state = ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters(members())) };
+    worker.run(StoreJob::Create { replica: SHARD, state: Box::new(state) });
+    acknowledge(&mut test, 2);
+    let Some(StoreJob::Apply(mut runs)) = test.flush().store.pop() else { panic!("the batch is committed") };
+    runs[0].entries = test.shard().group.entries_after(START.0).expect("none is purged");
+    test.shards.handle_store(worker.run(StoreJob::Apply(runs)).expect("a result"), &test.cx, &mut test.turn);
+    assert_eq!(test.turn(), only(2, 1));
+}
+
+#[test]
+fn waiting_writes_share_the_sync_of_another_leader() {
+    let mut test = batching();
+    let position = [START.1.0, START.0.0, START.0.0].map(u64::to_le_bytes).concat();
+    let append = message(2, 1, &[&position, &1_u32.to_le_bytes(), &2_u64.to_le_bytes(), &[EntryKind::Normal as u8], &[0; 4]]);
+    test.handle_raft(GroupId(SHARD.group.0 + 1), append);
+    assert_eq!(test.turn(), only(2, 1));
+}
+
+#[test]
+fn stalled_batch_delays_writes_only_until_the_tick() {
+    assert_eq!(tick(&mut batching()), only(2, 1));
 }

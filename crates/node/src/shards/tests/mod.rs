@@ -134,7 +134,7 @@ impl TestShards {
     fn flush(&mut self) -> Effects {
         while self.shards.advance_group(&self.cx, &mut self.turn) {}
         self.shards.begin_reads(&self.cx, &mut self.turn);
-        self.shards.send_jobs(&mut self.turn);
+        self.shards.send_jobs(&self.cx, &mut self.turn);
         std::mem::take(&mut self.turn.effects)
     }
 
