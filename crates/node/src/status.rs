@@ -22,6 +22,9 @@ pub struct ClusterStatus {
     /// Newer features wait for the end of an upgrade. Null if there is none.
     #[serde(default)]
     pub upgrade: Option<UpgradeStatus>,
+    /// Whether `rotate-ca` has added an authority, and not retired the old one yet.
+    #[serde(default)]
+    pub rotating_ca: bool,
     pub control: ControlStatus,
     /// Members, by name.
     pub nodes: Vec<NodeStatus>,

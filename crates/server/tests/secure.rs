@@ -65,6 +65,7 @@ fn user_is_known_by_the_key_of_its_certificate() {
         let user = json!({"name": "billing", "read": ["a"], "certificate": pem});
         let response = server.ask_until(200, "POST", "/v1/users", &user.to_string()).await;
         assert_eq!(serde_json::from_str::<Value>(&response).expect("JSON"), json!({"name": "billing", "token": null}));
+        assert!(server.ask("GET", "/v1/users", "").await.1.contains(r#""has_certificate":true"#));
         let twin = json!({"name": "twin", "certificate": pem});
         assert_eq!(server.ask("POST", "/v1/users", &twin.to_string()).await.0, 409);
         server.put("a", "1").await;
@@ -108,6 +109,7 @@ fn authority_is_replaced_in_two_steps() {
         for _ in 0..2 {
             assert_eq!(server.ask("POST", "/v1/cluster/authority", "").await, (200, r#"{"authorities":2}"#.to_owned()));
         }
+        assert!(server.ask("GET", "/v1/cluster", "").await.1.contains(r#""rotating_ca":true"#));
         let both = server.ask("GET", "/ca.pem", "").await.1;
         assert!(certificate_count(&both) == 2 && both.starts_with(&before), "nodes still use the first one");
         assert_eq!(server.ask("POST", "/v1/cluster/authority?finish=true", "").await, (200, r#"{"authorities":1}"#.to_owned()));
@@ -171,13 +173,13 @@ fn earlier_release_never_marks_a_later_format() {
     });
 }
 
-async fn join_token(server: &Server, expires: &str) -> String {
+pub(crate) async fn join_token(server: &Server, expires: &str) -> String {
     let response = server.ask_until(200, "POST", &format!("/v1/cluster/join-tokens?expires={expires}"), "").await;
     serde_json::from_str::<Value>(&response).expect("JSON")["token"].as_str().expect("a token").to_owned()
 }
 
 /// The control state of a single node that requires no credentials.
-async fn control_state(server: &Server) -> ControlState {
+pub(crate) async fn control_state(server: &Server) -> ControlState {
     let node = &server.started;
     let mut profile = NodeProfile::new(&node.name, &node.advertised_http, &node.advertised_peer);
     profile.security.accepts_plain = true;

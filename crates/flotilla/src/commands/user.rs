@@ -124,7 +124,8 @@ fn list(users: &Vec<Value>) -> Result<(), CommandError> {
             false => [prefixes("read"), prefixes("write")].concat(),
         };
         let rights = if rights.is_empty() { "status and metrics".to_owned() } else { rights.join(", ") };
-        print_line(&format!("{}: {rights}", user["name"].as_str().unwrap_or_default()))?;
+        let login = if user["has_certificate"] == true { " (client certificate)" } else { "" };
+        print_line(&format!("{}{login}: {rights}", user["name"].as_str().unwrap_or_default()))?;
     }
     Ok(())
 }

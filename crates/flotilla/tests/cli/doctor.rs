@@ -18,7 +18,7 @@ impl Cluster {
 fn doctor_finds_killed_and_frozen_nodes() {
     let mut cluster = Cluster::start(3);
     let healthy = cluster.diagnose(0, &["can lose any 1 node"]);
-    assert_eq!(healthy.matches("ok    ").count(), 13, "{healthy}");
+    assert_eq!(healthy.matches("ok    ").count(), 14, "{healthy}");
 
     // The first endpoint does not respond any more.
     cluster.nodes[0].1.kill();

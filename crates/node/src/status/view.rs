@@ -219,6 +219,7 @@ impl View<'_> {
             replicas_wanted: control.replicas_wanted,
             shards_total: control.shards_total,
             upgrade: UpgradeStatus::of(control, self.cx.time()),
+            rotating_ca: control.authorities.len() > 1,
             control: ControlStatus {
                 leader: self.reported_leader(GroupId::CONTROL, &observed).map(name),
                 voters: control_voters.into_iter().map(name).collect(),

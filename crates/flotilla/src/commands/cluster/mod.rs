@@ -12,7 +12,7 @@ mod remove;
 mod replace;
 mod rotate_ca;
 mod shards;
-mod status;
+pub(super) mod status;
 mod table;
 mod task;
 

@@ -56,14 +56,22 @@ fn parse(body: &[u8]) -> anyhow::Result<ClusterStatus> {
     serde_json::from_slice(body).context("invalid response")
 }
 
+/// The members that anyone on the network can use.
+pub(crate) fn insecure_nodes(status: &ClusterStatus) -> Vec<&str> {
+    let open = status.members().filter(|node| node.plain_links && !node.peer.as_deref().is_some_and(is_loopback));
+    open.map(|node| node.name.as_str()).collect()
+}
+
 fn text(status: &ClusterStatus) -> String {
     let mut lines = vec![format!("cluster {}", status.cluster_id), status.health.to_string()];
     if !status.authoritative {
         lines.push(format!("{} cannot reach the leader of the control group; this is its local view", status.seen_by));
     }
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
-    let open = status.members().filter(|node| node.plain_links && !node.peer.as_deref().is_some_and(is_loopback));
-    let open: Vec<&str> = open.map(|node| node.name.as_str()).collect();
+    if status.rotating_ca {
+        lines.push("the old certificate authority is still valid: retire it with `flotilla cluster rotate-ca --finish`".to_owned());
+    }
+    let open = insecure_nodes(status);
     if !open.is_empty() {
         lines.push(format!("warning: anyone on the network has full access, because of --insecure on {}", open.join(", ")));
     }

@@ -1,6 +1,7 @@
 //! Judges the facts. Each check is a pure function.
 
 use super::facts::{Facts, NodeFacts};
+use crate::commands::cluster::status::insecure_nodes;
 use flotilla_client::ClientError;
 use flotilla_node::cluster_health::HealthLevel;
 use indicatif::{HumanBytes, HumanDuration};
@@ -44,11 +45,12 @@ const CAUSES: [Check; 6] = [
     ("disk latency", disk_latency),
     ("disk space", disk_space),
 ];
-const OTHERS: [Check; 6] = [
+const OTHERS: [Check; 7] = [
     ("open files", open_files),
     ("memory", memory),
     ("versions", versions),
     ("certificates", certificates),
+    ("security", security),
     ("rebalancing", rebalancing),
     ("stored data", stored_data),
 ];
@@ -271,6 +273,13 @@ fn certificates(facts: &Facts) -> Judgement {
         (*seconds < CERTIFICATE_SECONDS_MIN).then_some((text, fix))
     };
     (nodes.iter().filter_map(problem).collect(), least(&nodes).map(|_| "none expires within a week".to_owned()))
+}
+
+fn security(facts: &Facts) -> Judgement {
+    let open = insecure_nodes(&facts.status).join(", ");
+    let fix = "give clients tokens and https:// URLs, then restart one node at a time without --insecure";
+    let problem = (!open.is_empty()).then(|| (format!("anyone on the network has full access through {open}"), fix.to_owned()));
+    (problem.into_iter().collect(), Some("no node is open to the network".to_owned()))
 }
 
 fn stored_data(facts: &Facts) -> Judgement {

@@ -94,6 +94,7 @@ fn healthy_cluster_has_one_line_per_check() {
         "memory: at least 8.00 GiB available",
         "versions: all nodes run 0.9.0 (format 1)",
         "certificates: none expires within a week",
+        "security: no node is open to the network",
         "rebalancing: on",
         "stored data: no damaged replicas",
     ];
@@ -105,7 +106,14 @@ type Case = (fn(&mut Facts), &'static [(&'static str, &'static str)]);
 
 #[test]
 fn each_problem_is_found_with_its_fix_and_nothing_else() {
-    let cases: [Case; 16] = [
+    let cases: [Case; 17] = [
+        (
+            |facts| facts.status.nodes[1].plain_links = true,
+            &[(
+                "anyone on the network has full access through n2",
+                "give clients tokens and https:// URLs, then restart one node at a time without --insecure",
+            )],
+        ),
         (
             |facts| facts.set("n2", "flotilla_link_up{peer=\"n3\"}", 0.0),
             &[(

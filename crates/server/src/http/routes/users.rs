@@ -38,6 +38,8 @@ struct UserDocument {
     /// In PEM. The user needs no token then.
     #[serde(default, skip_serializing)]
     certificate: Option<String>,
+    #[serde(skip_deserializing, skip_serializing_if = "std::ops::Not::not")]
+    has_certificate: bool,
 }
 
 /// The body of a rotation, which may be empty.
@@ -111,12 +113,13 @@ fn with_token(response: Response, name: &str, token: Option<&Token>) -> Result<R
 
 pub fn users_json(users: &BTreeMap<String, User>) -> Bytes {
     let texts = |prefixes: &[Bytes]| prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix).into_owned()).collect();
-    let document = |(name, User { rights, .. }): (&String, &User)| UserDocument {
+    let document = |(name, User { rights, has_certificate, .. }): (&String, &User)| UserDocument {
         name: name.clone(),
         admin: rights.is_admin,
         read: texts(&rights.read),
         write: texts(&rights.write),
         certificate: None,
+        has_certificate: *has_certificate,
     };
     let documents: Vec<UserDocument> = users.iter().map(document).collect();
     serde_json::to_vec(&documents).expect("text is JSON").into()
