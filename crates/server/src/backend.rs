@@ -54,8 +54,8 @@ impl Backend for NodeBackend {
         Some(format!("{STARTING}: {step}"))
     }
 
-    async fn request(&self, request: Request, permit: Permit, timeout: Duration) -> Reply {
-        self.node().request(request, Some(permit), timeout).await
+    fn request(&self, request: Request, permit: Permit, timeout: Duration) -> impl Future<Output = Reply> {
+        self.node().request(request, Some(permit), timeout)
     }
 
     fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {

@@ -15,9 +15,9 @@ use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_storage::store::StateStore;
 use flotilla_types::Outcome;
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::MissedTickBehavior;
 
 /// The process ends if a thread needs longer for one job.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
@@ -50,28 +50,25 @@ impl<S: StateStore> Driver<S> {
         Driver { shared: Rc::clone(&handle.0), log, store, readers, disk_space, unread, reports: Vec::new(), events: VecDeque::new() }
     }
 
-    /// Runs until the process must end, and returns the reason. Dropping the future stops the loop between two turns.
-    pub(crate) async fn run(&mut self) -> String {
+    /// Runs until [`Shared::stop`], or until the process must end for the returned reason.
+    pub(crate) async fn run(mut self) -> Result<Driver<S>, String> {
         let shared = Rc::clone(&self.shared);
-        let mut timer_due = shared.clock.instant();
-        let timer = tokio::time::sleep(Duration::ZERO);
-        tokio::pin!(timer);
-        let mut checks = tokio::time::interval(CHECK_INTERVAL);
-        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
+        let (mut timer_due, mut check_due) = (shared.clock.instant(), shared.clock.instant());
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
+        while !shared.is_stopped.get() {
             tokio::select! {
                 biased;
                 () = shared.inbox.woken() => {}
                 () = &mut timer => {}
-                _ = checks.tick() => {
-                    if let Err(reason) = self.check() {
-                        return reason;
-                    }
-                }
             }
-            tokio::task::yield_now().await;
-            if let Err(reason) = self.turn() {
-                return reason;
+            if shared.clock.instant() >= timer_due {
+                // After a pause, the sockets are read first.
+                tokio::task::yield_now().await;
+            }
+            self.turn()?;
+            if timer_due >= check_due {
+                check_due = timer_due + CHECK_INTERVAL;
+                self.check()?;
             }
             let due = shared.node.borrow().next_timer();
             if due != timer_due || timer.is_elapsed() {
@@ -79,6 +76,7 @@ impl<S: StateStore> Driver<S> {
                 timer.as_mut().reset(shared.clock.deadline(due));
             }
         }
+        Ok(self)
     }
 
     /// Waits until the threads have finished their jobs, and writes all applied rows to the disk.

@@ -29,6 +29,7 @@ pub(crate) struct Shared {
     pub(crate) inbox: Rc<Inbox>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) tickets: RefCell<Tickets>,
+    pub(crate) is_stopped: Cell<bool>,
     pub(crate) clock: Clock,
     pub(crate) admission: Rc<Admission>,
     pub(crate) links: Links,
@@ -58,12 +59,12 @@ pub struct DriverStats {
 impl NodeHandle {
     /// Executes a request. A reply always arrives within `timeout`. Dropping the future does not cancel the request, which keeps
     /// its permit. The node's own requests need none.
-    pub async fn request(&self, request: Request, permit: Option<Permit>, timeout: Duration) -> Reply {
+    pub fn request(&self, request: Request, permit: Option<Permit>, timeout: Duration) -> impl Future<Output = Reply> + use<> {
         let shared = &self.0;
         let expires = shared.clock.instant() + timeout;
         let ticket = shared.tickets.borrow_mut().open(permit, expires, request.may_change_something());
         shared.inbox.push(Event::Request { ticket, request, expires });
-        PendingReply { shared: Rc::clone(shared), ticket, is_taken: false }.await
+        PendingReply { shared: Rc::clone(shared), ticket, is_taken: false }
     }
 
     /// Calls `f` with the node, between two turns of the loop.
@@ -89,6 +90,12 @@ impl NodeHandle {
 }
 
 impl Shared {
+    /// Ends the loop after its next turn.
+    pub(crate) fn stop(&self) {
+        self.is_stopped.set(true);
+        self.inbox.wake();
+    }
+
     pub(crate) fn count(&self, change: impl FnOnce(&mut DriverStats)) {
         let mut stats = self.stats.get();
         change(&mut stats);

@@ -7,9 +7,11 @@ use flotilla_node::event::Event;
 use flotilla_node::protocol::request::Reply;
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::task::{Poll, Waker};
 use std::time::Duration;
-use tokio::sync::Notify;
 
 /// A message from another thread.
 #[derive(Debug)]
@@ -29,29 +31,41 @@ pub(crate) enum Report {
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
     reports: Mutex<Vec<Report>>,
-    wake: Arc<Notify>,
+    wake: Arc<Wake>,
 }
 
 /// Events from the loop's own thread.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     events: RefCell<VecDeque<Event>>,
-    wake: Arc<Notify>,
+    wake: Arc<Wake>,
+}
+
+/// Wakes the loop once, however often it is asked to before the loop runs.
+#[derive(Debug, Default)]
+struct Wake {
+    is_due: AtomicBool,
+    task: OnceLock<Waker>,
+}
+
+impl Wake {
+    fn wake(&self) {
+        if !self.is_due.swap(true, Ordering::AcqRel)
+            && let Some(task) = self.task.get()
+        {
+            task.wake_by_ref();
+        }
+    }
 }
 
 impl Mailbox {
-    pub(crate) fn new(wake: Arc<Notify>) -> Mailbox {
-        Mailbox { reports: Mutex::default(), wake }
+    pub(crate) fn new(inbox: &Inbox) -> Mailbox {
+        Mailbox { reports: Mutex::default(), wake: Arc::clone(&inbox.wake) }
     }
 
     pub(crate) fn post(&self, report: Report) {
-        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
-        let first = reports.is_empty();
-        reports.push(report);
-        drop(reports);
-        if first {
-            self.wake.notify_one();
-        }
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).push(report);
+        self.wake.wake();
     }
 
     /// Swaps the waiting reports with the empty `spare`, so that its memory is reused.
@@ -62,16 +76,13 @@ impl Mailbox {
 }
 
 impl Inbox {
-    pub(crate) fn new(wake: Arc<Notify>) -> Inbox {
-        Inbox { events: RefCell::default(), wake }
+    pub(crate) fn push(&self, event: Event) {
+        self.events.borrow_mut().push_back(event);
+        self.wake();
     }
 
-    pub(crate) fn push(&self, event: Event) {
-        let mut events = self.events.borrow_mut();
-        if events.is_empty() {
-            self.wake.notify_one();
-        }
-        events.push_back(event);
+    pub(crate) fn wake(&self) {
+        self.wake.wake();
     }
 
     /// Swaps the waiting events with the empty `spare`, so that its memory is reused.
@@ -80,8 +91,19 @@ impl Inbox {
         std::mem::swap(&mut *self.events.borrow_mut(), spare);
     }
 
-    /// Waits for an event or a report. May return early.
-    pub(crate) async fn woken(&self) {
-        self.wake.notified().await;
+    /// Waits for an event or a report. May return early. Only one task may ever call this.
+    pub(crate) fn woken(&self) -> impl Future<Output = ()> {
+        let mut has_yielded = false;
+        poll_fn(move |cx| {
+            self.wake.task.get_or_init(|| cx.waker().clone());
+            if std::mem::replace(&mut has_yielded, true) {
+                return if self.wake.is_due.swap(false, Ordering::AcqRel) { Poll::Ready(()) } else { Poll::Pending };
+            }
+            // Other ready tasks come first, even if there is work. A plain load could miss a thread that found no task yet.
+            if self.wake.is_due.fetch_or(false, Ordering::AcqRel) {
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending
+        })
     }
 }

@@ -42,7 +42,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
@@ -195,9 +195,8 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         }
     }
 
-    let wake = Arc::new(Notify::new());
-    let inbox = Rc::new(Inbox::new(Arc::clone(&wake)));
-    let mailbox = Arc::new(Mailbox::new(wake));
+    let inbox = Rc::new(Inbox::default());
+    let mailbox = Arc::new(Mailbox::new(&inbox));
     let link_options = LinkOptions {
         buffer_bytes_max: config.limits.link_bytes_max,
         advertised: Some(profile.peer.clone()),
@@ -214,6 +213,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         inbox,
         mailbox,
         tickets: RefCell::default(),
+        is_stopped: Cell::new(false),
         clock,
         admission,
         links: links.clone(),
@@ -226,7 +226,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         store_cache_bytes_max: config.limits.store_cache_bytes.0,
         unapplied_bytes_max: config.limits.unapplied_bytes_max.0,
     }));
-    let mut driver = Driver::new(&handle, log, store, readers, DiskSpace::of(data_dir.path()), unread);
+    let driver = Driver::new(&handle, log, store, readers, DiskSpace::of(data_dir.path()), unread);
 
     tasks.spawn_local(peer::listen(links.clone(), peer_listener));
     backend.set_started(handle.clone());
@@ -247,27 +247,25 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         systemd::notify("READY=1\nSTATUS=serving");
         std::future::pending().await
     };
-    let stopped = {
-        let mut running = pin!(driver.run());
-        tokio::select! {
-            reason = &mut running => Err(ServerError::Fatal(reason)),
-            never = announce => never,
-            () = &mut shutdown => {
-                tracing::info!("stopping: transferring leaders and finishing requests");
-                let _ = close_http.send(());
-                tokio::select! {
-                    reason = &mut running => Err(ServerError::Fatal(reason)),
-                    () = drain(&handle, &http_server) => Ok(()),
-                }
-            }
-        }
+    let stop = async {
+        shutdown.await;
+        tracing::info!("stopping: transferring leaders and finishing requests");
+        let _ = close_http.send(());
+        drain(&handle, &http_server).await;
+        handle.0.stop();
+        std::future::pending().await
+    };
+    // As a task, the loop runs right after the connections that woke it.
+    let mut running = JoinSet::new();
+    running.spawn_local(driver.run());
+    let stopped = tokio::select! {
+        stopped = running.join_all() => stopped,
+        never = announce => never,
+        never = stop => never,
     };
     links.close();
-    if stopped.is_ok() {
-        // All acknowledged writes are in the log; persisted rows make the next start faster.
-        driver.finish();
-    }
-    stopped
+    // All acknowledged writes are in the log; persisted rows make the next start faster.
+    stopped.into_iter().try_for_each(|driver| driver.map(Driver::finish)).map_err(ServerError::Fatal)
 }
 
 /// Runs a node on this thread, with its own runtime, until a signal stops it.
@@ -282,11 +280,8 @@ pub fn serve_blocking(config: ServerConfig, on_started: impl FnOnce(&Started)) -
         .enable_all()
         .build_local(tokio::runtime::LocalOptions::default())
         .map_err(failed("start the runtime"))?;
-    let result = runtime.block_on(async {
-        // In a task of its own, because each turn of the node's loop would poll it too, and that is costly.
-        let signal = tokio::task::spawn_local(crate::shutdown::signal_received().map_err(failed("catch signals"))?);
-        run(config, on_started, async { drop(signal.await) }).await
-    });
+    let result =
+        runtime.block_on(async { run(config, on_started, crate::shutdown::signal_received().map_err(failed("catch signals"))?).await });
     // A name lookup that hangs must not keep the process alive.
     runtime.shutdown_background();
     result

@@ -9,25 +9,24 @@ use hyper::http::uri::Authority;
 use hyper::{Uri, Version};
 use std::net::IpAddr;
 
-/// Where a request is sent, as its client names it; `None` if it does not.
+/// Where a request is sent, as its client names it; empty if it does not.
 ///
 /// # Errors
-/// If there is more than one `Host`, or none in HTTP/1.1, or it is not HOST:PORT.
-pub(super) fn parse_host(target: &Uri, version: Version, headers: &HeaderMap) -> Result<Option<Authority>, Problem> {
-    let malformed = |detail: String| Problem::new(ErrorCode::MalformedRequest, detail);
+/// If there is more than one `Host`, or none in HTTP/1.1.
+pub(super) fn find_host<'a>(target: &'a Uri, version: Version, headers: &'a HeaderMap) -> Result<&'a [u8], Problem> {
     let mut hosts = headers.get_all(HOST).into_iter();
     let (first, second) = (hosts.next(), hosts.next());
     if second.is_some() || (first.is_none() && version == Version::HTTP_11) {
         // RFC 9112, section 3.2: a proxy might have understood another request.
-        return Err(malformed("an HTTP/1.1 request needs exactly one Host header".to_owned()));
+        return Err(Problem::new(ErrorCode::MalformedRequest, "an HTTP/1.1 request needs exactly one Host header"));
     }
     // RFC 9112, section 3.2.2: an absolute target replaces `Host`.
-    if let Some(authority) = target.authority() {
-        return Ok(Some(authority.clone()));
-    }
-    let host = first.map(HeaderValue::as_bytes).filter(|host| !host.is_empty());
-    let invalid = |_| malformed(format!("invalid Host \"{}\": expected HOST:PORT", host.unwrap_or_default().escape_ascii()));
-    host.map(Authority::try_from).transpose().map_err(invalid)
+    Ok(target.authority().map(|authority| authority.as_str().as_bytes()).or(first.map(HeaderValue::as_bytes)).unwrap_or_default())
+}
+
+pub(super) fn parse_host(host: &[u8]) -> Result<Authority, Problem> {
+    let invalid = |_| Problem::new(ErrorCode::MalformedRequest, format!("invalid Host \"{}\": expected HOST:PORT", host.escape_ascii()));
+    Authority::try_from(host).map_err(invalid)
 }
 
 /// Refuses names that are not this node's. IP literals and `localhost` cannot belong to a website.
@@ -49,11 +48,8 @@ mod tests {
     use super::*;
 
     fn check(host: &str) -> Result<(), ErrorCode> {
-        let headers = HeaderMap::from_iter([(HOST, HeaderValue::from_str(host).expect("a header"))]);
-        let host = parse_host(&Uri::from_static("/v1/kv"), Version::HTTP_10, &headers).map_err(|problem| problem.code)?;
-        host.map_or(Ok(()), |host| {
-            check_host(&host, &["db1.example".to_owned(), "Flotilla_Backend".to_owned()]).map_err(|problem| problem.code)
-        })
+        let names = ["db1.example".to_owned(), "Flotilla_Backend".to_owned()];
+        parse_host(host.as_bytes()).and_then(|host| check_host(&host, &names)).map_err(|problem| problem.code)
     }
 
     #[test]
@@ -68,7 +64,6 @@ mod tests {
             "db1.example:80",
             "DB1.Example.",
             "flotilla_backend",
-            "",
         ] {
             assert_eq!(check(host), Ok(()), "{host}");
         }

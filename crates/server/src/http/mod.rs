@@ -75,6 +75,8 @@ struct HttpServer<B> {
     anyone: Rc<Caller>,
     /// The header `Date`, as of the last sweep.
     date: RefCell<HeaderValue>,
+    /// The last `Host` that passed its check. Most requests have the same one.
+    accepted_host: RefCell<Vec<u8>>,
     clock: Clock,
 }
 
@@ -90,8 +92,19 @@ pub async fn serve<B: Backend>(
     let (metrics, recent, connections) = (HttpMetrics::default(), RecentStats::default(), Rc::default());
     let date = RefCell::new(current_date());
     let anyone = Rc::new(Caller::with_all_rights());
-    let server =
-        Rc::new(HttpServer { backend, admission, options, metrics, recent, unread, connections, anyone, date, clock: Clock::default() });
+    let server = Rc::new(HttpServer {
+        backend,
+        admission,
+        options,
+        metrics,
+        recent,
+        unread,
+        connections,
+        anyone,
+        date,
+        accepted_host: RefCell::default(),
+        clock: Clock::default(),
+    });
     let began = Instant::now();
     let mut sweeps = tokio::time::interval(server.options.sweep_interval());
     sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);

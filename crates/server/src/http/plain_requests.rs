@@ -69,7 +69,9 @@ pub(super) async fn serve_plain_requests<B: Backend>(
         response.write_head(&server.date.borrow(), &mut head);
         head.extend_from_slice(&response.body.split_to(response.body.len().min(COPIED_BYTES_MAX)));
         stream.send(&head).await.ok()?;
-        stream.send(&response.body).await.ok()?;
+        if !response.body.is_empty() {
+            stream.send(&response.body).await.ok()?;
+        }
         if response.close {
             if !received.is_empty() {
                 connection.unread.set(true);

@@ -4,7 +4,7 @@ use super::HttpServer;
 use super::access::{Caller, authenticate, check_access};
 use super::backend::Backend;
 use super::connections::{ConnectionState, Phase};
-use super::host::{check_host, parse_host};
+use super::host::{check_host, find_host, parse_host};
 use super::request_body::{RequestBody, body_stalled};
 use super::response::problem_of;
 use super::route::{Route, RouteKind};
@@ -20,8 +20,8 @@ use flotilla_types::{Condition, RequestId};
 use hyper::Method;
 use hyper::header::{ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, ORIGIN};
 use hyper::http::request::Parts;
-use hyper::http::uri::Authority;
 use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -56,13 +56,17 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         route: Route<'_>,
         began: Instant,
     ) -> Result<HttpRequest<'a, B>, Problem> {
-        let host = parse_host(&parts.uri, parts.version, &parts.headers)?;
-        // A website has no credentials.
-        if let Some(host) = host.as_ref().filter(|_| !server.options.require_credentials) {
-            check_host(host, &server.options.host_names)?;
+        let host = find_host(&parts.uri, parts.version, &parts.headers)?;
+        if !host.is_empty() && *server.accepted_host.borrow() != host {
+            let parsed = parse_host(host)?;
+            // A website has no credentials.
+            if !server.options.require_credentials {
+                check_host(&parsed, &server.options.host_names)?;
+            }
+            host.clone_into(&mut server.accepted_host.borrow_mut());
         }
         if is_write(&parts.method) {
-            check_origin(&parts.headers, host.as_ref())?;
+            check_origin(&parts.headers, host)?;
         }
         let query = match (route.parameters(), parts.uri.query()) {
             (Some(allowed), query @ Some(_)) => Query::parse(query, allowed)?,
@@ -84,10 +88,10 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         Ok(HttpRequest { server, query, timeout, caller, connection, parts, began, permit: Cell::new(None) })
     }
 
-    /// Passes a request to the node, with the remaining time.
-    pub(super) async fn submit(&self, request: Request) -> Result<Reply, Problem> {
+    /// Passes a request to the node, with the remaining time. Not `async`, because the future would keep a copy of the request.
+    pub(super) fn submit(&self, request: Request) -> Result<impl Future<Output = Reply>, Problem> {
         let (permit, time_left) = (self.permit()?, self.time_left()?);
-        Ok(self.server.backend.request(request, permit, time_left).await)
+        Ok(self.server.backend.request(request, permit, time_left))
     }
 
     /// The permit of the request, from its body if it has one.
@@ -96,8 +100,12 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
     }
 
     pub(super) async fn read_body(&self, body: &mut RequestBody, bytes_max: usize) -> Result<Bytes, Problem> {
-        let read = body.read(bytes_max, &self.server.admission, self.connection);
-        let read = tokio::time::timeout(self.time_left()?, read).await.unwrap_or_else(|_| Err(body_stalled()));
+        let has_arrived = body.has_arrived();
+        let read = pin!(body.read(bytes_max, &self.server.admission, self.connection));
+        let read = match has_arrived {
+            true => read.await,
+            false => tokio::time::timeout(self.time_left()?, read).await.unwrap_or_else(|_| Err(body_stalled())),
+        };
         self.connection.phase.set(Phase::Node);
         let (bytes, permit) = read?;
         self.permit.set(permit);
@@ -165,9 +173,9 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
 }
 
 /// Refuses writes by websites. `host` is already checked: after DNS rebinding, it would equal the website's origin.
-fn check_origin(headers: &HeaderMap, host: Option<&Authority>) -> Result<(), Problem> {
+fn check_origin(headers: &HeaderMap, host: &[u8]) -> Result<(), Problem> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
-    let host = host.map_or("", Authority::as_str);
+    let host = String::from_utf8_lossy(host);
     let authority = [&b"http://"[..], b"https://"].into_iter().find_map(|scheme| origin.as_bytes().strip_prefix(scheme));
     if authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host.as_bytes())) {
         return Ok(());

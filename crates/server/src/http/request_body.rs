@@ -43,6 +43,11 @@ impl RequestBody {
         self.is_read
     }
 
+    /// Whether reading it cannot block.
+    pub(super) fn has_arrived(&self) -> bool {
+        matches!(self.incoming, Either::Right(_))
+    }
+
     /// Reads the whole body. An empty one has no permit.
     pub(super) async fn read(
         &mut self,

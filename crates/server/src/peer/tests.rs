@@ -9,10 +9,8 @@ use flotilla_types::wire::{Reader, Write};
 use flotilla_types::{EntryKind, GroupId, Key, ReplicaId, Version};
 use std::collections::VecDeque;
 use std::future::Future;
-use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
 use tokio::task::{JoinHandle, LocalSet};
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -44,7 +42,7 @@ impl End {
         change(&mut options);
         let security = LinkSecurity { public_key: options.key.public().to_owned(), accepts_plain: options.accepts_plain };
         let address = PeerAddress { address: listener.local_addr().expect("an address").to_string(), security };
-        let inbox = Rc::new(Inbox::new(Arc::new(Notify::new())));
+        let inbox = Rc::new(Inbox::default());
         let links = Links::new(options, Rc::clone(&inbox), Rng::new(node.0)).expect("a usable key");
         let listening = tokio::task::spawn_local(listen(links.clone(), listener));
         End { node, address, links, inbox, events: RefCell::default(), listening }

@@ -71,7 +71,7 @@ fn is_set<B: Backend>(request: &HttpRequest<'_, B>, parameter: &str) -> Result<b
 
 pub(super) async fn run<B: Backend>(request: &HttpRequest<'_, B>, action: AdminAction) -> Result<Response, Problem> {
     let dry_run = is_set(request, "dry_run")?;
-    Ok(match request.submit(Request::Admin(AdminRequest { action, dry_run, token: request.token() })).await? {
+    Ok(match request.submit(Request::Admin(AdminRequest { action, dry_run, token: request.token() }))?.await {
         Reply::Admin(reply) => response(reply),
         other => unexpected(other, Outcome::Unknown),
     })

@@ -35,7 +35,7 @@ pub(super) async fn join<B: Backend>(request: &HttpRequest<'_, B>, body: &mut Re
     }
     request.audit(format!("node {} at {}", join.profile.name, join.profile.peer));
     check_address(request, &join).await?;
-    Ok(match request.submit(Request::Join(join)).await? {
+    Ok(match request.submit(Request::Join(join))?.await {
         Reply::Joined { state } => Response::json(StatusCode::OK, encode_answer(&state)),
         Reply::NameTaken { holder, alive } => Response::problem(&name_taken(holder, alive)),
         other => unexpected(other, Outcome::Unknown),

@@ -17,7 +17,7 @@ pub(super) async fn get<B: Backend>(request: &HttpRequest<'_, B>, key: &str) -> 
         Consistency::Linearizable => Request::Get { key },
         Consistency::Stale => Request::GetStale { key },
     };
-    Ok(response(request.submit(read).await?, &condition))
+    Ok(response(request.submit(read)?.await, &condition))
 }
 
 /// The response to a read, if `condition` allows it.

@@ -24,13 +24,13 @@ pub(super) async fn put<B: Backend>(request: &HttpRequest<'_, B>, key: &str, bod
         return Ok(Response::failure(refusal));
     }
     let value = request.read_body(body, request.server.options.value_bytes_max).await?;
-    write(request, Mutation { key, change: Change::Put { value, ttl }, condition, request_id }).await
+    Ok(write(request, Mutation { key, change: Change::Put { value, ttl }, condition, request_id })?.await)
 }
 
 pub(super) async fn delete<B: Backend>(request: &HttpRequest<'_, B>, key: &str) -> Result<Response, Problem> {
     let key = decode_key(key)?;
     let (condition, request_id) = (request.condition()?, request.request_id()?);
-    write(request, Mutation { key, change: Change::Delete, condition, request_id }).await
+    Ok(write(request, Mutation { key, change: Change::Delete, condition, request_id })?.await)
 }
 
 pub(super) async fn increment<B: Backend>(request: &HttpRequest<'_, B>, key: &str, body: &RequestBody) -> Result<Response, Problem> {
@@ -39,12 +39,13 @@ pub(super) async fn increment<B: Backend>(request: &HttpRequest<'_, B>, key: &st
     if !body.is_read() {
         return Err(Problem::new(ErrorCode::BadBody, "an increment takes no body: use ?by=N"));
     }
-    write(request, Mutation { key, change: Change::Increment { by }, condition, request_id }).await
+    Ok(write(request, Mutation { key, change: Change::Increment { by }, condition, request_id })?.await)
 }
 
-async fn write<B: Backend>(request: &HttpRequest<'_, B>, mutation: Mutation) -> Result<Response, Problem> {
+fn write<B: Backend>(request: &HttpRequest<'_, B>, mutation: Mutation) -> Result<impl Future<Output = Response>, Problem> {
     let key = mutation.key.clone();
-    Ok(response(request.submit(Request::Write(mutation)).await?, &key))
+    let reply = request.submit(Request::Write(mutation))?;
+    Ok(async move { response(reply.await, &key) })
 }
 
 fn response(reply: Reply, key: &Key) -> Response {
