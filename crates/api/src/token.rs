@@ -13,7 +13,7 @@ pub struct Token(String);
 /// Prefix, then base64 of the secret and its CRC-32C.
 const USER: &str = "ft_";
 const JOIN: &str = "fj_";
-const AUTHORITY_BYTES: usize = 32;
+const JOIN_BYTES: usize = 32 + Token::RANDOM_BYTES + 8;
 
 impl Token {
     pub const RANDOM_BYTES: usize = 24;
@@ -23,9 +23,10 @@ impl Token {
         Token::encode(USER, &random)
     }
 
-    /// A token with which nodes join. It has the hash of the certificate of the cluster's authority, by which they know the cluster.
-    pub fn for_join(authority: &[u8], random: [u8; Token::RANDOM_BYTES]) -> Token {
-        Token::encode(JOIN, &[&Sha256::digest(authority)[..], &random].concat())
+    /// A token with which nodes join. It has the hash of the certificate of the cluster's authority, by which they know the cluster,
+    /// and the epoch of the control state before its creation.
+    pub fn for_join(authority: &[u8], epoch: u64, random: [u8; Token::RANDOM_BYTES]) -> Token {
+        Token::encode(JOIN, &[&Sha256::digest(authority)[..], &random, &epoch.to_le_bytes()].concat())
     }
 
     fn encode(prefix: &str, secret: &[u8]) -> Token {
@@ -37,7 +38,7 @@ impl Token {
     /// If this is not a complete token.
     pub fn parse(text: &str) -> Result<Token, &'static str> {
         let secret = |prefix, length| decode(text, prefix).filter(|secret| secret.len() == length);
-        let is_valid = secret(USER, Token::RANDOM_BYTES).or_else(|| secret(JOIN, AUTHORITY_BYTES + Token::RANDOM_BYTES)).is_some();
+        let is_valid = secret(USER, Token::RANDOM_BYTES).or_else(|| secret(JOIN, JOIN_BYTES)).is_some();
         if is_valid { Ok(Token(text.to_owned())) } else { Err("the token is incomplete: copy it again") }
     }
 
@@ -48,6 +49,11 @@ impl Token {
     /// Whether this is a join token of the cluster whose authority has this certificate.
     pub fn names_authority(&self, certificate: &[u8]) -> bool {
         decode(&self.0, JOIN).is_some_and(|secret| secret.starts_with(&Sha256::digest(certificate)))
+    }
+
+    /// Whether this is a join token that was created after this epoch of the control state.
+    pub fn is_newer_than(&self, epoch: u64) -> bool {
+        decode(&self.0, JOIN).is_some_and(|secret| secret.last_chunk().is_some_and(|own| u64::from_le_bytes(*own) >= epoch))
     }
 
     /// For clients. A server explains what is wrong, without repeating the secret.
@@ -98,8 +104,9 @@ mod tests {
         assert_eq!(format!("{token:?}"), "Token(..)");
     }
     #[test]
-    fn join_token_has_the_authority() {
-        let token = Token::for_join(b"authority", [7; Token::RANDOM_BYTES]);
+    fn join_token_has_the_authority_and_the_epoch() {
+        let token = Token::for_join(b"authority", 5, [7; Token::RANDOM_BYTES]);
+        assert!(token.is_newer_than(5) && !token.is_newer_than(6));
         assert!(Token::parse(token.as_str()).is_ok() && token.names_authority(b"authority") && !token.names_authority(b"other"));
         assert!(Token::parse(&token.as_str().replace(JOIN, USER)).is_err());
     }

@@ -547,7 +547,7 @@ mod tests {
         let token = |token: Token| error(|s| (s.join, s.join_token) = (url(), Some(token.as_str().to_owned())));
         assert!(token(Token::new([1; 24])).contains("needs --join-token"), "the token of a user does not name the cluster");
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        std::fs::write(file.path(), format!("{}\n", Token::for_join(b"authority", [1; 24]).as_str())).expect("a write");
+        std::fs::write(file.path(), format!("{}\n", Token::for_join(b"authority", 1, [1; 24]).as_str())).expect("a write");
         let from_file = settings(|s| (s.join, s.join_token) = (url(), Some(format!("@{}", file.path().display()))));
         assert!(from_file.check().is_ok());
     }

@@ -45,7 +45,7 @@ impl FirstAccess {
 pub(crate) async fn new_join_token(handle: &NodeHandle) -> io::Result<Token> {
     loop {
         if let Some(authority) = handle.with_node(|node| node.control().authorities.first().cloned()) {
-            return Ok(Token::for_join(&authority.certificate, random_bytes()?));
+            return Ok(Token::for_join(&authority.certificate, handle.with_node(|node| node.control().epoch), random_bytes()?));
         }
         sleep(RETRY_INTERVAL).await;
     }

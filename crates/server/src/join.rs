@@ -53,6 +53,10 @@ impl Seeds {
         }
     }
 
+    pub(crate) fn use_tls(&self) -> bool {
+        self.authorities.is_some()
+    }
+
     fn new(endpoints: &[Endpoint], token: Option<&Token>, authorities: Option<Authorities>) -> Seeds {
         let secured = |endpoint: &Endpoint| match authorities {
             Some(_) => format!("https://{}", endpoint.authority()).parse().expect("only the scheme differs"),
@@ -151,20 +155,19 @@ pub struct ClusterInfo {
 }
 
 impl Seeds {
-    /// Reports the addresses of a member to all seeds. Returns the latest control state that they have.
-    pub async fn introduce(&self, request: &JoinRequest) -> Option<ControlState> {
+    /// Reports the addresses of a member to all seeds. Returns their control states.
+    pub async fn introduce(&self, request: &JoinRequest) -> Vec<ControlState> {
         let message = post(request, "500ms");
-        let mut latest: Option<ControlState> = None;
+        let mut states = Vec::new();
         for seed in &self.endpoints {
             match join_through(self, seed, &message, FIND_TIME_MAX, false).await {
-                Ok(state) if latest.as_ref().is_none_or(|latest| latest.epoch < state.epoch) => latest = Some(state),
-                Ok(_) => {}
+                Ok(state) => states.push(state),
                 Err(Failure::Temporary(reason) | Failure::NotANode(reason) | Failure::Refused(reason)) => {
                     tracing::debug!(%seed, "does not accept this node's new addresses: {reason}");
                 }
             }
         }
-        latest
+        states
     }
 
     /// Asks the seeds in turn which cluster they belong to. `None` if none responds soon.

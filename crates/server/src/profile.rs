@@ -5,6 +5,8 @@ use crate::data_dir::DataDir;
 use crate::handle::NodeHandle;
 use crate::join::Seeds;
 use crate::tls::NodeKey;
+use flotilla_api::Token;
+use flotilla_node::control::ControlState;
 use flotilla_node::event::Event;
 use flotilla_node::protocol::message::PeerMessage;
 use flotilla_node::protocol::request::{JoinRequest, NodeProfile, Reply, Request};
@@ -17,7 +19,7 @@ const REPORT_TIME_MAX: Duration = Duration::from_secs(5);
 pub(crate) async fn report(handle: NodeHandle, mut profile: NodeProfile, config: ServerConfig, key: NodeKey, mut data_dir: DataDir) {
     let id = handle.with_node(|node| node.id());
     let is_lost = || handle.with_node(|node| node.view().is_lost());
-    let mut has_warned = false;
+    let (mut has_warned, mut has_asked_for_token) = (false, false);
     loop {
         // After a return to the earlier release, the cluster may still expect a format that this one cannot read.
         let data_format = handle.with_node(|node| node.view().data_format()).min(config.formats.max);
@@ -37,11 +39,23 @@ pub(crate) async fn report(handle: NodeHandle, mut profile: NodeProfile, config:
         // All addresses may have changed, or all nodes that this one knows may have been replaced.
         if has_changed || is_lost() {
             let seeds = handle.with_node(|node| Seeds::for_member(&config, &key, node.control()));
-            // A link proves more than a certificate, so the state of a seed is the last resort.
-            if let Some(state) = seeds.introduce(&request()).await.filter(|_| is_lost())
+            let states = seeds.introduce(&request()).await;
+            let epoch = handle.with_node(|node| node.control().epoch);
+            let is_genuine =
+                |state: &&ControlState| !seeds.use_tls() || config.join_token.as_ref().is_some_and(|token| proves(token, state, epoch));
+            let is_unknown = |(member, _)| handle.with_node(|node| !node.control().nodes.contains_key(&member));
+            // A link proves more, so the state of a seed is the last resort.
+            if let Some(state) = states.iter().filter(is_genuine).max_by_key(|state| state.epoch).filter(|_| is_lost())
                 && let Some((member, _)) = state.members().find(|(member, _)| *member != id)
             {
                 handle.0.inbox.push(Event::Messages { from: member, messages: vec![PeerMessage::ControlCopy(state.encode())] });
+            } else if is_lost()
+                && states.iter().flat_map(ControlState::members).any(is_unknown)
+                && !std::mem::replace(&mut has_asked_for_token, true)
+            {
+                tracing::warn!(
+                    "--join reports members that this node does not know: if it stays cut off, restart it with a new --join-token from `flotilla cluster join-token`"
+                );
             }
         }
         if has_changed {
@@ -55,4 +69,10 @@ pub(crate) async fn report(handle: NodeHandle, mut profile: NodeProfile, config:
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
+}
+
+/// Whether the control state of a seed may replace that of `epoch`. The seed's certificate proves too little: the disk of a removed node
+/// has the authority's key. But it lacks the hash of a join token that was created later.
+fn proves(token: &Token, state: &ControlState, epoch: u64) -> bool {
+    token.is_newer_than(epoch) && state.join_tokens.iter().any(|listed| listed.hash.0 == token.sha256())
 }

@@ -116,7 +116,9 @@ fn boot_options(config: &ServerConfig, profile: &NodeProfile, rng: &mut Rng) -> 
 /// Asks the nodes of `--join` for their cluster. A single node also tries its token: it may have created a cluster by mistake.
 async fn find_cluster(config: &ServerConfig, key: &NodeKey, with_token: &Seeds, identity: &Identity) -> Option<ClusterInfo> {
     let control = identity.last_control().ok()??;
-    let found = Seeds::for_member(config, key, &control).find_cluster(identity.node).await;
+    let seeds = Seeds::for_member(config, key, &control);
+    // Another cluster with our authority is a thief, who must not keep this node from starting.
+    let found = seeds.find_cluster(identity.node).await.filter(|found| !seeds.use_tls() || found.cluster == control.cluster);
     let is_foreign = config.join_token.as_ref().is_some_and(|token| control.join_tokens.iter().all(|own| own.hash.0 != token.sha256()));
     if found.is_none() && is_foreign && control.members().count() == 1 { with_token.find_cluster(identity.node).await } else { found }
 }

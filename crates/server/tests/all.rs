@@ -5,3 +5,4 @@ mod http;
 mod secure;
 mod server;
 mod servers;
+mod stolen_disk;

@@ -26,6 +26,7 @@ impl World {
     }
 
     /// As in the server, a node without a control leader gets the control state from a node of `--join` that lists it.
+    /// The operator is assumed to have given it a new join token.
     pub(crate) fn ask_seeds(&mut self) {
         let mut copies = Vec::new();
         for [(a, node), (b, seed)] in self.pairs() {

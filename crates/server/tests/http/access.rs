@@ -63,7 +63,7 @@ fn each_route_needs_its_right() {
 #[test]
 fn join_token_only_lets_nodes_join() {
     with_server(secured(), |server| async move {
-        let token = Token::for_join(b"authority", [7; Token::RANDOM_BYTES]);
+        let token = Token::for_join(b"authority", 1, [7; Token::RANDOM_BYTES]);
         server.node.join_tokens.borrow_mut().push(TokenHash(token.sha256()));
         let header = format!("Authorization: Bearer {}", token.as_str());
         for (method, target, expected) in [
