@@ -28,7 +28,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
 pub(crate) fn run() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
     let target = output(Command::new("rustc").args(["--print", "host-tuple"]))?;
-    let binary = build(root, &target)?;
+    let binary = crate::pgo::build(&root.join("target/pgo"), |flags| build(root, &target, flags))?;
     let version = output(Command::new(&binary).arg("--version"))?;
     let version = version.rsplit(' ').next().context("a version")?.to_owned();
     let files = root.join("target/dist-files");
@@ -46,11 +46,11 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-fn build(root: &Path, target: &str) -> Result<PathBuf> {
+fn build(root: &Path, target: &str, flags: &[String]) -> Result<PathBuf> {
     // With --target, the flags do not apply to procedural macros, which cannot be static.
-    let flags = "-C target-feature=+crt-static";
+    let flags = [&["-Ctarget-feature=+crt-static".to_owned()], flags].concat().join("\x1f");
     let arguments = ["build", "--profile", "dist", "--package", "flotilla", "--target", target];
-    run_in(root, Command::new("cargo").args(arguments).env("RUSTFLAGS", flags))?;
+    run_in(root, Command::new("cargo").args(arguments).env("CARGO_ENCODED_RUSTFLAGS", flags))?;
     let binary = root.join("target").join(target).join("dist/flotilla");
     let linked = Command::new("ldd").arg(&binary).output()?;
     let text = [linked.stdout, linked.stderr].concat();
@@ -184,7 +184,7 @@ fn run_in(folder: &Path, command: &mut Command) -> Result<()> {
     if status.success() { Ok(()) } else { bail!("{command:?} failed") }
 }
 
-fn output(command: &mut Command) -> Result<String> {
+pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("running {command:?}"))?;
     ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())

@@ -2,6 +2,7 @@
 
 mod dist;
 mod fuzz;
+mod pgo;
 mod tidy;
 
 use anyhow::{Context, Result, bail};
