@@ -145,7 +145,7 @@ pub struct Settings {
     /// Maximum bytes queued for one node.
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_LINK_BYTES_MAX", help_heading = LIMITS)]
     pub link_bytes_max: Option<ByteSize>,
-    /// Size of the block cache.
+    /// Size of the cache for stored rows and blocks.
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_STORE_CACHE_BYTES", help_heading = LIMITS)]
     pub store_cache_bytes: Option<ByteSize>,
     /// Bytes per second that the scrub reads to compare replicas; 0 turns it off [default: 8MiB].

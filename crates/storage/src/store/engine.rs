@@ -8,6 +8,7 @@
 //! The engine trusts its list of tables and may panic if the list is damaged. So
 //! [`EngineStore::open`] first compares it with its checksum.
 
+use super::row_cache::RowCache;
 use super::{RowVisitor, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
 use crate::disk::{Disk, DiskError, FileDisk};
 use crate::verify::{Audience, FileUse, Finding, READ_BYTES, Silent};
@@ -45,7 +46,7 @@ const RESEED: &str = "start the node: it sets the damaged store aside and replac
 
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
-    /// Cache for blocks of tables.
+    /// Three eighths are for single rows, the rest for blocks of tables.
     pub cache_bytes: ByteSize,
 }
 
@@ -58,6 +59,7 @@ struct Engine {
     /// Views see all writes with lower numbers.
     next_number: SequenceNumberCounter,
     readers: Mutex<Readers>,
+    rows: RowCache,
     merging: Mutex<()>,
     /// Tables that are or were listed. Views may still use them.
     listed: Mutex<BTreeSet<TableId>>,
@@ -132,7 +134,7 @@ impl EngineStore {
         let stop = Stop::default();
         let (next_write, next_number) = (SequenceNumberCounter::new(1), SequenceNumberCounter::new(1));
         let tree = Config::new(folder, next_write.clone(), next_number.clone())
-            .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes.0)))
+            .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes.0 / 8 * 5)))
             // The cache refuses large blocks, the more cores the sooner. Each read would load a whole index again.
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true))
@@ -153,6 +155,7 @@ impl EngineStore {
             readers: Mutex::new(Readers { newest: Tables::of(&tree, next_number.get()), views: BTreeMap::new() }),
             tree,
             next_number,
+            rows: RowCache::new(options.cache_bytes.0 / 8 * 3),
             merging: Mutex::default(),
             stop,
             _lock: lock,
@@ -273,7 +276,7 @@ impl StateStore for EngineStore {
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let tables = Arc::clone(&lock(&self.0.readers).newest);
-        tables.get(key)
+        self.0.rows.get(key, tables.number, || tables.get(key))
     }
 
     fn write(&self, mut batch: WriteBatch) -> Result<(), StoreError> {

@@ -7,13 +7,14 @@
 //!
 //! - [`layout`]: keys and checksums of rows.
 //! - [`recent`]: recent rows in a `memtable`, in front of one of the other stores.
-//! - [`engine`]: the store on disk, based on an LSM tree.
+//! - [`engine`]: the store on disk, based on an LSM tree, with a `row_cache`.
 //! - [`simulated`]: a store in memory with simulated crashes and faults.
 
 pub mod engine;
 pub mod layout;
 mod memtable;
 pub mod recent;
+mod row_cache;
 pub mod simulated;
 
 use crate::disk::DiskError;
