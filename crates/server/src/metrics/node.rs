@@ -259,7 +259,7 @@ fn write_memory(exposition: &mut Exposition, node: &NodeStats, handle: &NodeHand
             value: MetricValue::Count(bytes),
         });
     }
-    let help = "Limit of the store's block cache.";
+    let help = "Limit of the store's cache.";
     exposition.sample(&Sample::gauge("flotilla_store_cache_max_bytes", help, handle.0.store_cache_bytes_max));
 }
 
