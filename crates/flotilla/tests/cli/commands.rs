@@ -94,7 +94,9 @@ fn commands_work_on_demo_cluster() {
     let bench = ["bench", "mixed", "--ops", "500", "--duration", "20s", "--warmup", "0s", "--keys", "100", "-c", "8", "--json"];
     // --leader-direct also reads the status of the cluster from these endpoints.
     for extra in [["--leader-direct", "--endpoints", &all], ["--rate=1000", "--endpoint", &all]] {
-        let (code, report, error) = flotilla(&[&bench[..], &extra].concat());
+        // A node with a slow disk hands over its leaderships.
+        let attempt = || Some(flotilla(&[&bench[..], &extra].concat())).filter(|(_, _, error)| !error.contains("has no leader"));
+        let (code, report, error) = wait_for("leaders of all shards", attempt);
         let report: Value = serde_json::from_str(&report).unwrap_or_else(|_| panic!("exit {code}: {report} {error}"));
         assert_eq!((code, &report["failures"], &report["server_processes"]), (0, &json!({}), &json!(3)));
         for positive in
