@@ -3,6 +3,7 @@
 use crate::event::Ticket;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{LinkSecurity, Reply};
+use crate::protocol::transaction::Part;
 use crate::state_machine::{GroupApply, RecoveryJob, ReplicaState, ScanJob};
 use bytes::Bytes;
 use flotilla_storage::log::LogBatch;
@@ -109,6 +110,10 @@ pub enum StoreJob {
     CloseScrub { replica: ReplicaKey },
     /// Find keys whose deadline has passed by this clock or by the shard's own.
     FindExpired { replica: ReplicaKey, clock: Timestamp },
+    /// Take a view for some shards of a scan, before later entries lock their keys.
+    View { part: u64, shards: Vec<(ReplicaKey, Filing)> },
+    /// Read several keys, before later entries lock them.
+    ReadPart { to: ReplyTo, replica: ReplicaKey, part: Box<Part>, known: Option<u128>, now: Timestamp },
 }
 
 impl StoreJob {
@@ -133,6 +138,8 @@ pub(crate) struct Waiter {
 pub enum ReplyTo {
     /// To a client of this node.
     Local(Ticket),
+    /// To a transaction that this node coordinates. It sends no [`ReadJob`]s.
+    Coordinator { task: u64, participant: usize },
     /// To the node that forwarded the request.
     Peer {
         node: NodeId,
@@ -149,6 +156,8 @@ pub struct ReadJob {
     /// Where its current rows are.
     pub filing: Filing,
     pub key: Key,
+    /// The shard's clock when the key was not locked. By a later one, it could expire while a transaction extends its life.
+    pub clock: Timestamp,
     /// An upper bound of the age of the data, for a stale read.
     pub lag_ms: Option<u64>,
 }

@@ -1,9 +1,11 @@
 //! What can happen to a node, as values.
 
+use crate::effect::ReplyTo;
 use crate::protocol::message::PeerMessage;
-use crate::protocol::request::Request;
-use crate::state_machine::GroupApplied;
+use crate::protocol::request::{Reply, Request};
+use crate::state_machine::{GroupApplied, SharedView};
 use bytes::Bytes;
+use flotilla_storage::store::layout::Filing;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
 use std::collections::BTreeMap;
 
@@ -74,7 +76,7 @@ pub enum StoreEvent {
     SnapshotChunk {
         transfer: u64,
         /// `None`: the replica has no readable state.
-        chunk: Option<SnapshotRead>,
+        chunk: Option<Box<SnapshotRead>>,
     },
     /// The rows of a chunk of an incoming snapshot were written.
     SnapshotRows {
@@ -94,6 +96,10 @@ pub enum StoreEvent {
     Recovered { replica: ReplicaKey, state: Result<Box<crate::state_machine::ReplicaState>, String> },
     /// The result of a [`crate::StoreJob::FindExpired`], or why the replica cannot continue.
     ExpiredFound { replica: ReplicaKey, found: Result<crate::state_machine::ExpiredKeys, crate::state_machine::StopReason> },
+    /// The result of a [`crate::StoreJob::View`].
+    Viewed { part: u64, shards: Vec<(ReplicaKey, Filing)>, view: SharedView },
+    /// The result of a [`crate::StoreJob::ReadPart`].
+    PartRead { to: ReplyTo, reply: Reply },
     /// A read, a scan or an outgoing snapshot found damaged rows.
     Damaged { replica: ReplicaKey, detail: String },
     /// The result of a [`crate::StoreJob::Scrub`].

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`node`], `turn` | passes events to the parts, and runs the steps of a turn |
 //! | `router` | sends each request to the leader of its shard, and merges scans |
+//! | `coordinator` | runs transactions over several shards |
 //! | `shards` | the replicas on this node: writes, reads, snapshots, members, damage |
 //! | [`cluster`] | reports, the plan of the control group's leader, joins, operator requests, recovery |
 //! | `peers` | connections, addresses, clocks and health of the other nodes |
@@ -21,6 +22,7 @@ pub mod cluster;
 pub mod cluster_health;
 pub mod config;
 pub mod control;
+mod coordinator;
 pub mod effect;
 pub mod event;
 #[cfg(test)]

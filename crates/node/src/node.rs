@@ -11,7 +11,8 @@ use crate::check::StartError;
 use crate::cluster::recovery::{self, RecoverRequest};
 use crate::cluster::{Cluster, control_copy};
 use crate::config::NodeConfig;
-use crate::control::{ControlState, NodeState};
+use crate::control::ControlState;
+use crate::coordinator::Coordinator;
 use crate::effect::{Effects, Notice, ReplyTo, StoreJob, Waiter};
 use crate::event::{Event, Now};
 use crate::peers::{Peers, Signs};
@@ -50,6 +51,7 @@ pub struct Node {
     turn: Turn,
     identity: Identity,
     router: Router,
+    coordinator: Coordinator,
     shards: Shards,
     cluster: Cluster,
     next_tick: Instant,
@@ -90,9 +92,11 @@ impl Node {
         let me = identity.node;
         let peers = Peers::new(me, now.instant);
         let cx = Context { config, me, started: now.instant, now, awake_since: now.instant, control, peers, is_shutting_down: false };
-        let mut turn = Turn::starting_at(rng.next_u64() >> 16);
+        let run = rng.next_u64();
+        let mut turn = Turn::starting_at(run >> 16);
         let mut node = Node {
             router: Router::default(),
+            coordinator: Coordinator::new(run),
             shards: Shards::start(recovered, stored, rng, &cx, &mut turn)?,
             cluster: Cluster::new(now.instant),
             next_tick: now.instant + TICK,
@@ -181,6 +185,9 @@ impl Node {
             }
         }
         match request {
+            Request::Transaction(transaction) => {
+                self.coordinator.begin(waiter, *transaction, &|group| router.has_route(group, &|group| shards.local(group), cx), cx, turn);
+            }
             Request::Scan(request) => router.scan(waiter, request, &|group| shards.local(group), cx, turn),
             Request::Admin(AdminRequest { action: AdminAction::Recover { plan }, dry_run, .. }) => {
                 let request = RecoverRequest { dry_run, plan };
@@ -221,6 +228,7 @@ impl Node {
                 let expires = now + Duration::from_millis(u64::from(expires_in_ms));
                 shards.serve_scan(ScanPartRequest { id: (from, number), groups, request, expires }, cx, turn);
             }
+            PeerMessage::Finish(id, participants) => self.coordinator.finish(id, participants, cx, turn),
             PeerMessage::ScanPart { number, answer } => {
                 router.handle_scan_part((from, number), answer, &|group| shards.local(group), cx, turn);
             }
@@ -266,6 +274,9 @@ impl Node {
                 FollowUp::Route { group, waiter, request } => {
                     router.route_again(group, waiter, request, &|group| shards.local(group), cx, turn);
                 }
+                FollowUp::Send { waiter, request } => router.route(waiter, request, &|group| shards.local(group), cx, turn),
+                FollowUp::Answered { task, participant, reply } => self.coordinator.handle_reply(task, participant, reply, cx, turn),
+                FollowUp::Finish(id, participants) => self.coordinator.finish(id, participants, cx, turn),
                 FollowUp::LeaderFound(group) => router.handle_leader_found(group, &|group| shards.local(group), cx, turn),
                 FollowUp::ServeScan(part) => shards.serve_scan(part, cx, turn),
                 FollowUp::ScanServed { part, answer } => {
@@ -333,7 +344,7 @@ impl Node {
             identity.control = cx.control.encode();
             shards.save_identity(identity.encode());
         }
-        if cx.control.nodes.get(&cx.me).is_some_and(|record| record.state == NodeState::Removed) {
+        if cx.is_removed(cx.me) {
             turn.effects.fatal = Some(REMOVED.to_owned());
         }
         shards.handle_control(cx, turn);
@@ -349,7 +360,7 @@ impl Node {
 
     fn handle_link_up(&mut self, peer: NodeId) {
         let Node { cx, turn, router, shards, .. } = self;
-        if cx.control.nodes.get(&peer).is_some_and(|record| record.state == NodeState::Removed) {
+        if cx.is_removed(peer) {
             return; // It was removed while this event waited.
         }
         cx.peers.handle_link_up(peer, cx.now.instant);
@@ -391,6 +402,7 @@ impl Node {
         shards.tick(missed as usize, cx, turn);
         self.idle_ticks = if now > self.busy_until { shards.idle_ticks(cx) as u32 } else { 0 };
         router.tick(&|group| shards.local(group), cx, turn);
+        self.coordinator.tick(&|group| router.has_route(group, &|group| shards.local(group), cx), cx, turn);
         cx.peers.advance_time(&cx.control, cx.now);
         if shards.is_heartbeat_tick(cx) {
             cx.peers.send_clock(&cx.control, &mut turn.effects, cx.now);

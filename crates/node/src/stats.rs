@@ -19,6 +19,14 @@ pub struct NodeStats {
     pub reads: u64,
     /// Pages of scans that this node's clients requested.
     pub scans: u64,
+    /// Transactions of this node's clients.
+    pub transactions: u64,
+    /// Attempts that were aborted and repeated.
+    pub transaction_retries: u64,
+    /// Transactions that lock keys of the shards led here.
+    pub prepared_transactions: u64,
+    /// Requests that wait for them.
+    pub lock_waiters: u64,
     pub log_jobs: u64,
     pub raft_messages: u64,
     /// Times that a replica of this node asked for votes.

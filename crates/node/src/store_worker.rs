@@ -4,14 +4,18 @@
 use crate::effect::{ReadJob, StoreJob};
 use crate::event::{SnapshotRead, StoreEvent};
 use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::state_machine::{Applier, ApplyError, ApplyJob, InstallError, ReplicaState, SnapshotReader, StateMachineFaults, read};
+use crate::state_machine::{
+    Applier, ApplyError, ApplyJob, InstallError, ReplicaState, SharedView, SnapshotReader, StateMachineFaults, read,
+};
 use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{Persist, StateStore, StoreError};
 use flotilla_types::{LogIndex, PlantedFault, ReplicaKey};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Rows that one sweep job deletes.
 const SWEEP_ROWS: usize = 2000;
+const REPLACED: &str = "the shard's replica on this node was replaced or moved: try again";
 
 /// The state of each replica in a store, or why it cannot be read.
 pub type StoredStates = BTreeMap<ReplicaKey, Result<ReplicaState, String>>;
@@ -21,7 +25,8 @@ pub struct StoreWorker<S: StateStore> {
     applier: Applier<S>,
     /// Views of snapshots being sent.
     sending: BTreeMap<u64, SnapshotReader<S::View>>,
-    table_not_in_snapshot: bool,
+    /// A planted bug.
+    not_in_snapshot: Option<RowKind>,
     /// Damage that the last job found.
     damage: Option<StoreEvent>,
 }
@@ -36,15 +41,22 @@ impl<S: StateStore> StoreWorker<S> {
         let faults = StateMachineFaults {
             apply_twice_after_restart: fault == Some(PlantedFault::ApplyTwiceAfterRestart),
             snapshot_switched_before_durable: fault == Some(PlantedFault::SnapshotSwitchedBeforeDurable),
-            table_not_in_snapshot: fault == Some(PlantedFault::TableNotInSnapshot),
+            late_prepare: fault == Some(PlantedFault::LatePrepare),
+            key_expires_while_locked: fault == Some(PlantedFault::KeyExpiresWhileLocked),
+            retry_ignores_record: fault == Some(PlantedFault::RetryIgnoresRecord),
             put_keeps_deadline: fault == Some(PlantedFault::PutKeepsDeadline),
             refused_delete_deletes: fault == Some(PlantedFault::RefusedDeleteDeletes),
             ..StateMachineFaults::default()
         };
+        let not_in_snapshot = match fault {
+            Some(PlantedFault::TableNotInSnapshot) => Some(RowKind::Idempotency),
+            Some(PlantedFault::RowsNotInSnapshot) => Some(RowKind::Transaction),
+            _ => None,
+        };
         let (applier, states) = Applier::open(store, faults)?;
         let damaged = applier.damaged().iter().map(|(key, reason)| (*key, Err(reason.clone())));
         let states = states.into_iter().map(|(key, state)| (key, Ok(state))).chain(damaged).collect();
-        Ok((StoreWorker { applier, sending: BTreeMap::new(), table_not_in_snapshot: faults.table_not_in_snapshot, damage: None }, states))
+        Ok((StoreWorker { applier, sending: BTreeMap::new(), not_in_snapshot, damage: None }, states))
     }
 
     /// The store, for reads.
@@ -93,7 +105,7 @@ impl<S: StateStore> StoreWorker<S> {
                 None
             }
             StoreJob::ReadSnapshot { transfer, replica, first, bytes_max } => {
-                Some(StoreEvent::SnapshotChunk { transfer, chunk: self.read_snapshot(transfer, replica, first, bytes_max)? })
+                Some(StoreEvent::SnapshotChunk { transfer, chunk: self.read_snapshot(transfer, replica, first, bytes_max)?.map(Box::new) })
             }
             StoreJob::CloseSnapshot { transfer } => {
                 self.sending.remove(&transfer);
@@ -124,6 +136,19 @@ impl<S: StateStore> StoreWorker<S> {
                 let found = self.applier.find_expired(replica, clock)?;
                 Some(StoreEvent::ExpiredFound { replica, found })
             }
+            StoreJob::View { part, shards } => Some(StoreEvent::Viewed { part, shards, view: SharedView(Arc::new(self.store().view()?)) }),
+            StoreJob::ReadPart { to, replica, part, known, now } => {
+                let reply = match self.applier.read_part(replica, &part, known, now) {
+                    Some(Ok(read)) => Reply::Shard(read),
+                    Some(Err(StoreError::Damaged(detail))) => {
+                        self.damage = Some(StoreEvent::Damaged { replica, detail: detail.clone() });
+                        Reply::Failed(Failure::not_applied(FailureReason::Damaged, detail))
+                    }
+                    Some(Err(error)) => return Err(error.into()),
+                    None => Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED)),
+                };
+                Some(StoreEvent::PartRead { to, reply })
+            }
             StoreJob::Sweep => {
                 self.applier.sweep(SWEEP_ROWS)?;
                 None
@@ -140,8 +165,8 @@ impl<S: StateStore> StoreWorker<S> {
     ) -> Result<Option<SnapshotRead>, ApplyError> {
         if first {
             let Some(mut reader) = SnapshotReader::open(self.applier.store().view()?, replica)? else { return Ok(None) };
-            if self.table_not_in_snapshot {
-                reader.leave_out(RowKind::Idempotency);
+            if let Some(kind) = self.not_in_snapshot {
+                reader.leave_out(kind);
             }
             self.sending.insert(transfer, reader);
         }
@@ -225,11 +250,10 @@ pub fn run_read<S: StateStore>(store: &S, job: &ReadJob) -> (Reply, Option<Store
 }
 
 fn read_reply<S: StateStore>(store: &S, job: &ReadJob, damage: &mut Option<StoreEvent>) -> Reply {
-    let found = read::get_with_head(store, job.replica, job.filing, &job.key);
+    let found = read::get_at(store, job.filing, &job.key, job.clock);
     // The rows may have been deleted meanwhile, after a snapshot or a move.
     if !matches!(found, Ok(Some(_))) && matches!(read::is_in_force(store, job.replica, job.filing.generation), Ok(false)) {
-        let detail = "the shard's replica on this node was replaced or moved: try again";
-        return Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, detail));
+        return Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED));
     }
     let reply = match found {
         Ok(Some((head, value))) => Reply::Value { version: head.version, value, expires_at: head.deadline },

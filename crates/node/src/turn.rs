@@ -1,10 +1,10 @@
 //! What the parts of a node share: [`Context`] to read, [`Turn`] to write.
 //!
-//! `Router`, `Shards` and `Cluster` do not know each other. Work for another part becomes a [`FollowUp`], which `Node` delivers
+//! `Router`, `Coordinator`, `Shards` and `Cluster` do not know each other. Work for another part becomes a [`FollowUp`], which `Node` delivers
 //! before it handles the next event.
 
 use crate::config::NodeConfig;
-use crate::control::{ControlAnswer, ControlCommand, ControlState};
+use crate::control::{ControlAnswer, ControlCommand, ControlState, NodeState};
 use crate::effect::{Effects, Notice, ReplyTo, Waiter};
 use crate::event::Now;
 use crate::keyspace;
@@ -12,6 +12,7 @@ use crate::peers::Peers;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::scan::{ScanPart, ScanRequest};
+use crate::protocol::transaction::TransactionId;
 use crate::stats::NodeStats;
 use flotilla_types::{GroupId, Instant, Key, LogIndex, Membership, NodeId, ReplicaKey, Term, Timestamp};
 use std::sync::Arc;
@@ -41,6 +42,10 @@ impl Context {
         self.peers.time(&self.control, self.now)
     }
 
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
+        self.control.nodes.get(&node).is_some_and(|record| record.state == NodeState::Removed)
+    }
+
     /// Whether another node is connected and answers.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         self.peers.unreachable_since(node, self.now.instant).is_none()
@@ -64,6 +69,12 @@ pub(crate) enum FollowUp {
     Serve(LocalRequest),
     /// This node stopped leading before it proposed or served the request.
     Route { group: GroupId, waiter: Waiter, request: Request },
+    /// The coordinator has a request for the leader of a shard.
+    Send { waiter: Waiter, request: Request },
+    /// The reply to such a request.
+    Answered { task: u64, participant: usize, reply: Reply },
+    /// A shard led here has an open transaction that this node should finish.
+    Finish(TransactionId, Vec<GroupId>),
     /// The group has a leader, so requests that wait for one can continue.
     LeaderFound(GroupId),
     /// Another node, or this one, asks for some shards of a scan.
@@ -199,6 +210,7 @@ impl Turn {
     pub(crate) fn answer(&mut self, to: ReplyTo, reply: Reply) {
         match to {
             ReplyTo::Local(ticket) => self.effects.replies.push((ticket, reply)),
+            ReplyTo::Coordinator { task, participant } => self.follow_ups.push(FollowUp::Answered { task, participant, reply }),
             ReplyTo::Peer { node, id } => self.send(node, PeerMessage::Reply { id, reply, leader: None }),
         }
     }

@@ -7,7 +7,7 @@ use flotilla_node::protocol::scan::{PageFill, ScanRequest};
 use flotilla_node::router::merge;
 use flotilla_node::run_scan;
 use flotilla_node::state_machine::ScanJob;
-use flotilla_node::state_machine::{Applier, ApplyJob, GroupApply, MutationBatch, ReplicaState, StateMachineFaults};
+use flotilla_node::state_machine::{Applier, ApplyJob, GroupApply, MutationBatch, ReplicaState, SharedView, StateMachineFaults};
 use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX};
 use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
 use flotilla_types::{
@@ -51,10 +51,11 @@ fn value(key: &[u8], size: usize) -> Bytes {
     key.iter().copied().cycle().take(SIZES[size]).collect()
 }
 
-fn job(ask: &ScanRequest, shards: std::ops::Range<u32>) -> ScanJob {
+fn job(store: &impl StateStore, ask: &ScanRequest, shards: std::ops::Range<u32>) -> ScanJob {
+    let view = SharedView(std::sync::Arc::new(store.view().unwrap()));
     ScanJob {
         part: 1,
-        shards: shards.map(|number| (shard(number), Filing { under: shard(number), generation: 1 })).collect(),
+        shards: shards.map(|number| (shard(number), Filing { under: shard(number), generation: 1 }, view.clone())).collect(),
         request: ask.clone(),
     }
 }
@@ -63,7 +64,7 @@ fn job(ask: &ScanRequest, shards: std::ops::Range<u32>) -> ScanJob {
 fn pages<S: StateStore>(store: &S, mut ask: ScanRequest) -> Vec<(Vec<u8>, Option<Bytes>)> {
     let mut found = Vec::new();
     loop {
-        let chunks = [0..1, 1..SHARDS].map(|shards| run_scan(store, &job(&ask, shards)).unwrap());
+        let chunks = [0..1, 1..SHARDS].map(|shards| run_scan(&job(store, &ask, shards)).unwrap());
         assert!(chunks.iter().all(|(_, gone)| gone.is_empty()));
         let page = merge(chunks.into_iter().map(|(chunk, _)| chunk).collect(), &ask);
         assert!(page.items.len() <= ask.items_max as usize);
@@ -124,7 +125,7 @@ fn chunk_has_limits_and_reports_more_items() {
     let applier = fill(SimulatedStore::new(), &keys);
     let run = |items_max, bytes_max| {
         let ask = ScanRequest { keys_only: false, ..ask(KeyRange::default(), (items_max, bytes_max), false) };
-        let (chunk, _) = run_scan(applier.store(), &job(&ask, 0..SHARDS)).unwrap();
+        let (chunk, _) = run_scan(&job(applier.store(), &ask, 0..SHARDS)).unwrap();
         (chunk.items.len(), chunk.more)
     };
     assert_eq!(run(26, 1 << 20), (26, false));
@@ -138,10 +139,10 @@ fn replaced_replica_is_reported_and_not_read() {
     let keys: BTreeMap<Vec<u8>, usize> = (b'a'..=b'z').map(|name| (vec![name], 1)).collect();
     let applier = fill(SimulatedStore::new(), &keys);
     let ask = ask(KeyRange::default(), (99, 1 << 20), false);
-    let mut job = job(&ask, 0..SHARDS);
+    let mut job = job(applier.store(), &ask, 0..SHARDS);
     job.shards[1].1.generation = 2;
     job.shards[2].0.replica = ReplicaId(8);
-    let (chunk, gone) = run_scan(applier.store(), &job).unwrap();
+    let (chunk, gone) = run_scan(&job).unwrap();
     assert_eq!(gone, [GroupId(2), GroupId(3)]);
     assert!(chunk.items.iter().all(|item| shard_of(item.key.as_bytes()) == 0) && !chunk.items.is_empty());
 }
@@ -156,7 +157,7 @@ fn expired_keys_are_skipped() {
         let group = GroupApply { replica: shard(0), entries, memberships: vec![], answers_wanted: false };
         applier.apply(ApplyJob { groups: vec![group] }).unwrap();
         let ask = ask(KeyRange::default(), (9, 1 << 20), false);
-        let (chunk, _) = run_scan(applier.store(), &job(&ask, 0..SHARDS)).unwrap();
+        let (chunk, _) = run_scan(&job(applier.store(), &ask, 0..SHARDS)).unwrap();
         chunk.items.iter().map(|item| item.key.as_bytes()[0]).collect::<Vec<u8>>()
     };
     let key = |name: u8| Key::new(vec![name]).unwrap();

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
+use flotilla_node::Reply;
 use flotilla_node::control::{ControlAnswer, ControlCommand, ControlState};
 use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::state_machine::{
@@ -27,7 +28,9 @@ const NO_FAULTS: StateMachineFaults = StateMachineFaults {
     applied_index_apart: false,
     conditions_ignored: false,
     snapshot_switched_before_durable: false,
-    table_not_in_snapshot: false,
+    late_prepare: false,
+    key_expires_while_locked: false,
+    retry_ignores_record: false,
     put_keeps_deadline: false,
     refused_delete_deletes: false,
 };
@@ -171,8 +174,6 @@ impl Model {
             let key = key(number);
             let expected = self.keys.get(&key).cloned();
             assert_eq!(read::get(store, replica, state.filing(replica), &key).unwrap(), expected, "{key}");
-            let head = read::head(store, replica, state.filing(replica), &key).unwrap();
-            assert_eq!(head, expected.map(|(version, value)| (version, value.len() as u64)));
         }
         assert_eq!(state.version, Version(self.version));
         assert_eq!(state.keys, self.keys.len() as u64);
@@ -221,8 +222,11 @@ fn apply_in_jobs<S: StateStore>(applier: &mut Applier<S>, replica: ReplicaKey, o
         let again = rng.below(from as u64 + 1) as usize;
         let result = apply_one(applier, replica, &entries[again..to]);
         let mut model = Model::of(&ops[..from]);
-        let expected: Vec<_> =
-            (from..to).map(|at| (LogIndex(at as u64 + 1), entries[at].term, model.apply(at as u64 + 1, &ops[at]))).collect();
+        let expected: Vec<_> = (from..to)
+            .map(|at| {
+                (LogIndex(at as u64 + 1), entries[at].term, model.apply(at as u64 + 1, &ops[at]).into_iter().map(Reply::Written).collect())
+            })
+            .collect();
         assert_eq!(result.answers, expected);
         assert_eq!(result.applied.0, LogIndex(to as u64));
         model.check(applier.store(), replica, applier.state(replica).unwrap());
@@ -507,7 +511,8 @@ fn once(index: u64, clock: u64, requests: &[(u128, i64)]) -> Entry {
 
 /// The results of all mutations.
 fn answers(applied: &GroupApplied) -> Vec<MutationResult> {
-    applied.answers.iter().flat_map(|(_, _, answers)| answers.clone()).collect()
+    let result = |reply: &Reply| if let Reply::Written(result) = reply { *result } else { panic!("{reply:?}") };
+    applied.answers.iter().flat_map(|(_, _, answers)| answers).map(result).collect()
 }
 
 fn sum(value: i64, version: u64) -> MutationResult {
@@ -619,7 +624,6 @@ fn key_is_missing_after_its_deadline() {
         .map(|entry| {
             apply_one(&mut one_by_one, a, std::slice::from_ref(entry));
             let there = read::get(one_by_one.store(), a, first_filing(a), &key(0)).unwrap();
-            assert_eq!(read::head(one_by_one.store(), a, first_filing(a), &key(0)).unwrap().is_some(), there.is_some());
             there.is_some()
         })
         .collect();
@@ -647,7 +651,7 @@ fn put_with_passed_deadline_deletes_key() {
         deleted(true),
     ];
     assert_eq!(answers(&apply_one(&mut applier, a, &entries[..2])), expected[..2]);
-    let (head, _) = read::get_with_head(applier.store(), a, first_filing(a), &key(0)).unwrap().unwrap();
+    let (head, _) = read::get_at(applier.store(), first_filing(a), &key(0), Timestamp(0)).unwrap().unwrap();
     assert_eq!(head.deadline, Some(Timestamp(101)));
     assert_eq!(answers(&apply_one(&mut applier, a, &entries[2..])), expected[2..]);
     assert_eq!(data_rows(applier.store()), 0);

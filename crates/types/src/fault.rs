@@ -39,6 +39,28 @@ pub enum PlantedFault {
     RemovedReplicaStays,
     /// Nodes still accept the key of a removed node.
     RemovedKeyAccepted,
+    /// A coordinator aborts a transaction because a participant does not answer.
+    AbortOnSilence,
+    /// A shard prepares a transaction after it has answered that it never will.
+    LatePrepare,
+    /// The row of a committed transaction is deleted while another shard is still prepared.
+    DeleteEarly,
+    /// The rows of a transaction are deleted while its coordinator may still ask for the outcome.
+    DeleteBeforeAnswer,
+    /// A prepare is sent again after silence.
+    ResendPrepare,
+    /// A transaction waits for the locks of its shards in any order.
+    UnorderedWaits,
+    /// A get does not wait for a prepared transaction.
+    ReadIgnoresLock,
+    /// A scan does not wait for a prepared transaction.
+    ScanIgnoresLock,
+    /// A snapshot does not contain the rows of transactions.
+    RowsNotInSnapshot,
+    /// An expired key is deleted although a prepared transaction uses it.
+    KeyExpiresWhileLocked,
+    /// A transaction with a known idempotency key runs again.
+    RetryIgnoresRecord,
     /// The store of one replica loses a row. Not a bug of the node, which must repair it.
     RowLost,
     /// A row of one replica and its checksum change. The node must repair this too.
@@ -49,7 +71,7 @@ impl PlantedFault {
     /// Whether planted bugs take effect. Only the simulation enables the feature, so the compiler removes them from releases.
     pub const ENABLED: bool = cfg!(feature = "planted-bugs");
 
-    pub const ALL: [PlantedFault; 20] = [
+    pub const ALL: [PlantedFault; 31] = [
         PlantedFault::AcknowledgeBeforeSync,
         PlantedFault::VoteNotPersisted,
         PlantedFault::LoneVoterSendsBeforeSync,
@@ -68,6 +90,17 @@ impl PlantedFault {
         PlantedFault::RefusedDeleteDeletes,
         PlantedFault::RemovedReplicaStays,
         PlantedFault::RemovedKeyAccepted,
+        PlantedFault::AbortOnSilence,
+        PlantedFault::LatePrepare,
+        PlantedFault::DeleteEarly,
+        PlantedFault::DeleteBeforeAnswer,
+        PlantedFault::ResendPrepare,
+        PlantedFault::UnorderedWaits,
+        PlantedFault::ReadIgnoresLock,
+        PlantedFault::ScanIgnoresLock,
+        PlantedFault::RowsNotInSnapshot,
+        PlantedFault::KeyExpiresWhileLocked,
+        PlantedFault::RetryIgnoresRecord,
         PlantedFault::RowLost,
         PlantedFault::RowChanged,
     ];
@@ -98,6 +131,17 @@ impl PlantedFault {
             PlantedFault::RefusedDeleteDeletes => "refused-delete-deletes",
             PlantedFault::RemovedReplicaStays => "removed-replica-stays",
             PlantedFault::RemovedKeyAccepted => "removed-key-accepted",
+            PlantedFault::AbortOnSilence => "abort-on-silence",
+            PlantedFault::LatePrepare => "late-prepare",
+            PlantedFault::DeleteEarly => "delete-early",
+            PlantedFault::DeleteBeforeAnswer => "delete-before-answer",
+            PlantedFault::ResendPrepare => "resend-prepare",
+            PlantedFault::UnorderedWaits => "unordered-waits",
+            PlantedFault::ReadIgnoresLock => "read-ignores-lock",
+            PlantedFault::ScanIgnoresLock => "scan-ignores-lock",
+            PlantedFault::RowsNotInSnapshot => "rows-not-in-snapshot",
+            PlantedFault::KeyExpiresWhileLocked => "key-expires-while-locked",
+            PlantedFault::RetryIgnoresRecord => "retry-ignores-record",
             PlantedFault::RowLost => "row-lost",
             PlantedFault::RowChanged => "row-changed",
         }

@@ -1,7 +1,9 @@
 //! Keys, hash slots, versions and the conditions of writes.
 
+use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use std::fmt;
+use std::io;
 use std::ops::Range;
 
 pub const KEY_BYTES_MAX: usize = 4096;
@@ -11,7 +13,7 @@ pub const VALUE_BYTES_DEFAULT_MAX: usize = 8 << 20;
 pub const SLOT_COUNT: u32 = 16384;
 
 /// 1 to [`KEY_BYTES_MAX`] arbitrary bytes.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize)]
 pub struct Key(Bytes);
 
 /// Why bytes are not a valid key.
@@ -30,7 +32,7 @@ pub struct Slot(pub u16);
 
 /// Version of a key, also its ETag. Below 2^53. It increases with every change of the key and is
 /// never reused for that key, even after a delete.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
 pub struct Version(pub u64);
 
 /// The versions that an `If-Match` or `If-None-Match` header lists (RFC 9110, section 13.1).
@@ -70,7 +72,19 @@ impl Key {
     }
 
     pub fn slot(&self) -> Slot {
-        crc16_slot(hashed_part(&self.0))
+        Slot::of(&self.0)
+    }
+}
+
+impl Slot {
+    pub fn of(key: &[u8]) -> Slot {
+        crc16_slot(hashed_part(key))
+    }
+}
+
+impl BorshDeserialize for Key {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Key> {
+        Key::new(Bytes::deserialize_reader(reader)?).map_err(io::Error::other)
     }
 }
 
@@ -105,6 +119,9 @@ impl Match {
 impl Condition {
     /// No condition.
     pub const ALWAYS: Condition = Condition { if_match: None, if_none_match: None };
+
+    pub const IF_PRESENT: Condition = Condition { if_match: Some(Match::Any), if_none_match: None };
+    pub const IF_ABSENT: Condition = Condition { if_match: None, if_none_match: Some(Match::Any) };
 
     pub fn is_always(&self) -> bool {
         self.if_match.is_none() && self.if_none_match.is_none()

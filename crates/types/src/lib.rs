@@ -2,6 +2,7 @@
 //! Plain values with their encodings: no decisions, I/O or clocks. `docs/glossary.md` defines the
 //! terms.
 
+mod edit;
 mod entry;
 mod fault;
 mod id;
@@ -13,8 +14,10 @@ mod outcome;
 mod rng;
 mod size;
 mod time;
+mod transaction;
 pub mod wire;
 
+pub use edit::{DeadlineRule, Edit, parse_integer};
 pub use entry::{Entry, EntryKind, HardState, LogIndex, Term};
 pub use fault::PlantedFault;
 pub use id::{ClusterId, GroupId, NodeId, ReplicaId, ReplicaKey, ShardId};
@@ -26,3 +29,4 @@ pub use outcome::Outcome;
 pub use rng::Rng;
 pub use size::ByteSize;
 pub use time::{Instant, Timestamp, Ttl};
+pub use transaction::{Check, Expected, Head, Operation, OperationResult, Transaction, TransactionResult};

@@ -4,9 +4,11 @@
 //! same encoding (docs/formats.md, "Entries and mutations").
 
 use crate::wire::{DecodeError, Reader, Write};
-use crate::{Condition, Key, Match, Timestamp, Ttl, Version};
+use crate::{Condition, Edit, Key, Match, Timestamp, Ttl, Version};
+use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::fmt;
+use std::io;
 use std::time::Duration;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
@@ -35,10 +37,11 @@ pub enum Change {
     },
     /// Deletes the key if its deadline has passed. Only leaders write this.
     Expire,
+    Edit(Box<Edit>),
 }
 
 /// The result of a [`Mutation`], the same on all replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum MutationResult {
     Put {
         version: Version,
@@ -65,7 +68,8 @@ pub enum MutationResult {
 }
 
 /// Why the state of a shard does not allow a write whose condition is true.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[borsh(use_discriminant = true)]
 #[repr(u8)]
 pub enum WriteRefusal {
     /// The value to increment is not an integer.
@@ -76,13 +80,21 @@ pub enum WriteRefusal {
     IdReused = 3,
     /// The shard remembers as many request ids as it can, and none is old enough to be dropped.
     TableFull = 4,
+    /// The value or the number to add is not a floating-point number.
+    NotAFloat = 5,
+    /// The sum is infinite, or not a number.
+    NotFinite = 6,
+    /// The value would exceed its limit.
+    TooLong = 7,
+    /// Earlier operations of the transaction have rewritten too many bytes.
+    TooManyRewrites = 8,
 }
 
 /// Identifies a write that a client may repeat: a hash of its `Idempotency-Key`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
 pub struct RequestId(pub u128);
 
-/// The first byte of an encoded mutation. 7 to 9 are reserved for range deletes and transactions.
+/// The first byte of an encoded mutation. In a log entry, 7 begins a step of a transaction.
 mod kind {
     pub(super) const PUT: u8 = 1;
     pub(super) const DELETE: u8 = 2;
@@ -92,6 +104,7 @@ mod kind {
     /// A request id. The kind of the mutation follows.
     pub(super) const REQUEST_ID: u8 = 6;
     pub(super) const PUT_UNTIL: u8 = 18;
+    pub(super) const EDIT: u8 = 19;
 }
 
 impl Mutation {
@@ -108,9 +121,22 @@ impl Mutation {
         Mutation::new(key, Change::Put { value: value.into(), ttl: Some(ttl) })
     }
 
+    pub fn edit(key: Key, edit: Edit) -> Mutation {
+        Mutation::new(key, Change::Edit(Box::new(edit)))
+    }
+
+    /// Whether it copies the old value, however large that is.
+    pub fn rewrites_value(&self) -> bool {
+        matches!(&self.change, Change::Edit(edit) if matches!(**edit, Edit::Splice { .. } | Edit::SetDeadline { .. }))
+    }
+
     /// Bytes of the key and the value.
     pub fn data_bytes(&self) -> usize {
-        let value_bytes = if let Change::Put { value, .. } = &self.change { value.len() } else { 0 };
+        let value_bytes = match &self.change {
+            Change::Put { value, .. } => value.len(),
+            Change::Edit(edit) => edit.data_bytes(),
+            _ => 0,
+        };
         self.key.as_bytes().len() + value_bytes
     }
 
@@ -118,6 +144,7 @@ impl Mutation {
         let change = match &self.change {
             Change::Put { value, ttl } => 4 + value.len() + ttl.map_or(0, |_| 8),
             Change::Increment { .. } => 8,
+            Change::Edit(edit) => borsh::object_length(edit).expect("lengths are below 4 GiB"),
             Change::Delete | Change::Expire => 0,
         };
         let request_id = self.request_id.map_or(0, |_| 1 + 16);
@@ -136,6 +163,7 @@ impl Mutation {
             Change::Delete => kind::DELETE,
             Change::Increment { .. } => kind::INCREMENT,
             Change::Expire => kind::EXPIRE,
+            Change::Edit(_) => kind::EDIT,
         });
         encode_condition(&self.condition, out);
         out.write_bytes(self.key.as_bytes());
@@ -149,6 +177,7 @@ impl Mutation {
                 }
             }
             Change::Increment { by } => out.put_i64_le(*by),
+            Change::Edit(edit) => out.write_value(edit),
             Change::Delete | Change::Expire => {}
         }
     }
@@ -161,7 +190,7 @@ impl Mutation {
             request_id = Some(RequestId(reader.u128("request id")?));
             kind = reader.u8("mutation kind")?;
         }
-        if !matches!(kind, kind::PUT..=kind::EXPIRE | kind::PUT_UNTIL) {
+        if !matches!(kind, kind::PUT..=kind::EXPIRE | kind::PUT_UNTIL | kind::EDIT) {
             return Err(DecodeError::Invalid("mutation kind", u64::from(kind)));
         }
         let condition = decode_condition(reader)?;
@@ -179,11 +208,28 @@ impl Mutation {
                 Change::Put { value, ttl: Some(Ttl::Until(Timestamp(reader.u64("deadline")?))) }
             }
             kind::INCREMENT => Change::Increment { by: reader.u64("increment")? as i64 },
+            kind::EDIT => Change::Edit(reader.value("edit")?),
             kind::EXPIRE if condition.is_always() && request_id.is_none() => Change::Expire,
             kind::EXPIRE => return Err(DecodeError::Invalid("condition of an expiry", 1)),
             _ => Change::Delete,
         };
         Ok(Mutation { key, change, condition, request_id })
+    }
+}
+
+/// Inside a derived encoding, a mutation is a byte string.
+impl BorshSerialize for Mutation {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        let mut bytes = BytesMut::with_capacity(self.encoded_bytes());
+        self.encode(&mut bytes);
+        bytes[..].serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Mutation {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Mutation> {
+        let mut reader = Reader::new(Bytes::deserialize_reader(reader)?);
+        Mutation::decode(&mut reader).and_then(|mutation| reader.finish().map(|()| mutation)).map_err(io::Error::other)
     }
 }
 
@@ -233,8 +279,16 @@ impl MutationResult {
 }
 
 impl WriteRefusal {
-    pub const ALL: [WriteRefusal; 4] =
-        [WriteRefusal::NotAnInteger, WriteRefusal::Overflow, WriteRefusal::IdReused, WriteRefusal::TableFull];
+    pub const ALL: [WriteRefusal; 8] = [
+        WriteRefusal::NotAnInteger,
+        WriteRefusal::Overflow,
+        WriteRefusal::IdReused,
+        WriteRefusal::TableFull,
+        WriteRefusal::NotAFloat,
+        WriteRefusal::NotFinite,
+        WriteRefusal::TooLong,
+        WriteRefusal::TooManyRewrites,
+    ];
 }
 
 impl RequestId {

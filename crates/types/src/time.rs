@@ -3,6 +3,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;
+use std::io;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
@@ -21,6 +22,29 @@ pub enum Ttl {
     For(Duration),
     /// Until this time. If the shard's clock has passed it, the write deletes the key.
     Until(Timestamp),
+}
+
+impl Ttl {
+    /// The deadline of a key that is written at `clock`.
+    pub fn deadline(self, clock: Timestamp) -> Timestamp {
+        match self {
+            Ttl::For(time) => Timestamp(clock.0.saturating_add(time.as_millis() as u64)),
+            Ttl::Until(deadline) => deadline,
+        }
+    }
+}
+
+impl BorshSerialize for Ttl {
+    fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        (matches!(self, Ttl::Until(_)), self.deadline(Timestamp(0))).serialize(writer)
+    }
+}
+
+impl BorshDeserialize for Ttl {
+    fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Ttl> {
+        let (is_absolute, ms) = <(bool, u64)>::deserialize_reader(reader)?;
+        Ok(if is_absolute { Ttl::Until(Timestamp(ms)) } else { Ttl::For(Duration::from_millis(ms)) })
+    }
 }
 
 impl Instant {

@@ -35,6 +35,13 @@ impl Reader {
         self.0.len()
     }
 
+    /// Skips the next byte if it is `byte`.
+    pub fn skip_if(&mut self, byte: u8) -> bool {
+        let is_next = self.0.first() == Some(&byte);
+        self.0.advance(usize::from(is_next));
+        is_next
+    }
+
     fn need(&self, count: usize, what: &'static str) -> Result<(), DecodeError> {
         if self.0.len() < count { Err(DecodeError::Short(what)) } else { Ok(()) }
     }

@@ -81,6 +81,7 @@ impl Alone {
                 let (reply, _) = run_read(self.worker.store(), &read);
                 match read.to {
                     ReplyTo::Local(ticket) => replies.push((ticket, reply)),
+                    ReplyTo::Coordinator { .. } => unreachable!("it sends no gets"),
                     ReplyTo::Peer { id, .. } => messages.push(PeerMessage::Reply { id, reply, leader: None }),
                 }
             }
@@ -166,7 +167,7 @@ fn removed_node_gets_no_requests() {
     let mut node = Node::start(NodeConfig::default(), identity, Recovered::default(), [].into(), Rng::new(1), at(0)).expect("it starts");
     node.handle(Event::LinkUp { peer: NodeId(2) }, at(0));
     node.handle(Event::LinkUp { peer: NodeId(3) }, at(0));
-    control.nodes.get_mut(&NodeId(2)).expect("just added").state = NodeState::Removed;
+    control.nodes.get_mut(&NodeId(2)).expect("just added").state = crate::control::NodeState::Removed;
     control.epoch += 1;
     node.adopt_control(&control);
     // This event waited while the node was removed.

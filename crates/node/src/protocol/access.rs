@@ -2,7 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::KeyRange;
+use flotilla_types::{Change, Check, Expected, KeyRange, Operation, Transaction};
 use std::fmt;
 
 /// The SHA-256 of a token. Tokens are random, so a slow hash would protect nothing.
@@ -52,6 +52,25 @@ impl Rights {
 
     pub fn allows_key(&self, access: KeyAccess, key: &[u8]) -> bool {
         self.is_admin || self.prefixes(access).iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    pub fn allows_operation(&self, operation: &Operation) -> bool {
+        let allows = |access| self.allows_key(access, operation.key().as_bytes());
+        match operation.mutation().map(|mutation| &mutation.change) {
+            None => allows(KeyAccess::Read),
+            // The result has the sum, which depends on the earlier value.
+            Some(Change::Increment { .. }) => allows(KeyAccess::Read) && allows(KeyAccess::Write),
+            Some(_) => allows(KeyAccess::Write),
+        }
+    }
+
+    /// Checks both branches. A writer may compare versions, which its writes show anyway.
+    pub fn allows_transaction(&self, transaction: &Transaction) -> bool {
+        let allows_check = |Check { key, expected }: &Check| {
+            let allows = |access| self.allows_key(access, key.as_bytes());
+            allows(KeyAccess::Read) || (allows(KeyAccess::Write) && !matches!(expected, Expected::Value(_)))
+        };
+        transaction.checks.iter().all(allows_check) && transaction.operations().all(|operation| self.allows_operation(operation))
     }
 
     /// Whether one prefix covers the whole range. Otherwise, a result could show that there are other keys.

@@ -4,6 +4,7 @@
 
 use super::request::{Failure, Reply, Request};
 use super::scan::{ScanItem, ScanPart, ScanRequest};
+use super::transaction::TransactionId;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_consensus::{Message, MessageKind, ReadConfirm, ReadConfirmed};
@@ -128,6 +129,8 @@ pub enum PeerMessage {
     },
     /// An encoded recovery order, for the node that can carry it out.
     RecoveryOrder(Bytes),
+    /// Asks a coordinator to finish a transaction with these participants, unless it is doing so.
+    Finish(TransactionId, Vec<GroupId>),
 }
 
 /// A client's request, forwarded to the leader of its shard. If the receiver does not lead the shard, it refuses the
@@ -334,6 +337,7 @@ impl PeerMessage {
             PeerMessage::InventoryRequest { number } => out.write_value(&(25u8, number)),
             PeerMessage::Inventory { number, holdings } => out.write_value(&(26u8, number, holdings)),
             PeerMessage::RecoveryOrder(order) => out.write_value(&(27u8, order)),
+            PeerMessage::Finish(id, participants) => out.write_value(&(28u8, id, participants)),
         }
     }
 
@@ -410,6 +414,7 @@ impl PeerMessage {
             25 => PeerMessage::InventoryRequest { number: r.u64("inventory number")? },
             26 => PeerMessage::Inventory { number: r.u64("inventory number")?, holdings: r.bytes("inventory")? },
             27 => PeerMessage::RecoveryOrder(r.bytes("recovery order")?),
+            28 => PeerMessage::Finish(r.value("transaction")?, r.value("participants")?),
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
     }

@@ -3,10 +3,15 @@
 use super::access::TokenHash;
 use super::admin::{AdminReply, AdminRequest};
 use super::scan::{ScanPage, ScanRequest};
+use super::transaction::{Prepare, ShardRead, ShardReply, Step};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{Change, Key, Mutation, MutationResult, NodeId, Outcome, Timestamp, Version};
+use flotilla_types::{
+    Change, Edit, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, Outcome, Timestamp, Transaction, TransactionResult,
+    Version,
+};
+use std::sync::Arc;
 
 /// Requests with more bytes than this are large.
 pub const LARGE_REQUEST_BYTES: usize = 64 << 10;
@@ -29,6 +34,10 @@ pub enum Request {
     /// Reads a page of a key range. Each shard is read at one log index.
     Scan(ScanRequest),
     Admin(AdminRequest),
+    /// The node that receives it is its coordinator.
+    Transaction(Box<Transaction>),
+    Step(GroupId, Arc<Step>),
+    ReadShard(GroupId, Arc<ShardRead>),
 }
 
 /// Sent by a node when it joins and after each restart.
@@ -154,6 +163,8 @@ pub enum Reply {
     Status(Bytes),
     Page(ScanPage),
     Admin(AdminReply),
+    Transaction(TransactionResult),
+    Shard(ShardReply),
     Failed(Failure),
 }
 
@@ -183,12 +194,19 @@ pub enum FailureReason {
     TooLarge,
     /// The cluster does not accept the node, or the token was revoked.
     Forbidden,
+    /// A transaction has locked a key.
+    Locked,
 }
 
 impl Failure {
     /// The request had no effect.
     pub fn not_applied(reason: FailureReason, detail: impl Into<String>) -> Failure {
         Failure { reason, outcome: Outcome::NotApplied, detail: detail.into() }
+    }
+
+    pub(crate) fn no_leader(group: GroupId) -> Failure {
+        let detail = format!("no leader of {group} could be reached in time: a majority of its replicas may be down or cut off");
+        Failure::not_applied(FailureReason::NoQuorum, detail)
     }
 
     /// The write may have happened.
@@ -204,20 +222,66 @@ impl Request {
     }
 
     pub fn is_write(&self) -> bool {
-        matches!(self, Request::Write(_))
+        match self {
+            Request::Transaction(transaction) => !transaction.is_read_only(),
+            _ => matches!(self, Request::Write(_) | Request::Step(..)),
+        }
     }
 
     /// Whether the outcome is unknown if no reply arrives.
     pub fn may_change_something(&self) -> bool {
-        matches!(self, Request::Write(_) | Request::Join(_) | Request::Admin(_))
+        self.is_write() || matches!(self, Request::Join(_) | Request::Admin(_))
     }
 
     /// The key of a read or a write.
     pub fn key(&self) -> Option<&Key> {
         match self {
             Request::Get { key } | Request::GetStale { key } | Request::Write(Mutation { key, .. }) => Some(key),
-            Request::Join(_) | Request::ClusterStatus | Request::Scan(_) | Request::Admin(_) => None,
+            _ => None,
         }
+    }
+
+    /// The transaction, or the part of it that the request contains.
+    pub fn transaction(&self) -> Option<&Transaction> {
+        match self {
+            Request::Transaction(transaction) => Some(transaction),
+            Request::Step(_, step) => step.transaction(),
+            Request::ReadShard(_, read) if let ShardRead::Part { part, .. } = &**read => Some(&part.transaction),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn prepare(&self) -> Option<&Prepare> {
+        match self {
+            Request::Step(_, step) if let Step::Prepare(prepare) = &**step => Some(prepare),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.key().into_iter().chain(self.transaction().into_iter().flat_map(Transaction::keys))
+    }
+
+    pub(crate) fn has_mutation(&self, matches: impl Fn(&Mutation) -> bool) -> bool {
+        match self {
+            Request::Write(mutation) => matches(mutation),
+            _ => self.transaction().is_some_and(|transaction| transaction.mutations().any(matches)),
+        }
+    }
+
+    /// Whether it may need more disk space than it frees.
+    pub(crate) fn needs_room(&self) -> bool {
+        self.has_mutation(|mutation| !matches!(mutation.change, Change::Delete | Change::Expire))
+    }
+
+    /// Whether its effect depends on the time.
+    pub(crate) fn needs_time(&self) -> bool {
+        let has_ttl = |change: &Change| match change {
+            Change::Edit(edit) => matches!(**edit, Edit::SetDeadline { .. }),
+            change => matches!(change, Change::Put { ttl: Some(_), .. }),
+        };
+        self.has_mutation(|mutation| mutation.request_id.is_some() || has_ttl(&mutation.change))
+            || self.transaction().is_some_and(|transaction| transaction.request_id.is_some())
     }
 
     /// Memory that counts towards the limits.
@@ -226,6 +290,8 @@ impl Request {
             Request::Write(mutation) => mutation.data_bytes(),
             Request::Get { key } | Request::GetStale { key } => key.as_bytes().len(),
             Request::Join(_) | Request::ClusterStatus | Request::Admin(_) => 256,
+            Request::Step(_, step) => step.bytes(),
+            Request::Transaction(_) | Request::ReadShard(..) => self.transaction().map_or(256, Transaction::memory_bytes),
             // The number of concurrent scans limits the memory for results.
             Request::Scan(scan) => 256 + scan.range.start.len() + scan.range.end.as_ref().map_or(0, Bytes::len),
         }
@@ -249,6 +315,9 @@ impl Request {
             Request::Join(join) => out.write_value(&(5u8, join)),
             Request::ClusterStatus => out.put_u8(6),
             Request::Admin(admin) => out.write_value(&(7u8, admin)),
+            Request::Transaction(transaction) => out.write_value(&(8u8, transaction)),
+            Request::Step(group, step) => out.write_value(&(9u8, group, &**step)),
+            Request::ReadShard(group, read) => out.write_value(&(10u8, group, &**read)),
         }
     }
 
@@ -261,17 +330,24 @@ impl Request {
             5 => Request::Join(r.value("join request")?),
             6 => Request::ClusterStatus,
             7 => Request::Admin(r.value("operator's request")?),
+            8 => Request::Transaction(r.value("transaction")?),
+            9 => Request::Step(r.value("group")?, Arc::new(r.value("step")?)),
+            10 => Request::ReadShard(r.value("group")?, Arc::new(r.value("read")?)),
             other => return Err(DecodeError::Invalid("request kind", u64::from(other))),
         })
     }
 }
 
 impl Reply {
-    /// The length of the value in the reply.
+    /// The length of the values in the reply.
     pub fn value_bytes(&self) -> usize {
         match self {
             Reply::Value { value, .. } => value.len(),
             Reply::Stale { reply, .. } => reply.value_bytes(),
+            Reply::Transaction(result) => result.results.iter().map(OperationResult::bytes).sum(),
+            Reply::Shard(ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. }) => {
+                vote.then.iter().chain(&vote.otherwise).map(OperationResult::bytes).sum()
+            }
             _ => 0,
         }
     }
@@ -305,6 +381,8 @@ impl Reply {
             Reply::NameTaken { holder, alive } => out.write_value(&(9u8, holder, alive)),
             Reply::Status(json) => out.write_value(&(10u8, json)),
             Reply::Admin(result) => out.write_value(&(11u8, result)),
+            Reply::Transaction(result) => out.write_value(&(12u8, result)),
+            Reply::Shard(reply) => out.write_value(&(13u8, reply)),
         }
     }
 
@@ -335,6 +413,8 @@ impl Reply {
             9 => Reply::NameTaken { holder: r.value("node")?, alive: r.bool("alive")? },
             10 => Reply::Status(r.bytes("status")?),
             11 => Reply::Admin(r.value("result")?),
+            12 => Reply::Transaction(r.value("result")?),
+            13 => Reply::Shard(r.value("reply")?),
             other => return Err(DecodeError::Invalid("reply kind", u64::from(other))),
         })
     }
@@ -344,16 +424,6 @@ pub(crate) fn decode_key(r: &mut Reader) -> Result<Key, DecodeError> {
     let bytes = r.bytes("key")?;
     let length = bytes.len() as u64;
     Key::new(bytes).map_err(|_| DecodeError::Invalid("key length", length))
-}
-
-/// Whether a write may need more disk space than it frees.
-pub(crate) fn needs_room(mutation: &Mutation) -> bool {
-    matches!(mutation.change, Change::Put { .. } | Change::Increment { .. })
-}
-
-/// Whether the effect of a write depends on the time.
-pub(crate) fn needs_time(mutation: &Mutation) -> bool {
-    mutation.request_id.is_some() || matches!(mutation.change, Change::Put { ttl: Some(_), .. })
 }
 
 #[cfg(test)]

@@ -19,6 +19,8 @@ pub enum PageFill {
     Whole,
     /// Each node returns its share, so that little is read in vain. The page ends where the first share ends.
     Shares,
+    /// Only this shard fills the page.
+    Shard(GroupId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

@@ -87,6 +87,15 @@ impl Router {
         self.leader_of(group, local, cx).filter(|node| cx.peers.is_linked(*node))
     }
 
+    /// Whether a request for the group would be sent now, to a node that responds.
+    pub(crate) fn has_route(&self, group: GroupId, local: Local, cx: &Context) -> bool {
+        local(group).is_some_and(|replica| replica.is_leader)
+            || self
+                .linked_leader_of(group, local, cx)
+                .or_else(|| self.relay_for(group, None, local, cx))
+                .is_some_and(|node| cx.is_reachable(node))
+    }
+
     /// The next member that may know the leader. `asked` may be cut off from it.
     fn next_to_ask(&self, group: GroupId, asked: NodeId, cx: &Context) -> Option<NodeId> {
         let members = cx.control.groups.get(&group)?.all().map(|member| member.node);
@@ -96,14 +105,14 @@ impl Router {
     }
 
     /// A node that may reach the leader that this one misses, a different one each time.
-    fn relay_for(&self, group: GroupId, request: &Request, local: Local, cx: &Context) -> Option<NodeId> {
+    fn relay_for(&self, group: GroupId, request: Option<&Request>, local: Local, cx: &Context) -> Option<NodeId> {
         let replica = local(group)?;
         // A learner never campaigns, so it keeps a leader that it cannot reach.
         let missed_since = match replica.leader {
             Some(leader) => cx.peers.unreachable_since(leader, cx.now.instant)?,
             None => replica.leaderless_since?,
         };
-        let may_try = |found: &CutOff| found.has_relay || (found.next_try <= cx.now.instant && !request.is_large());
+        let may_try = |found: &CutOff| found.has_relay || (found.next_try <= cx.now.instant && !request.is_some_and(Request::is_large));
         if cx.now.instant.saturating_since(missed_since) < RELAY_AFTER || !self.cut_off.get(&group).is_none_or(may_try) {
             return None;
         }
@@ -153,7 +162,7 @@ impl Router {
         if let Some(leader) = self.linked_leader_of(group, local, cx) {
             return self.forward(leader, group, waiter, request, local, cx, turn);
         }
-        match self.relay_for(group, &request, local, cx) {
+        match self.relay_for(group, Some(&request), local, cx) {
             Some(relay) => {
                 let next_try = cx.now.instant + RELAY_PAUSE;
                 self.cut_off.entry(group).or_insert(CutOff { has_relay: false, next_try }).next_try = next_try;
@@ -173,7 +182,7 @@ impl Router {
         let id = turn.next_number();
         let term = local(group).and_then(|replica| replica.voter_term);
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
-        let may_relay = matches!(waiter.to, ReplyTo::Local(_)) && self.cut_off.contains_key(&group);
+        let may_relay = !matches!(waiter.to, ReplyTo::Peer { .. }) && self.cut_off.contains_key(&group);
         let forward = Forward { id, expires_in_ms, term, may_relay, request: request.clone() };
         self.forwarded.insert(id, Box::new(Forwarded { waiter, node, group, request }));
         turn.send(node, PeerMessage::Forward(forward));
@@ -223,12 +232,12 @@ impl Router {
                 let successor = local(group).filter(|replica| replica.is_initialized).and_then(|replica| replica.leader);
                 let is_found = successor.is_some_and(|node| node != from && (node == cx.me || cx.peers.is_linked(node)));
                 match waiter.to {
-                    ReplyTo::Local(_) if is_found => self.route(waiter, request, local, cx, turn),
+                    ReplyTo::Local(_) | ReplyTo::Coordinator { .. } if is_found => self.route(waiter, request, local, cx, turn),
                     _ => self.park_or_refuse(group, waiter, request, not_before, turn),
                 }
             }
             Reply::Failed(Failure { reason: FailureReason::ShuttingDown, outcome: Outcome::NotApplied, .. })
-                if matches!(waiter.to, ReplyTo::Local(_)) =>
+                if !matches!(waiter.to, ReplyTo::Peer { .. }) =>
             {
                 self.park(group, waiter, request, Instant::ZERO);
             }
@@ -247,7 +256,7 @@ impl Router {
     /// Handles a request that was certainly not applied. A relayed request waits at the node that it came from.
     fn park_or_refuse(&mut self, group: GroupId, waiter: Waiter, request: Request, not_before: Instant, turn: &mut Turn) {
         match waiter.to {
-            ReplyTo::Local(_) => self.park(group, waiter, request, not_before),
+            ReplyTo::Local(_) | ReplyTo::Coordinator { .. } => self.park(group, waiter, request, not_before),
             to => turn.refuse(to, FailureReason::NotLeader, NOT_LEADER),
         }
     }
@@ -256,7 +265,7 @@ impl Router {
     pub(crate) fn route_again(&mut self, group: GroupId, waiter: Waiter, request: Request, local: Local, cx: &Context, turn: &mut Turn) {
         match waiter.to {
             // The new leader is known by the end of the turn.
-            ReplyTo::Local(_) => self.park(group, waiter, request, Instant::ZERO),
+            ReplyTo::Local(_) | ReplyTo::Coordinator { .. } => self.park(group, waiter, request, Instant::ZERO),
             ReplyTo::Peer { node, id } => self.refuse_as_not_leader(node, id, group, local, cx, turn),
         }
     }
@@ -267,7 +276,7 @@ impl Router {
             let leads_here = local(group).is_some_and(|replica| replica.is_leader);
             let is_known = leads_here || self.linked_leader_of(group, local, cx).is_some();
             for Parked { waiter, request, not_before } in parked {
-                if not_before <= cx.now.instant && (is_known || self.relay_for(group, &request, local, cx).is_some()) {
+                if not_before <= cx.now.instant && (is_known || self.relay_for(group, Some(&request), local, cx).is_some()) {
                     self.route(waiter, request, local, cx, turn);
                 } else {
                     self.park(group, waiter, request, not_before);
@@ -316,13 +325,15 @@ impl Router {
     fn expire(&mut self, cx: &Context, turn: &mut Turn) {
         let is_over = |waiter: &Waiter| waiter.expires <= cx.now.instant;
         for (group, parked) in &mut self.parked {
-            for late in parked.extract_if(.., |parked| is_over(&parked.waiter)) {
-                let detail = format!("no leader of {group} could be reached in time: a majority of its replicas may be down or cut off");
-                turn.refuse(late.waiter.to, FailureReason::NoQuorum, detail);
+            // A prepare does not wait for a leader, because its transaction has locks in other shards.
+            for late in parked.extract_if(.., |parked| is_over(&parked.waiter) || parked.request.prepare().is_some()) {
+                turn.answer(late.waiter.to, Reply::Failed(Failure::no_leader(*group)));
             }
         }
         self.parked.retain(|_, parked| !parked.is_empty());
-        for (_, late) in self.forwarded.extract_if(.., |_, forwarded| is_over(&forwarded.waiter)) {
+        // A coordinator can ask the next leader instead.
+        let is_in_vain = |sent: &Forwarded| matches!(sent.waiter.to, ReplyTo::Coordinator { .. }) && !cx.is_reachable(sent.node);
+        for (_, late) in self.forwarded.extract_if(.., |_, forwarded| is_over(&forwarded.waiter) || is_in_vain(forwarded)) {
             let detail = "the shard's leader did not answer in time";
             let failure = match late.request.may_change_something() {
                 true => Failure::unknown(FailureReason::Timeout, detail),
@@ -335,7 +346,10 @@ impl Router {
 
 /// The group whose leader handles a request.
 fn group_of(request: &Request, cx: &Context) -> GroupId {
-    request.key().map_or(GroupId::CONTROL, |key| cx.group_of(key))
+    match request {
+        Request::Step(group, _) | Request::ReadShard(group, _) => *group,
+        _ => request.key().map_or(GroupId::CONTROL, |key| cx.group_of(key)),
+    }
 }
 
 fn serve(group: GroupId, waiter: Waiter, request: Request, turn: &mut Turn) {

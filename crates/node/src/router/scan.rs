@@ -105,9 +105,10 @@ impl Router {
 
     fn start_scan(&mut self, waiter: Waiter, request: ScanRequest, local: Local, cx: &Context, turn: &mut Turn) {
         let shards_total = cx.control.shards_total;
-        let groups: Vec<GroupId> = match request.range.slot() {
-            Some(slot) => vec![keyspace::shard_of_slot(slot, shards_total).group()],
-            None => (0..shards_total).map(|shard| ShardId(shard).group()).collect(),
+        let groups: Vec<GroupId> = match (request.fill, request.range.slot()) {
+            (PageFill::Shard(group), _) => vec![group],
+            (_, Some(slot)) => vec![keyspace::shard_of_slot(slot, shards_total).group()],
+            (_, None) => (0..shards_total).map(|shard| ShardId(shard).group()).collect(),
         };
         let open: BTreeMap<GroupId, Instant> = groups.into_iter().map(|group| (group, Instant::ZERO)).collect();
         let number = turn.next_number();
@@ -264,7 +265,7 @@ impl Router {
 impl Scan {
     /// The request for a node that leads `count` of the shards.
     fn share(&self, count: usize) -> ScanRequest {
-        if self.request.fill == PageFill::Whole {
+        if self.request.fill != PageFill::Shares {
             return self.request.clone();
         }
         let share = |whole: u32, least: u64| {

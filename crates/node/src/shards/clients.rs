@@ -4,36 +4,43 @@ use crate::effect::Waiter;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::state_machine::MutationBatch;
 use crate::turn::Turn;
-use flotilla_types::{GroupId, Instant, Key, LogIndex, Mutation, MutationResult, Term};
+use flotilla_types::{GroupId, Instant, KeyRange, LogIndex, Term};
 use std::collections::VecDeque;
 
 /// Why a request was refused that waited for a leadership check.
 pub(super) const NOT_CONFIRMED: &str = "no majority of the shard's replicas confirmed in time that this node leads it";
 
-/// A read that waits for a leadership check or for the apply thread.
+/// A request that waits for a leadership check, for the apply thread or for locks.
 #[derive(Clone, Debug)]
-pub(super) enum WaitingRead {
-    Key {
-        waiter: Waiter,
-        key: Key,
-    },
-    /// The whole shard, for a part of a scan. If it cannot be read, the part itself notices.
+pub(super) enum Waiting {
+    Request(Waiter, Request),
+    /// The shard's share of a part of a scan. If it cannot be read, the part itself notices.
     Scan {
         part: u64,
+        range: KeyRange,
         expires: Instant,
     },
 }
 
-impl WaitingRead {
+impl Waiting {
+    pub(super) fn expires(&self) -> Instant {
+        let (Waiting::Request(Waiter { expires, .. }, _) | Waiting::Scan { expires, .. }) = self;
+        *expires
+    }
+
     /// Whether its time has run out. Refuses it then.
     pub(super) fn expire(&self, now: Instant, reason: FailureReason, detail: &str, turn: &mut Turn) -> bool {
-        match self {
-            WaitingRead::Key { waiter, .. } if waiter.expires <= now => {
-                turn.refuse(waiter.to, reason, detail);
-                true
-            }
-            WaitingRead::Key { .. } => false,
-            WaitingRead::Scan { expires, .. } => *expires <= now,
+        let is_over = self.expires() <= now;
+        if is_over && let Waiting::Request(waiter, _) = self {
+            turn.refuse(waiter.to, reason, detail);
+        }
+        is_over
+    }
+
+    /// Sends it to the shard's leader. For scans, see `ScanParts::refuse`.
+    pub(super) fn route(self, group: GroupId, turn: &mut Turn) {
+        if let Waiting::Request(waiter, request) = self {
+            turn.route(group, waiter, request);
         }
     }
 }
@@ -52,21 +59,21 @@ struct Proposed {
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     /// Writes to propose at the end of this turn.
-    pending: Vec<(Waiter, Mutation)>,
+    pending: Vec<(Waiter, Request)>,
     pending_bytes: usize,
     proposed: VecDeque<Proposed>,
     /// Reads that wait for the next leadership check.
-    reads: Vec<WaitingRead>,
+    reads: Vec<Waiting>,
     /// Reads that can run once an index is applied, in rising order.
-    confirmed_reads: VecDeque<(LogIndex, WaitingRead)>,
+    confirmed_reads: VecDeque<(LogIndex, Waiting)>,
 }
 
 impl Clients {
     // ---- writes ----
 
-    pub(super) fn add_write(&mut self, waiter: Waiter, mutation: Mutation) {
-        self.pending_bytes += mutation.data_bytes();
-        self.pending.push((waiter, mutation));
+    pub(super) fn add_write(&mut self, waiter: Waiter, request: Request) {
+        self.pending_bytes += request.bytes();
+        self.pending.push((waiter, request));
     }
 
     pub(super) fn has_pending(&self) -> bool {
@@ -79,13 +86,19 @@ impl Clients {
 
     /// Adds pending writes to an entry until it is full. Returns their number.
     pub(super) fn fill(&self, entry: &mut MutationBatch) -> usize {
-        self.pending.iter().take_while(|(_, mutation)| entry.push(mutation)).count()
+        let push = |(_, request): &&(Waiter, Request)| match request {
+            Request::Write(mutation) => entry.push(mutation),
+            Request::Step(_, step) => entry.push_step(step),
+            _ => unreachable!("only writes are pending"),
+        };
+        self.pending.iter().take_while(push).count()
     }
 
     /// The first `count` pending writes were proposed as one entry.
     pub(super) fn note_proposed(&mut self, count: usize, index: LogIndex, term: Term, bytes: usize) {
+        self.pending_bytes -= self.pending[..count].iter().map(|(_, request)| request.bytes()).sum::<usize>();
         let waiters = self.pending.drain(..count).map(|(waiter, _)| Some(waiter)).collect();
-        self.pending_bytes = self.pending.iter().map(|(_, mutation)| mutation.data_bytes()).sum();
+
         self.proposed.push_back(Proposed { index, term, bytes, waiters });
     }
 
@@ -101,19 +114,19 @@ impl Clients {
     /// Sends the writes that were not proposed to the shard's leader.
     pub(super) fn route_pending(&mut self, group: GroupId, turn: &mut Turn) {
         self.pending_bytes = 0;
-        for (waiter, mutation) in self.pending.drain(..) {
-            turn.route(group, waiter, Request::Write(mutation));
+        for (waiter, request) in self.pending.drain(..) {
+            turn.route(group, waiter, request);
         }
     }
 
     /// The entry at `index` was applied: answers its clients.
-    pub(super) fn handle_results(&mut self, index: LogIndex, term: Term, results: Vec<MutationResult>, turn: &mut Turn) {
+    pub(super) fn handle_results(&mut self, index: LogIndex, term: Term, results: Vec<Reply>, turn: &mut Turn) {
         self.settle_superseded((term, index), false, turn);
         let Some(proposed) = self.proposed.pop_front_if(|proposed| (proposed.index, proposed.term) == (index, term)) else { return };
         assert_eq!(proposed.waiters.len(), results.len(), "entry {index} has one result for each mutation");
         for (waiter, result) in proposed.waiters.into_iter().zip(results) {
             if let Some(waiter) = waiter {
-                turn.answer(waiter.to, Reply::Written(result));
+                turn.answer(waiter.to, result);
             }
         }
     }
@@ -139,27 +152,27 @@ impl Clients {
 
     // ---- reads ----
 
-    pub(super) fn add_read(&mut self, read: WaitingRead) {
+    pub(super) fn add_read(&mut self, read: Waiting) {
         self.reads.push(read);
     }
 
-    pub(super) fn take_reads(&mut self) -> Vec<WaitingRead> {
+    pub(super) fn take_reads(&mut self) -> Vec<Waiting> {
         std::mem::take(&mut self.reads)
     }
 
     /// Puts reads back whose leadership check failed. They come before later ones.
-    pub(super) fn return_reads(&mut self, reads: Vec<WaitingRead>) {
+    pub(super) fn return_reads(&mut self, reads: Vec<Waiting>) {
         self.reads.splice(..0, reads);
     }
 
     /// The read can run once `index` is applied.
-    pub(super) fn add_confirmed_read(&mut self, index: LogIndex, read: WaitingRead) {
+    pub(super) fn add_confirmed_read(&mut self, index: LogIndex, read: Waiting) {
         let place = self.confirmed_reads.partition_point(|(at, _)| *at <= index);
         self.confirmed_reads.insert(place, (index, read));
     }
 
     /// The next read that can run, now that `applied` is applied.
-    pub(super) fn next_confirmed_read(&mut self, applied: LogIndex) -> Option<WaitingRead> {
+    pub(super) fn next_confirmed_read(&mut self, applied: LogIndex) -> Option<Waiting> {
         self.confirmed_reads.pop_front_if(|(index, _)| *index <= applied).map(|(_, read)| read)
     }
 
@@ -171,8 +184,9 @@ impl Clients {
         self.reads.retain(|read| !read.expire(now, FailureReason::NoQuorum, NOT_CONFIRMED, turn));
         let behind = "the store is behind with applying writes";
         self.confirmed_reads.retain(|(_, read)| !read.expire(now, FailureReason::Overloaded, behind, turn));
-        for (waiter, mutation) in self.pending.extract_if(.., |(waiter, _)| is_over(waiter)) {
-            self.pending_bytes -= mutation.data_bytes();
+        // A prepare has locked its keys, and only its entry releases them.
+        for (waiter, request) in self.pending.extract_if(.., |(waiter, request)| is_over(waiter) && request.prepare().is_none()) {
+            self.pending_bytes -= request.bytes();
             turn.refuse(waiter.to, FailureReason::NoQuorum, NOT_CONFIRMED);
         }
         for waiter in self.proposed.iter_mut().flat_map(|proposed| &mut proposed.waiters) {
@@ -186,20 +200,10 @@ impl Clients {
     /// The replica leaves this node. Its leader, if there is one, gets the requests that were not proposed.
     pub(super) fn dismiss(mut self, group: GroupId, turn: &mut Turn) {
         self.route_pending(group, turn);
-        let reads = self.confirmed_reads.drain(..).map(|(_, read)| read).collect();
-        route_reads(group, reads, turn);
+        self.confirmed_reads.drain(..).for_each(|(_, read)| read.route(group, turn));
         for waiter in self.proposed.into_iter().flat_map(|proposed| proposed.waiters).flatten() {
             let detail = "the shard's replica left this node while the write was in progress";
             turn.answer(waiter.to, Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)));
-        }
-    }
-}
-
-/// Sends reads of keys that this node cannot serve to the shard's leader. For scans, see `ScanParts::refuse`.
-pub(super) fn route_reads(group: GroupId, reads: Vec<WaitingRead>, turn: &mut Turn) {
-    for read in reads {
-        if let WaitingRead::Key { waiter, key } = read {
-            turn.route(group, waiter, Request::Get { key });
         }
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct Expiry {
     /// The entry that deletes the last keys found.
     proposed: Option<LogIndex>,
     /// The shard's clock, as last applied here.
-    clock: Timestamp,
+    pub(super) clock: Timestamp,
 }
 
 impl Expiry {

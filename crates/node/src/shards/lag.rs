@@ -13,7 +13,7 @@ use super::replica::Replica;
 use crate::cluster_health::JOIN_TIME;
 use crate::protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
 use crate::turn::{Context, Turn};
-use flotilla_types::{Instant, LogIndex, NodeId, ReplicaId};
+use flotilla_types::{Instant, Key, LogIndex, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl Freshness {
         }
     }
 
-    fn current_at(&self, applied: LogIndex) -> Option<Instant> {
+    pub(super) fn current_at(&self, applied: LogIndex) -> Option<Instant> {
         let reached = self.next.filter(|(index, _)| *index <= applied).map(|(_, at)| at);
         self.current.max(reached)
     }
@@ -43,8 +43,12 @@ impl Freshness {
 
 /// An upper bound of the age of a replica's data. A replica that has heard no leader since the process started cannot know it: its
 /// data may be from 1970.
-pub(super) fn lag_ms(replica: &Replica, cx: &Context) -> u64 {
-    current_at(replica, cx).map_or(cx.now.wall.0, |current| millis_up(cx.now.instant.saturating_since(current)))
+pub(super) fn lag_ms(replica: &Replica, key: &Key, cx: &Context) -> u64 {
+    // A prepared transaction may be acknowledged already.
+    let holder = replica.locks.holder(key).filter(|holder| holder.is_prepared);
+    holder
+        .map_or_else(|| current_at(replica, cx), |holder| holder.current_at)
+        .map_or(cx.now.wall.0, |current| millis_up(cx.now.instant.saturating_since(current)))
 }
 
 /// The last moment at which a replica is known to have had all committed data.

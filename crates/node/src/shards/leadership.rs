@@ -73,6 +73,8 @@ impl Shards {
         }
         if before == Some(me) {
             replica.clients.route_pending(group, turn);
+            replica.locks.drop_proposed();
+            replica.admit_waiting(&mut self.scans, cx, turn);
             replica.checkpoints.clear();
             replica.scrub.stop_leading();
             replica.change_at = None;

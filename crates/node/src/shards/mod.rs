@@ -6,7 +6,8 @@
 //! |---|---|
 //! | `start` | creates the replicas from log and store |
 //! | `replicas`, `replica`, `clients` | the members of Raft groups, and the clients that wait for them |
-//! | `requests`, `writes`, `reads`, `scan` | requests of clients |
+//! | `requests`, `writes`, `reads`, `scan`, `cursors` | requests of clients |
+//! | `locks`, `lock_queue` | the keys of prepared transactions, and the requests that wait for them |
 //! | `raft` | passes what Raft has ready to the log, to other nodes and to the apply thread |
 //! | `fast_followers`, `write_batch` | a busy leader sends entries to a quorum first, and in fuller batches |
 //! | `log_queue`, `apply_queue` | work for the log and apply threads |
@@ -18,12 +19,15 @@
 
 mod apply_queue;
 mod clients;
+mod cursors;
 mod damage;
 mod divergence;
 mod expiry;
 mod fast_followers;
 mod lag;
 mod leadership;
+mod lock_queue;
+mod locks;
 mod log_queue;
 mod membership;
 mod raft;
@@ -53,6 +57,7 @@ use crate::state_machine::{MutationBatch, ReplicaState, Scanned};
 use crate::turn::{Context, ScanPartRequest, Turn};
 use apply_queue::ApplyQueue;
 use bytes::Bytes;
+use cursors::Cursors;
 use damage::Damaged;
 use fast_followers::FastFollowers;
 use flotilla_consensus::{Group, GroupConfig, ReadConfirm, ReadConfirmed, Restored};
@@ -94,6 +99,7 @@ pub(crate) struct Shards {
     apply: ApplyQueue,
     reads: Reads,
     scans: ScanParts,
+    cursors: Cursors,
     transfers: Transfers,
     scrubs: Scrubs,
     recoveries: Recoveries,
@@ -173,6 +179,7 @@ impl Shards {
     pub(crate) fn reconcile(&mut self, confirmed: Option<Instant>, cx: &Context, turn: &mut Turn) {
         self.expire_transfers(cx, turn);
         self.watch_outages(cx, turn);
+        self.watch_transactions(cx, turn);
         self.hand_over_if_degraded(cx);
         self.reconcile_members(confirmed, cx);
         self.begin_and_end_scrubs(cx, turn);
@@ -185,7 +192,7 @@ impl Shards {
         match event {
             StoreEvent::Applied(groups) => groups.into_iter().for_each(|applied| self.handle_applied(applied, cx, turn)),
             StoreEvent::Persisted(indexes) => self.handle_persisted(&indexes, cx),
-            StoreEvent::SnapshotChunk { transfer, chunk } => self.handle_snapshot_read(transfer, chunk, cx, turn),
+            StoreEvent::SnapshotChunk { transfer, chunk } => self.handle_snapshot_read(transfer, chunk.map(|chunk| *chunk), cx, turn),
             StoreEvent::SnapshotRows { replica, generation, accepted } => {
                 self.handle_snapshot_rows(replica, generation, accepted, cx, turn);
             }
@@ -195,6 +202,8 @@ impl Shards {
             StoreEvent::Recovered { replica, state } => self.handle_recovered(replica, state, cx, turn),
             StoreEvent::Scrubbed { replica, index, step } => self.handle_scrubbed(replica, index, step, cx, turn),
             StoreEvent::ExpiredFound { replica, found } => self.handle_expired_found(replica, found, cx, turn),
+            StoreEvent::Viewed { part, shards, view } => self.scans.handle_viewed(part, shards, &view),
+            StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
             StoreEvent::Damaged { replica, detail } => self.handle_damaged_rows(replica, &detail, cx, turn),
             StoreEvent::Failed { replica, detail, disk_full } => {
                 let what = replica.map_or_else(|| "the store".to_owned(), |key| format!("the store, at {key},"));
@@ -419,10 +428,11 @@ impl Shards {
         }
         self.drop_transfers_of(key.group, turn);
         self.reads.route_all(key.group, &mut self.replicas, &mut self.scans, turn);
-        let Some(replica) = self.replicas.remove(&key.group) else { return };
+        let Some(mut replica) = self.replicas.remove(&key.group) else { return };
         self.apply.drop_replica(key);
         self.scrubs.drop_replica(key);
         self.unapplied_bytes -= replica.applying.iter().map(|(_, bytes)| bytes).sum::<usize>();
+        replica.lock_queue.take().for_each(|waiting| waiting.route(key.group, turn));
         replica.clients.dismiss(key.group, turn);
     }
 }

@@ -4,7 +4,7 @@
 //! A round covers only reads that arrived before it began. `flotilla_consensus::ReadRounds` counts the answers.
 
 use super::Replicas;
-use super::clients::{NOT_CONFIRMED, WaitingRead, route_reads};
+use super::clients::{NOT_CONFIRMED, Waiting};
 use super::scan::ScanParts;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::FailureReason;
@@ -25,7 +25,7 @@ pub(super) struct Reads {
     /// Groups with reads that no round covers yet.
     waiting: BTreeSet<GroupId>,
     /// Reads with the number of their round, in order.
-    asked: BTreeMap<GroupId, VecDeque<(u64, WaitingRead)>>,
+    asked: BTreeMap<GroupId, VecDeque<(u64, Waiting)>>,
     resolved: Vec<ResolvedRead>,
 }
 
@@ -90,7 +90,7 @@ impl Reads {
             let Some(asked) = self.asked.get_mut(&group) else { continue };
             let covers_all = cx.config.has_fault(PlantedFault::ReadAnsweredByEarlierRound) && read_index.is_some();
             let covered = if covers_all { asked.len() } else { asked.partition_point(|(asked_in, _)| *asked_in <= round) };
-            let mut reads: Vec<WaitingRead> = asked.drain(..covered).map(|(_, read)| read).collect();
+            let mut reads: Vec<Waiting> = asked.drain(..covered).map(|(_, read)| read).collect();
             if asked.is_empty() {
                 self.asked.remove(&group);
             }
@@ -100,7 +100,7 @@ impl Reads {
             }
             match read_index {
                 Some(index) if replica.group.term() == term && replica.is_leader() => {
-                    reads.into_iter().for_each(|read| replica.read_at(index, read, scans, turn));
+                    reads.into_iter().for_each(|read| replica.read_at(index, read, scans, cx, turn));
                 }
                 _ => {
                     replica.clients.return_reads(reads);
@@ -116,11 +116,11 @@ impl Reads {
         self.rounds.drop_group(group, &mut self.resolved);
         self.resolved.retain(|resolved| resolved.group != group);
         self.waiting.remove(&group);
-        let mut reads: Vec<WaitingRead> = self.asked.remove(&group).unwrap_or_default().into_iter().map(|(_, read)| read).collect();
+        let mut reads: Vec<Waiting> = self.asked.remove(&group).unwrap_or_default().into_iter().map(|(_, read)| read).collect();
         if let Some(replica) = replicas.get_mut(&group) {
             reads.extend(replica.clients.take_reads());
         }
-        route_reads(group, reads, turn);
+        reads.into_iter().for_each(|read| read.route(group, turn));
     }
 
     pub(super) fn expire(&mut self, cx: &Context, turn: &mut Turn) {

@@ -1,13 +1,15 @@
 //! One member of a Raft group: the Raft state, the clients that wait for it, and the position of its state machine.
 
-use super::clients::{Clients, WaitingRead};
+use super::clients::{Clients, Waiting};
 use super::expiry::Expiry;
 use super::lag::Freshness;
+use super::lock_queue::LockQueue;
+use super::locks::Locks;
 use super::scan::ScanParts;
 use super::scrub::Scrub;
 use super::snapshot_receiver::{Incoming, Install};
 use crate::control::HeldReplica;
-use crate::effect::ReadJob;
+use crate::state_machine::ReplicaState;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Group, RaftRole};
 use flotilla_storage::store::layout::Filing;
@@ -81,11 +83,14 @@ pub(super) struct Replica {
     pub(super) key: ReplicaKey,
     pub(super) group: Group,
     pub(super) clients: Clients,
+    pub(super) locks: Locks,
+    pub(super) lock_queue: LockQueue,
     /// Where its current rows are.
     pub(super) filing: Filing,
     /// The next generation of rows that a snapshot may fill.
     pub(super) next_generation: u32,
     pub(super) applied: LogIndex,
+    pub(super) applied_term: Term,
     /// Entries that the apply thread has not finished: the last index and the bytes of each run.
     pub(super) applying: VecDeque<(LogIndex, usize)>,
     /// Keys in the state machine, and the bytes of these and their values.
@@ -139,7 +144,10 @@ impl Replica {
             applied: group.applied(),
             key,
             group,
+            applied_term: Term(0),
             clients: Clients::default(),
+            locks: Locks::default(),
+            lock_queue: LockQueue::default(),
             filing: Filing { under: key, generation: 1 },
             next_generation: 2,
             applying: VecDeque::new(),
@@ -167,6 +175,14 @@ impl Replica {
             diverged: false,
             is_read_only: false,
         }
+    }
+
+    /// Continues with a state from the store or from a snapshot.
+    pub(super) fn load(&mut self, state: &ReplicaState, now: Instant) {
+        (self.applied, self.applied_term) = state.applied;
+        (self.keys, self.bytes, self.expiry.clock) = (state.keys, state.bytes, state.clock);
+        self.locks = Locks::default();
+        state.transactions.iter().for_each(|(id, open)| self.locks.update(id, Some(open), None, now));
     }
 
     /// Whether it has data. A new replica waits for its first snapshot.
@@ -215,23 +231,17 @@ impl Replica {
     }
 
     /// Runs a confirmed read as soon as `index` is applied.
-    pub(super) fn read_at(&mut self, index: LogIndex, read: WaitingRead, scans: &mut ScanParts, turn: &mut Turn) {
+    pub(super) fn read_at(&mut self, index: LogIndex, read: Waiting, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
         if self.applied < index {
             return self.clients.add_confirmed_read(index, read);
         }
-        match read {
-            WaitingRead::Key { waiter, key } => {
-                turn.stats.reads += 1;
-                turn.effects.reads.push(ReadJob { to: waiter.to, replica: self.key, filing: self.filing, key, lag_ms: None });
-            }
-            WaitingRead::Scan { part, .. } => scans.note_ready(part, self),
-        }
+        self.admit(read, scans, cx, turn);
     }
 
     /// Runs the confirmed reads that waited for the entries that are applied now.
-    pub(super) fn run_reads(&mut self, scans: &mut ScanParts, turn: &mut Turn) {
+    pub(super) fn run_reads(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
         while let Some(read) = self.clients.next_confirmed_read(self.applied) {
-            self.read_at(self.applied, read, scans, turn);
+            self.admit(read, scans, cx, turn);
         }
     }
 

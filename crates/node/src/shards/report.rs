@@ -24,6 +24,10 @@ pub struct GroupView {
     /// Where its current rows are.
     pub filing: Filing,
     pub membership: Membership,
+    /// Transactions with locks.
+    pub prepared: usize,
+    /// Committed transactions whose rows are not deleted yet.
+    pub committed: usize,
 }
 
 impl Shards {
@@ -38,6 +42,8 @@ impl Shards {
             applied: replica.applied,
             commit: replica.group.commit(),
             filing: replica.filing,
+            prepared: replica.locks.holder_count(),
+            committed: replica.locks.committed_count(),
             membership: replica.group.membership().clone(),
         })
     }
@@ -119,6 +125,7 @@ impl Shards {
         stats.damaged = self.damaged.keys().count() as u64;
         (stats.leaders, stats.leaderless, stats.term_max, stats.unapplied_entries) = (0, 0, 0, 0);
         (stats.unapplied_entries_max, stats.entry_bytes, stats.keys, stats.key_bytes) = (0, 0, 0, 0);
+        (stats.prepared_transactions, stats.lock_waiters) = (0, 0);
         for replica in self.replicas.values() {
             let LogIndex(commit) = replica.group.commit();
             let lag = commit.saturating_sub(replica.applied.0);
@@ -128,6 +135,8 @@ impl Shards {
             stats.unapplied_entries += lag;
             stats.unapplied_entries_max = stats.unapplied_entries_max.max(lag);
             stats.entry_bytes += replica.group.entries_bytes() as u64;
+            stats.prepared_transactions += if replica.is_leader() { replica.locks.holder_count() as u64 } else { 0 };
+            stats.lock_waiters += replica.lock_queue.len() as u64;
             stats.keys += replica.keys;
             stats.key_bytes += replica.bytes;
         }

@@ -1,11 +1,12 @@
 //! Accepts clients' requests for the replicas on this node.
 
 use super::Shards;
-use super::clients::WaitingRead;
+use super::clients::Waiting;
 use super::lag::lag_ms;
 use super::replica::Load;
 use crate::effect::ReadJob;
-use crate::protocol::request::{Failure, FailureReason, Request, needs_room, needs_time};
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
 use flotilla_types::{GroupId, Key, PlantedFault, Timestamp};
 
@@ -47,7 +48,7 @@ impl Shards {
         (leads && self.has_full_disk()).then(|| Failure::not_applied(FailureReason::DiskFull, DISK_FULL))
     }
 
-    /// Serves a read or write of a key.
+    /// Serves a read or a write.
     pub(crate) fn serve(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
         let LocalRequest { group, waiter, request, confirmed_by } = request;
         let refusal = self.refusal_of_write(group, &request, cx);
@@ -56,28 +57,35 @@ impl Shards {
         };
         match request {
             Request::GetStale { key } if replica.may_serve_stale() => {
-                let lag_ms = Some(lag_ms(replica, cx));
-                turn.effects.reads.push(ReadJob { to: waiter.to, replica: replica.key, filing: replica.filing, key, lag_ms });
+                let (lag_ms, clock) = (Some(lag_ms(replica, &key, cx)), replica.expiry.clock);
+                turn.effects.reads.push(ReadJob { to: waiter.to, replica: replica.key, filing: replica.filing, key, clock, lag_ms });
             }
             Request::GetStale { .. } => {
                 turn.refuse(waiter.to, FailureReason::NoQuorum, "the shard's replica on this node is being replaced: try another node");
             }
-            Request::Get { key } => {
-                let read = WaitingRead::Key { waiter, key };
+            Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(key) = &**read => {
+                let cursor = self.cursors.save(group, key.clone(), turn.next_number());
+                turn.answer(waiter.to, Reply::Shard(ShardReply::Cursor(cursor)));
+            }
+            Request::ReadShard(_, ref read) if let ShardRead::LoadCursor(cursor) = **read => {
+                turn.answer(waiter.to, Reply::Shard(ShardReply::Position(self.cursors.load(group, cursor))));
+            }
+            Request::Get { .. } | Request::ReadShard(..) => {
+                let read = Waiting::Request(waiter, request);
                 let is_confirmed = confirmed_by.is_some_and(|(node, term)| {
                     replica.group.term() == term && replica.group.membership().is_quorum(|_, voter| voter == node || voter == cx.me)
                 });
                 if (is_confirmed || cx.config.has_fault(PlantedFault::ReadFromFormerLeader)) && replica.may_serve_reads(cx) {
                     // The forwarding node's voter was in our term after the request began. Together we are a quorum, so no
                     // leadership check is needed.
-                    return replica.read_at(replica.group.commit(), read, &mut self.scans, turn);
+                    return replica.read_at(replica.group.commit(), read, &mut self.scans, cx, turn);
                 }
                 self.transfers.note_served(cx.now.instant);
                 replica.load.add(1);
                 replica.clients.add_read(read);
                 self.reads.note_waiting(group);
             }
-            Request::Write(mutation) => {
+            Request::Write(_) | Request::Step(..) => {
                 self.transfers.note_served(cx.now.instant);
                 replica.load.add(Load::WRITE);
                 match refusal {
@@ -86,13 +94,13 @@ impl Shards {
                         turn.refuse(waiter.to, reason, detail);
                     }
                     None => {
-                        replica.clients.add_write(waiter, mutation);
+                        replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
                         self.dirty.insert(group);
                     }
                 }
             }
             // No node of this version sends these to a shard.
-            Request::Scan(_) | Request::Join(_) | Request::Admin(_) | Request::ClusterStatus => {
+            Request::Transaction(_) | Request::Scan(_) | Request::Join(_) | Request::Admin(_) | Request::ClusterStatus => {
                 turn.refuse(waiter.to, FailureReason::NotLeader, "a shard does not serve such requests");
             }
         }
@@ -100,7 +108,9 @@ impl Shards {
 
     /// Why a write cannot be accepted now. Large writes are refused earlier, so that they leave space for small ones.
     fn refusal_of_write(&self, group: GroupId, request: &Request, cx: &Context) -> Option<(FailureReason, &'static str)> {
-        let Request::Write(mutation) = request else { return None };
+        if !request.is_write() {
+            return None;
+        }
         let replica = self.replicas.get(&group)?;
         let share = if request.is_large() { 2 } else { 1 };
         if !replica.accepts_writes() {
@@ -108,11 +118,13 @@ impl Shards {
                 "the shard's replicas differ or are damaged and no majority agrees, so writes are refused: see `flotilla cluster status`";
             return Some((FailureReason::Damaged, detail));
         }
-        if needs_time(mutation) && cx.time() == Timestamp(0) {
+        // Steps that end transactions release locks and memory.
+        request.keys().next()?;
+        if request.needs_time() && cx.time() == Timestamp(0) {
             let detail = "this node has just started and does not know the time of a majority yet: try again shortly";
             return Some((FailureReason::NoQuorum, detail));
         }
-        if self.log_is_full || (self.disk_is_low && needs_room(mutation)) {
+        if self.log_is_full || (self.disk_is_low && request.needs_room()) {
             return Some((FailureReason::DiskFull, DISK_FULL));
         }
         let is_behind = self.unapplied_bytes > cx.config.unapplied_bytes_max / share;
@@ -124,6 +136,14 @@ impl Shards {
     pub(super) fn expire_requests(&mut self, cx: &Context, turn: &mut Turn) {
         for replica in self.replicas.values_mut() {
             replica.clients.expire(cx.now.instant, turn);
+            if !replica.clients.has_pending() && !replica.clients.has_proposed() {
+                // Raft may have refused an entry.
+                replica.locks.drop_proposed();
+            }
+            replica.admit_waiting(&mut self.scans, cx, turn);
+            if replica.clients.has_pending() {
+                self.dirty.insert(replica.key.group);
+            }
         }
         self.reads.expire(cx, turn);
         self.scans.expire(cx.now.instant);

@@ -1,14 +1,15 @@
 //! Serves this node's part of a scan: the shards that another node, or this one, expects it to lead.
 //!
-//! Each shard waits for a leadership check and for the apply thread, like a read of a key. Then the rows of all shards are read
-//! at once. The asking node gets the shards that this node cannot serve back, and asks for them elsewhere.
+//! Each shard waits for a leadership check, for the apply thread and for locks, and gets a view of that moment. Then all shards are
+//! read at once. The asking node gets the shards that this node cannot serve back, and asks for them elsewhere.
 
 use super::Replicas;
-use super::clients::WaitingRead;
+use super::clients::Waiting;
 use super::reads::Reads;
 use super::replica::Replica;
+use crate::effect::StoreJob;
 use crate::protocol::scan::{ScanChunk, ScanPart, ScanRequest};
-use crate::state_machine::{ScanJob, Scanned};
+use crate::state_machine::{ScanJob, Scanned, SharedView};
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_storage::store::layout::Filing;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey};
@@ -22,7 +23,7 @@ pub(super) struct ScanParts {
     changed: BTreeSet<u64>,
 }
 
-/// Each shard is in one of three places: waiting, ready or refused.
+/// Each shard is in one place: waiting, ready, with the apply thread, viewed or refused.
 #[derive(Debug)]
 struct Part {
     id: PartId,
@@ -30,6 +31,8 @@ struct Part {
     expires: Instant,
     waiting: BTreeSet<GroupId>,
     ready: Vec<(ReplicaKey, Filing)>,
+    views_missing: usize,
+    viewed: Vec<(ReplicaKey, Filing, SharedView)>,
     refused: Vec<GroupId>,
 }
 
@@ -37,13 +40,22 @@ impl ScanParts {
     pub(super) fn begin(&mut self, part: ScanPartRequest, replicas: &mut Replicas, reads: &mut Reads, cx: &Context, turn: &mut Turn) {
         let ScanPartRequest { id, groups, request, expires } = part;
         let number = turn.next_number();
-        let mut part = Part { id, request, expires, waiting: BTreeSet::new(), ready: Vec::new(), refused: Vec::new() };
+        let mut part = Part {
+            id,
+            request,
+            expires,
+            waiting: BTreeSet::new(),
+            ready: Vec::new(),
+            views_missing: 0,
+            viewed: Vec::new(),
+            refused: Vec::new(),
+        };
         let is_leaving = cx.is_shutting_down && id.0 != cx.me;
         for group in groups {
             match replicas.get_mut(&group).filter(|replica| !is_leaving && replica.may_serve_scans()) {
                 Some(replica) => {
                     if part.waiting.insert(group) {
-                        replica.clients.add_read(WaitingRead::Scan { part: number, expires });
+                        replica.clients.add_read(Waiting::Scan { part: number, range: part.request.range.clone(), expires });
                         reads.note_waiting(group);
                     }
                 }
@@ -64,6 +76,13 @@ impl ScanParts {
         }
     }
 
+    pub(super) fn handle_viewed(&mut self, number: u64, shards: Vec<(ReplicaKey, Filing)>, view: &SharedView) {
+        let Some(part) = self.parts.get_mut(&number) else { return };
+        part.views_missing -= 1;
+        part.viewed.extend(shards.into_iter().map(|(replica, filing)| (replica, filing, view.clone())));
+        self.changed.insert(number);
+    }
+
     /// This node does not lead the group any more.
     pub(super) fn refuse(&mut self, group: GroupId) {
         for (number, part) in &mut self.parts {
@@ -82,12 +101,19 @@ impl ScanParts {
     }
 
     fn read(&mut self, number: u64, turn: &mut Turn) {
-        let Some(part) = self.parts.get_mut(&number).filter(|part| part.waiting.is_empty()) else { return };
-        if part.ready.is_empty() {
+        let Some(part) = self.parts.get_mut(&number) else { return };
+        if !part.ready.is_empty() {
+            part.views_missing += 1;
+            turn.effects.store.push(StoreJob::View { part: number, shards: std::mem::take(&mut part.ready) });
+        }
+        if !part.waiting.is_empty() || part.views_missing > 0 {
+            return;
+        }
+        if part.viewed.is_empty() {
             return self.finish(number, Ok((ScanChunk::default(), Vec::new())), turn);
         }
-        turn.stats.reads += part.ready.len() as u64;
-        turn.effects.scans.push(ScanJob { part: number, shards: std::mem::take(&mut part.ready), request: part.request.clone() });
+        turn.stats.reads += part.viewed.len() as u64;
+        turn.effects.scans.push(ScanJob { part: number, shards: std::mem::take(&mut part.viewed), request: part.request.clone() });
     }
 
     /// The rows of a part were read.

@@ -148,9 +148,7 @@ impl Shards {
                 let Some(Install { record, state, ready }) = replica.install.take() else { return };
                 let index = state.applied.0;
                 replica.filing = Filing { under: key, generation: record.generation };
-                replica.applied = index;
-                replica.keys = state.keys;
-                replica.bytes = state.bytes;
+                replica.load(&state, cx.now.instant);
                 replica.group.on_persisted(ready.number);
                 replica.group.on_applied(index);
                 turn.stats.snapshots_installed += 1;
@@ -161,7 +159,7 @@ impl Shards {
                 }
                 if let Some(replica) = self.replicas.get_mut(&group) {
                     replica.clients.settle_superseded((state.applied.1, index.next()), true, turn);
-                    replica.run_reads(&mut self.scans, turn);
+                    replica.run_reads(&mut self.scans, cx, turn);
                 }
             }
         }

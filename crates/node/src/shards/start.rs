@@ -2,7 +2,7 @@
 
 use super::apply_queue::ApplyQueue;
 use super::damage::{Damaged, Remains};
-use super::log_queue::LogQueue;
+use super::log_queue::{ENTRY_OVERHEAD, LogQueue};
 use super::reads::Reads;
 use super::recovery::Recoveries;
 use super::replica::Replica;
@@ -38,6 +38,7 @@ impl Shards {
             log: LogQueue::default(),
             apply: ApplyQueue::default(),
             scans: ScanParts::default(),
+            cursors: Default::default(),
             scrubs: Scrubs::new(cx.now.instant),
             recoveries: Recoveries::default(),
             damaged: Damaged::default(),
@@ -170,6 +171,9 @@ impl Shards {
             Some((InstallPhase::Installed, install)) => used_generation = used_generation.max(install.generation),
             None => {}
         }
+        // These entries wait for a purge. If they did not count, the log of a node that often restarts would grow without limit.
+        let unpurged = entries.iter().take_while(|entry| entry.index <= state.applied.0);
+        self.applied_bytes += unpurged.map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum::<usize>();
         let config = GroupConfig { replica: key.replica, ..cx.config.group.clone() };
         let restored = Restored { hard_state, membership: state.membership.clone(), applied: state.applied.0, start, entries };
         let group = Group::new(config, restored, self.rng.fork())
@@ -177,8 +181,7 @@ impl Shards {
         let mut replica = Replica::new(key, group, cx.now.instant);
         replica.next_generation = used_generation + 1;
         replica.filing = state.filing(key);
-        replica.keys = state.keys;
-        replica.bytes = state.bytes;
+        replica.load(&state, cx.now.instant);
         self.dirty.insert(key.group);
         self.replicas.insert(replica);
         Ok(())

@@ -91,7 +91,11 @@ impl Shards {
             return self.stop_replica(key, reason, turn);
         }
         assert!(index >= replica.applied, "{key} was applied backwards, from {} to {index}", replica.applied);
-        replica.applied = index;
+        let has_new_locks = !applied.transactions.is_empty() || replica.applied_term != term;
+        for (id, open) in &applied.transactions {
+            replica.locks.update(*id, open.as_deref(), replica.freshness.current_at(replica.applied), cx.now.instant);
+        }
+        (replica.applied, replica.applied_term) = (index, term);
         while let Some((_, bytes)) = replica.applying.pop_front_if(|(last, _)| *last <= index) {
             self.unapplied_bytes -= bytes;
             self.applied_bytes += bytes;
@@ -104,6 +108,9 @@ impl Shards {
             replica.clients.handle_results(index, term, results, turn);
         }
         replica.clients.settle_superseded((term, index.next()), false, turn);
+        if has_new_locks {
+            replica.admit_waiting(&mut self.scans, cx, turn);
+        }
         if replica.has_work() {
             self.dirty.insert(group);
         }
@@ -121,7 +128,7 @@ impl Shards {
             self.handle_scrub_mark(key, mark, cx, turn);
         }
         if let Some(replica) = self.replicas.get_mut(&group) {
-            replica.run_reads(&mut self.scans, turn);
+            replica.run_reads(&mut self.scans, cx, turn);
         }
         self.leave_if_removed(group, cx, turn);
     }

@@ -5,32 +5,35 @@
 //! mutations of the same job through an overlay, because the batch is not in the store yet.
 //!
 //! There are three kinds of failure:
-//! - A mutation without effect has a [`MutationResult`].
+//! - A mutation without effect has a result that says so.
 //! - An unknown entry or a damaged row stops one replica before that entry ([`StopReason`]).
 //! - A store error stops the applier, because its memory is ahead of the store ([`ApplyError`]).
 
-use super::entry::Mutations;
+use super::draft::Creations;
 use super::expiry::ExpirySweep;
-use super::idempotency::{IdempotencyTable, fingerprint};
+use super::idempotency::IdempotencyTable;
+use super::open_transactions::TransactionChange;
 use super::rows::RowWriter;
 use super::scrub::{self, Scrub, ScrubMark};
 use super::snapshot::Incoming;
 use super::state::{CHECKPOINT_EVERY, ReplicaState};
-use super::write::Overlaid;
-use crate::control::{ControlAnswer, ControlCommand, ControlState};
+use super::work::Work;
+use crate::control::{ControlAnswer, ControlState};
+use crate::protocol::request::Reply;
+use crate::protocol::transaction::{Part, ShardReply};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::wire::DecodeError;
-use flotilla_types::{
-    Change, Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, MutationResult, ReplicaKey, Term, Timestamp, Version,
-};
+use flotilla_types::{Entry, EntryKind, GroupId, LogIndex, Membership, ReplicaKey, Term, Timestamp, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Versions stay below this, so that JSON parsers read them exactly.
 const VERSION_END: u64 = 1 << 53;
+/// A larger batch is written before the next entry. Small entries can rewrite large values.
+const BATCH_BYTES_MAX: u64 = 128 << 20;
 
 /// Entries that become one store batch.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +70,8 @@ pub struct GroupApplied {
     /// The last applied entry.
     pub applied: (LogIndex, Term),
     /// The results of each entry, in the order of its mutations, if they were requested.
-    pub answers: Vec<(LogIndex, Term, Vec<MutationResult>)>,
+    pub answers: Vec<(LogIndex, Term, Vec<Reply>)>,
+    pub transactions: Vec<TransactionChange>,
     /// The control state, if this job changed it.
     pub control: Option<Arc<ControlState>>,
     /// The results of control commands, if they were requested.
@@ -128,12 +132,13 @@ pub struct StateMachineFaults {
     pub snapshot_switched_before_durable: bool,
     /// Mutations are applied even if their condition fails.
     pub conditions_ignored: bool,
-    /// Snapshots do not contain the results of idempotent requests.
-    pub table_not_in_snapshot: bool,
     /// A put keeps the deadline of the previous value.
     pub put_keeps_deadline: bool,
     /// A delete whose condition fails deletes the key anyway.
     pub refused_delete_deletes: bool,
+    pub late_prepare: bool,
+    pub key_expires_while_locked: bool,
+    pub retry_ignores_record: bool,
 }
 
 /// Applies entries to the store. Has the state of every replica on this node.
@@ -153,7 +158,7 @@ pub struct Applier<S: StateStore> {
     pub(super) failed: bool,
     damaged: Vec<(ReplicaKey, String)>,
     pub(super) writer: RowWriter,
-    overlay: BTreeMap<Key, Overlaid>,
+    written_bytes: u64,
     row_key: Vec<u8>,
     pub(super) faults: StateMachineFaults,
 }
@@ -167,6 +172,7 @@ pub(super) struct Live {
     /// Cached rows. If the replica stopped, the table may be ahead of the store, but then nothing reads it.
     pub(super) idempotency: IdempotencyTable,
     pub(super) expiry: ExpirySweep,
+    pub(super) creations: Creations,
 }
 
 /// The parts of the state that an entry may change. They are restored if the entry cannot be applied.
@@ -197,7 +203,14 @@ impl From<StoreError> for EntryError {
 impl Live {
     pub(super) fn new(replica: ReplicaKey, state: ReplicaState, idempotency: IdempotencyTable) -> Live {
         let Filing { under, generation } = state.filing(replica);
-        Live { prefix: layout::data_prefix(under, generation), state, stopped: None, idempotency, expiry: ExpirySweep::default() }
+        Live {
+            prefix: layout::data_prefix(under, generation),
+            creations: Creations::new(state.applied.0),
+            state,
+            stopped: None,
+            idempotency,
+            expiry: ExpirySweep::default(),
+        }
     }
 }
 
@@ -225,7 +238,7 @@ impl<S: StateStore> Applier<S> {
             failed: false,
             damaged,
             writer: RowWriter::default(),
-            overlay: BTreeMap::new(),
+            written_bytes: 0,
             row_key: Vec::new(),
             faults,
         };
@@ -258,8 +271,9 @@ impl<S: StateStore> Applier<S> {
     fn apply_unchecked(&mut self, job: ApplyJob) -> Result<Vec<GroupApplied>, ApplyError> {
         let mut results = Vec::with_capacity(job.groups.len());
         let mut seen_twice = false;
+        self.written_bytes = 0;
         for group in job.groups {
-            let result = self.apply_group(group, &mut seen_twice)?;
+            let result = self.apply_group(group, BATCH_BYTES_MAX, &mut seen_twice)?;
             if !self.faults.applied_index_apart {
                 self.put_state(result.replica);
             }
@@ -274,6 +288,18 @@ impl<S: StateStore> Applier<S> {
         }
         self.store.write(std::mem::take(&mut self.writer.batch))?;
         Ok(results)
+    }
+
+    /// Reads several keys between two jobs. `None` if the replica has stopped or left.
+    pub fn read_part(
+        &mut self,
+        replica: ReplicaKey,
+        part: &Part,
+        known: Option<u128>,
+        now: Timestamp,
+    ) -> Option<Result<ShardReply, StoreError>> {
+        let live = self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
+        Some(Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults).read_part(live, part, known, now))
     }
 
     /// Written directly after the rows of its group, because a scrub mark may end the batch.
@@ -293,12 +319,18 @@ impl<S: StateStore> Applier<S> {
         if self.failed { Err(ApplyError::FailedBefore) } else { Ok(()) }
     }
 
-    pub(super) fn apply_group(&mut self, group: GroupApply, seen_twice: &mut bool) -> Result<GroupApplied, ApplyError> {
+    pub(super) fn apply_group(
+        &mut self,
+        group: GroupApply,
+        batch_bytes_max: u64,
+        seen_twice: &mut bool,
+    ) -> Result<GroupApplied, ApplyError> {
         let replica = group.replica;
         let mut result = GroupApplied {
             replica,
             applied: (LogIndex(0), Term(0)),
             answers: Vec::new(),
+            transactions: Vec::new(),
             control: None,
             control_answers: Vec::new(),
             checkpoint: None,
@@ -313,18 +345,9 @@ impl<S: StateStore> Applier<S> {
             result.stopped = Some(StopReason::NoState);
             return Ok(result);
         };
-        self.overlay.clear();
+
         let mut memberships = group.memberships.into_iter();
-        let mut work = Work {
-            store: &self.store,
-            writer: &mut self.writer,
-            overlay: &mut self.overlay,
-            row_key: &mut self.row_key,
-            faults: self.faults,
-            seen_twice: false,
-            has_recorded: false,
-            has_swept: false,
-        };
+        let mut work = Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut self.written_bytes, self.faults);
         for entry in group.entries {
             let applied = live.state.applied.0;
             if live.stopped.is_some() || entry.index <= applied {
@@ -377,15 +400,20 @@ impl<S: StateStore> Applier<S> {
                 live.state.checkpoint = Some((index, live.state.hash));
                 result.checkpoint = live.state.checkpoint;
             }
-            if is_mark {
-                // Write everything up to this entry and nothing after it, so that the view is at this index.
+            if is_mark || *work.written_bytes > batch_bytes_max {
+                // Write everything up to this entry and nothing after it, so that the view of a scrub is at this index.
                 work.writer.put_own(&layout::state_key(replica), |out| live.state.encode_into(out));
                 work.writer.batch.keep_last_of_each_key();
                 self.store.write(std::mem::take(&mut work.writer.batch))?;
+                work.overlay.clear();
+                *work.written_bytes = 0;
+            }
+            if is_mark {
                 result.scrub = Some(scrub::open(&mut self.scrubs, self.store.view()?, replica, &live.state));
             }
         }
         *seen_twice |= work.seen_twice;
+        result.transactions = work.transactions;
         result.applied = live.state.applied;
         result.keys = live.state.keys;
         result.bytes = live.state.bytes;
@@ -415,85 +443,8 @@ impl Live {
         self.state = ReplicaState { version, clock, hash, keys, bytes, ..self.state.clone() };
     }
 
-    pub(super) fn next_version(&mut self) -> Version {
-        self.state.version.0 += 1;
+    pub(super) fn reserve_versions(&mut self, count: usize) {
+        self.state.version.0 += count as u64;
         assert!(self.state.version.0 < VERSION_END, "the shard has used all versions below 2^53");
-        self.state.version
-    }
-}
-
-/// The parts of the applier that apply the entries of one group.
-pub(super) struct Work<'a, S> {
-    pub(super) store: &'a S,
-    pub(super) writer: &'a mut RowWriter,
-    pub(super) overlay: &'a mut BTreeMap<Key, Overlaid>,
-    pub(super) row_key: &'a mut Vec<u8>,
-    pub(super) faults: StateMachineFaults,
-    /// Whether a key was written twice, so that the batch may contain a row twice.
-    pub(super) seen_twice: bool,
-    /// Whether the result of an idempotent request was stored.
-    pub(super) has_recorded: bool,
-    /// Whether an old result was deleted.
-    pub(super) has_swept: bool,
-}
-
-impl<S: StateStore> Work<'_, S> {
-    fn apply_command(&mut self, live: &mut Live, index: LogIndex, data: Bytes) -> Result<ControlAnswer, EntryError> {
-        let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
-        let command = ControlCommand::decode(data).map_err(stop)?;
-        let Some(control) = &mut live.state.control else {
-            return Err(EntryError::Stop(StopReason::NoControlState(index)));
-        };
-        let applied = Arc::make_mut(control).apply(&command);
-        for row in &applied.rows {
-            let value = control.encode_row(*row).expect("a row that a command changed exists");
-            live.state.hash = self.writer.put_control(&live.prefix, &row.encode(), &value, live.state.hash);
-            // Several commands of a job may change the same row.
-            self.seen_twice = true;
-        }
-        Ok(applied.answer)
-    }
-
-    fn apply_mutations(
-        &mut self,
-        live: &mut Live,
-        index: LogIndex,
-        data: Bytes,
-        answers_wanted: bool,
-    ) -> Result<Vec<MutationResult>, EntryError> {
-        let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
-        let mut mutations = Mutations::decode(data).map_err(stop)?;
-        live.state.clock = live.state.clock.max(mutations.clock());
-        self.sweep_records(live);
-        let mut answers = Vec::new();
-        while let Some(mutation) = mutations.next_mutation().map_err(stop)? {
-            let answer = self.apply_mutation(live, mutation)?;
-            if answers_wanted {
-                answers.push(answer);
-            }
-        }
-        Ok(answers)
-    }
-
-    /// Applies a mutation with a request id only once.
-    fn apply_mutation(&mut self, live: &mut Live, mut mutation: Mutation) -> Result<MutationResult, EntryError> {
-        let Some(id) = mutation.request_id.take() else { return self.apply_change(live, mutation) };
-        let fingerprint = fingerprint(&mutation);
-        if let Some(first) = Self::first_result(live, id, fingerprint) {
-            return Ok(first);
-        }
-        let result = self.apply_change(live, mutation)?;
-        self.record(live, id, fingerprint, result);
-        Ok(result)
-    }
-
-    fn apply_change(&mut self, live: &mut Live, mutation: Mutation) -> Result<MutationResult, EntryError> {
-        let Mutation { key, change, condition, .. } = mutation;
-        match change {
-            Change::Put { value, ttl } => self.put(live, key, &value, ttl, &condition),
-            Change::Delete => self.delete(live, key, &condition),
-            Change::Increment { by } => self.increment(live, key, by, &condition),
-            Change::Expire => self.expire(live, key),
-        }
     }
 }

@@ -205,7 +205,8 @@ impl Generation {
                 self.deadlines = self.deadlines.wrapping_sub(xxh3_64(&expiry::index_row(deadline, &key, value_bytes)));
             }
             Some(RowKind::Idempotency) => idempotency::verify_row(relative_key, value).map_err(text)?,
-            Some(RowKind::Intent | RowKind::History) | None => return Err(wrong("has an unknown kind")),
+            Some(RowKind::Transaction) => _ = layout::verify(relative_key, value).map_err(text)?,
+            Some(RowKind::History) | None => return Err(wrong("has an unknown kind")),
         }
         Ok(None)
     }

@@ -1,9 +1,11 @@
-//! The data of a shard's log entry: the leader's clock and a batch of mutations (docs/formats.md, "Entries and mutations").
+//! The data of a shard's log entry: the leader's clock and a batch of mutations and steps of transactions (docs/formats.md,
+//! "Entries and mutations").
 //!
 //! A replica stops at an unknown mutation. If it skipped the mutation, it would differ from the others.
 
+use crate::protocol::transaction::Step;
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_types::wire::{DecodeError, Reader};
+use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{Mutation, Timestamp};
 
 /// The most mutations in one entry.
@@ -13,12 +15,21 @@ pub const ENTRY_BYTES_MAX: usize = 16 << 20;
 
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 9;
+/// Begins a step. No mutation begins with it.
+const STEP: u8 = 7;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Item {
+    Mutation(Mutation),
+    Step(Box<Step>),
+}
 
 /// Encodes the mutations of one entry.
 #[derive(Debug, Default)]
 pub struct MutationBatch {
     bytes: BytesMut,
     count: usize,
+    rewrites: bool,
 }
 
 /// Decodes the mutations of one entry.
@@ -31,13 +42,24 @@ pub struct Mutations {
 impl MutationBatch {
     /// Appends a mutation. Returns false if the entry has no room for it; an empty entry takes any mutation.
     pub fn push(&mut self, mutation: &Mutation) -> bool {
-        let bytes = mutation.encoded_bytes();
-        if self.count > 0 && (self.count >= ENTRY_KEYS_MAX || self.bytes.len() + bytes > ENTRY_BYTES_MAX) {
+        self.add(mutation.encoded_bytes(), mutation.rewrites_value(), |out| mutation.encode(out))
+    }
+
+    /// Like [`MutationBatch::push`].
+    pub fn push_step(&mut self, step: &Step) -> bool {
+        let rewrites = step.transaction().is_none_or(|transaction| transaction.mutations().any(Mutation::rewrites_value));
+        self.add(step.bytes(), rewrites, |out| out.write_value(&(STEP, step)))
+    }
+
+    /// The rows of an entry must fit into memory together, so it has at most one item that may rewrite large values.
+    fn add(&mut self, bytes: usize, rewrites: bool, encode: impl FnOnce(&mut BytesMut)) -> bool {
+        if self.count > 0 && (self.count >= ENTRY_KEYS_MAX || self.bytes.len() + bytes > ENTRY_BYTES_MAX || (rewrites && self.rewrites)) {
             return false;
         }
         self.begin(bytes);
-        mutation.encode(&mut self.bytes);
+        encode(&mut self.bytes);
         self.count += 1;
+        self.rewrites |= rewrites;
         true
     }
 
@@ -45,7 +67,7 @@ impl MutationBatch {
     pub fn finish(&mut self, clock: Timestamp) -> Bytes {
         self.begin(0);
         self.bytes[1..HEADER_BYTES].copy_from_slice(&clock.0.to_le_bytes());
-        self.count = 0;
+        (self.count, self.rewrites) = (0, false);
         self.bytes.split().freeze()
     }
 
@@ -74,9 +96,16 @@ impl Mutations {
         self.clock
     }
 
-    /// Returns `None` after the last mutation. Fails if a newer version wrote the mutation.
-    pub fn next_mutation(&mut self) -> Result<Option<Mutation>, DecodeError> {
-        if self.reader.remaining() == 0 { Ok(None) } else { Mutation::decode(&mut self.reader).map(Some) }
+    /// Returns `None` after the last item. Fails if a newer version wrote the item.
+    pub fn next_item(&mut self) -> Result<Option<Item>, DecodeError> {
+        if self.reader.remaining() == 0 {
+            return Ok(None);
+        }
+        Ok(Some(if self.reader.skip_if(STEP) {
+            Item::Step(self.reader.value("step")?)
+        } else {
+            Item::Mutation(Mutation::decode(&mut self.reader)?)
+        }))
     }
 }
 
@@ -89,7 +118,7 @@ mod tests {
     fn read(data: Bytes) -> Result<(Timestamp, Vec<Mutation>), DecodeError> {
         let mut mutations = Mutations::decode(data)?;
         let mut all = Vec::new();
-        while let Some(mutation) = mutations.next_mutation()? {
+        while let Some(Item::Mutation(mutation)) = mutations.next_item()? {
             all.push(mutation);
         }
         Ok((mutations.clock(), all))

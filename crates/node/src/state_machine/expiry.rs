@@ -7,9 +7,9 @@
 //! [`Applier::find_expired`] continues where the last call stopped. Otherwise it would scan the tombstones of deleted index
 //! rows again. This position is not stored: after a restart, the search starts at the beginning.
 
-use super::apply::{Applier, ApplyError, Live, StopReason, Work};
-use super::generation::decode_state;
+use super::apply::{Applier, ApplyError, Live, StopReason};
 use super::rows::KeyHead;
+use super::work::Work;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{Key, ReplicaKey, Timestamp};
@@ -47,18 +47,6 @@ impl KeyHead {
     pub(super) fn is_expired(&self, clock: Timestamp) -> bool {
         self.deadline.is_some_and(|deadline| deadline <= clock)
     }
-}
-
-/// Whether a key has expired at the shard's clock in this view.
-pub(super) fn is_expired<V: StoreView>(view: &V, replica: ReplicaKey, head: &KeyHead) -> Result<bool, StoreError> {
-    if head.deadline.is_none() {
-        return Ok(false);
-    }
-    // Without a state row, the replica was removed, and the caller notices that.
-    let key = layout::state_key(replica);
-    let Some(row) = view.get(&key)? else { return Ok(true) };
-    let state = decode_state(&key, &row).map_err(StoreError::Damaged)?;
-    Ok(head.is_expired(state.clock))
 }
 
 /// The relative key of an index row, without its kind.
@@ -103,6 +91,7 @@ impl<S: StateStore> Applier<S> {
         let Some(live) = self.replicas.get_mut(&replica).filter(|live| live.stopped.is_none()) else {
             return Ok(Ok(ExpiredKeys::default()));
         };
+        let ignores_locks = self.faults.key_expires_while_locked;
         let next = match live.go_through_index(&self.store, clock) {
             Ok(next) => next,
             Err(StoreError::Damaged(detail)) => {
@@ -114,15 +103,18 @@ impl<S: StateStore> Applier<S> {
                 return Err(error.into());
             }
         };
-        let keys = live.expiry.found.iter().map(|(_, key)| key.clone()).collect();
+        let free = live.expiry.found.iter().filter(|(_, key)| ignores_locks || !live.state.transactions.is_locked(key));
+        let keys: Vec<Key> = free.take(FOUND_MAX).map(|(_, key)| key.clone()).collect();
+        // Locked keys stay due.
+        let next = live.expiry.found.first().filter(|_| keys.is_empty()).map(|(deadline, _)| *deadline).or(next);
         Ok(Ok(ExpiredKeys { keys, next }))
     }
 }
 
 impl Live {
-    /// Searches for more keys if all found ones are deleted. Returns the earliest deadline after them.
+    /// Searches for more keys if all found ones are deleted or locked. Returns the earliest deadline after them.
     fn go_through_index<S: StateStore>(&mut self, store: &S, clock: Timestamp) -> Result<Option<Timestamp>, StoreError> {
-        if let Some((deadline, _)) = self.expiry.found.first() {
+        if let Some((deadline, _)) = self.expiry.found.iter().find(|(_, key)| !self.state.transactions.is_locked(key)) {
             return Ok(Some(*deadline));
         }
         let clock = clock.max(self.state.clock);
@@ -132,10 +124,10 @@ impl Live {
         if let Some((deadline, key)) = &self.expiry.from {
             from.extend_from_slice(&index_rest(*deadline, key));
         }
-        let (found, mut bytes, mut behind) = (&mut self.expiry.found, 0, None);
+        let (locked, found, mut bytes, mut behind) = (self.expiry.found.len(), &mut self.expiry.found, 0, None);
         store.view()?.try_scan(&from, &end, &mut |key, value| {
             let (place, value_bytes) = read_row(&key[GENERATION_PREFIX_BYTES..], value)?;
-            if place.0 > clock || found.len() >= FOUND_MAX || bytes >= FOUND_BYTES_MAX {
+            if place.0 > clock || found.len() >= locked + FOUND_MAX || bytes >= FOUND_BYTES_MAX {
                 behind = Some(place);
                 return Ok(ControlFlow::Break(()));
             }
@@ -144,7 +136,7 @@ impl Live {
             Ok(ControlFlow::Continue(()))
         })?;
         let next = behind.as_ref().map(|(deadline, _)| *deadline);
-        self.expiry.from = behind.or_else(|| self.expiry.found.last().cloned()).or(self.expiry.from.take());
+        self.expiry.from = behind.or_else(|| self.expiry.found.last().cloned().max(self.expiry.from.take()));
         Ok(next)
     }
 }

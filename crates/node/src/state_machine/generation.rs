@@ -5,6 +5,7 @@
 
 use super::apply::{Applier, ApplyError, Live};
 use super::idempotency::IdempotencyTable;
+use super::open_transactions::OpenTransactions;
 use super::rows::RowWriter;
 use super::snapshot::{ChunkError, Incoming};
 use super::state::ReplicaState;
@@ -84,19 +85,13 @@ pub(super) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError>
             return Err(StoreError::Damaged(format!("generation {} of {replica} is both current and dead", state.generation)));
         }
     }
-    let all: Vec<(ReplicaKey, Filing)> = found.replicas.iter().map(|(replica, state)| (*replica, state.filing(*replica))).collect();
-    for (replica, Filing { under, generation }) in all {
-        let read = match replica.group {
-            GroupId::CONTROL => read_control(&view, under, generation)
-                .map(|control| found.replicas.get_mut(&replica).expect("just listed").control = control),
-            _ => IdempotencyTable::read(&view, under, generation).map(|table| drop(found.idempotency.insert(replica, table))),
-        };
-        match read {
-            Ok(()) => {}
-            Err(StoreError::Damaged(detail)) => {
-                found.replicas.remove(&replica);
-                found.damaged.push((replica, detail));
+    for (replica, mut state) in std::mem::take(&mut found.replicas) {
+        match read_tables(&view, replica, &mut state) {
+            Ok(idempotency) => {
+                found.idempotency.insert(replica, idempotency);
+                found.replicas.insert(replica, state);
             }
+            Err(StoreError::Damaged(detail)) => found.damaged.push((replica, detail)),
             Err(error) => return Err(error),
         }
     }
@@ -109,13 +104,18 @@ pub(super) fn read_replica<S: StateStore>(store: &S, replica: ReplicaKey) -> Res
     let key = layout::state_key(replica);
     let value = view.get(&key)?.ok_or_else(|| StoreError::Damaged(format!("{replica} has no state row")))?;
     let mut state = decode_state(&key, &value).map_err(StoreError::Damaged)?;
-    let Filing { under, generation } = state.filing(replica);
-    let mut idempotency = IdempotencyTable::default();
-    match replica.group {
-        GroupId::CONTROL => state.control = read_control(&view, under, generation)?,
-        _ => idempotency = IdempotencyTable::read(&view, under, generation)?,
-    }
+    let idempotency = read_tables(&view, replica, &mut state)?;
     Ok(Live::new(replica, state, idempotency))
+}
+
+/// Reads the rows that a replica keeps in memory.
+fn read_tables<V: StoreView>(view: &V, replica: ReplicaKey, state: &mut ReplicaState) -> Result<IdempotencyTable, StoreError> {
+    let Filing { under, generation } = state.filing(replica);
+    match replica.group {
+        GroupId::CONTROL => state.control = read_control(view, under, generation)?,
+        _ => state.transactions = OpenTransactions::read(view, under, generation)?,
+    }
+    IdempotencyTable::read(view, under, generation)
 }
 
 pub(super) fn decode_state(key: &[u8], value: &[u8]) -> Result<ReplicaState, String> {
@@ -266,12 +266,8 @@ impl<S: StateStore> Applier<S> {
             return Err(refused(ChunkError::DiskFull));
         }
         let generation_highest = live.state.generation_highest;
-        let view = self.store.view()?;
-        let (control, idempotency) = match replica.group {
-            GroupId::CONTROL => (read_control(&view, replica, generation)?, IdempotencyTable::default()),
-            _ => (None, IdempotencyTable::read(&view, replica, generation)?),
-        };
-        let state = ReplicaState { generation, generation_highest, filed_under: None, control, ..state };
+        let mut state = ReplicaState { generation, generation_highest, filed_under: None, ..state };
+        let idempotency = read_tables(&self.store.view()?, replica, &mut state)?;
         let mut writer = RowWriter::default();
         writer.put_own(&layout::state_key(replica), |out| state.encode_into(out));
         writer.batch.delete(Bytes::copy_from_slice(&layout::dead_key(replica, generation)));

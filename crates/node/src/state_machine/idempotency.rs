@@ -7,13 +7,15 @@
 //! A result is kept for at least [`RETENTION_MS`] of the shard's clock. Each later entry deletes a limited number of old
 //! results. A full table refuses new ids: if it dropped a result early, a repeated request would be applied twice.
 
-use super::apply::{Live, Work};
+use super::apply::Live;
 use super::rows::RowWriter;
+use super::work::Work;
+use crate::protocol::request::Reply;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::wire::{DecodeError, Reader};
-use flotilla_types::{Mutation, MutationResult, ReplicaKey, RequestId, Timestamp, WriteRefusal};
+use flotilla_types::{Mutation, MutationResult, ReplicaKey, RequestId, Timestamp, TransactionResult, WriteRefusal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_128;
@@ -22,6 +24,12 @@ use xxhash_rust::xxh3::xxh3_128;
 pub const RETENTION_MS: u64 = 15 * 60 * 1000;
 /// The most results per shard. They take about 5 MiB of memory per replica, and 3 MiB in the store.
 pub const RECORDS_MAX: usize = 1 << 15;
+/// The most bytes in the results of one transaction in one shard.
+pub(super) const RESULT_BYTES_MAX: usize = 64 << 10;
+/// The table is full when the results of transactions have this many bytes. Those that are already prepared still add theirs.
+const TABLE_BYTES_MAX: usize = 8 << 20;
+/// Begins the result of a transaction. No result of a mutation begins with it.
+const TRANSACTION: u8 = 0;
 /// The most results deleted before an entry is applied. One entry can add as many.
 const SWEPT_PER_ENTRY: usize = super::entry::ENTRY_KEYS_MAX;
 
@@ -30,13 +38,43 @@ const SWEPT_PER_ENTRY: usize = super::entry::ENTRY_KEYS_MAX;
 pub(super) struct IdempotencyTable {
     records: BTreeMap<RequestId, Record>,
     order: BTreeSet<(Timestamp, RequestId)>,
+    bytes: usize,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Record {
-    /// A hash of the mutation without its id.
+    /// A hash of the request.
     fingerprint: u128,
-    answer: MutationResult,
+    answer: Recorded,
+}
+
+#[derive(Debug)]
+pub(super) enum Recorded {
+    Mutation(MutationResult),
+    /// Encoded, so that its values keep no larger buffers alive.
+    Transaction(Box<[u8]>),
+}
+
+impl Recorded {
+    pub(super) fn of_transaction(result: &TransactionResult) -> Recorded {
+        Recorded::Transaction(borsh::to_vec(result).expect("lengths are below 4 GiB")[..].into())
+    }
+
+    fn bytes(&self) -> usize {
+        if let Recorded::Transaction(bytes) = self { bytes.len() } else { 0 }
+    }
+}
+
+impl Live {
+    /// The first reply to the same request, or a refusal; `None` if the request may run.
+    pub(super) fn first_reply(&self, id: RequestId, fingerprint: u128) -> Option<Reply> {
+        // The same request would have waited for the locks of the prepared one.
+        if self.state.transactions.has_request_id(id) { refused(WriteRefusal::IdReused) } else { self.idempotency.answer(id, fingerprint) }
+    }
+}
+
+fn refused(refusal: WriteRefusal) -> Option<Reply> {
+    Some(Reply::Written(MutationResult::Refused(refusal)))
 }
 
 impl IdempotencyTable {
@@ -52,16 +90,20 @@ impl IdempotencyTable {
     }
 
     fn insert(&mut self, id: RequestId, at: Timestamp, record: Record) {
+        self.bytes += record.answer.bytes();
         self.records.insert(id, record);
         self.order.insert((at, id));
     }
 
-    /// The result of the request; `None` if the id is new and the table has room.
-    fn answer(&self, id: RequestId, fingerprint: u128) -> Option<MutationResult> {
+    /// `None` if the id is new and the table has room.
+    fn answer(&self, id: RequestId, fingerprint: u128) -> Option<Reply> {
         match self.records.get(&id) {
-            Some(record) if record.fingerprint == fingerprint => Some(record.answer),
-            Some(_) => Some(MutationResult::Refused(WriteRefusal::IdReused)),
-            None if self.records.len() >= RECORDS_MAX => Some(MutationResult::Refused(WriteRefusal::TableFull)),
+            Some(record) if record.fingerprint == fingerprint => Some(match &record.answer {
+                Recorded::Mutation(result) => Reply::Written(*result),
+                Recorded::Transaction(bytes) => Reply::Transaction(borsh::from_slice(bytes).expect("it was encoded here")),
+            }),
+            Some(_) => refused(WriteRefusal::IdReused),
+            None if self.records.len() >= RECORDS_MAX || self.bytes >= TABLE_BYTES_MAX => refused(WriteRefusal::TableFull),
             None => None,
         }
     }
@@ -73,7 +115,7 @@ impl IdempotencyTable {
             return None;
         }
         self.order.pop_first();
-        self.records.remove(&id);
+        self.bytes -= self.records.remove(&id).map_or(0, |record| record.answer.bytes());
         Some(id)
     }
 }
@@ -86,12 +128,7 @@ pub(super) fn fingerprint(mutation: &Mutation) -> u128 {
 }
 
 impl<S: StateStore> Work<'_, S> {
-    /// The first result of the same request, or a refusal.
-    pub(super) fn first_result(live: &Live, id: RequestId, fingerprint: u128) -> Option<MutationResult> {
-        live.idempotency.answer(id, fingerprint)
-    }
-
-    pub(super) fn record(&mut self, live: &mut Live, id: RequestId, fingerprint: u128, answer: MutationResult) {
+    pub(super) fn record(&mut self, live: &mut Live, id: RequestId, fingerprint: u128, answer: Recorded) {
         let (at, record) = (live.state.clock, Record { fingerprint, answer });
         live.state.hash = put_row(self.writer, &live.prefix, id, at, &record, live.state.hash);
         live.idempotency.insert(id, at, record);
@@ -124,7 +161,13 @@ fn put_row(
     let mut value = BytesMut::with_capacity(48);
     value.put_u128_le(record.fingerprint);
     value.put_u64_le(at.0);
-    record.answer.encode(&mut value);
+    match &record.answer {
+        Recorded::Mutation(result) => result.encode(&mut value),
+        Recorded::Transaction(bytes) => {
+            value.put_u8(TRANSACTION);
+            value.put_slice(bytes);
+        }
+    }
     writer.put_row(prefix, RowKind::Idempotency, &id.0.to_be_bytes(), (&value, &[]), hash)
 }
 
@@ -144,7 +187,10 @@ fn decode(body: Bytes) -> Result<(Timestamp, Record), DecodeError> {
     let mut reader = Reader::new(body);
     let fingerprint = reader.u128("fingerprint")?;
     let at = Timestamp(reader.u64("time of the request")?);
-    let answer = MutationResult::decode(&mut reader)?;
+    let answer = match reader.skip_if(TRANSACTION) {
+        true => Recorded::of_transaction(&reader.value("result")?),
+        false => Recorded::Mutation(MutationResult::decode(&mut reader)?),
+    };
     reader.finish()?;
     Ok((at, Record { fingerprint, answer }))
 }
@@ -157,7 +203,9 @@ mod tests {
 
     fn filled(count: usize) -> IdempotencyTable {
         let mut table = IdempotencyTable::default();
-        (0..count).for_each(|n| table.insert(RequestId(n as u128), Timestamp(n as u64), Record { fingerprint: 7, answer: DONE }));
+        (0..count).for_each(|n| {
+            table.insert(RequestId(n as u128), Timestamp(n as u64), Record { fingerprint: 7, answer: Recorded::Mutation(DONE) })
+        });
         table
     }
 
@@ -165,9 +213,9 @@ mod tests {
     fn full_table_refuses_new_ids_and_keeps_results() {
         let mut table = filled(RECORDS_MAX);
         let new = RequestId(u128::MAX);
-        assert_eq!(table.answer(new, 7), Some(MutationResult::Refused(WriteRefusal::TableFull)));
-        assert_eq!(table.answer(RequestId(0), 7), Some(DONE));
-        assert_eq!(table.answer(RequestId(0), 8), Some(MutationResult::Refused(WriteRefusal::IdReused)));
+        assert_eq!(table.answer(new, 7), refused(WriteRefusal::TableFull));
+        assert_eq!(table.answer(RequestId(0), 7), Some(Reply::Written(DONE)));
+        assert_eq!(table.answer(RequestId(0), 8), refused(WriteRefusal::IdReused));
         assert_eq!(table.pop_expired(Timestamp(RETENTION_MS - 1)), None);
         assert_eq!(table.pop_expired(Timestamp(RETENTION_MS)), Some(RequestId(0)));
         assert_eq!(table.pop_expired(Timestamp(RETENTION_MS)), None);

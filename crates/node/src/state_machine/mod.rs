@@ -4,12 +4,16 @@
 //! id, and it does not matter which entries are applied in the same batch.
 
 pub mod apply;
+mod change;
 pub mod check;
+mod draft;
 pub mod entry;
 pub mod expiry;
+mod float;
 pub(crate) mod fuzzing;
 pub mod generation;
 mod idempotency;
+pub mod open_transactions;
 pub mod read;
 mod recovery;
 pub mod rows;
@@ -17,17 +21,19 @@ pub mod scan;
 pub mod scrub;
 pub mod snapshot;
 pub mod state;
+mod transaction;
+mod work;
 mod write;
 
 pub use apply::{Applier, ApplyError, ApplyJob, GroupApplied, GroupApply, StateMachineFaults, StopReason};
-pub use entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, MutationBatch, Mutations};
+pub use entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
 pub use expiry::ExpiredKeys;
 pub use generation::InstallError;
 pub use idempotency::{RECORDS_MAX, RETENTION_MS};
 pub use read::ReadError;
 pub(crate) use recovery::REPLICA_MARGIN_BITS;
 pub use recovery::{NextControlState, RecoveryJob, VERSION_MARGIN};
-pub use scan::{ScanJob, Scanned, run_scan};
+pub use scan::{ScanJob, Scanned, SharedView, run_scan};
 pub use scrub::{ScrubMark, ScrubStep};
 pub(crate) use scrub::{is_mark as is_scrub_mark, mark as scrub_mark};
 pub use snapshot::{ChunkError, SnapshotReader};

@@ -5,7 +5,6 @@
 //! The caller passes the current generation. During the read, a snapshot may replace that generation, or the replica may be
 //! removed, and then rows are missing. So a caller that finds no key must check [`is_in_force`].
 
-use super::expiry::is_expired;
 use super::generation::decode_state;
 use super::rows::{KeyHead, chunk_rest};
 use bytes::{Bytes, BytesMut};
@@ -19,31 +18,24 @@ pub enum ReadError {
     Store(#[from] StoreError),
 }
 
-/// `None` if the key does not exist.
+/// `None` if the key does not exist at the stored clock of the shard.
 pub fn get<S: StateStore>(store: &S, replica: ReplicaKey, filing: Filing, key: &Key) -> Result<Option<(Version, Bytes)>, ReadError> {
-    Ok(get_with_head(store, replica, filing, key)?.map(|(head, value)| (head.version, value)))
+    let clock = clock_of(|key| store.get(key), replica, filing.generation)?.unwrap_or_default();
+    Ok(get_at(store, filing, key, clock)?.map(|(head, value)| (head.version, value)))
 }
 
-/// Like [`get`], but with the head of the key row.
-pub fn get_with_head<S: StateStore>(
-    store: &S,
-    replica: ReplicaKey,
-    filing: Filing,
-    key: &Key,
-) -> Result<Option<(KeyHead, Bytes)>, ReadError> {
+/// `None` if the key does not exist, or has expired at `clock`.
+pub fn get_at<S: StateStore>(store: &S, filing: Filing, key: &Key, clock: Timestamp) -> Result<Option<(KeyHead, Bytes)>, ReadError> {
     let row_key = layout::key_row(filing.under, filing.generation, key.as_bytes());
-    match decode(&row_key, store.get(&row_key)?)? {
-        None => return Ok(None),
-        // All other values depend on more rows.
-        Some((head, value)) if head.chunks == 0 && head.deadline.is_none() => return Ok(Some((head, value))),
-        Some(_) => {}
+    let unexpired = |row| decode(&row_key, row).map(|found| found.filter(|(head, _)| !head.is_expired(clock)));
+    let found = unexpired(store.get(&row_key)?)?;
+    if found.as_ref().is_none_or(|(head, _)| head.chunks == 0) {
+        return Ok(found);
     }
     let view = store.view()?;
-    match decode(&row_key, view.get(&row_key)?)? {
-        None => Ok(None),
-        Some((head, _)) if is_expired(&view, replica, &head)? => Ok(None),
-        Some((head, value)) if head.chunks == 0 => Ok(Some((head, value))),
-        Some((head, _)) => Ok(Some((head, read_chunks(&view, filing, key, head)?))),
+    match unexpired(view.get(&row_key)?)? {
+        Some((head, _)) if head.chunks > 0 => Ok(Some((head, read_chunks(&view, filing, key, head)?))),
+        found => Ok(found),
     }
 }
 
@@ -53,7 +45,7 @@ pub fn is_in_force<S: StateStore>(store: &S, replica: ReplicaKey, generation: u3
 }
 
 /// The shard's clock if the generation is current in this view. Then the view contains all of its rows.
-pub(super) fn clock_in_force<V: StoreView>(view: &V, replica: ReplicaKey, generation: u32) -> Result<Option<Timestamp>, StoreError> {
+pub(super) fn clock_in_force(view: &dyn StoreView, replica: ReplicaKey, generation: u32) -> Result<Option<Timestamp>, StoreError> {
     clock_of(|key| view.get(key), replica, generation)
 }
 
@@ -68,22 +60,12 @@ fn clock_of(
     Ok((state.generation == generation).then_some(state.clock))
 }
 
-/// The version of a key and the length of its value; `None` if the key does not exist.
-pub fn head<S: StateStore>(store: &S, replica: ReplicaKey, filing: Filing, key: &Key) -> Result<Option<(Version, u64)>, ReadError> {
-    let row_key = layout::key_row(filing.under, filing.generation, key.as_bytes());
-    let view = store.view()?;
-    match decode(&row_key, view.get(&row_key)?)? {
-        Some((head, _)) if !is_expired(&view, replica, &head)? => Ok(Some((head.version, u64::from(head.value_bytes)))),
-        _ => Ok(None),
-    }
-}
-
 fn decode(row_key: &[u8], row: Option<Bytes>) -> Result<Option<(KeyHead, Bytes)>, StoreError> {
     row.map(|row| KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], row)).transpose()
 }
 
-pub(super) fn read_chunks<V: StoreView>(
-    view: &V,
+pub(super) fn read_chunks(
+    view: &dyn StoreView,
     Filing { under, generation }: Filing,
     key: &Key,
     head: KeyHead,

@@ -64,7 +64,7 @@ impl<S: StateStore> Applier<S> {
             self.writer.batch.truncate(0);
             self.replicas.insert(from, generation::read_replica(&self.store, from)?);
             let tail = GroupApply { replica: from, entries: entries.clone(), memberships: Vec::new(), answers_wanted: false };
-            let applied = self.apply_group(tail, &mut false)?;
+            let applied = self.apply_group(tail, u64::MAX, &mut false)?;
             match applied.stopped {
                 None => break,
                 // No better replica is left. Continue without the entry that needs a damaged row, and without later ones.

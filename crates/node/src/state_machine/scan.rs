@@ -1,4 +1,4 @@
-//! Reads a key range of several shards in order, through one view of the store.
+//! Reads a key range of several shards in order, each through its view of the store.
 //!
 //! It reads a few rows ahead in each shard and merges them. Values in chunks are read only when their key is returned.
 
@@ -8,10 +8,12 @@ use crate::protocol::request::{Failure, FailureReason};
 use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
-use flotilla_storage::store::{StateStore, StoreError, StoreView};
+use flotilla_storage::store::{StoreError, StoreView};
 use flotilla_types::{GroupId, Key, KeyRange, ReplicaKey, Timestamp};
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 /// The fewest rows to read ahead in a shard.
 const READ_AHEAD_ROWS_MIN: usize = 8;
@@ -20,13 +22,23 @@ const READ_AHEAD_BYTES: usize = 256 << 10;
 /// The offset of the key in the store's key of a key row.
 const KEY_AT: usize = GENERATION_PREFIX_BYTES + 1;
 
+/// The rows of a store at one moment.
+#[derive(Clone)]
+pub struct SharedView(pub Arc<dyn StoreView>);
+
+impl fmt::Debug for SharedView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SharedView")
+    }
+}
+
 /// A scan of some shards on this node. All entries that were committed before the request are applied.
 #[derive(Clone, Debug)]
 pub struct ScanJob {
     /// Returned with the result.
     pub part: u64,
-    /// The replicas and their current rows.
-    pub shards: Vec<(ReplicaKey, Filing)>,
+    /// The replicas, and their rows at a moment without locks in the range.
+    pub shards: Vec<(ReplicaKey, Filing, SharedView)>,
     pub request: ScanRequest,
 }
 
@@ -34,27 +46,26 @@ pub struct ScanJob {
 pub type Scanned = Result<(ScanChunk, Vec<GroupId>), (Failure, Option<ReplicaKey>)>;
 
 /// If it fails, earlier results of the same scan must not be used either.
-pub fn run_scan<S: StateStore>(store: &S, job: &ScanJob) -> Scanned {
+pub fn run_scan(job: &ScanJob) -> Scanned {
     let mut at = None;
-    scan(store, job, &mut at).map_err(|error| {
+    scan(job, &mut at).map_err(|error| {
         let failure = Failure::not_applied(FailureReason::Damaged, format!("scanning: {error}"));
         (failure, at.filter(|_| matches!(error, StoreError::Damaged(_))))
     })
 }
 
 /// Sets `at` to the replica that is being read.
-fn scan<S: StateStore>(store: &S, job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<GroupId>), StoreError> {
-    let view = store.view()?;
+fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<GroupId>), StoreError> {
     let request = &job.request;
     let rows_ahead = (request.items_max as usize / job.shards.len().max(1)).max(READ_AHEAD_ROWS_MIN) + 1;
     let bytes_ahead = (request.bytes_max as usize / job.shards.len().max(1)).min(READ_AHEAD_BYTES);
     let mut gone = Vec::new();
     let mut sources: Vec<Source> = Vec::new();
-    for (replica, filing) in &job.shards {
+    for (replica, filing, SharedView(view)) in &job.shards {
         *at = Some(*replica);
         // Check in the same view: rows of an old generation may be partly deleted.
-        match clock_in_force(&view, *replica, filing.generation)? {
-            Some(clock) => sources.push(Source::new(*replica, *filing, clock, &request.range)),
+        match clock_in_force(&**view, *replica, filing.generation)? {
+            Some(clock) => sources.push(Source::new(&**view, *replica, *filing, clock, &request.range)),
             None => gone.push(replica.group),
         }
     }
@@ -62,7 +73,7 @@ fn scan<S: StateStore>(store: &S, job: &ScanJob, at: &mut Option<ReplicaKey>) ->
     let mut next: BTreeMap<Key, usize> = BTreeMap::new();
     for (number, source) in sources.iter_mut().enumerate() {
         *at = Some(source.replica);
-        source.read_ahead(&view, request.reverse, (rows_ahead, bytes_ahead))?;
+        source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
         next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
     }
     let mut chunk = ScanChunk::default();
@@ -82,12 +93,12 @@ fn scan<S: StateStore>(store: &S, job: &ScanJob, at: &mut Option<ReplicaKey>) ->
         let value = match (request.keys_only, head.chunks) {
             (true, _) => None,
             (false, 0) => Some(inline),
-            (false, _) => Some(read_chunks(&view, source.filing, &key, head)?),
+            (false, _) => Some(read_chunks(source.view, source.filing, &key, head)?),
         };
         bytes += row_bytes;
         chunk.items.push(ScanItem { key, version: head.version, value, expires_at: head.deadline });
         if source.ahead.is_empty() {
-            source.read_ahead(&view, request.reverse, (rows_ahead, bytes_ahead))?;
+            source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
         }
         next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
     }
@@ -101,7 +112,8 @@ struct Row {
 }
 
 /// The unread rows of one shard.
-struct Source {
+struct Source<'a> {
+    view: &'a dyn StoreView,
     replica: ReplicaKey,
     filing: Filing,
     /// The shard's clock. Keys that have expired by then are skipped.
@@ -118,16 +130,16 @@ impl Row {
     }
 }
 
-impl Source {
-    fn new(replica: ReplicaKey, filing: Filing, clock: Timestamp, range: &KeyRange) -> Source {
+impl<'a> Source<'a> {
+    fn new(view: &'a dyn StoreView, replica: ReplicaKey, filing: Filing, clock: Timestamp, range: &KeyRange) -> Source<'a> {
         let row = |rest: &[u8]| layout::data_row(filing.under, filing.generation, RowKind::Key, rest);
         let to = range.end.as_ref().map_or_else(|| layout::prefix_end(&row(&[])), |end| row(end));
-        Source { replica, filing, clock, from: row(&range.start), to, ahead: VecDeque::new() }
+        Source { view, replica, filing, clock, from: row(&range.start), to, ahead: VecDeque::new() }
     }
 
     /// Reads up to `rows_max` rows and `bytes_max` bytes ahead.
-    fn read_ahead<V: StoreView>(&mut self, view: &V, reverse: bool, (rows_max, bytes_max): (usize, usize)) -> Result<(), StoreError> {
-        let (ahead, clock) = (&mut self.ahead, self.clock);
+    fn read_ahead(&mut self, reverse: bool, (rows_max, bytes_max): (usize, usize)) -> Result<(), StoreError> {
+        let (view, ahead, clock) = (self.view, &mut self.ahead, self.clock);
         let (mut failed, mut bytes, mut last) = (None, 0, None);
         let mut visit = |row_key: &[u8], row: &[u8]| match read_row(row_key, row) {
             Ok(found) if found.head.is_expired(clock) => ControlFlow::Continue(()),

@@ -2,6 +2,7 @@
 //!
 //! It is one row, written in the same batch as the data, so that both always match after a crash.
 
+use super::open_transactions::OpenTransactions;
 use crate::control::ControlState;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::Filing;
@@ -46,6 +47,8 @@ pub struct ReplicaState {
     pub bytes: u64,
     /// Only in the control group, after the first snapshot. Stored in separate rows.
     pub control: Option<Arc<ControlState>>,
+    /// Stored in separate rows.
+    pub transactions: OpenTransactions,
 }
 
 impl ReplicaState {
@@ -64,6 +67,7 @@ impl ReplicaState {
             keys: 0,
             bytes: 0,
             control: None,
+            transactions: OpenTransactions::default(),
         }
     }
 
@@ -128,6 +132,7 @@ impl ReplicaState {
             filed_under: Some(ReplicaId(r.u64("replica id of the rows")?)).filter(|replica| replica.0 != 0),
             membership: Membership::decode(r)?,
             control: None,
+            transactions: OpenTransactions::default(),
         };
         reader.finish()?;
         Ok(state)

@@ -83,8 +83,14 @@ impl View<'_> {
         self.cx.control.next_replica >> REPLICA_MARGIN_BITS > 0
     }
 
+    /// The fewest voters that a group has here, or should have.
+    pub fn voters_min(&self) -> usize {
+        let desired = self.cx.control.groups.values().map(|record| record.voters.len());
+        self.shards.views().map(|view| view.membership.voters.len()).filter(|count| *count > 0).chain(desired).min().unwrap_or(0)
+    }
+
     /// The leader of a group, as far as this node knows.
-    fn leader_of(&self, group: GroupId) -> Option<NodeId> {
+    pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         let leads = self.shards.local(group).is_some_and(|replica| replica.is_leader);
         if leads { Some(self.cx.me) } else { self.router.leader_of(group, &|group| self.shards.local(group), self.cx) }
     }

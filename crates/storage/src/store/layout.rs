@@ -41,8 +41,8 @@ pub enum RowKind {
     Chunk = 2,
     /// `[name]`: a row of the control group's state.
     Control = 3,
-    /// Reserved for intents of transactions.
-    Intent = 4,
+    /// `[id][number u32 BE]`: a piece of an open transaction. `[node]`: the floor of a coordinator.
+    Transaction = 4,
     /// `[deadline u64 BE][key]`: index of deadlines. The value is the length of the key's value.
     Expiry = 5,
     /// Reserved for the history of changes.
@@ -58,6 +58,7 @@ impl RowKind {
             1 => Some(RowKind::Key),
             2 => Some(RowKind::Chunk),
             3 => Some(RowKind::Control),
+            4 => Some(RowKind::Transaction),
             5 => Some(RowKind::Expiry),
             7 => Some(RowKind::Idempotency),
             _ => None,

@@ -135,7 +135,7 @@ pub type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 pub type FallibleRowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError>;
 
 /// An immutable view of a store.
-pub trait StoreView: Send + 'static {
+pub trait StoreView: Send + Sync + 'static {
     /// From now on, only rows with this prefix are read. Views that live long then use less memory.
     fn keep_only(&mut self, _prefix: &[u8]) {}
 

@@ -1,0 +1,119 @@
+//! The transaction of a client: split into a part for each shard, with the results merged again.
+
+use super::space::Reservation;
+use crate::effect::Waiter;
+use crate::protocol::request::{Failure, FailureReason, Reply};
+use crate::protocol::transaction::Part;
+use crate::turn::{Context, Turn};
+use flotilla_types::{GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult};
+use xxhash_rust::xxh3::xxh3_128;
+
+/// The space for the values of a branch in the first try: for each get, and at least.
+const FIRST_GET_BYTES: usize = 1 << 10;
+const FIRST_BYTES_MIN: usize = 16 << 10;
+/// A branch may return this much, however many others there are.
+const SHARE_BYTES_MIN: usize = 8 << 20;
+
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) waiter: Waiter,
+    /// The participants in rising order, and their parts.
+    pub(super) groups: Vec<GroupId>,
+    pub(super) parts: Vec<Part>,
+    /// The participant of each operation of `otherwise` and of `then`.
+    order: [Vec<usize>; 2],
+    pub(super) is_read_only: bool,
+    /// An attempt met other transactions. Later ones lock one shard after the other, and wait.
+    pub(super) is_contended: bool,
+    /// An earlier request with the same id may have taken effect.
+    pub(super) may_be_repeated: bool,
+    /// How often a shard had no leader.
+    pub(super) pauses: u32,
+    /// The most bytes of values that all parts return.
+    pub(super) space: usize,
+    pub(super) has_grown: bool,
+    pub(super) reservation: Option<Reservation>,
+    /// It waits for space until then.
+    pub(super) start_by: Instant,
+}
+
+/// The number of branches that return values.
+fn readers(part: &Part) -> usize {
+    [false, true].into_iter().filter(|succeeded| part.transaction.branch(*succeeded).iter().any(Operation::is_get)).count()
+}
+
+fn space_of(parts: &[Part]) -> usize {
+    parts.iter().map(|part| readers(part) * part.value_bytes_max as usize).sum()
+}
+
+impl Client {
+    pub(super) fn new(waiter: Waiter, transaction: Transaction, cx: &Context) -> Client {
+        let mut groups: Vec<GroupId> = transaction.keys().map(|key| cx.group_of(key)).collect();
+        groups.sort_unstable();
+        groups.dedup();
+        let is_read_only = transaction.is_read_only();
+        let fingerprint = transaction.request_id.map_or(0, |_| xxh3_128(&borsh::to_vec(&transaction).expect("lengths are below 4 GiB")));
+        let Transaction { checks, then, otherwise, request_id } = transaction;
+
+        let mut parts = vec![Transaction { request_id, ..Transaction::default() }; groups.len()];
+        let place = |key: &_| groups.binary_search(&cx.group_of(key)).expect("each key has a participant");
+        let order = [&otherwise, &then].map(|branch| branch.iter().map(|operation| place(operation.key())).collect::<Vec<_>>());
+        checks.into_iter().for_each(|check| parts[place(&check.key)].checks.push(check));
+        otherwise.into_iter().zip(&order[0]).for_each(|(operation, at)| parts[*at].otherwise.push(operation));
+        then.into_iter().zip(&order[1]).for_each(|(operation, at)| parts[*at].then.push(operation));
+
+        let part = |transaction: Transaction| {
+            let gets = transaction.operations().filter(|operation| operation.is_get()).count();
+            Part { transaction, fingerprint, value_bytes_max: (gets * FIRST_GET_BYTES).max(FIRST_BYTES_MIN) as u32 }
+        };
+        let parts: Vec<Part> = parts.into_iter().map(part).collect();
+        let (space, start_by) = (space_of(&parts), cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4);
+        let (is_contended, may_be_repeated, pauses, has_grown, reservation) = Default::default();
+        Client {
+            waiter,
+            groups,
+            parts,
+            order,
+            is_read_only,
+            is_contended,
+            may_be_repeated,
+            pauses,
+            space,
+            has_grown,
+            reservation,
+            start_by,
+        }
+    }
+
+    /// Gives each part more space than one of them needed, so that few tries are enough.
+    pub(super) fn grow(&mut self, needed: usize) -> Result<(), Failure> {
+        let share = (Transaction::RESULT_BYTES_MAX / self.parts.iter().map(readers).sum::<usize>().max(1)).max(SHARE_BYTES_MIN);
+        if needed > share {
+            let detail = format!("the values from one shard have {needed} bytes, but the limit is {share}: read fewer at once");
+            return Err(Failure::not_applied(FailureReason::TooLarge, detail));
+        }
+        self.parts.iter_mut().for_each(|part| part.value_bytes_max = part.value_bytes_max.max(share.min(2 * needed) as u32));
+        (self.space, self.has_grown, self.reservation) = (space_of(&self.parts), true, None);
+        Ok(())
+    }
+
+    /// Answers with the results of each participant.
+    pub(super) fn succeed(self, succeeded: bool, results: impl Iterator<Item = Vec<OperationResult>>, turn: &mut Turn) {
+        let mut results: Vec<_> = results.map(Vec::into_iter).collect();
+        match self.order[usize::from(succeeded)].iter().map(|at| results[*at].next()).collect() {
+            Some(results) => turn.answer(self.waiter.to, Reply::Transaction(TransactionResult { succeeded, results })),
+            None => self.fail(Failure::unknown(FailureReason::Timeout, "the transaction has ended, but its results were lost"), turn),
+        }
+    }
+
+    pub(super) fn fail(self, mut failure: Failure, turn: &mut Turn) {
+        // The lock may belong to the first request with this id.
+        let waits_for_itself = failure.reason == FailureReason::Locked && self.parts[0].transaction.request_id.is_some();
+        if self.is_read_only {
+            failure.outcome = Outcome::NotApplied;
+        } else if self.may_be_repeated || waits_for_itself {
+            failure = Failure::unknown(FailureReason::Timeout, failure.detail);
+        }
+        turn.answer(self.waiter.to, Reply::Failed(failure));
+    }
+}

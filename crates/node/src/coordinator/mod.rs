@@ -1,0 +1,237 @@
+//! Runs the transactions of this node's clients, and finishes those that other nodes have left (decision 25).
+//!
+//! A transaction in one shard is one log entry. One without writes is a `read`. All others need an `attempt`: a two-phase commit whose
+//! outcome is final as soon as all participants are prepared. The coordinator stores nothing, so it may stop at any time.
+
+mod attempt;
+mod client;
+mod decision;
+#[cfg(test)]
+mod model;
+mod read;
+mod space;
+
+use crate::effect::{ReplyTo, Waiter};
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::protocol::transaction::{ShardReply, Step, TransactionId};
+use crate::turn::{Context, FollowUp, Turn};
+use attempt::{Attempt, RESOLVE_TIMEOUT};
+use client::Client;
+use flotilla_types::{GroupId, Instant, PlantedFault, Transaction};
+use read::{Progress, Read};
+use space::Space;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the rows of committed transactions are deleted, with one entry per shard.
+const FORGET_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two attempts if a shard had no leader. It doubles up to three times.
+const RETRY_PAUSE: Duration = Duration::from_millis(30);
+
+/// Whether a request would reach the leader of a group.
+type HasRoute<'a> = &'a dyn Fn(GroupId) -> bool;
+
+/// Each client is in one place: parked, waiting for space, or in a run, a read or an attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Coordinator {
+    run: u64,
+    /// The number of the last attempt, or a higher floor of a shard.
+    last_number: u64,
+    parked: Vec<Parked>,
+    space: Space,
+    /// Transactions in one shard that may need more space.
+    runs: BTreeMap<u64, Client>,
+    reads: BTreeMap<u64, Box<Read>>,
+    attempts: BTreeMap<u64, Box<Attempt>>,
+    /// The ids of `attempts`.
+    ids: BTreeSet<TransactionId>,
+    to_forget: BTreeMap<GroupId, Vec<TransactionId>>,
+    next_forget: Instant,
+}
+
+/// A client that waits until all its shards have a leader, so that it takes no locks in vain.
+#[derive(Debug)]
+struct Parked {
+    client: Client,
+    not_before: Instant,
+    /// Its answer if the time runs out.
+    failure: Failure,
+}
+
+fn send(task: u64, participant: usize, request: Request, expires: Instant, turn: &mut Turn) {
+    turn.follow_ups.push(FollowUp::Send { waiter: Waiter { to: ReplyTo::Coordinator { task, participant }, expires }, request });
+}
+
+impl Coordinator {
+    /// `run` is random.
+    pub(crate) fn new(run: u64) -> Coordinator {
+        Coordinator { run, ..Coordinator::default() }
+    }
+
+    pub(crate) fn begin(&mut self, waiter: Waiter, transaction: Transaction, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
+        turn.stats.transactions += 1;
+        let mut client = Client::new(waiter, transaction, cx);
+        match client.groups[..] {
+            [] => client.succeed(true, std::iter::empty(), turn),
+            [group] if !client.is_read_only && client.space == 0 => {
+                let request = Request::Step(group, Arc::new(Step::Run(client.parts.remove(0))));
+                turn.follow_ups.push(FollowUp::Send { waiter, request });
+            }
+            _ => self.start_or_park(client, has_route, cx, turn),
+        }
+    }
+
+    fn start_or_park(&mut self, client: Client, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
+        match client.groups.iter().find(|group| !has_route(**group)) {
+            Some(group) => self.parked.push(Parked { failure: Failure::no_leader(*group), client, not_before: cx.now.instant }),
+            None => self.start(client, cx, turn),
+        }
+    }
+
+    fn start(&mut self, client: Client, cx: &Context, turn: &mut Turn) {
+        if client.space > 0 && client.reservation.is_none() {
+            self.space.push(client);
+            self.start_waiting(cx, turn);
+        } else if let [group] = client.groups[..]
+            && !client.is_read_only
+        {
+            let task = turn.next_number();
+            send(task, 0, Request::Step(group, Arc::new(Step::Run(client.parts[0].clone()))), client.waiter.expires, turn);
+            self.runs.insert(task, client);
+        } else if client.is_read_only && !client.is_contended {
+            let task = turn.next_number();
+            self.reads.insert(task, Box::new(Read::begin(task, client, turn)));
+        } else {
+            self.last_number += 1;
+            let id = TransactionId { coordinator: cx.me, run: self.run, number: self.last_number };
+            self.add_attempt(Attempt::new(id, client.groups.clone(), Some(client), cx.now.instant), cx, turn);
+        }
+    }
+
+    fn start_waiting(&mut self, cx: &Context, turn: &mut Turn) {
+        while let Some(client) = self.space.pop() {
+            self.start(client, cx, turn);
+        }
+    }
+
+    /// Finishes a transaction, unless this node is already doing so.
+    pub(crate) fn finish(&mut self, id: TransactionId, participants: Vec<GroupId>, cx: &Context, turn: &mut Turn) {
+        self.add_attempt(Attempt::new(id, participants, None, cx.now.instant), cx, turn);
+    }
+
+    fn add_attempt(&mut self, attempt: Attempt, cx: &Context, turn: &mut Turn) {
+        if self.ids.insert(attempt.id) {
+            self.advance(turn.next_number(), Box::new(attempt), cx, turn);
+        }
+    }
+
+    pub(crate) fn handle_reply(&mut self, task: u64, participant: usize, reply: Reply, cx: &Context, turn: &mut Turn) {
+        if let Some(mut attempt) = self.attempts.remove(&task) {
+            // An earlier run of this node may have used higher numbers.
+            if let Reply::Shard(ShardReply::Absent { floor }) = reply {
+                self.last_number = self.last_number.max(floor);
+            }
+            attempt.handle_reply(participant, reply, cx);
+            self.advance(task, attempt, cx, turn);
+        } else if let Some(client) = self.runs.remove(&task) {
+            match reply {
+                Reply::Shard(ShardReply::NeedsSpace(_)) => self.retry_or_fail(client, Some(reply), cx, turn),
+                reply => turn.answer(client.waiter.to, reply),
+            }
+        } else if let Some(mut read) = self.reads.remove(&task) {
+            let Reply::Shard(ShardReply::Read { stamp, vote }) = reply else {
+                return self.retry_or_fail(read.client, Some(reply), cx, turn);
+            };
+            match read.handle_reply(task, participant, stamp, vote, turn) {
+                Progress::Reading => _ = self.reads.insert(task, read),
+                Progress::Complete => read.answer(turn),
+                Progress::Contended => {
+                    read.client.is_contended = true;
+                    self.retry_or_fail(read.client, None, cx, turn);
+                }
+            }
+        }
+        self.start_waiting(cx, turn);
+    }
+
+    fn advance(&mut self, task: u64, mut attempt: Box<Attempt>, cx: &Context, turn: &mut Turn) {
+        let (id, aborted) = (attempt.id, attempt.advance(task, cx, turn));
+        // A forgotten transaction looks like an aborted one. Only its coordinator knows that no client waits for it.
+        let may_forget = id.coordinator == cx.me || cx.is_removed(id.coordinator) || cx.config.has_fault(PlantedFault::DeleteBeforeAnswer);
+        if may_forget && (attempt.has_ended() || cx.config.has_fault(PlantedFault::DeleteEarly)) {
+            attempt.committed().for_each(|group| self.to_forget.entry(group).or_default().push(id));
+        }
+        if attempt.has_ended() || attempt.expires <= cx.now.instant {
+            self.ids.remove(&id);
+        } else {
+            self.attempts.insert(task, attempt);
+        }
+        if let Some((client, refusal)) = aborted {
+            self.retry_or_fail(client, refusal, cx, turn);
+        }
+    }
+
+    /// Nothing of the client's last attempt takes effect.
+    fn retry_or_fail(&mut self, mut client: Client, refusal: Option<Reply>, cx: &Context, turn: &mut Turn) {
+        match refusal {
+            // Less time would only turn a certain outcome into an unknown one.
+            None if client.waiter.expires <= cx.now.instant + RETRY_PAUSE => {
+                return client.fail(Failure::not_applied(FailureReason::Timeout, "the transaction did not get its locks in time"), turn);
+            }
+            None => self.start(client, cx, turn),
+            Some(Reply::Shard(ShardReply::NeedsSpace(bytes))) => match client.grow(bytes as usize) {
+                Ok(()) => self.start(client, cx, turn),
+                Err(failure) => return client.fail(failure, turn),
+            },
+            Some(Reply::Failed(failure)) => match failure.reason {
+                FailureReason::Locked if !client.is_contended && !client.is_read_only => {
+                    client.is_contended = true;
+                    self.start(client, cx, turn);
+                }
+                FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Timeout => {
+                    let not_before = cx.now.instant + RETRY_PAUSE * (1 << client.pauses.min(3));
+                    (client.pauses, client.reservation) = (client.pauses + 1, None);
+                    self.parked.push(Parked { client, not_before, failure });
+                }
+                _ => return client.fail(failure, turn),
+            },
+            Some(refusal) => return turn.answer(client.waiter.to, refusal),
+        }
+        turn.stats.transaction_retries += 1;
+    }
+
+    pub(crate) fn tick(&mut self, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
+        let now = cx.now.instant;
+        for parked in std::mem::take(&mut self.parked) {
+            match parked {
+                Parked { client, failure, .. } if client.waiter.expires <= now + RETRY_PAUSE => client.fail(failure, turn),
+                Parked { client, not_before, .. } if not_before <= now => self.start_or_park(client, has_route, cx, turn),
+                parked => self.parked.push(parked),
+            }
+        }
+        for (_, read) in self.reads.extract_if(.., |_, read| read.client.waiter.expires <= now) {
+            read.client.fail(Failure::not_applied(FailureReason::Timeout, "a shard did not answer in time"), turn);
+        }
+        for (task, mut attempt) in std::mem::take(&mut self.attempts) {
+            attempt.tick(cx, turn);
+            self.advance(task, attempt, cx, turn);
+        }
+        // The router's own answer at the deadline is more exact.
+        for (_, client) in self.runs.extract_if(.., |_, client| client.waiter.expires + RETRY_PAUSE <= now) {
+            client.fail(Failure::unknown(FailureReason::Timeout, "the shard did not answer in time"), turn);
+        }
+        for client in self.space.take_late(now) {
+            client
+                .fail(Failure::not_applied(FailureReason::Overloaded, "too many transactions read large values: try again shortly"), turn);
+        }
+        self.start_waiting(cx, turn);
+        if now >= self.next_forget {
+            self.next_forget = now + FORGET_INTERVAL;
+            for (group, ids) in std::mem::take(&mut self.to_forget) {
+                // No task gets the reply. If the rows stay, their leader asks again.
+                send(turn.next_number(), 0, Request::Step(group, Arc::new(Step::Forget(ids))), now + RESOLVE_TIMEOUT, turn);
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! A transaction without writes takes no locks. It reads all its shards until a round finds no change since the last one. Then all
+//! values existed at one moment, between the two rounds.
+
+use super::client::Client;
+use super::send;
+use crate::protocol::request::Request;
+use crate::protocol::transaction::{ShardRead, Vote};
+use crate::turn::Turn;
+use std::sync::Arc;
+
+/// If the keys change in each round, the transaction locks them.
+const ROUNDS_MAX: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct Read {
+    pub(super) client: Client,
+    /// The last stamp and vote of each participant.
+    seen: Vec<(Option<u128>, Vote)>,
+    rounds: usize,
+    missing: usize,
+    has_changed: bool,
+}
+
+pub(super) enum Progress {
+    Reading,
+    Complete,
+    Contended,
+}
+
+impl Read {
+    pub(super) fn begin(task: u64, client: Client, turn: &mut Turn) -> Read {
+        let mut read = Read { seen: vec![Default::default(); client.parts.len()], client, rounds: 0, missing: 0, has_changed: false };
+        read.begin_round(task, turn);
+        read
+    }
+
+    fn begin_round(&mut self, task: u64, turn: &mut Turn) {
+        (self.rounds, self.missing, self.has_changed) = (self.rounds + 1, self.seen.len(), false);
+        for (at, part) in self.client.parts.iter().enumerate() {
+            let read = ShardRead::Part { part: part.clone(), known: self.seen[at].0 };
+            send(task, at, Request::ReadShard(self.client.groups[at], Arc::new(read)), self.client.waiter.expires, turn);
+        }
+    }
+
+    pub(super) fn handle_reply(&mut self, task: u64, participant: usize, stamp: u128, vote: Option<Vote>, turn: &mut Turn) -> Progress {
+        if let Some(vote) = vote {
+            self.seen[participant] = (Some(stamp), vote);
+            self.has_changed = true;
+        }
+        self.missing -= 1;
+        match self.missing {
+            0 if !self.has_changed || self.seen.len() == 1 => return Progress::Complete,
+            0 if self.rounds == ROUNDS_MAX => return Progress::Contended,
+            0 => self.begin_round(task, turn),
+            _ => {}
+        }
+        Progress::Reading
+    }
+
+    pub(super) fn answer(self, turn: &mut Turn) {
+        let succeeded = self.seen.iter().all(|(_, vote)| vote.holds);
+        self.client.succeed(succeeded, self.seen.into_iter().map(|(_, vote)| vote.into_branch(succeeded)), turn);
+    }
+}

@@ -1,0 +1,120 @@
+//! Requests to one shard as a whole, and their replies: steps of transactions, and reads of several keys (decision 25).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use flotilla_types::{GroupId, Key, NodeId, OperationResult, Transaction};
+
+/// One attempt to commit a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub struct TransactionId {
+    pub coordinator: NodeId,
+    /// Random for each start of the coordinator's process.
+    pub run: u64,
+    /// Rises within a run. A shard refuses numbers up to its floor for the coordinator.
+    pub number: u64,
+}
+
+/// The checks and operations of a transaction in one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Part {
+    pub transaction: Transaction,
+    /// A hash of the whole transaction, if it has a request id.
+    pub fingerprint: u128,
+    /// Space for values in the results of each branch.
+    pub value_bytes_max: u32,
+}
+
+/// A change of a shard through its log.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Step {
+    /// A transaction that has no other participant.
+    Run(Part),
+    /// Locks the keys, and promises to run either branch.
+    Prepare(Prepare),
+    /// Ends a prepared transaction. Without a decision, it only asks. If the shard has not prepared it, it never will.
+    Resolve(TransactionId, Option<Decision>),
+    /// Deletes the rows of committed transactions.
+    Forget(Vec<TransactionId>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Prepare {
+    pub id: TransactionId,
+    pub participants: Vec<GroupId>,
+    pub part: Part,
+    /// Whether it waits for locks. Otherwise, it is refused.
+    pub may_wait: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub enum Decision {
+    Commit { succeeded: bool },
+    Abort,
+}
+
+/// A request to the leader of a shard that needs no log entry.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum ShardRead {
+    /// Reads a part at one moment. The reply has no vote if its stamp is `known`.
+    Part {
+        part: Part,
+        known: Option<u128>,
+    },
+    /// The number of keys.
+    Count,
+    /// Gives the position of a scan a number below 2^[`CURSOR_BITS`]. It lasts for a while, and only with this leader.
+    SaveCursor(Key),
+    LoadCursor(u64),
+}
+
+/// With the 14 bits of a slot, a cursor still fits into a JavaScript number.
+pub const CURSOR_BITS: u32 = 39;
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum ShardReply {
+    Prepared(Vote),
+    Committed {
+        succeeded: bool,
+    },
+    /// The transaction is not prepared here, and will not be.
+    Absent {
+        floor: u64,
+    },
+    /// If two reads have the same stamp, no key of the part changed between them.
+    Read {
+        stamp: u128,
+        vote: Option<Vote>,
+    },
+    /// Nothing was done, because the values in the results of a branch would have this many bytes.
+    NeedsSpace(u64),
+    Count(u64),
+    Cursor(u64),
+    Position(Option<Key>),
+}
+
+/// Whether the checks of a part hold, and the results of each branch that may still run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Vote {
+    pub holds: bool,
+    pub then: Vec<OperationResult>,
+    pub otherwise: Vec<OperationResult>,
+}
+
+impl Step {
+    pub fn transaction(&self) -> Option<&Transaction> {
+        match self {
+            Step::Run(part) | Step::Prepare(Prepare { part, .. }) => Some(&part.transaction),
+            Step::Resolve(..) | Step::Forget(_) => None,
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        let ids = if let Step::Forget(ids) = self { ids.len() } else { 1 };
+        ids * size_of::<TransactionId>() + self.transaction().map_or(0, Transaction::memory_bytes)
+    }
+}
+
+impl Vote {
+    pub fn into_branch(self, succeeded: bool) -> Vec<OperationResult> {
+        if succeeded { self.then } else { self.otherwise }
+    }
+}

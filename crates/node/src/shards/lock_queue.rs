@@ -1,0 +1,238 @@
+//! Every write and confirmed read passes the lock table here. If a transaction has one of its keys, it waits in the leader's memory.
+//!
+//! Only prepares take locks. They never overtake an earlier request for the same key, so nothing starves.
+
+use super::clients::{NOT_CONFIRMED, Waiting};
+use super::locks::Holder;
+use super::replica::Replica;
+use super::scan::ScanParts;
+use crate::effect::{ReadJob, StoreJob};
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::turn::{Context, Turn};
+use flotilla_types::{Instant, Key, KeyRange, PlantedFault};
+use std::collections::{BTreeMap, BTreeSet};
+
+const WAITING_MAX: usize = 10_000;
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct LockQueue {
+    /// In the order of their numbers.
+    entries: Vec<Entry>,
+    keys: BTreeSet<(Key, u64)>,
+    ranges: BTreeMap<u64, KeyRange>,
+    bytes: usize,
+    next_number: u64,
+}
+
+#[derive(Debug)]
+struct Entry {
+    number: u64,
+    waiting: Waiting,
+    until: Instant,
+    /// While this key is in the way, its thousands of others need no check.
+    blocker: Option<Key>,
+}
+
+impl LockQueue {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn take(&mut self) -> impl Iterator<Item = Waiting> + use<> {
+        std::mem::take(self).entries.into_iter().map(|entry| entry.waiting)
+    }
+
+    fn push(&mut self, entry: Entry) {
+        self.ranges.extend(range_of(&entry.waiting).map(|range| (entry.number, range)));
+        if let Waiting::Request(_, request) = &entry.waiting {
+            self.keys.extend(request.keys().map(|key| (key.clone(), entry.number)));
+            self.bytes += request.bytes();
+        }
+        self.next_number += 1;
+        self.entries.push(entry);
+    }
+
+    fn forget(&mut self, entry: &Entry) {
+        self.ranges.remove(&entry.number);
+        if let Waiting::Request(_, request) = &entry.waiting {
+            request.keys().for_each(|key| _ = self.keys.remove(&(key.clone(), entry.number)));
+            self.bytes -= request.bytes();
+        }
+    }
+
+    /// Whether an entry before `number` waits for the key.
+    fn has(&self, key: &Key, number: u64) -> bool {
+        self.keys.range((key.clone(), 0)..(key.clone(), number)).next().is_some()
+            || self.ranges.range(..number).any(|(_, range)| range.contains(key.as_bytes()))
+    }
+}
+
+fn range_of(waiting: &Waiting) -> Option<KeyRange> {
+    match waiting {
+        Waiting::Scan { range, .. } => Some(range.clone()),
+        Waiting::Request(_, Request::ReadShard(_, read)) if **read == ShardRead::Count => Some(KeyRange::default()),
+        Waiting::Request(..) => None,
+    }
+}
+
+/// Why a request cannot run now.
+enum Obstacle<'a> {
+    /// A new leader has not applied the entries of earlier terms, which may lock keys.
+    UnknownLocks,
+    Holder(&'a Holder),
+    Queue,
+}
+
+enum Verdict {
+    Run,
+    Wait,
+    Route,
+    Refuse(Failure),
+}
+
+impl Obstacle<'_> {
+    fn failure(&self) -> Failure {
+        let detail = match self {
+            Obstacle::UnknownLocks => return Failure::not_applied(FailureReason::NoQuorum, NOT_CONFIRMED),
+            Obstacle::Holder(Holder { stuck_on: Some(group), .. }) => {
+                format!("a key is locked by a transaction that waits for {group}, which has no leader: see `flotilla cluster status`")
+            }
+            Obstacle::Holder(Holder { participants, .. }) => {
+                format!("a key is locked by a transaction on the shards {participants:?}: try again")
+            }
+            Obstacle::Queue => "other requests wait for the same keys: try again".to_owned(),
+        };
+        Failure::not_applied(FailureReason::Locked, detail)
+    }
+}
+
+impl Replica {
+    /// Runs a request now, or when its keys are free.
+    pub(super) fn admit(&mut self, waiting: Waiting, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+        let (number, now) = (self.lock_queue.next_number, cx.now.instant);
+        if self.find_obstacle(&waiting, number, &mut None, cx).is_none() {
+            return self.run(waiting, scans, cx, turn);
+        }
+        // A refusal must reach the client's node before that reports an unknown outcome.
+        let mut entry = Entry { number, until: now + (waiting.expires() - now) * 9 / 10, waiting, blocker: None };
+        match self.judge(&mut entry, cx) {
+            Verdict::Wait if self.lock_queue.len() < WAITING_MAX && self.lock_queue.bytes < WAITING_BYTES_MAX => {
+                self.lock_queue.push(entry)
+            }
+            verdict => self.end_wait(entry.waiting, verdict, scans, cx, turn),
+        }
+    }
+
+    /// Call this when locks were released, the leader changed, or time has passed.
+    pub(super) fn admit_waiting(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+        for mut entry in std::mem::take(&mut self.lock_queue.entries) {
+            match self.judge(&mut entry, cx) {
+                Verdict::Wait => self.lock_queue.entries.push(entry),
+                verdict => {
+                    self.lock_queue.forget(&entry);
+                    self.end_wait(entry.waiting, verdict, scans, cx, turn);
+                }
+            }
+        }
+    }
+
+    fn judge(&self, Entry { number, waiting, until, blocker }: &mut Entry, cx: &Context) -> Verdict {
+        let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, cx) else { return Verdict::Run };
+        let is_first_attempt =
+            matches!(waiting, Waiting::Request(_, request) if request.prepare().is_some_and(|prepare| !prepare.may_wait));
+        let may_wait = match obstacle {
+            _ if !self.is_leader() => return Verdict::Route,
+            Obstacle::UnknownLocks => true,
+            Obstacle::Holder(holder) => holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt),
+            Obstacle::Queue => !is_first_attempt,
+        };
+        if may_wait && cx.now.instant < *until { Verdict::Wait } else { Verdict::Refuse(obstacle.failure()) }
+    }
+
+    fn end_wait(&mut self, waiting: Waiting, verdict: Verdict, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+        let failure = match verdict {
+            Verdict::Run => return self.run(waiting, scans, cx, turn),
+            Verdict::Route => {
+                scans.refuse(self.key.group);
+                return waiting.route(self.key.group, turn);
+            }
+            Verdict::Wait => {
+                Failure::not_applied(FailureReason::Overloaded, "too many requests wait for locks of this shard: try again shortly")
+            }
+            Verdict::Refuse(failure) => failure,
+        };
+        match waiting {
+            Waiting::Request(waiter, _) => turn.answer(waiter.to, Reply::Failed(failure)),
+            Waiting::Scan { part, .. } => scans.finish(part, Err((failure, None)), turn),
+        }
+    }
+
+    fn find_obstacle(&self, waiting: &Waiting, number: u64, blocker: &mut Option<Key>, cx: &Context) -> Option<Obstacle<'_>> {
+        let holder = match waiting {
+            // A get is confirmed and up to date, so it can go before any transaction that is not prepared here.
+            Waiting::Request(_, Request::Get { key }) => {
+                self.locks.holder(key).filter(|holder| holder.is_prepared && !cx.config.has_fault(PlantedFault::ReadIgnoresLock))
+            }
+            // It may release locks.
+            Waiting::Request(_, Request::Step(_, step)) if step.transaction().is_none() => None,
+            _ if !self.is_leader() || self.applied_term != self.group.term() => return Some(Obstacle::UnknownLocks),
+            _ if self.locks.holder_count() == 0 => None,
+            Waiting::Request(_, request) if range_of(waiting).is_none() => {
+                // The lowest rank is the strongest reason not to wait.
+                let ranked = |key: &Key| match self.locks.holder(key) {
+                    Some(holder) if !holder.is_decided => Some((u8::from(holder.stuck_on.is_none()), Obstacle::Holder(holder))),
+                    _ if request.prepare().is_some() && self.lock_queue.has(key, number) => Some((2, Obstacle::Queue)),
+                    holder => holder.map(|holder| (3, Obstacle::Holder(holder))),
+                };
+                if let Some((_, obstacle)) = blocker.as_ref().and_then(ranked) {
+                    return Some(obstacle);
+                }
+                let ((_, obstacle), key) = request.keys().filter_map(|key| Some((ranked(key)?, key))).min_by_key(|((rank, _), _)| *rank)?;
+                *blocker = Some(key.clone());
+                return Some(obstacle);
+            }
+            _ => self.locks.holder_in(&range_of(waiting)?).filter(|_| !cx.config.has_fault(PlantedFault::ScanIgnoresLock)),
+        };
+        holder.map(Obstacle::Holder)
+    }
+
+    fn run(&mut self, waiting: Waiting, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+        let (waiter, request) = match waiting {
+            Waiting::Scan { part, .. } => return scans.note_ready(part, self),
+            Waiting::Request(waiter, request) => (waiter, request),
+        };
+        let (to, replica) = (waiter.to, self.key);
+        turn.stats.reads += u64::from(!request.is_write());
+        match request {
+            Request::Get { key } => {
+                turn.effects.reads.push(ReadJob { to, replica, filing: self.filing, key, clock: self.expiry.clock, lag_ms: None })
+            }
+            Request::ReadShard(_, read) => match &*read {
+                ShardRead::Part { part, known } => {
+                    turn.effects.store.push(StoreJob::ReadPart {
+                        to,
+                        replica,
+                        part: Box::new(part.clone()),
+                        known: *known,
+                        now: cx.time(),
+                    });
+                }
+                _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.keys))),
+            },
+            Request::Step(_, ref step) => {
+                match &**step {
+                    Step::Prepare(_) if self.locks.is_full() => {
+                        return turn.refuse(to, FailureReason::Overloaded, "the shard has too many open transactions: try again shortly");
+                    }
+                    Step::Prepare(prepare) => _ = self.locks.lock(prepare, cx.now.instant),
+                    Step::Resolve(id, Some(_)) => self.locks.note_decided(*id),
+                    _ => {}
+                }
+                self.clients.add_write(waiter, request);
+            }
+            request => self.clients.add_write(waiter, request),
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Runs the checks and operations of a transaction without writing. Reads, votes and commits all use this, so they agree.
+
+use super::apply::{EntryError, Live};
+use super::change::{Effect, Stored, evaluate};
+use super::float;
+use super::rows::KeyHead;
+use super::work::Work;
+use crate::protocol::transaction::{Part, ShardReply, Vote};
+use borsh::{BorshDeserialize, BorshSerialize};
+use flotilla_storage::store::{StateStore, StoreError};
+use flotilla_types::{
+    Change, Check, Edit, Expected, Head, Key, LogIndex, Mutation, MutationResult, Operation, OperationResult, Timestamp, Version,
+    WriteRefusal,
+};
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+/// Bytes of old values that one branch may copy. A small request could otherwise need any amount of memory.
+const REWRITTEN_BYTES_MAX: u64 = 256 << 20;
+/// A sum of numbers with many digits takes as long as copying this many bytes.
+const LONG_FLOAT_BYTES: u64 = 8 << 20;
+
+/// The shard's clock and last version before a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Start {
+    pub(super) clock: Timestamp,
+    pub(super) version: Version,
+}
+
+#[derive(Default)]
+pub(super) struct Draft {
+    pub(super) results: Vec<OperationResult>,
+    /// The length of all values that its gets have found.
+    returned: u64,
+    /// Each changed key before and after.
+    changes: BTreeMap<Key, (Option<KeyHead>, Option<Stored>)>,
+}
+
+impl Draft {
+    /// A write must not take effect if the values that it replaces cannot be returned.
+    pub(super) fn check_space(self, part: &Part) -> Result<Draft, ShardReply> {
+        if self.returned <= part.value_bytes_max.into() { Ok(self) } else { Err(ShardReply::NeedsSpace(self.returned)) }
+    }
+}
+
+/// The work of a mutation beyond its own size, as copied bytes.
+fn rewritten_bytes(mutation: &Mutation, present: Option<&Stored>) -> u64 {
+    match &mutation.change {
+        Change::Edit(edit) if let Edit::AddFloat(text) = &**edit => {
+            LONG_FLOAT_BYTES * u64::from(float::is_long(text) || present.is_some_and(|stored| float::is_long(&stored.value)))
+        }
+        _ => present.filter(|_| mutation.rewrites_value()).map_or(0, |stored| stored.head.value_bytes.into()),
+    }
+}
+
+/// For each hash of a key, an index after which no such key was created. It shows that a key was absent all the time between two
+/// reads, even if they use different replicas.
+#[derive(Debug)]
+pub(super) struct Creations(Box<[LogIndex; 256]>);
+
+impl Creations {
+    pub(super) fn new(applied: LogIndex) -> Creations {
+        Creations(Box::new([applied; 256]))
+    }
+
+    pub(super) fn note(&mut self, key: &Key, index: LogIndex) {
+        self.0[usize::from(xxh3_64(key.as_bytes()) as u8)] = index;
+    }
+
+    fn last(&self, key: &Key) -> LogIndex {
+        self.0[usize::from(xxh3_64(key.as_bytes()) as u8)]
+    }
+}
+
+impl Live {
+    pub(super) fn start(&self) -> Start {
+        Start { clock: self.state.clock, version: self.state.version }
+    }
+}
+
+impl<S: StateStore> Work<'_, S> {
+    fn find_unexpired(&mut self, live: &Live, key: &Key) -> Result<Option<Stored>, StoreError> {
+        Ok(self.find(live, key)?.filter(|stored| !stored.head.is_expired(live.state.clock)))
+    }
+
+    pub(super) fn checks_hold(&mut self, live: &Live, part: &Part) -> Result<bool, StoreError> {
+        for Check { key, expected } in &part.transaction.checks {
+            let holds = match (expected, self.find_unexpired(live, key)?) {
+                (Expected::Exists(exists), present) => present.is_some() == *exists,
+                (Expected::Version(version), Some(stored)) => stored.head.version == *version,
+                (Expected::Value(value), Some(mut stored)) if value.len() == stored.head.value_bytes as usize => {
+                    self.load(live, key, &mut stored)?;
+                    stored.value == value
+                }
+                _ => false,
+            };
+            if !holds {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// If the values exceed `space`, the results are incomplete. The changes do not depend on it.
+    pub(super) fn draft(&mut self, live: &Live, operations: &[Operation], start: Start, space: u32) -> Result<Draft, StoreError> {
+        let Start { clock, mut version } = start;
+        let (mut draft, mut rewritten) = (Draft::default(), 0);
+        for operation in operations {
+            let key = operation.key();
+            let mut current = match draft.changes.get(key) {
+                Some((_, after)) => after.clone(),
+                None => self.find(live, key)?,
+            };
+            let present = current.as_mut().filter(|stored| !stored.head.is_expired(clock));
+            let result = match (operation, present) {
+                (Operation::Get(_) | Operation::Head(_), None) => OperationResult::Absent,
+                (Operation::Head(_), Some(Stored { head, .. })) => OperationResult::Head(Head {
+                    version: head.version,
+                    value_bytes: head.value_bytes,
+                    expires_at: head.deadline,
+                    read_at: clock,
+                }),
+                (Operation::Get(_), Some(stored)) => {
+                    let KeyHead { version, value_bytes, deadline, .. } = stored.head;
+                    draft.returned += u64::from(value_bytes);
+                    if draft.returned > space.into() {
+                        continue;
+                    }
+                    self.load(live, key, stored)?;
+                    OperationResult::Value { version, value: stored.value.clone(), expires_at: deadline }
+                }
+                (Operation::Write(mutation), present)
+                    if rewritten >= REWRITTEN_BYTES_MAX && rewritten_bytes(mutation, present.as_deref()) > 0 =>
+                {
+                    OperationResult::Written(MutationResult::Refused(WriteRefusal::TooManyRewrites))
+                }
+                (Operation::Write(mutation), present) => {
+                    rewritten += rewritten_bytes(mutation, present.as_deref());
+                    if let Some(stored) = present.filter(|_| mutation.rewrites_value()) {
+                        self.load(live, key, stored)?;
+                    }
+                    version.0 += 1;
+                    let (result, effect) = evaluate(mutation, current.as_ref(), clock, version);
+                    if let Effect::Set(after) = effect {
+                        draft.changes.entry(key.clone()).or_insert((current.map(|stored| stored.head), None)).1 = after;
+                    }
+                    OperationResult::Written(result)
+                }
+            };
+            draft.results.push(result);
+        }
+        Ok(draft)
+    }
+
+    /// Writes the changes of a draft, and returns its results.
+    pub(super) fn write_draft(&mut self, live: &mut Live, draft: Draft) -> Result<Vec<OperationResult>, EntryError> {
+        draft.changes.into_iter().try_for_each(|(key, (before, after))| self.write(live, key, before, after))?;
+        Ok(draft.results)
+    }
+
+    pub(super) fn vote(&mut self, live: &Live, part: &Part, start: Start, holds: bool) -> Result<Result<Vote, ShardReply>, StoreError> {
+        let mut draft = |operations| self.draft(live, operations, start, part.value_bytes_max).map(|draft| draft.check_space(part));
+        let (then, otherwise) = (draft(if holds { &part.transaction.then[..] } else { &[] })?, draft(&part.transaction.otherwise)?);
+        Ok(then.and_then(|then| Ok(Vote { holds, then: then.results, otherwise: otherwise?.results })))
+    }
+
+    /// `now` is the leader's time. The clock of a shard without writes is older.
+    pub(super) fn read_part(&mut self, live: &Live, part: &Part, known: Option<u128>, now: Timestamp) -> Result<ShardReply, StoreError> {
+        let mut states = Vec::new();
+        for key in part.transaction.keys() {
+            let state = self.find_unexpired(live, key)?.map_or_else(|| !live.creations.last(key).0, |stored| stored.head.version.0);
+            states.extend(state.to_le_bytes());
+        }
+        let stamp = xxh3_128(&states);
+        if known == Some(stamp) {
+            return Ok(ShardReply::Read { stamp, vote: None });
+        }
+        let holds = self.checks_hold(live, part)?;
+        let mut vote = match self.vote(live, part, live.start(), holds)? {
+            Ok(vote) => vote,
+            Err(refusal) => return Ok(refusal),
+        };
+        for result in vote.then.iter_mut().chain(&mut vote.otherwise) {
+            if let OperationResult::Head(head) = result {
+                head.read_at = head.read_at.max(now);
+            }
+        }
+        Ok(ShardReply::Read { stamp, vote: Some(vote) })
+    }
+}

@@ -1,0 +1,114 @@
+//! Applies the content of one entry: a control command, or mutations and steps of transactions.
+
+use super::apply::{EntryError, Live, StateMachineFaults, StopReason};
+use super::change::Stored;
+use super::entry::{Item, Mutations};
+use super::idempotency::{Recorded, fingerprint};
+use super::open_transactions::TransactionChange;
+use super::rows::RowWriter;
+use super::transaction::locked;
+use crate::control::{ControlAnswer, ControlCommand};
+use crate::protocol::request::Reply;
+use bytes::Bytes;
+use flotilla_storage::store::StateStore;
+use flotilla_types::{Change, Key, LogIndex, Mutation};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The parts of the applier that apply the entries of one group.
+pub(super) struct Work<'a, S> {
+    pub(super) store: &'a S,
+    pub(super) writer: &'a mut RowWriter,
+    pub(super) overlay: BTreeMap<Key, Option<Stored>>,
+    /// Of the whole job, since its last write to the store.
+    pub(super) written_bytes: &'a mut u64,
+    pub(super) transactions: Vec<TransactionChange>,
+    pub(super) row_key: &'a mut Vec<u8>,
+    pub(super) faults: StateMachineFaults,
+    /// Whether a key was written twice, so that the batch may contain a row twice.
+    pub(super) seen_twice: bool,
+    /// Whether the result of an idempotent request was stored.
+    pub(super) has_recorded: bool,
+    /// Whether an old result was deleted.
+    pub(super) has_swept: bool,
+}
+
+impl<'a, S: StateStore> Work<'a, S> {
+    pub(super) fn new(
+        store: &'a S,
+        writer: &'a mut RowWriter,
+        row_key: &'a mut Vec<u8>,
+        written_bytes: &'a mut u64,
+        faults: StateMachineFaults,
+    ) -> Self {
+        let (overlay, transactions) = Default::default();
+        Work {
+            store,
+            writer,
+            overlay,
+            written_bytes,
+            transactions,
+            row_key,
+            faults,
+            seen_twice: false,
+            has_recorded: false,
+            has_swept: false,
+        }
+    }
+
+    pub(super) fn apply_command(&mut self, live: &mut Live, index: LogIndex, data: Bytes) -> Result<ControlAnswer, EntryError> {
+        let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
+        let command = ControlCommand::decode(data).map_err(stop)?;
+        let Some(control) = &mut live.state.control else {
+            return Err(EntryError::Stop(StopReason::NoControlState(index)));
+        };
+        let applied = Arc::make_mut(control).apply(&command);
+        for row in &applied.rows {
+            let value = control.encode_row(*row).expect("a row that a command changed exists");
+            live.state.hash = self.writer.put_control(&live.prefix, &row.encode(), &value, live.state.hash);
+            // Several commands of a job may change the same row.
+            self.seen_twice = true;
+        }
+        Ok(applied.answer)
+    }
+
+    pub(super) fn apply_mutations(
+        &mut self,
+        live: &mut Live,
+        index: LogIndex,
+        data: Bytes,
+        answers_wanted: bool,
+    ) -> Result<Vec<Reply>, EntryError> {
+        let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
+        let mut mutations = Mutations::decode(data).map_err(stop)?;
+        live.state.clock = live.state.clock.max(mutations.clock());
+        self.sweep_records(live);
+        let mut answers = Vec::new();
+        while let Some(item) = mutations.next_item().map_err(stop)? {
+            let answer = match item {
+                Item::Mutation(mutation) => self.apply_mutation(live, mutation)?,
+                Item::Step(step) => self.apply_step(live, *step, answers_wanted)?,
+            };
+            if answers_wanted {
+                answers.push(answer);
+            }
+        }
+        Ok(answers)
+    }
+
+    /// Applies a mutation with a request id only once.
+    fn apply_mutation(&mut self, live: &mut Live, mut mutation: Mutation) -> Result<Reply, EntryError> {
+        if live.state.transactions.is_locked(&mutation.key) && !(self.faults.key_expires_while_locked && mutation.change == Change::Expire)
+        {
+            return Ok(locked());
+        }
+        let Some(id) = mutation.request_id.take() else { return self.apply_change(live, mutation).map(Reply::Written) };
+        let fingerprint = fingerprint(&mutation);
+        if let Some(first) = live.first_reply(id, fingerprint) {
+            return Ok(first);
+        }
+        let result = self.apply_change(live, mutation)?;
+        self.record(live, id, fingerprint, Recorded::Mutation(result));
+        Ok(Reply::Written(result))
+    }
+}

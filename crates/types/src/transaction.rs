@@ -1,0 +1,145 @@
+//! A transaction and its result, as clients see them.
+
+use crate::{Key, Mutation, MutationResult, RequestId, Timestamp, Version};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+
+/// Runs `then` if all checks hold, else `otherwise`. All of it takes effect at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Transaction {
+    pub checks: Vec<Check>,
+    pub then: Vec<Operation>,
+    pub otherwise: Vec<Operation>,
+    /// Transactions with the same id take effect once.
+    pub request_id: Option<RequestId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Check {
+    pub key: Key,
+    pub expected: Expected,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Expected {
+    Exists(bool),
+    Version(Version),
+    Value(Bytes),
+}
+
+/// An operation sees the effects of earlier ones. If it fails, the others still take effect.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Operation {
+    Get(Key),
+    /// Reads everything but the value.
+    Head(Key),
+    Write(Mutation),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct TransactionResult {
+    /// Whether all checks held.
+    pub succeeded: bool,
+    /// One for each operation of the branch that ran.
+    pub results: Vec<OperationResult>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum OperationResult {
+    Absent,
+    Value { version: Version, value: Bytes, expires_at: Option<Timestamp> },
+    Head(Head),
+    Written(MutationResult),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Head {
+    pub version: Version,
+    pub value_bytes: u32,
+    pub expires_at: Option<Timestamp>,
+    /// The time of the read, by the shard's leader.
+    pub read_at: Timestamp,
+}
+
+impl Transaction {
+    /// The most checks and operations together.
+    pub const OPERATIONS_MAX: usize = 10_000;
+
+    /// Bytes of values in the results. The shards and branches with gets share them equally.
+    pub const RESULT_BYTES_MAX: usize = 64 << 20;
+
+    /// The limit for [`Transaction::data_bytes`]. It has space for a key with the largest value.
+    pub fn data_bytes_max(value_bytes_max: usize) -> usize {
+        (value_bytes_max + (1 << 20)).max(16 << 20)
+    }
+
+    /// A transaction without checks.
+    pub fn of(then: Vec<Operation>) -> Transaction {
+        Transaction { then, ..Transaction::default() }
+    }
+
+    pub fn branch(&self, succeeded: bool) -> &[Operation] {
+        if succeeded { &self.then } else { &self.otherwise }
+    }
+
+    /// The operations of both branches.
+    pub fn operations(&self) -> impl Iterator<Item = &Operation> + Clone {
+        self.then.iter().chain(&self.otherwise)
+    }
+
+    pub fn mutations(&self) -> impl Iterator<Item = &Mutation> {
+        self.operations().filter_map(Operation::mutation)
+    }
+
+    /// The key of each check and operation.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> + Clone {
+        self.checks.iter().map(|check| &check.key).chain(self.operations().map(Operation::key))
+    }
+
+    pub fn has_gets(&self) -> bool {
+        self.operations().any(Operation::is_get)
+    }
+
+    /// Whether it needs no log entry.
+    pub fn is_read_only(&self) -> bool {
+        self.request_id.is_none() && self.mutations().next().is_none()
+    }
+
+    /// Bytes of keys and values.
+    pub fn data_bytes(&self) -> usize {
+        let of_check =
+            |Check { key, expected }: &Check| key.as_bytes().len() + if let Expected::Value(value) = expected { value.len() } else { 0 };
+        self.checks.iter().map(of_check).chain(self.operations().map(Operation::data_bytes)).sum()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.data_bytes() + self.keys().count() * size_of::<Operation>()
+    }
+}
+
+impl Operation {
+    pub fn key(&self) -> &Key {
+        match self {
+            Operation::Get(key) | Operation::Head(key) | Operation::Write(Mutation { key, .. }) => key,
+        }
+    }
+
+    pub fn is_get(&self) -> bool {
+        matches!(self, Operation::Get(_))
+    }
+
+    pub fn mutation(&self) -> Option<&Mutation> {
+        if let Operation::Write(mutation) = self { Some(mutation) } else { None }
+    }
+
+    pub fn data_bytes(&self) -> usize {
+        self.mutation().map_or(self.key().as_bytes().len(), Mutation::data_bytes)
+    }
+}
+
+impl OperationResult {
+    /// At least the length of its encoding.
+    pub fn bytes(&self) -> usize {
+        32 + if let OperationResult::Value { value, .. } = self { value.len() } else { 0 }
+    }
+}
