@@ -125,6 +125,8 @@ error_codes! {
     Overloaded = "overloaded", 503, exit 1, Retry, "Over capacity";
     /// The shard cannot store more results of requests with an `Idempotency-Key`.
     IdempotencyTableFull = "idempotency_table_full", 503, exit 1, Retry, "Too many Idempotency-Keys";
+    /// A transaction did not release the key in time.
+    Locked = "locked", 503, exit 1, Retry, "Key locked";
     /// The shard has no reachable leader, or no quorum.
     NoQuorum = "no_quorum", 503, exit 1, Retry, "No quorum";
     /// The node does not know the leaders of its shards yet.

@@ -1,4 +1,4 @@
-//! Formats of the HTTP API: paths, parameters, headers, bodies and errors.
+//! Formats of the HTTP API and of the Redis protocol.
 //!
 //! This crate only converts between bytes and values. It has no sockets, no async code and no clock.
 
@@ -7,6 +7,7 @@ pub mod http;
 mod openapi;
 mod outcome;
 mod problem;
+pub mod redis;
 mod token;
 
 pub use error_code::{Advice, ErrorCode};

@@ -1,4 +1,4 @@
-//! One HTTP/1.1 connection for measurements and tests.
+//! One HTTP/1.1 or Redis connection for measurements and tests.
 //!
 //! The caller builds the bytes of a request, ahead of time if necessary. A response is read into one buffer and not copied.
 //! So the load generator, which shares its machine with the servers, takes little CPU time from them.
@@ -6,6 +6,7 @@
 use crate::socket::Stream;
 use crate::{Authorities, Response};
 use bytes::Bytes;
+use flotilla_types::parse_integer;
 use hyper::HeaderMap;
 use std::io;
 use std::net::SocketAddr;
@@ -53,6 +54,15 @@ pub fn encode_request(method: &str, path: &str, headers: &str, body: &[u8]) -> V
     [head.as_bytes(), body].concat()
 }
 
+/// Builds the bytes of a Redis command.
+pub fn encode_command(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words.iter().map(AsRef::as_ref) {
+        bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    }
+    bytes
+}
+
 impl Connection {
     /// # Errors
     /// If the server does not accept the connection.
@@ -86,6 +96,14 @@ impl<S> Connection<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    /// Sends bytes without waiting for a reply.
+    ///
+    /// # Errors
+    /// If the connection breaks.
+    pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stream.write_all(bytes).await
+    }
+
     /// Sends a request and reads its response. It cannot read the response to a HEAD request.
     ///
     /// # Errors
@@ -116,6 +134,33 @@ impl<S: AsyncRead + Unpin> Connection<S> {
         self.seen = end;
         let head = std::str::from_utf8(&self.buffer[..length]).map_err(invalid)?;
         Ok(RawResponse { status, keep_alive, head, body: &self.buffer[length..end] })
+    }
+
+    /// Reads the bytes of the next reply in the Redis protocol.
+    ///
+    /// # Errors
+    /// If the connection breaks.
+    pub async fn read_redis_reply(&mut self) -> io::Result<&[u8]> {
+        if 2 * self.seen >= self.buffer.len() {
+            self.buffer.drain(..std::mem::take(&mut self.seen));
+        }
+        let (start, mut values_missing) = (self.seen, 1);
+        while values_missing > 0 {
+            let Some(end) = self.buffer[self.seen..].iter().position(|byte| *byte == b'\n') else {
+                self.read().await?;
+                continue;
+            };
+            let line = &self.buffer[self.seen..][..=end];
+            (self.seen, values_missing) = (self.seen + line.len(), values_missing - 1);
+            match (line[0], parse_integer(line[1..].trim_ascii_end()).and_then(|count| u32::try_from(count).ok())) {
+                (b'$' | b'=', Some(length)) => self.seen += length as usize + 2,
+                (b'*' | b'~', Some(count)) => values_missing += u64::from(count),
+                (b'%', Some(count)) => values_missing += 2 * u64::from(count),
+                _ => {}
+            }
+            self.fill(self.seen).await?;
+        }
+        Ok(&self.buffer[start..self.seen])
     }
 
     async fn read_head(&mut self) -> io::Result<Head> {

@@ -19,7 +19,7 @@ mod socket;
 
 pub use authorities::{Authorities, CLUSTER_NAME};
 pub use client::Client;
-pub use connection::{Connection, RawResponse, encode_request};
+pub use connection::{Connection, RawResponse, encode_command, encode_request};
 pub use endpoint::Endpoint;
 pub use error::ClientError;
 pub use hyper::Method;

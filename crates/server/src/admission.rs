@@ -1,4 +1,4 @@
-//! Limits the requests in flight of all listeners.
+//! Limits the connections and the requests in flight of all listeners.
 //!
 //! A request counts from the first byte of its body until the node replies, even if the client disconnects before.
 
@@ -19,6 +19,14 @@ pub struct Admission {
     requests: Cell<usize>,
     bytes: Cell<usize>,
     refused: Cell<u64>,
+    /// Each place has a reference.
+    places: Rc<()>,
+}
+
+/// An open connection. It counts until this is dropped.
+#[derive(Debug)]
+pub struct Place {
+    _counted: Rc<()>,
 }
 
 /// A request in flight. It counts until this is dropped.
@@ -30,7 +38,21 @@ pub struct Permit {
 
 impl Admission {
     pub fn new(limits: AdmissionLimits) -> Rc<Admission> {
-        Rc::new(Admission { limits, requests: Cell::new(0), bytes: Cell::new(0), refused: Cell::new(0) })
+        Rc::new(Admission { limits, requests: Cell::new(0), bytes: Cell::new(0), refused: Cell::new(0), places: Rc::default() })
+    }
+
+    /// Counts a connection, unless there are `connections_max` already.
+    pub fn connect(&self, connections_max: usize) -> Option<Place> {
+        (Rc::strong_count(&self.places) <= connections_max).then(|| Place { _counted: Rc::clone(&self.places) })
+    }
+
+    /// Counts a request with its whole body.
+    ///
+    /// # Errors
+    /// If there is no space for it.
+    pub fn admit_bytes(self: &Rc<Self>, bytes: usize) -> Result<Permit, Failure> {
+        let mut permit = self.admit()?;
+        permit.grow(bytes).map(|()| permit)
     }
 
     /// Counts a request without a body.

@@ -5,6 +5,7 @@
 
 use crate::audit::AuditTarget;
 use crate::data_dir::DataDir;
+use crate::redis::RedisConfig;
 use crate::tls::CertificateFiles;
 use clap::builder::BoolishValueParser;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
@@ -53,7 +54,7 @@ pub struct Settings {
     /// Address for traffic between nodes [default: port 7071 of the host of --http-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_PEER_ADDR")]
     pub peer_addr: Option<String>,
-    /// Address of the Redis protocol (not built yet).
+    /// Address for Redis clients, such as 127.0.0.1:6380 [default: off].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_RESP_ADDR")]
     pub resp_addr: Option<String>,
     /// Address where others reach the HTTP API [default: --http-addr].
@@ -62,7 +63,7 @@ pub struct Settings {
     /// Address where other nodes reach this one [default: --peer-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_PEER")]
     pub advertise_peer: Option<String>,
-    /// Address where others reach the Redis protocol (not built yet).
+    /// Address where Redis cluster clients reach this node [default: --resp-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_RESP")]
     pub advertise_resp: Option<String>,
     /// Further host names of the HTTP API, such as that of a load balancer; IP addresses, localhost and advertised names always
@@ -133,7 +134,7 @@ pub struct Settings {
     /// Maximum bytes of requests in flight.
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_REQUEST_BYTES_MAX", help_heading = LIMITS)]
     pub request_bytes_max: Option<ByteSize>,
-    /// Maximum number of HTTP connections.
+    /// Maximum number of HTTP and Redis connections.
     #[arg(long, value_name = "COUNT", env = "FLOTILLA_HTTP_CONNECTIONS_MAX", help_heading = LIMITS)]
     pub http_connections_max: Option<usize>,
     /// Maximum committed bytes that are not applied yet.
@@ -173,6 +174,7 @@ pub struct ServerConfig {
     pub advertise_http: Option<String>,
     /// The default is the address of the listener.
     pub advertise_peer: Option<String>,
+    pub redis: Option<RedisConfig>,
     /// Includes the advertised names.
     pub host_names: Vec<String>,
     /// HTTP addresses of members.
@@ -231,8 +233,6 @@ pub enum ConfigError {
     JoinToken(String),
     #[error("--join with https:// needs --join-token: run `flotilla cluster join-token` on a machine of the cluster")]
     NoJoinToken,
-    #[error("{0} is not built yet")]
-    NotBuilt(&'static str),
 }
 
 impl Settings {
@@ -258,9 +258,6 @@ impl Settings {
     /// # Errors
     /// At the first invalid setting.
     pub fn check(self) -> Result<ServerConfig, ConfigError> {
-        if self.resp_addr.is_some() || self.advertise_resp.is_some() {
-            return Err(ConfigError::NotBuilt("the Redis protocol (--resp-addr)"));
-        }
         let data_dir = self.data_dir.filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(default_data_dir);
         if let Some(name) = &self.name {
             check_name("--name", name)?;
@@ -290,6 +287,17 @@ impl Settings {
         }
         let advertise_http = advertised("--advertise-http", self.advertise_http, "--http-addr", http_addr, &join)?;
         let advertise_peer = advertised("--advertise-peer", self.advertise_peer, "--peer-addr", peer_addr, &join)?;
+        let redis = match (self.resp_addr.as_deref().map(|text| address("--resp-addr", text)).transpose()?, self.advertise_resp) {
+            (Some(address), _) if address.port() != 0 && [http_addr, peer_addr].contains(&address) => {
+                return invalid("--resp-addr", address, "an address other than --http-addr and --peer-addr");
+            }
+            (Some(address), given) => {
+                let advertised = advertised("--advertise-resp", given, "--resp-addr", address, &join)?;
+                Some(RedisConfig { address, advertised, requires_tls: !is_open(address) })
+            }
+            (None, Some(given)) => return invalid("--advertise-resp", given, "--resp-addr too"),
+            (None, None) => None,
+        };
         let mut host_names = self.host_names.unwrap_or_default();
         if let Some(name) = host_names.iter().find(|name| name.is_empty() || name.contains([':', '/', '@', ' '])) {
             return invalid("--host-names", name, "host names without a port, such as kv.example.com, separated by commas");
@@ -314,6 +322,7 @@ impl Settings {
             peer_addr,
             advertise_http,
             advertise_peer,
+            redis,
             host_names,
             join,
             join_token,
@@ -363,7 +372,7 @@ fn address(setting: &'static str, text: &str) -> Result<SocketAddr, ConfigError>
         return Ok(address);
     }
     let resolved = text.to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
-    resolved.map_or_else(|| invalid(setting, text, "HOST:PORT with a name or address of this machine, such as 127.0.0.1:7070"), Ok)
+    resolved.map_or_else(|| invalid(setting, text, "HOST:PORT with a name or address of this machine, such as 127.0.0.1"), Ok)
 }
 
 /// The advertised HOST:PORT. By default, a node that listens on all addresses uses the one that routes to the members of `--join`, or
@@ -571,7 +580,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_setting() {
-        assert!(error(|s| s.resp_addr = Some("127.0.0.1:6380".to_owned())).contains("not built yet"));
+        assert!(error(|s| s.advertise_resp = Some("127.0.0.1:6380".to_owned())).contains("--resp-addr too"));
         assert!(error(|s| s.name = Some("a b".to_owned())).starts_with("invalid --name \"a b\": expected 1 to 63 letters"));
         assert!(error(|s| s.replicas = Some(2)).contains("odd"));
         assert!(error(|s| s.host_names = Some(vec!["db1:7070".to_owned()])).contains("without a port"));

@@ -5,7 +5,7 @@
 //!
 //! - [`server`]: start, run and stop a node; [`config`], [`data_dir`], [`join`]
 //! - `driver`: the loop; `threads`: log, store and slow reads
-//! - [`http`]: the HTTP server; [`admission`]: limits for requests; [`handle`]: requests to the node
+//! - [`http`]: the HTTP server; [`redis`]: the Redis listener; [`admission`]: limits for requests; [`handle`]: requests to the node
 //! - [`peer`]: links to other nodes; [`metrics`]: the text of `/metrics`
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
 
@@ -30,6 +30,7 @@ mod mailbox;
 pub mod metrics;
 pub mod peer;
 mod profile;
+pub mod redis;
 pub mod server;
 pub mod shutdown;
 mod start_progress;

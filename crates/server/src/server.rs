@@ -18,6 +18,7 @@ use crate::local_access::LocalAccess;
 use crate::mailbox::{Inbox, Mailbox};
 use crate::peer::{self, LinkOptions, Links};
 use crate::profile;
+use crate::redis;
 use crate::start_progress::StartProgress;
 use crate::start_up::{OpenedNode, start_up};
 use crate::systemd;
@@ -70,6 +71,8 @@ pub struct Started {
     pub advertised_http: String,
     /// The address for other nodes that it advertises, HOST:PORT.
     pub advertised_peer: String,
+    /// The address for Redis clients that it advertises, HOST:PORT.
+    pub advertised_resp: Option<String>,
     /// Whether clients must use HTTPS.
     pub requires_tls: bool,
     pub kind: StartKind,
@@ -119,10 +122,12 @@ pub enum ServerError {
 pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdown: impl Future<Output = ()>) -> Result<(), ServerError> {
     let (http_listener, http_address) = listen("--http-addr", config.http_addr)?;
     let (peer_listener, peer_address) = listen("--peer-addr", config.peer_addr)?;
+    let redis = config.redis.as_ref().map(|redis| listen("--resp-addr", redis.address).map(|bound| (redis, bound))).transpose()?;
     let advertised = |given: &Option<String>, bound: SocketAddr| given.clone().unwrap_or_else(|| bound.to_string());
     let profile = NodeProfile {
         zone: config.zone.clone(),
         weight: config.weight,
+        resp: redis.as_ref().map(|(redis, (_, address))| advertised(&redis.advertised, *address)),
         ..NodeProfile::new(
             config.name.as_deref().unwrap_or_default(),
             &advertised(&config.advertise_http, http_address),
@@ -135,6 +140,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let progress = StartProgress::default();
     let backend = Rc::new(NodeBackend::new(progress.clone()));
     let (close_http, http_closes) = oneshot::channel::<()>();
+    let (close_redis, redis_closes) = oneshot::channel::<()>();
     let admission = Admission::new(AdmissionLimits {
         requests_max: config.limits.requests_max,
         bytes_max: usize_of(config.limits.request_bytes_max.0),
@@ -150,8 +156,8 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let tls = Some(certificate.acceptor()?);
     let audit = AuditLog::start(config.audit_log.clone()).inspect_err(|error| tracing::error!("there is no audit log: {error}")).ok();
     let options = HttpOptions { audit, tls, requires_tls: config.requires_tls, ..http_options(&config, local_access.as_ref()) };
-    let serving = http::serve(http_listener, Rc::clone(&backend), Rc::clone(&admission), options, http_closed);
-    let http_server = tasks.spawn_local(serving);
+    let serving = http::serve(http_listener, Rc::clone(&backend), Rc::clone(&admission), options.clone(), http_closed);
+    let mut listeners = vec![tasks.spawn_local(serving)];
     let mut shutdown = pin!(shutdown);
 
     // A new cluster has the highest format. Another one may have an earlier one.
@@ -179,6 +185,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         peer: peer_address,
         advertised_http: profile.http.clone(),
         advertised_peer: profile.peer.clone(),
+        advertised_resp: profile.resp.clone(),
         requires_tls: config.requires_tls,
         kind: start,
         first_access: None,
@@ -207,7 +214,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let unread = UnreadReplies::new(usize_of(config.limits.request_bytes_max.0));
     let readers = Readers::start(store.store().clone(), &mailbox, unread.clone());
     let log = LogThread::start(log, clock, Arc::clone(&mailbox));
-    let store = StoreThread::start(store, data_dir.store_failure(), clock, Arc::clone(&mailbox));
+    let store = StoreThread::start(store, data_dir.store_failure(), unread.clone(), clock, Arc::clone(&mailbox));
     let handle = NodeHandle(Rc::new(Shared {
         node: RefCell::new(node),
         inbox,
@@ -230,6 +237,15 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
 
     tasks.spawn_local(peer::listen(links.clone(), peer_listener));
     backend.set_started(handle.clone());
+    if let Some((redis, (listener, address))) = redis {
+        let options = HttpOptions {
+            requires_tls: redis.requires_tls,
+            require_credentials: options.require_credentials || redis.requires_tls,
+            ..options
+        };
+        let (address, closed) = (advertised(&redis.advertised, address), async { drop(redis_closes.await) });
+        listeners.push(tasks.spawn_local(redis::serve(listener, address, handle.clone(), options, rng.fork(), closed)));
+    }
     tasks.spawn_local(remove_damaged_store(handle.clone(), data_dir.clone()));
     tasks.spawn_local(profile::report(handle.clone(), profile, config.clone(), key, data_dir));
     tasks.spawn_local(tls::maintain(
@@ -250,8 +266,8 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let stop = async {
         shutdown.await;
         tracing::info!("stopping: transferring leaders and finishing requests");
-        let _ = close_http.send(());
-        drain(&handle, &http_server).await;
+        drop((close_http, close_redis));
+        drain(&handle, &listeners).await;
         handle.0.stop();
         std::future::pending().await
     };
@@ -330,10 +346,14 @@ async fn remove_damaged_store(handle: NodeHandle, data_dir: DataDir) {
 /// The names and addresses that clients may use for this node.
 fn certificate_names(config: &ServerConfig, http: SocketAddr) -> Vec<String> {
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
-    if !http.ip().is_unspecified() {
-        names.push(http.ip().to_string());
-    }
-    let advertised = config.advertise_http.as_deref().and_then(|address| address.rsplit_once(':'));
+    let bound = config.redis.iter().map(|redis| redis.address.ip()).chain([http.ip()]);
+    names.extend(bound.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string()));
+    let advertised = config
+        .redis
+        .iter()
+        .flat_map(|redis| &redis.advertised)
+        .chain(&config.advertise_http)
+        .filter_map(|address| address.rsplit_once(':'));
     names.extend(advertised.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));
     names.extend(config.host_names.iter().cloned());
     let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
@@ -344,7 +364,7 @@ fn certificate_names(config: &ServerConfig, http: SocketAddr) -> Vec<String> {
 }
 
 /// Waits until the leaderships are transferred and all requests are answered, or until the time is over.
-async fn drain(handle: &NodeHandle, http_server: &AbortHandle) {
+async fn drain(handle: &NodeHandle, listeners: &[AbortHandle]) {
     let deadline = Instant::now() + DRAIN_TIME_MAX;
     // A group in a joint configuration may need this node's vote to leave it. Without the node it could not elect a leader.
     let changing = |node: &mut Node| node.inspect().any(|group| !group.membership.outgoing.is_empty());
@@ -356,7 +376,7 @@ async fn drain(handle: &NodeHandle, http_server: &AbortHandle) {
     // The loop handles the event in its next turn.
     tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     let done = || handle.admission().requests() == 0 && handle.with_node(|node| node.view().has_handed_over());
-    while Instant::now() < deadline && !(done() && http_server.is_finished()) {
+    while Instant::now() < deadline && !(done() && listeners.iter().all(AbortHandle::is_finished)) {
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }
     // The votes for the new leaders may still be in flight to the disk and the other nodes.

@@ -5,10 +5,12 @@
 
 use bytes::Bytes;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
+use flotilla_node::protocol::transaction::ShardReply;
+use flotilla_types::OperationResult;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-const SMALL_BYTES_MAX: usize = 8 << 10;
+pub(crate) const SMALL_BYTES_MAX: usize = 8 << 10;
 
 /// Clones share the count.
 #[derive(Clone, Debug)]
@@ -39,7 +41,12 @@ impl UnreadReplies {
         (before == 0 || before + counted.bytes.len() <= self.bytes_max).then(|| Bytes::from_owner(counted))
     }
 
-    /// Counts the value of a reply, or replaces the reply with a failure.
+    /// Whether a quarter of the space is used. Transactions that write must then not read: their replies cannot be refused later.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) > self.bytes_max / 4
+    }
+
+    /// Counts the values of a read, or replaces the reply with a failure.
     pub(crate) fn add_reply(&self, reply: Reply) -> Reply {
         match reply {
             Reply::Value { version, value, expires_at } => match self.add(value) {
@@ -50,12 +57,20 @@ impl UnreadReplies {
                 failed @ Reply::Failed(_) => failed,
                 reply => Reply::Stale { lag_ms, reply: Box::new(reply) },
             },
+            Reply::Shard(ShardReply::Read { stamp, vote: Some(mut vote) }) => {
+                for result in vote.then.iter_mut().chain(&mut vote.otherwise) {
+                    if let OperationResult::Value { value, .. } = result {
+                        let Some(counted) = self.add(std::mem::take(value)) else { return Reply::Failed(too_many_unread()) };
+                        *value = counted;
+                    }
+                }
+                Reply::Shard(ShardReply::Read { stamp, vote: Some(vote) })
+            }
             other => other,
         }
     }
 }
 
-/// Only reads have large replies, so nothing was applied.
 pub(crate) fn too_many_unread() -> Failure {
     Failure::not_applied(FailureReason::Overloaded, "clients of this node have too many unread bytes of replies: try again shortly")
 }

@@ -2,7 +2,9 @@
 
 mod docs;
 mod http;
+mod redis;
 mod secure;
 mod server;
 mod servers;
 mod stolen_disk;
+mod transactions;

@@ -28,7 +28,11 @@ fn certificate_count(pem: &str) -> usize {
 
 type ClientCertificate = rcgen::CertifiedKey<rcgen::KeyPair>;
 
-async fn connect(address: SocketAddr, authorities: &str, client: Option<&ClientCertificate>) -> io::Result<TlsStream<TcpStream>> {
+pub(crate) async fn connect(
+    address: SocketAddr,
+    authorities: &str,
+    client: Option<&ClientCertificate>,
+) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
     CertificateDer::pem_slice_iter(authorities.as_bytes()).for_each(|root| roots.add(root.expect("PEM")).expect("a certificate"));
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));

@@ -1,7 +1,6 @@
 //! Batches: several operations in one request.
 //!
-//! The body is `{"ops":[{"put":{...}},{"get":{...}},{"delete":{...}}]}`. One malformed operation refuses the whole batch. The parser
-//! stops after [`BATCH_OPS_MAX`] operations.
+//! The body is `{"ops":[{"put":{...}},{"get":{...}},{"delete":{...}}]}`. One malformed operation refuses the whole batch.
 
 use super::json::{Text, bytes_from_field, write_bytes_field, write_number_field};
 use super::path::key_of;
@@ -10,9 +9,8 @@ use crate::{ErrorCode, Problem};
 use bytes::Bytes;
 use flotilla_types::{Change, Condition, Key, Match, Mutation, Outcome, Timestamp, Ttl, Version};
 use serde::Deserialize;
-use serde::de::{Deserializer, SeqAccess, Visitor};
+use serde::de::{Deserializer, IgnoredAny, SeqAccess, Visitor};
 use std::fmt;
-use std::marker::PhantomData;
 use std::time::Duration;
 
 pub const BATCH_PARAMETERS: &[&str] = &["timeout"];
@@ -70,10 +68,10 @@ impl BatchOp {
 /// If the body or one of its operations is invalid.
 pub fn parse_batch(json: &[u8], value_bytes_max: usize) -> Result<Vec<BatchOp>, Problem> {
     let body: Body<'_> = serde_json::from_slice(json).map_err(|error| bad(format!("invalid batch: {error}")))?;
-    let ops = body.ops.0.into_iter().enumerate().map(|(place, op)| {
-        op.check(value_bytes_max).map_err(|problem| Problem { detail: format!("ops[{place}]: {}", problem.detail), ..problem })
-    });
-    ops.collect()
+    if body.ops.0.len() > BATCH_OPS_MAX {
+        return Err(bad(format!("invalid batch: expected a list of at most {BATCH_OPS_MAX} operations")));
+    }
+    body.ops.convert("ops", |op| op.check(value_bytes_max))
 }
 
 /// A put that a client sends.
@@ -105,9 +103,14 @@ impl PutOp<'_> {
 
 /// `{"results":[...]}`, in the order of the operations.
 pub fn batch_response(results: &[BatchResult]) -> Vec<u8> {
+    response("{", results)
+}
+
+pub(super) fn response(start: &str, results: &[BatchResult]) -> Vec<u8> {
     let bytes = results.iter().map(|result| if let BatchResult::Value { value, .. } = result { 48 + value.len() } else { 48 });
-    let mut json = Vec::with_capacity(16 + bytes.sum::<usize>());
-    json.extend_from_slice(b"{\"results\":[");
+    let mut json = Vec::with_capacity(40 + bytes.sum::<usize>());
+    json.extend_from_slice(start.as_bytes());
+    json.extend_from_slice(b"\"results\":[");
     for (number, result) in results.iter().enumerate() {
         json.extend_from_slice(if number == 0 { b"\n" } else { b",\n" });
         write_result(&mut json, result);
@@ -156,15 +159,15 @@ fn write_result(json: &mut Vec<u8>, result: &BatchResult) {
 #[serde(deny_unknown_fields)]
 struct Body<'a> {
     #[serde(borrow)]
-    ops: Ops<'a>,
+    ops: List<Op<'a>>,
 }
 
-/// At most [`BATCH_OPS_MAX`] operations.
-struct Ops<'a>(Vec<Op<'a>>);
+/// It keeps at most one item more than [`BATCH_OPS_MAX`].
+pub(super) struct List<T>(pub(super) Vec<T>);
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Op<'a> {
+pub(super) enum Op<'a> {
     #[serde(borrow)]
     Put(Put<'a>),
     Get(Get<'a>),
@@ -173,7 +176,7 @@ enum Op<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Put<'a> {
+pub(super) struct Put<'a> {
     #[serde(borrow)]
     key: Option<Text<'a>>,
     key_b64: Option<Text<'a>>,
@@ -186,7 +189,7 @@ struct Put<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Get<'a> {
+pub(super) struct Get<'a> {
     #[serde(borrow)]
     key: Option<Text<'a>>,
     key_b64: Option<Text<'a>>,
@@ -194,40 +197,52 @@ struct Get<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Delete<'a> {
+pub(super) struct Delete<'a> {
     #[serde(borrow)]
     key: Option<Text<'a>>,
     key_b64: Option<Text<'a>>,
     if_version: Option<u64>,
 }
 
-impl<'de: 'a, 'a> Deserialize<'de> for Ops<'a> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Ops<'a>, D::Error> {
-        struct OpsVisitor<'a>(PhantomData<Op<'a>>);
-        impl<'de: 'a, 'a> Visitor<'de> for OpsVisitor<'a> {
-            type Value = Ops<'a>;
+impl<T> Default for List<T> {
+    fn default() -> List<T> {
+        List(Vec::new())
+    }
+}
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "a list of at most {BATCH_OPS_MAX} operations")
-            }
+impl<T> List<T> {
+    /// Converts each item. An error gets the name of the list and the position.
+    pub(super) fn convert<U>(self, name: &str, convert: impl Fn(T) -> Result<U, Problem>) -> Result<Vec<U>, Problem> {
+        let locate = |place, problem: Problem| Problem { detail: format!("{name}[{place}]: {}", problem.detail), ..problem };
+        self.0.into_iter().enumerate().map(|(place, item)| convert(item).map_err(|problem| locate(place, problem))).collect()
+    }
+}
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Ops<'a>, A::Error> {
-                let mut ops = Vec::new();
-                while let Some(op) = list.next_element()? {
-                    if ops.len() == BATCH_OPS_MAX {
-                        return Err(serde::de::Error::invalid_length(ops.len() + 1, &self));
-                    }
-                    ops.push(op);
-                }
-                Ok(Ops(ops))
-            }
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for List<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<List<T>, D::Error> {
+        deserializer.deserialize_seq(List::default())
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
+    type Value = List<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<List<T>, A::Error> {
+        while self.0.len() <= BATCH_OPS_MAX {
+            let Some(item) = items.next_element()? else { return Ok(self) };
+            self.0.push(item);
         }
-        deserializer.deserialize_seq(OpsVisitor(PhantomData))
+        while items.next_element::<IgnoredAny>()?.is_some() {}
+        Ok(self)
     }
 }
 
 impl Op<'_> {
-    fn check(self, value_bytes_max: usize) -> Result<BatchOp, Problem> {
+    pub(super) fn check(self, value_bytes_max: usize) -> Result<BatchOp, Problem> {
         Ok(match self {
             Op::Put(put) => {
                 let value = required("value", put.value, put.value_b64)?;
@@ -263,16 +278,16 @@ fn ttl(ttl_ms: Option<u64>, expires_at_ms: Option<u64>) -> Result<Option<Ttl>, P
 fn condition(if_version: Option<u64>) -> Condition {
     match if_version {
         None => Condition::ALWAYS,
-        Some(0) => Condition { if_match: None, if_none_match: Some(Match::Any) },
+        Some(0) => Condition::IF_ABSENT,
         Some(version) => Condition { if_match: Some(Match::Versions(vec![Version(version)])), if_none_match: None },
     }
 }
 
-fn required(name: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Vec<u8>, Problem> {
+pub(super) fn required(name: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Vec<u8>, Problem> {
     bytes_from_field(name, text, base64).map_err(bad)?.ok_or_else(|| bad(format!("{name} or {name}_b64 is missing")))
 }
 
-fn bad(detail: impl Into<String>) -> Problem {
+pub(super) fn bad(detail: impl Into<String>) -> Problem {
     Problem::new(ErrorCode::BadBody, detail)
 }
 

@@ -1,4 +1,4 @@
-//! HTTP formats of keys, queries, conditions, scans, batches and responses.
+//! HTTP formats of keys, queries, conditions, scans, batches, transactions and responses.
 //!
 //! The input is untrusted. Parsers return a [`crate::Problem`] for invalid input, never panic, and allocate at most a small multiple
 //! of its length.
@@ -11,6 +11,7 @@ mod path;
 mod query;
 mod response;
 mod scan;
+mod transaction;
 
 pub use batch::{BATCH_OPS_MAX, BATCH_PARAMETERS, BatchOp, BatchResult, PutOp, batch_response, parse_batch};
 pub use etag::{parse_if_match, parse_if_none_match, write_etag};
@@ -23,3 +24,4 @@ pub use scan::{
     DELETE_RANGE_PARAMETERS, Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, SCAN_PARAMETERS, ScanParameters, accepts_ndjson,
     error_line, parse_range, scan_page, write_item,
 };
+pub use transaction::{parse_transaction, transaction_response};

@@ -124,7 +124,7 @@ fn parse_credentials(header: &[u8]) -> Option<String> {
     Some(String::from_utf8(decoded).ok()?.split_once(':')?.1.to_owned())
 }
 
-/// Checks whether the caller may use the route. Operations of a batch are checked one by one.
+/// Checks whether the caller may use the route. Batches and transactions check their own operations.
 ///
 /// # Errors
 /// If it needs credentials or more rights.
@@ -145,7 +145,7 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
         Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_) => Ok(()),
         Route::NotBuilt | Route::WrongMethod(_) | Route::Unknown => Ok(()),
         Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics => require(&|_| true),
-        Route::Batch => require(&|rights| *rights != Rights::default()),
+        Route::Batch | Route::Transaction => require(&|rights| *rights != Rights::default()),
         Route::KvGet(key) => {
             let key = decode_key(key)?;
             require(&|rights| rights.allows_key(KeyAccess::Read, key.as_bytes()))

@@ -7,6 +7,7 @@ use super::handler::handle;
 use super::plain_requests::serve_plain_requests;
 use super::refuse;
 use super::stream::HttpStream;
+use crate::admission::Place;
 use crate::tls::Socket;
 use flotilla_api::{ErrorCode, Problem};
 use hyper::server::conn::http1;
@@ -24,7 +25,7 @@ const HEAD_BYTES_MAX: usize = 80 << 10;
 /// idle connection keeps its buffer.
 const BUFFER_BYTES_MAX: usize = 96 << 10;
 
-pub(super) async fn serve_connection<B: Backend>(server: Rc<HttpServer<B>>, socket: TcpStream, registration: Registration) {
+pub(super) async fn serve_connection<B: Backend>(server: Rc<HttpServer<B>>, socket: TcpStream, registration: Registration, _place: Place) {
     let state = registration.state.clone();
     let mut accept = pin!(async {
         let Some(tls) = &server.options.tls else { return Some(Socket::Plain(socket)) };

@@ -2,15 +2,18 @@
 
 use super::route::RouteKind;
 use crate::metrics::{Exposition, Histogram, MetricKind, MetricValue, Sample, increment};
+use crate::redis::RedisMetrics;
 use hyper::StatusCode;
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The labels `status` and `outcome` of finished requests.
 const ENDS: [(&str, &str); 5] = [("2xx", "ok"), ("3xx", "ok"), ("4xx", "not-applied"), ("5xx", "not-applied"), ("5xx", "unknown")];
 
 const READS: [RouteKind; 2] = [RouteKind::KvGet, RouteKind::Scan];
-const WRITES: [RouteKind; 5] = [RouteKind::KvPut, RouteKind::KvDelete, RouteKind::KvIncrement, RouteKind::DeleteRange, RouteKind::Batch];
+const WRITES: [RouteKind; 6] =
+    [RouteKind::KvPut, RouteKind::KvDelete, RouteKind::KvIncrement, RouteKind::DeleteRange, RouteKind::Batch, RouteKind::Transaction];
 /// The 5xx entries of [`ENDS`].
 const FAILED: std::ops::Range<usize> = 3..5;
 
@@ -33,9 +36,15 @@ pub(super) struct HttpMetrics {
     pub(super) body_bytes_out: Cell<u64>,
     pub(super) without_credentials: Cell<u64>,
     pub(super) connections_refused: Cell<u64>,
+    /// Its commands are part of the totals.
+    redis: Rc<RedisMetrics>,
 }
 
 impl HttpMetrics {
+    pub(super) fn new(redis: Rc<RedisMetrics>) -> HttpMetrics {
+        HttpMetrics { redis, ..HttpMetrics::default() }
+    }
+
     pub(super) fn record(&self, route: RouteKind, status: StatusCode, unknown: bool, took: Duration) {
         let end = match status.as_u16() {
             _ if unknown => 4,
@@ -51,16 +60,16 @@ impl HttpMetrics {
     pub(super) fn totals(&self) -> Totals {
         let count = |route: &RouteKind| self.requests[*route as usize].iter().map(Cell::get).sum::<u64>();
         let failed = |route: &RouteKind| self.requests[*route as usize][FAILED].iter().map(Cell::get).sum::<u64>();
-        let mut durations: Vec<(Option<Duration>, u64)> = Histogram::default().buckets().collect();
+        let mut durations: Vec<(Option<Duration>, u64)> = self.redis.durations.buckets().collect();
         for route in READS.iter().chain(&WRITES) {
             for (sum, (_, count)) in durations.iter_mut().zip(self.durations[*route as usize].buckets()) {
                 sum.1 += count;
             }
         }
         Totals {
-            reads: READS.iter().map(count).sum(),
-            writes: WRITES.iter().map(count).sum(),
-            errors: READS.iter().chain(&WRITES).map(failed).sum(),
+            reads: READS.iter().map(count).sum::<u64>() + self.redis.reads.get(),
+            writes: WRITES.iter().map(count).sum::<u64>() + self.redis.writes.get(),
+            errors: READS.iter().chain(&WRITES).map(failed).sum::<u64>() + self.redis.failures.get(),
             durations,
         }
     }
@@ -92,11 +101,12 @@ impl HttpMetrics {
             Sample::counter(
                 "flotilla_requests_without_credentials_total",
                 "Requests without a token or client certificate, except for probes and public files.",
-                self.without_credentials.get(),
+                self.without_credentials.get() + self.redis.without_credentials.get(),
             ),
             Sample::counter("flotilla_http_request_body_bytes_total", "Bytes of request bodies received.", self.body_bytes_in.get()),
             Sample::counter("flotilla_http_response_body_bytes_total", "Bytes of response bodies sent.", self.body_bytes_out.get()),
         ]);
+        self.redis.write(exposition);
     }
 }
 

@@ -89,7 +89,7 @@ pub async fn serve<B: Backend>(
     shutdown: impl Future<Output = ()>,
 ) {
     let unread = UnreadReplies::new(options.unread_bytes_max);
-    let (metrics, recent, connections) = (HttpMetrics::default(), RecentStats::default(), Rc::default());
+    let (metrics, recent, connections) = (HttpMetrics::new(Rc::clone(&options.redis)), RecentStats::default(), Rc::default());
     let date = RefCell::new(current_date());
     let anyone = Rc::new(Caller::with_all_rights());
     let server = Rc::new(HttpServer {
@@ -136,8 +136,9 @@ pub async fn serve<B: Backend>(
                     if server.options.require_credentials {
                         server.connections.limit_strangers(server.options.connections_max / 4);
                     }
-                    if connections.len() < server.options.connections_max {
-                        connections.spawn_local(serve_connection(server.clone(), socket, server.connections.register(Some(from.ip()))));
+                    if let Some(place) = server.admission.connect(server.options.connections_max) {
+                        let registration = server.connections.register(Some(from.ip()));
+                        connections.spawn_local(serve_connection(server.clone(), socket, registration, place));
                     } else {
                         increment(&server.metrics.connections_refused);
                         if refusals.len() < REFUSALS_MAX {
@@ -172,7 +173,7 @@ fn current_date() -> HeaderValue {
 }
 
 /// Errors are ignored: the connection also works without these options.
-fn set_socket_options(socket: &TcpStream) {
+pub(crate) fn set_socket_options(socket: &TcpStream) {
     // A response is one write, so there is nothing to wait for.
     let _ = socket.set_nodelay(true);
     #[cfg(target_os = "linux")]

@@ -1,9 +1,11 @@
 //! Limits of the HTTP server.
 
 use crate::audit::AuditLog;
+use crate::redis::RedisMetrics;
 use crate::tls::Acceptor;
 use flotilla_node::protocol::access::TokenHash;
 use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
+use std::rc::Rc;
 use std::time::Duration;
 
 #[derive(Clone)]
@@ -19,9 +21,10 @@ pub struct HttpOptions {
     /// Whether plain connections are refused.
     pub requires_tls: bool,
     pub audit: Option<AuditLog>,
+    pub redis: Rc<RedisMetrics>,
     /// Longer values get 413.
     pub value_bytes_max: usize,
-    /// Further connections get 503.
+    /// Of all listeners together. Further ones get 503.
     pub connections_max: usize,
     /// Memory for responses to scans that clients have not read yet. Further scans get 503.
     pub unread_bytes_max: usize,
@@ -42,6 +45,7 @@ impl Default for HttpOptions {
             tls: None,
             requires_tls: false,
             audit: None,
+            redis: Rc::default(),
             value_bytes_max: VALUE_BYTES_DEFAULT_MAX,
             connections_max: 16_384,
             unread_bytes_max: 256 << 20,

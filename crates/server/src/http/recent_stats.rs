@@ -20,7 +20,7 @@ struct StatsSample {
     at_ms: u64,
     /// Gets and scans.
     reads: u64,
-    /// Puts, deletes, increments and batches.
+    /// Puts, deletes, increments, batches and transactions.
     writes: u64,
     /// Reads and writes with a 5xx response.
     errors: u64,

@@ -73,7 +73,8 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
             _ => Query::default(),
         };
         // Ignoring the key could apply a write twice. Requests without a route get a better error later.
-        let supports_ids = matches!(route, Route::KvPut(_) | Route::KvDelete(_) | Route::KvIncrement(_) | Route::Batch);
+        let supports_ids =
+            matches!(route, Route::KvPut(_) | Route::KvDelete(_) | Route::KvIncrement(_) | Route::Batch | Route::Transaction);
         let has_route = !matches!(route, Route::WrongMethod(_) | Route::Unknown);
         if is_write(&parts.method) && has_route && !supports_ids && parts.headers.contains_key(IDEMPOTENCY_KEY) {
             return Err(not_built("the header Idempotency-Key on this route"));

@@ -171,6 +171,7 @@ pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
         FailureReason::Damaged => ErrorCode::Damaged,
         FailureReason::ShuttingDown => ErrorCode::ShuttingDown,
         FailureReason::Forbidden => ErrorCode::Forbidden,
+        FailureReason::Locked => ErrorCode::Locked,
         FailureReason::TooLarge => ErrorCode::TooLarge,
     };
     Problem { code, detail }

@@ -21,6 +21,8 @@ pub(super) enum Route<'a> {
     DeleteRange,
     /// `POST /v1/batch`
     Batch,
+    /// `POST /v1/txn`
+    Transaction,
     /// `GET /v1/cluster`
     Cluster,
     /// `POST /v1/cluster/nodes`
@@ -86,6 +88,7 @@ pub(super) enum RouteKind {
     Scan,
     DeleteRange,
     Batch,
+    Transaction,
     Cluster,
     Admin,
     Probe,
@@ -93,7 +96,7 @@ pub(super) enum RouteKind {
 }
 
 impl RouteKind {
-    pub(super) const ALL: [RouteKind; 11] = [
+    pub(super) const ALL: [RouteKind; 12] = [
         RouteKind::KvGet,
         RouteKind::KvPut,
         RouteKind::KvDelete,
@@ -101,6 +104,7 @@ impl RouteKind {
         RouteKind::DeleteRange,
         RouteKind::KvIncrement,
         RouteKind::Batch,
+        RouteKind::Transaction,
         RouteKind::Cluster,
         RouteKind::Admin,
         RouteKind::Probe,
@@ -116,6 +120,7 @@ impl RouteKind {
             RouteKind::Scan => "scan",
             RouteKind::DeleteRange => "delete_range",
             RouteKind::Batch => "batch",
+            RouteKind::Transaction => "txn",
             RouteKind::Cluster => "cluster",
             RouteKind::Admin => "admin",
             RouteKind::Probe => "probe",
@@ -166,7 +171,8 @@ impl<'a> Route<'a> {
             "/v1/users" if read => (Route::Users, true, ""),
             "/v1/users" => (Route::UserCreate, method == Method::POST, "GET, HEAD, POST"),
             "/v1/batch" => (Route::Batch, method == Method::POST, "POST"),
-            "/v1/txn" | "/v1/restore" => (Route::NotBuilt, method == Method::POST, "POST"),
+            "/v1/txn" => (Route::Transaction, method == Method::POST, "POST"),
+            "/v1/restore" => (Route::NotBuilt, method == Method::POST, "POST"),
             "/v1/watch" | "/v1/backup" => (Route::NotBuilt, read, "GET, HEAD"),
             _ => {
                 if let Some(name) = path.strip_prefix("/v1/cluster/nodes/") {
@@ -214,6 +220,7 @@ impl<'a> Route<'a> {
             Route::Scan => RouteKind::Scan,
             Route::DeleteRange => RouteKind::DeleteRange,
             Route::Batch => RouteKind::Batch,
+            Route::Transaction => RouteKind::Transaction,
             Route::Cluster | Route::Join | Route::Locate(_) | Route::Stats => RouteKind::Cluster,
             Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => RouteKind::Admin,
             Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => RouteKind::Admin,
@@ -231,7 +238,7 @@ impl<'a> Route<'a> {
             Route::KvIncrement(_) => Some(&["timeout", "by"]),
             Route::Scan => Some(SCAN_PARAMETERS),
             Route::DeleteRange => Some(DELETE_RANGE_PARAMETERS),
-            Route::Batch => Some(BATCH_PARAMETERS),
+            Route::Batch | Route::Transaction => Some(BATCH_PARAMETERS),
             Route::NodeRemove(_) => Some(&["timeout", "force", "allow_degraded", "dry_run"]),
             Route::NodeDrain(_) => Some(&["timeout", "undo", "dry_run"]),
             Route::ShardLeader(_) => Some(&["timeout", "to", "dry_run"]),
@@ -279,7 +286,7 @@ mod tests {
         assert_eq!((route("GET", "/v1/users"), route("POST", "/v1/users")), (Route::Users, Route::UserCreate));
         assert_eq!(route("DELETE", "/v1/users/shop"), Route::UserDelete("shop"));
         assert_eq!(route("POST", "/v1/users/shop/rotate"), Route::UserRotate("shop"));
-        for (method, path) in [("POST", "/v1/txn"), ("GET", "/v1/watch"), ("GET", "/v1/backup"), ("POST", "/v1/restore")] {
+        for (method, path) in [("GET", "/v1/watch"), ("GET", "/v1/backup"), ("POST", "/v1/restore")] {
             assert_eq!(route(method, path), Route::NotBuilt, "{method} {path}");
         }
     }

@@ -71,6 +71,22 @@ fn write_requests(exposition: &mut Exposition, node: &NodeStats, driver: &Driver
             "Requests refused because a limit was reached.",
             node.refused + admission.refused(),
         ),
+        Sample::counter(
+            "flotilla_transactions_total",
+            "Transactions received, including Redis commands with several operations.",
+            node.transactions,
+        ),
+        Sample::counter(
+            "flotilla_transaction_retries_total",
+            "Attempts of transactions that were aborted and repeated.",
+            node.transaction_retries,
+        ),
+        Sample::gauge(
+            "flotilla_transactions_prepared",
+            "Transactions with locks in the shards that this node leads.",
+            node.prepared_transactions,
+        ),
+        Sample::gauge("flotilla_lock_waiters", "Requests that wait for locks.", node.lock_waiters),
         Sample::gauge("flotilla_requests_in_flight", "Client requests in progress.", admission.requests() as u64),
         Sample::gauge("flotilla_requests_in_flight_bytes", "Memory used by the bodies of client requests.", admission.bytes() as u64),
         Sample::counter("flotilla_read_rounds_total", "Leadership confirmations started for reads.", node.read_rounds),

@@ -36,6 +36,7 @@ use flotilla_node::event::Event;
 use flotilla_node::protocol::message::{Channel, PeerMessage};
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::scan::ScanPart;
+use flotilla_node::protocol::transaction::ShardReply;
 use flotilla_types::{ByteSize, ClusterId, NodeId, Rng};
 use outgoing::{Outgoing, QueueLimits};
 use std::cell::{Cell, RefCell};
@@ -397,27 +398,29 @@ impl QueueLimits {
     fn of(message: &PeerMessage, limit: u64) -> QueueLimits {
         let (whole, parts) = (limit / 4, limit - limit / 4);
         // Failures and results of writes are short, and clients wait for them.
-        let is_of_client = matches!(
-            message,
-            PeerMessage::Forward(_)
-                | PeerMessage::Scan(_)
-                | PeerMessage::Reply { reply: Reply::Value { .. } | Reply::Stale { .. }, .. }
-                | PeerMessage::ScanPart { answer: Ok(_), .. }
-        );
+        let is_of_client = match message {
+            PeerMessage::Reply { reply, .. } => is_long(reply),
+            message => matches!(message, PeerMessage::Forward(_) | PeerMessage::Scan(_) | PeerMessage::ScanPart { answer: Ok(_), .. }),
+        };
         let (whole_bytes_max, parts_bytes_max) = if is_of_client { (whole / 4 * 3, parts / 3 * 2) } else { (whole, parts) };
         QueueLimits { whole_bytes_max, parts_bytes_max }
     }
+}
+
+/// Whether a failure would be shorter.
+fn is_long(reply: &Reply) -> bool {
+    reply.value_bytes() > 128
 }
 
 /// A short form of a reply that does not fit into the queue: the client gets an error at once instead of a timeout.
 fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
     match message {
         PeerMessage::Reply { id, reply, leader } => {
-            let has_value = match reply {
-                Reply::Stale { reply, .. } => matches!(**reply, Reply::Value { .. }),
-                reply => matches!(reply, Reply::Value { .. }),
+            let reply = match reply {
+                _ if !is_long(reply) => reply.clone(),
+                Reply::Value { .. } | Reply::Stale { .. } | Reply::Shard(ShardReply::Read { .. }) => Reply::Failed(too_many_unread()),
+                _ => Reply::Failed(Failure::unknown(FailureReason::Timeout, "a link between two nodes had no space for the results")),
             };
-            let reply = if has_value { Reply::Failed(too_many_unread()) } else { reply.clone() };
             Some(PeerMessage::Reply { id: *id, reply, leader: *leader })
         }
         PeerMessage::ScanPart { number, answer: Ok(_) } => Some(PeerMessage::ScanPart { number: *number, answer: Err(too_many_unread()) }),

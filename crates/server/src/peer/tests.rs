@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_node::protocol::message::Forward;
 use flotilla_node::protocol::request::{LinkSecurity, Request};
 use flotilla_types::wire::{Reader, Write};
-use flotilla_types::{EntryKind, GroupId, Key, ReplicaId, Version};
+use flotilla_types::{EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId, TransactionResult, Version};
 use std::collections::VecDeque;
 use std::future::Future;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -420,4 +420,11 @@ fn newer_connection_of_peer_replaces_older_one() {
         new.write_all(&framed(&gone(3))).await.expect("it still reads");
         assert_eq!(end.next().await, "from 1: gone 3");
     });
+}
+
+#[test]
+fn results_without_space_do_not_deny_that_the_transaction_ran() {
+    let reply = Reply::Transaction(TransactionResult { succeeded: true, results: vec![OperationResult::Absent; 100] });
+    let short = without_data(&PeerMessage::Reply { id: 1, reply, leader: None });
+    assert!(matches!(short, Some(PeerMessage::Reply { reply: Reply::Failed(Failure { outcome: Outcome::Unknown, .. }), .. })), "{short:?}");
 }

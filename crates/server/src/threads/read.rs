@@ -61,10 +61,10 @@ impl<S: StateStore> Readers<S> {
             })
             .collect();
         threads.extend((0..SCAN_THREADS).map(|_| {
-            let (store, scans) = (store.clone(), scans.clone());
+            let scans = scans.clone();
             spawn("scan", Arc::clone(mailbox), move |mailbox| {
                 while let Some(job) = scans.take_one() {
-                    let scanned = run_scan(&store, &job);
+                    let scanned = run_scan(&job);
                     mailbox.post(Report::Event(Event::Scanned { part: job.part, scanned }));
                 }
             })

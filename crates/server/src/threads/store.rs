@@ -7,6 +7,8 @@ use crate::data_dir::StoreFailure;
 use crate::job_queue::{JobQueue, Waited};
 use crate::mailbox::{Mailbox, Report};
 use crate::metrics::{Counter, Histogram};
+use crate::unread_replies::UnreadReplies;
+use flotilla_node::Reply;
 use flotilla_node::effect::StoreJob;
 use flotilla_node::event::{Event, StoreEvent};
 use flotilla_node::store_worker::{Checkpoint, StoreWorker};
@@ -43,12 +45,19 @@ struct Background<S: StateStore> {
     merges: JobQueue<()>,
     store: S,
     failure: StoreFailure,
+    unread: UnreadReplies,
 }
 
 pub(crate) type StoreThread = Worker<StoreJob, StoreNumbers>;
 
 impl StoreThread {
-    pub(crate) fn start<S: StateStore>(worker: StoreWorker<S>, failure: StoreFailure, clock: Clock, mailbox: Arc<Mailbox>) -> StoreThread {
+    pub(crate) fn start<S: StateStore>(
+        worker: StoreWorker<S>,
+        failure: StoreFailure,
+        unread: UnreadReplies,
+        clock: Clock,
+        mailbox: Arc<Mailbox>,
+    ) -> StoreThread {
         let numbers = StoreNumbers::default();
         numbers.disk_bytes.set(worker.store().disk_bytes());
         let background = Arc::new(Background {
@@ -57,6 +66,7 @@ impl StoreThread {
             merges: JobQueue::default(),
             store: worker.store().clone(),
             failure,
+            unread,
         });
         let to = Arc::clone(&mailbox);
         Worker::spawn("apply", mailbox, numbers, move |jobs, watch, mailbox, numbers| {
@@ -127,9 +137,11 @@ impl<S: StateStore> Background<S> {
         self.merges.close();
     }
 
-    fn post(&self, event: StoreEvent, mailbox: &Mailbox) {
-        if let StoreEvent::Failed { disk_full: false, detail, .. } = &event {
-            self.failure.note(detail);
+    fn post(&self, mut event: StoreEvent, mailbox: &Mailbox) {
+        match &mut event {
+            StoreEvent::Failed { disk_full: false, detail, .. } => self.failure.note(detail),
+            StoreEvent::PartRead { reply, .. } => *reply = self.unread.add_reply(std::mem::replace(reply, Reply::Absent)),
+            _ => {}
         }
         mailbox.post(Report::Event(Event::Store(event)));
     }

@@ -126,7 +126,7 @@ impl FakeNode {
             Request::Join(join) if join.profile.name == "taken" => Reply::NameTaken { holder: NodeId(7), alive: false },
             Request::Join(_) => Reply::Joined { state: Bytes::from_static(b"state\xff") },
             Request::ClusterStatus => Reply::Status(Bytes::from_static(b"{\"nodes\":[]}")),
-            Request::Admin(_) => panic!("tests with real nodes cover administration"),
+            other => panic!("tests with real nodes cover {other:?}"),
         }
     }
 
@@ -151,6 +151,7 @@ impl FakeNode {
         match change {
             Change::Put { value, .. } => MutationResult::Put { version: insert(&mut rows, value), created: present.is_none() },
             Change::Delete | Change::Expire => MutationResult::Deleted { deleted: rows.remove(key.as_bytes()).is_some() },
+            Change::Edit(_) => panic!("only Redis commands edit"),
             Change::Increment { by } => {
                 let before = rows.get(key.as_bytes()).map_or("0".into(), |(_, value)| String::from_utf8_lossy(value).into_owned());
                 match before.parse::<i64>().map(|before| before.checked_add(by)) {

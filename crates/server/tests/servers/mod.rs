@@ -96,6 +96,14 @@ impl Server {
         assert!(matches!(status, 200 | 201), "{key}: {status} {response}");
     }
 
+    /// Creates a user that reads `r/`, writes `w/`, and does both with `rw/`. Returns its token.
+    pub(crate) async fn create_user(&self, name: &str) -> String {
+        let user = serde_json::json!({"name": name, "read": ["r/", "rw/"], "write": ["w/", "rw/"]});
+        let response: serde_json::Value =
+            serde_json::from_str(&self.ask_until(200, "POST", "/v1/users", &user.to_string()).await).expect("JSON");
+        response["token"].as_str().expect("a token").to_owned()
+    }
+
     pub(crate) fn url(&self) -> Vec<String> {
         vec![format!("http://{}", self.started.http)]
     }

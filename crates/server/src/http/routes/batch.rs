@@ -11,7 +11,7 @@ use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::{Response, problem_of};
-use crate::unread_replies::too_many_unread;
+use crate::unread_replies::{UnreadReplies, too_many_unread};
 use bytes::Bytes;
 use flotilla_api::http::{BatchOp, BatchResult, batch_response, parse_batch};
 use flotilla_api::{ErrorCode, Problem};
@@ -67,18 +67,21 @@ pub(super) async fn batch<B: Backend>(request: &HttpRequest<'_, B>, body: &mut R
     let permit = RefCell::new(request.permit()?);
     let caller = request.caller.clone().expect("the route is not public");
     let batch = Batch { backend: request.server.backend.clone(), caller, permit, deadline, id, gets, bytes_left };
-    let mut results = run(batch, ops).await;
+    let results = run(batch, ops).await;
     if results.iter().any(|result| matches!(result, BatchResult::Failed { problem, .. } if problem.code == ErrorCode::Forbidden)) {
         request.audit("some operations were refused".to_owned());
     }
-    // Without space for the values, the response still reports the writes.
-    let json = request.server.unread.add(batch_response(&results).into()).unwrap_or_else(|| {
+    Ok(Response::json(StatusCode::OK, to_json(results, &request.server.unread, batch_response)))
+}
+
+/// Without space for the values, the response still reports the writes.
+pub(super) fn to_json(mut results: Vec<BatchResult>, unread: &UnreadReplies, encode: impl Fn(&[BatchResult]) -> Vec<u8>) -> Bytes {
+    unread.add(encode(&results).into()).unwrap_or_else(|| {
         results.iter_mut().filter(|result| matches!(result, BatchResult::Value { .. })).for_each(|result| {
             *result = failed(Problem::new(ErrorCode::Overloaded, too_many_unread().detail), None);
         });
-        batch_response(&results).into()
-    });
-    Ok(Response::json(StatusCode::OK, json))
+        encode(&results).into()
+    })
 }
 
 async fn run<B: Backend>(batch: Batch<B>, ops: Vec<BatchOp>) -> Vec<BatchResult> {
@@ -179,7 +182,7 @@ impl<B: Backend> Batch<B> {
                     failed(Problem::new(ErrorCode::TooLarge, detail), None)
                 }
             },
-            Reply::Absent => failed(Problem::new(ErrorCode::KeyAbsent, "there is no such key"), None),
+            Reply::Absent => absent(),
             Reply::Written(MutationResult::Deleted { deleted }) => BatchResult::Deleted { deleted },
             Reply::Written(MutationResult::ConditionFailed { present }) => {
                 BatchResult::Failed { problem: condition_problem(), outcome: Some(Outcome::NotApplied), present }
@@ -194,12 +197,16 @@ impl<B: Backend> Batch<B> {
     }
 }
 
-fn failed(problem: Problem, outcome: Option<Outcome>) -> BatchResult {
+pub(super) fn absent() -> BatchResult {
+    failed(Problem::new(ErrorCode::KeyAbsent, "there is no such key"), None)
+}
+
+pub(super) fn failed(problem: Problem, outcome: Option<Outcome>) -> BatchResult {
     BatchResult::Failed { problem, outcome, present: None }
 }
 
 /// The result of an operation whose reply is missing or wrong, which is a bug.
-fn lost(is_write: bool) -> BatchResult {
+pub(super) fn lost(is_write: bool) -> BatchResult {
     let problem = Problem::new(ErrorCode::Internal, "the node did not answer the request, or answered a different one");
     failed(problem, is_write.then_some(Outcome::Unknown))
 }

@@ -11,6 +11,7 @@ mod monitoring;
 mod openapi;
 mod read;
 mod scan;
+mod transaction;
 mod users;
 mod write;
 
@@ -41,6 +42,7 @@ pub(super) async fn respond<B: Backend>(
         Route::Scan => Box::pin(scan::scan(request)).await,
         Route::DeleteRange => Box::pin(delete_range::delete_range(request)).await,
         Route::Batch => Box::pin(batch::batch(request, body)).await,
+        Route::Transaction => Box::pin(transaction::transaction(request, body)).await,
         Route::Cluster => Box::pin(cluster::status(request)).await,
         Route::Locate(key) => cluster::locate(request, key),
         Route::Join => Box::pin(join::join(request, body)).await,
@@ -86,6 +88,9 @@ fn refusal_problem(refusal: WriteRefusal) -> Problem {
         WriteRefusal::NotAnInteger => Problem::new(ErrorCode::NotAnInteger, "the value is not a 64-bit decimal integer"),
         WriteRefusal::Overflow => Problem::new(ErrorCode::IncrementOverflow, "the sum does not fit into a signed 64-bit integer"),
         WriteRefusal::IdReused => Problem::new(ErrorCode::IdempotencyKeyReused, "another request used this Idempotency-Key"),
+        WriteRefusal::NotAFloat | WriteRefusal::NotFinite | WriteRefusal::TooLong | WriteRefusal::TooManyRewrites => {
+            Problem::new(ErrorCode::Internal, "the node answered a Redis command: this is a bug")
+        }
         WriteRefusal::TableFull => {
             let detail = "the key's shard cannot remember more requests with an Idempotency-Key";
             Problem::new(ErrorCode::IdempotencyTableFull, detail)

@@ -1,0 +1,93 @@
+//! A command for keys as operations, and the reply that follows from their results.
+
+use super::Value;
+use bytes::Bytes;
+use flotilla_types::{Head, MutationResult, Operation, OperationResult, WriteRefusal};
+
+/// The operations must run atomically.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    pub operations: Vec<Operation>,
+    pub shape: Shape,
+}
+
+/// The reply if no operation is refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// `OK`, or null if the condition was false.
+    Stored,
+    /// 1, or 0 if the condition was false.
+    Changed,
+    /// The result of the only get.
+    Value,
+    Values,
+    /// The first and the last position. Negative ones count from the end.
+    Range(i64, i64),
+    /// The number of keys that exist, or were deleted.
+    Count,
+    Sum,
+    Length,
+    Type,
+    Ttl {
+        unit_ms: u64,
+    },
+    Deadline {
+        unit_ms: u64,
+    },
+    /// This reply, or null if the key is absent.
+    IfPresent(Box<Value>),
+}
+
+impl Shape {
+    pub fn reply(self, results: &[OperationResult]) -> Value {
+        let (mut value, mut head, mut sum, mut count, mut holds) = (None, None, 0, 0, true);
+        for result in results {
+            match result {
+                OperationResult::Written(MutationResult::Refused(refusal)) => return refusal_reply(*refusal),
+                OperationResult::Written(MutationResult::ConditionFailed { .. }) => holds = false,
+                OperationResult::Written(MutationResult::Incremented { value, .. }) => sum = *value,
+                OperationResult::Written(MutationResult::Deleted { deleted }) => count += i64::from(*deleted),
+                OperationResult::Written(MutationResult::Put { .. }) | OperationResult::Absent => {}
+                OperationResult::Value { value: found, .. } => value = Some(found.clone()),
+                OperationResult::Head(found) => (head, count) = (Some(*found), count + 1),
+            }
+        }
+        let time = |unit_ms: u64, since_ms: fn(Head) -> u64| {
+            let in_units = |ms: u64| i64::try_from(ms.saturating_add(unit_ms / 2) / unit_ms).unwrap_or(i64::MAX);
+            Value::Integer(head.map_or(-2, |head| head.expires_at.map_or(-1, |at| in_units(at.0.saturating_sub(since_ms(head))))))
+        };
+        match self {
+            Shape::Stored if holds => Value::OK,
+            Shape::Stored => Value::Null,
+            Shape::Changed => Value::Integer(holds.into()),
+            Shape::Value => value.map_or(Value::Null, Value::Bulk),
+            Shape::Values => Value::Array(results.chunks(1).map(|result| Shape::Value.reply(result)).collect()),
+            Shape::Range(first, last) => Value::Bulk(range_of(&value.unwrap_or_default(), first, last)),
+            Shape::Count => Value::Integer(count),
+            Shape::Sum => Value::Integer(sum),
+            Shape::Length => Value::Integer(head.map_or(0, |head| head.value_bytes.into())),
+            Shape::Type => Value::Status(head.map_or("none", |_| "string")),
+            Shape::Ttl { unit_ms } => time(unit_ms, |head| head.read_at.0),
+            Shape::Deadline { unit_ms } => time(unit_ms, |_| 0),
+            Shape::IfPresent(reply) => head.map_or(Value::Null, |_| *reply),
+        }
+    }
+}
+
+fn range_of(value: &Bytes, first: i64, last: i64) -> Bytes {
+    let position = |at: i64| if at < 0 { (value.len() as i64 + at).max(0) as usize } else { at as usize };
+    let (start, end) = (position(first), (position(last) + 1).min(value.len()));
+    if start >= end || (last < first && first < 0) { Bytes::new() } else { value.slice(start..end) }
+}
+
+pub(super) fn refusal_reply(refusal: WriteRefusal) -> Value {
+    Value::error(match refusal {
+        WriteRefusal::NotAnInteger => "value is not an integer or out of range",
+        WriteRefusal::Overflow => "increment or decrement would overflow",
+        WriteRefusal::NotAFloat => "value is not a valid float",
+        WriteRefusal::NotFinite => "increment would produce NaN or Infinity",
+        WriteRefusal::TooLong => "string exceeds maximum allowed size (proto-max-bulk-len)",
+        WriteRefusal::TooManyRewrites => "the transaction has changed too many large values or numbers: send this command separately",
+        WriteRefusal::IdReused | WriteRefusal::TableFull => "Redis commands have no request id: this is a bug",
+    })
+}

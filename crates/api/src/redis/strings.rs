@@ -1,0 +1,118 @@
+//! The commands that read and write values.
+
+use super::call::{Arguments, Parsed, integer, is, plan, syntax_error};
+use super::expiry::{Unit, persist, set_deadline};
+use super::plan::refusal_reply;
+use super::{Shape, Value};
+use bytes::Bytes;
+use flotilla_types::Operation::{Get, Head, Write};
+use flotilla_types::{Change, Condition, Edit, Key, Mutation, Operation, WriteRefusal};
+
+/// The options of `SET` and `GETEX`.
+#[derive(Default)]
+struct Options<'a> {
+    condition: Condition,
+    returns_old: bool,
+    /// `KEEPTTL` or `PERSIST`.
+    has_ttl_flag: bool,
+    ttl: Option<(Unit, &'a Bytes)>,
+}
+
+impl<'a> Options<'a> {
+    /// An option may be repeated, but not contradicted.
+    fn parse(words: &'a [Bytes], ttl_flag: &str) -> Result<Options<'a>, Value> {
+        let (mut options, mut words) = (Options::default(), words.iter());
+        while let Some(word) = words.next() {
+            match Unit::of_option(word) {
+                Some(unit) if !options.has_ttl_flag && options.ttl.is_none_or(|(earlier, _)| earlier == unit) => {
+                    options.ttl = Some((unit, words.next().ok_or_else(syntax_error)?));
+                }
+                _ if is(word, ttl_flag) && options.ttl.is_none() => options.has_ttl_flag = true,
+                _ if is(word, "nx") && options.condition != Condition::IF_PRESENT => options.condition = Condition::IF_ABSENT,
+                _ if is(word, "xx") && options.condition != Condition::IF_ABSENT => options.condition = Condition::IF_PRESENT,
+                _ if is(word, "get") => options.returns_old = true,
+                _ => return Err(syntax_error()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> Parsed {
+    let ttl = options.ttl.map(|(unit, word)| arguments.ttl(word, unit, 1)).transpose()?;
+    let (key, value) = (arguments.key()?, arguments.value(value)?);
+    let change = if options.has_ttl_flag { Change::Edit(Box::new(Edit::Replace(value))) } else { Change::Put { value, ttl } };
+    let write = Write(Mutation { condition: options.condition, ..Mutation::new(key, change) });
+    if options.returns_old { plan(vec![Get(arguments.key()?), write], Shape::Value) } else { plan(vec![write], shape) }
+}
+
+pub(super) fn set(arguments: &Arguments) -> Parsed {
+    put(arguments, &arguments.words[1], Options::parse(&arguments.words[2..], "keepttl")?, Shape::Stored)
+}
+
+pub(super) fn setnx(arguments: &Arguments) -> Parsed {
+    put(arguments, &arguments.words[1], Options { condition: Condition::IF_ABSENT, ..Options::default() }, Shape::Changed)
+}
+
+pub(super) fn setex(arguments: &Arguments, unit: Unit) -> Parsed {
+    put(arguments, &arguments.words[2], Options { ttl: Some((unit, &arguments.words[1])), ..Options::default() }, Shape::Stored)
+}
+
+pub(super) fn getset(arguments: &Arguments) -> Parsed {
+    put(arguments, &arguments.words[1], Options { returns_old: true, ..Options::default() }, Shape::Value)
+}
+
+pub(super) fn getex(arguments: &Arguments) -> Parsed {
+    let options = Options::parse(&arguments.words[1..], "persist")?;
+    if options.returns_old || !options.condition.is_always() {
+        return Err(syntax_error());
+    }
+    let key = arguments.key()?;
+    match options.ttl.map(|(unit, word)| arguments.ttl(word, unit, 1)) {
+        Some(Ok(ttl)) => plan(vec![Get(key.clone()), set_deadline(key, ttl, Vec::new())], Shape::Value),
+        // Redis looks for the key first.
+        Some(Err(error)) => plan(vec![Head(key)], Shape::IfPresent(Box::new(error))),
+        None if options.has_ttl_flag => plan(vec![Get(key.clone()), persist(key)], Shape::Value),
+        None => plan(vec![Get(key)], Shape::Value),
+    }
+}
+
+pub(super) fn puts(arguments: &Arguments) -> Result<Vec<Operation>, Value> {
+    arguments.operations(2, |key, rest| Ok(Write(Mutation::put(key, arguments.value(&rest[0])?))))
+}
+
+pub(super) fn delete(key: Key) -> Operation {
+    Write(Mutation::new(key, Change::Delete))
+}
+
+pub(super) fn getrange(arguments: &Arguments) -> Parsed {
+    plan(vec![Get(arguments.key()?)], Shape::Range(integer(&arguments.words[1])?, integer(&arguments.words[2])?))
+}
+
+pub(super) fn setrange(arguments: &Arguments) -> Parsed {
+    match usize::try_from(integer(&arguments.words[1])?) {
+        Ok(_) if arguments.words[2].is_empty() => plan(vec![Head(arguments.key()?)], Shape::Length),
+        Ok(offset) => splice(arguments, Some(offset), &arguments.words[2]),
+        Err(_) => Err(Value::error("offset is out of range")),
+    }
+}
+
+pub(super) fn splice(arguments: &Arguments, offset: Option<usize>, bytes: &Bytes) -> Parsed {
+    let (key, limit) = (arguments.key()?, arguments.limits.value_bytes_max);
+    if offset.unwrap_or(0) + bytes.len() > limit {
+        return Err(refusal_reply(WriteRefusal::TooLong));
+    }
+    let edit = Edit::Splice { offset: offset.map(|offset| offset as u32), bytes: bytes.clone(), value_bytes_max: limit as u32 };
+    plan(vec![Write(Mutation::edit(key.clone(), edit)), Head(key)], Shape::Length)
+}
+
+pub(super) fn increment(arguments: &Arguments, sign: i64) -> Parsed {
+    let amount = arguments.words.get(1).map_or(Ok(1), |word| integer(word))?;
+    let by = amount.checked_mul(sign).ok_or_else(|| Value::error("decrement would overflow"))?;
+    plan(vec![Write(Mutation::new(arguments.key()?, Change::Increment { by }))], Shape::Sum)
+}
+
+pub(super) fn add_float(arguments: &Arguments) -> Parsed {
+    let (key, by) = (arguments.key()?, arguments.value(&arguments.words[1])?);
+    plan(vec![Write(Mutation::edit(key.clone(), Edit::AddFloat(by))), Get(key)], Shape::Value)
+}

@@ -1,0 +1,201 @@
+//! Commands for all keys. They see each shard at its own moment.
+//!
+//! `SCAN` reads one shard after the other, each in key order. Its cursor has the first slot of the shard, and a number for which the
+//! shard's leader knows the last key. Without that key, the shard is read again. So keys may repeat, but none is missed.
+
+use super::pipeline::request_of;
+use super::{RedisServer, unexpected};
+use flotilla_api::redis::{KeyspaceCall, Pattern, Value};
+use flotilla_node::keyspace::{shard_of, shard_of_slot, slots_of};
+use flotilla_node::protocol::scan::{ITEM_BYTES, PageFill, ScanRequest};
+use flotilla_node::protocol::transaction::{CURSOR_BITS, ShardRead, ShardReply};
+use flotilla_node::{Reply, Request};
+use flotilla_types::{Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const PAGE_KEYS_MAX: u64 = 1_000;
+const PAGE_BYTES_MAX: u32 = 1 << 20;
+/// A higher `COUNT` of `SCAN` has no effect.
+const SCAN_KEYS_MAX: u64 = 10_000;
+const SCAN_BYTES_MAX: usize = 1 << 20;
+/// `INFO` must answer while a shard is down.
+const INFO_TIME_MAX: Duration = Duration::from_millis(200);
+const KEYS_BYTES_MAX: usize = 64 << 20;
+/// Other tasks run after a pattern was compared with this many bytes of keys.
+const MATCHED_BYTES_MAX: usize = 8 << 10;
+/// Shards that are counted in parallel.
+const COUNTS_MAX: usize = 256;
+
+/// The keys of a range, page by page.
+struct Pages<'a> {
+    server: &'a RedisServer,
+    fill: PageFill,
+    rest: Option<KeyRange>,
+}
+
+impl Pages<'_> {
+    fn new(server: &RedisServer, shard: Option<ShardId>, range: KeyRange) -> Pages<'_> {
+        Pages { server, fill: shard.map_or(PageFill::Shares, |shard| PageFill::Shard(shard.group())), rest: Some(range) }
+    }
+
+    async fn next(&mut self, count: u64) -> Result<Option<Vec<Key>>, Value> {
+        let Some(range) = self.rest.take() else { return Ok(None) };
+        let items_max = count.min(PAGE_KEYS_MAX) as u32;
+        let request = ScanRequest { range, reverse: false, keys_only: true, items_max, bytes_max: PAGE_BYTES_MAX, fill: self.fill };
+        let Reply::Page(page) = self.server.request(Request::Scan(request)).await? else { return Err(unexpected()) };
+        self.rest = page.rest;
+        Ok(Some(page.items.into_iter().map(|item| item.key).collect()))
+    }
+}
+
+pub(super) async fn run(call: KeyspaceCall, server: &RedisServer) -> Result<Value, Value> {
+    match call {
+        KeyspaceCall::Keys(pattern) => keys(&pattern, server).await,
+        KeyspaceCall::Scan { cursor, pattern, count } => {
+            let mut found = Vec::new();
+            let cursor = scan(cursor, &pattern, count.min(SCAN_KEYS_MAX), &mut found, server).await?;
+            Ok(Value::Array(vec![Value::bulk(cursor), Value::Array(found)]))
+        }
+        KeyspaceCall::RandomKey => random_key(server).await,
+        KeyspaceCall::Count => Ok(Value::Integer(counts(server).await?.iter().sum::<u64>() as i64)),
+        KeyspaceCall::CountInSlot(slot) => {
+            let (mut pages, mut count) = (Pages::new(server, Some(shard_of_slot(slot, server.shards_total())), KeyRange::default()), 0);
+            while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
+                count += keys.iter().filter(|key| key.slot() == slot).count();
+            }
+            Ok(Value::Integer(count as i64))
+        }
+        KeyspaceCall::Flush => flush(server).await.map_err(|error| match error {
+            Value::Error(cause) => Value::error(format_args!("outcome unknown: some keys may be deleted ({cause})")),
+            other => other,
+        }),
+    }
+}
+
+fn read_shard(shard: ShardId, read: ShardRead, server: &RedisServer) -> impl Future<Output = Result<Reply, Value>> {
+    server.request(Request::ReadShard(shard.group(), Arc::new(read)))
+}
+
+/// Returns the memory of the added keys.
+async fn add_matches(keys: &[Key], pattern: &Pattern, found: &mut Vec<Value>) -> usize {
+    let (mut compared, mut added) = (0, 0);
+    for key in keys.iter().map(Key::as_bytes) {
+        if pattern.matches(key) {
+            // A copy, because the key may be a slice of its whole page.
+            found.push(Value::Bulk(key.to_vec().into()));
+            added += ITEM_BYTES + key.len();
+        }
+        compared += key.len();
+        if compared > MATCHED_BYTES_MAX {
+            compared = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+    added
+}
+
+async fn keys(pattern: &Pattern, server: &RedisServer) -> Result<Value, Value> {
+    let (mut pages, mut found, mut bytes) = (Pages::new(server, None, pattern.range()), Vec::new(), 0);
+    let mut permit = server.node.0.admission.admit().map_err(|failure| server.failure_reply(failure))?;
+    while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
+        let added = add_matches(&keys, pattern, &mut found).await;
+        permit.grow(added).map_err(|failure| server.failure_reply(failure))?;
+        bytes += added;
+        if bytes > KEYS_BYTES_MAX {
+            return Err(Value::error("the matching keys exceed 64 MiB: use SCAN"));
+        }
+    }
+    Ok(Value::Array(found))
+}
+
+/// Returns the next cursor.
+async fn scan(cursor: u64, pattern: &Pattern, mut count: u64, found: &mut Vec<Value>, server: &RedisServer) -> Result<u64, Value> {
+    let (total, range) = (server.shards_total(), pattern.range());
+    let (slot, number) = (cursor >> CURSOR_BITS, cursor & ((1 << CURSOR_BITS) - 1));
+    if slot >= SLOT_COUNT.into() {
+        return Ok(0);
+    }
+    let (first, only) = (shard_of_slot(Slot(slot as u16), total), range.slot().map(|slot| shard_of_slot(slot, total)));
+    let (mut permit, mut bytes) = (server.node.0.admission.admit().map_err(|failure| server.failure_reply(failure))?, 0);
+    for shard in (first.0..total).map(ShardId).filter(|shard| only.is_none_or(|only| only == *shard)) {
+        let start = u64::from(slots_of(shard, total).0.0) << CURSOR_BITS;
+        if count == 0 {
+            return Ok(start);
+        }
+        let mut pages = Pages::new(server, Some(shard), range.clone());
+        if shard == first
+            && number != 0
+            && let Reply::Shard(ShardReply::Position(Some(last))) = read_shard(shard, ShardRead::LoadCursor(number), server).await?
+        {
+            // The cursor may be from another pattern, even from another user.
+            pages.rest = Some(range.intersection(&range.behind(last.as_bytes())));
+        }
+        while let Some(keys) = pages.next(count).await? {
+            let page_bytes = keys.iter().map(|key| ITEM_BYTES + key.as_bytes().len()).sum();
+            permit.grow(page_bytes).map_err(|failure| server.failure_reply(failure))?;
+            bytes += page_bytes;
+            count = if bytes < SCAN_BYTES_MAX { count - keys.len() as u64 } else { 0 };
+            add_matches(&keys, pattern, found).await;
+            if count == 0 && pages.rest.is_some() {
+                let last = keys.last().and_then(|key| Key::new(key.as_bytes().to_vec()).ok()).ok_or_else(unexpected)?;
+                let saved = read_shard(shard, ShardRead::SaveCursor(last), server).await?;
+                return if let Reply::Shard(ShardReply::Cursor(number)) = saved { Ok(start | number) } else { Err(unexpected()) };
+            }
+        }
+    }
+    Ok(0)
+}
+
+/// The number of keys in each shard.
+async fn counts(server: &RedisServer) -> Result<Vec<u64>, Value> {
+    let (shards, mut counts): (Vec<ShardId>, _) = ((0..server.shards_total()).map(ShardId).collect(), Vec::new());
+    for shards in shards.chunks(COUNTS_MAX) {
+        for reply in shards.iter().map(|shard| read_shard(*shard, ShardRead::Count, server)).collect::<Vec<_>>() {
+            let Reply::Shard(ShardReply::Count(count)) = reply.await? else { return Err(unexpected()) };
+            counts.push(count);
+        }
+    }
+    Ok(counts)
+}
+
+/// Counts the keys for `INFO`, at most once in each sweep.
+pub(super) async fn refresh_count(server: &RedisServer) {
+    let (last, sweep) = (server.keys.get(), server.sweeps.get());
+    if last.is_none_or(|(_, at)| at != sweep) {
+        server.keys.set(Some((last.and_then(|(keys, _)| keys), sweep)));
+        let counts = tokio::time::timeout(INFO_TIME_MAX, counts(server)).await.ok().and_then(Result::ok);
+        server.keys.set(Some((counts.map(|counts| counts.iter().sum()), sweep)));
+    }
+}
+
+/// One of the first keys of a shard. Shards with more keys are chosen more often.
+async fn random_key(server: &RedisServer) -> Result<Value, Value> {
+    let counts = counts(server).await?;
+    let mut rest = server.rng.borrow_mut().below(counts.iter().sum::<u64>().max(1));
+    let chosen = counts.iter().position(|count| rest.checked_sub(*count).map(|left| rest = left).is_none());
+    // The keys of that shard may have expired.
+    for shard in [chosen.map(|shard| ShardId(shard as u32)), None] {
+        if let Some(key) =
+            Pages::new(server, shard, KeyRange::default()).next(rest % PAGE_KEYS_MAX + 1).await?.and_then(|mut keys| keys.pop())
+        {
+            return Ok(Value::Bulk(key.to_bytes()));
+        }
+    }
+    Ok(Value::Null)
+}
+
+async fn flush(server: &RedisServer) -> Result<Value, Value> {
+    let mut pages = Pages::new(server, None, KeyRange::default());
+    while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
+        let mut deletes = BTreeMap::<ShardId, Vec<Operation>>::new();
+        for key in keys {
+            deletes.entry(shard_of(&key, server.shards_total())).or_default().push(Operation::Write(Mutation::new(key, Change::Delete)));
+        }
+        for reply in deletes.into_values().map(|operations| server.request(request_of(operations))).collect::<Vec<_>>() {
+            reply.await?;
+        }
+    }
+    Ok(Value::OK)
+}

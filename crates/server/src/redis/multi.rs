@@ -1,0 +1,161 @@
+//! `MULTI`, `EXEC` and `WATCH`. The queued commands become one transaction, and the versions of the watched keys its checks.
+
+use super::RedisServer;
+use bytes::Bytes;
+use flotilla_api::redis::{Call, Command, Value};
+use flotilla_types::{Check, Expected, Key, Operation, OperationResult, Transaction};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How often `EXEC` starts again because a key of an `MSETNX` was created or deleted meanwhile.
+const TRIES_MAX: usize = 16;
+/// A command with a large reply counts as this many bytes.
+const VERBOSE_BYTES: usize = 128 << 10;
+
+#[derive(Default)]
+pub(super) struct Multi {
+    watched: BTreeMap<Key, Expected>,
+    /// `None` before `MULTI`.
+    queue: Option<Vec<Call>>,
+    /// The keys that queued commands write.
+    written: BTreeSet<Key>,
+    /// The reply to `EXEC`, if it must not run.
+    error: Option<Value>,
+    operations: usize,
+    data_bytes: usize,
+}
+
+impl Multi {
+    pub(super) fn is_open(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    pub(super) fn calls(&self) -> &[Call] {
+        self.queue.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.data_bytes + self.operations * (size_of::<Operation>() + size_of::<Call>())
+    }
+
+    pub(super) fn begin(&mut self) -> Result<(), Value> {
+        if self.is_open() {
+            return Err(Value::error("MULTI calls can not be nested"));
+        }
+        self.queue = Some(Vec::new());
+        Ok(())
+    }
+
+    /// Takes the transaction. Afterwards, no key is watched.
+    pub(super) fn end(&mut self, command: &str) -> Result<Multi, Value> {
+        if self.is_open() { Ok(std::mem::take(self)) } else { Err(Value::error(format_args!("{command} without MULTI"))) }
+    }
+
+    /// A client may send `EXEC` before it reads that `WATCH` has failed. The commands must not run unguarded.
+    pub(super) fn note_failed_watch(&mut self) {
+        if !self.is_open() {
+            self.error = Some(Value::Error("EXECABORT Transaction discarded because WATCH failed.".to_owned()));
+        }
+    }
+
+    /// Frees the commands and watched keys, if there are any. The next `EXEC` then fails.
+    pub(super) fn abandon(&mut self, error: Value) {
+        if self.is_open() || !self.watched.is_empty() {
+            *self = Multi { queue: self.is_open().then(Vec::new), error: self.error.take().or(Some(error)), ..Multi::default() };
+        }
+    }
+
+    pub(super) fn queue(&mut self, command: &Command, words: &[Bytes], call: Call, server: &RedisServer) -> Result<(), Value> {
+        if command.has_flag("no_multi") {
+            return Err(Value::error("Command not allowed inside a transaction"));
+        }
+        if matches!(&call, Call::SetIfAbsent(puts) if puts.iter().any(|put| self.written.contains(put.key()))) {
+            return Err(Value::error("MSETNX must come before other writes of its keys in a transaction"));
+        }
+        if self.error.is_none() {
+            let bytes = words.iter().map(Bytes::len).sum::<usize>();
+            self.grow(call.operations().len().max(1), if command.is_verbose() { VERBOSE_BYTES + 32 * bytes } else { bytes }, server)?;
+            self.written.extend(call.operations().iter().filter_map(Operation::mutation).map(|mutation| mutation.key.clone()));
+            self.queue.get_or_insert_default().push(call);
+        }
+        Ok(())
+    }
+
+    fn grow(&mut self, operations: usize, bytes: usize, server: &RedisServer) -> Result<(), Value> {
+        let (operations_max, bytes_max) = (Transaction::OPERATIONS_MAX, server.data_bytes_max());
+        if self.operations + operations > operations_max || self.data_bytes + bytes > bytes_max {
+            return Err(Value::error(format_args!(
+                "the transaction is too large: the limits are {operations_max} operations and {bytes_max} bytes"
+            )));
+        }
+        self.operations += operations;
+        self.data_bytes += bytes;
+        Ok(())
+    }
+
+    pub(super) async fn watch(&mut self, mut heads: Vec<Operation>, server: &RedisServer) -> Result<Value, Value> {
+        if self.is_open() {
+            return Err(Value::error("WATCH inside MULTI is not allowed"));
+        }
+        heads.retain(|head| !self.watched.contains_key(head.key()));
+        let found = read_versions(heads.iter().map(Operation::key), server).await?;
+        self.grow(found.len(), found.keys().map(|key| key.as_bytes().len()).sum(), server)?;
+        self.watched.extend(found);
+        Ok(Value::OK)
+    }
+
+    /// Returns the calls, with a reply in place of each one with keys. `None`: a watched key has changed.
+    pub(super) async fn exec(self, server: &RedisServer) -> Result<Option<Vec<Call>>, Value> {
+        let Multi { watched, queue, error, .. } = self;
+        let calls = error.map_or(Ok(queue.unwrap_or_default()), Err)?;
+        let conditional: Vec<Key> = calls
+            .iter()
+            .filter(|call| matches!(call, Call::SetIfAbsent(_)))
+            .flat_map(Call::operations)
+            .map(|put| put.key().clone())
+            .collect();
+        for _ in 0..TRIES_MAX {
+            // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks confirm that.
+            let found =
+                if conditional.is_empty() { watched.clone() } else { read_versions(watched.keys().chain(&conditional), server).await? };
+            if watched.iter().any(|(key, expected)| found[key] != *expected) {
+                return Ok(None);
+            }
+            let exists = |key: &Key| found[key] != Expected::Exists(false);
+            let runs = |call: &Call| !matches!(call, Call::SetIfAbsent(puts) if puts.iter().any(|put| exists(put.key())));
+            let check =
+                |key: &Key| Check { key: key.clone(), expected: watched.get(key).cloned().unwrap_or(Expected::Exists(exists(key))) };
+            let then = calls.iter().filter(|call| runs(call)).flat_map(Call::operations).cloned().collect();
+            let result = server.transact(Transaction { checks: found.keys().map(check).collect(), ..Transaction::of(then) }).await?;
+            if result.succeeded {
+                let mut rest = &result.results[..];
+                let answer = |call: Call| {
+                    let own;
+                    (own, rest) = rest.split_at(if runs(&call) { call.operations().len() } else { 0 });
+                    match call {
+                        Call::Keys(plan) => Call::Reply(plan.shape.reply(own)),
+                        Call::SetIfAbsent(_) => Call::Reply(Value::Integer((!own.is_empty()).into())),
+                        call => call,
+                    }
+                };
+                return Ok(Some(calls.into_iter().map(answer).collect()));
+            }
+            if conditional.is_empty() {
+                return Ok(None);
+            }
+        }
+        Err(Value::Error("TRYAGAIN other clients keep creating and deleting the keys of MSETNX".to_owned()))
+    }
+}
+
+async fn read_versions(keys: impl Iterator<Item = &Key> + Clone, server: &RedisServer) -> Result<BTreeMap<Key, Expected>, Value> {
+    let result = server.transact(Transaction::of(keys.clone().cloned().map(Operation::Head).collect())).await?;
+    let expected =
+        |result| if let OperationResult::Head(head) = result { Expected::Version(head.version) } else { Expected::Exists(false) };
+    Ok(keys.cloned().zip(result.results.into_iter().map(expected)).collect())
+}
+
+/// `MSETNX` outside of `MULTI`.
+pub(super) async fn set_if_absent(puts: Vec<Operation>, server: &RedisServer) -> Result<Value, Value> {
+    let checks = puts.iter().map(|put| Check { key: put.key().clone(), expected: Expected::Exists(false) }).collect();
+    Ok(Value::Integer(server.transact(Transaction { checks, ..Transaction::of(puts) }).await?.succeeded.into()))
+}

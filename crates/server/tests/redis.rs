@@ -1,0 +1,164 @@
+//! The Redis listener of a real node, where it differs from Redis. `flotilla-harness compare-redis` tests where it does not.
+
+use crate::secure;
+use crate::servers::{Server, config, on_one_thread, start};
+use flotilla_api::redis::COMMANDS;
+use flotilla_client::{Connection, Stream, encode_command};
+use flotilla_server::ServerConfig;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+async fn start_with(directory: &Path, change: impl FnOnce(&mut ServerConfig)) -> (Server, SocketAddr) {
+    let mut config = config(directory, |settings| settings.resp_addr = Some("127.0.0.1:0".to_owned()));
+    change(&mut config);
+    let server = start(config).await.expect("a start");
+    let address = server.started.advertised_resp.as_ref().expect("a listener").parse().expect("an address");
+    (server, address)
+}
+
+struct Client(Connection<Box<dyn Stream>>);
+
+impl Client {
+    async fn open(address: SocketAddr) -> Client {
+        Client(Connection::open_with(address, None).await.expect("a connection"))
+    }
+
+    /// The lines of the reply, separated by blanks.
+    async fn ask(&mut self, command: &str) -> String {
+        let _ = self.0.send(&encode_command(&command.split_whitespace().collect::<Vec<_>>())).await;
+        String::from_utf8_lossy(self.0.read_redis_reply().await.unwrap_or(b"closed")).trim_end().replace("\r\n", " ")
+    }
+
+    /// Each line is `command -> start of the reply`.
+    async fn expect(&mut self, script: &str) {
+        for (command, start) in script.lines().map(|line| line.split_once(" -> ").expect("an arrow")) {
+            let reply = self.ask(command).await;
+            assert!(reply.starts_with(start), "{command:.80}: {reply:.200}");
+        }
+    }
+}
+
+#[test]
+fn users_need_tls_a_token_and_rights() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |config| config.redis.as_mut().expect("it is on").requires_tls = true).await;
+        let (token, authorities) = (server.create_user("shop").await, server.ask_until(200, "GET", "/ca.pem", "").await);
+        Client::open(address).await.expect("PING -> -ERR this node needs TLS").await;
+        let open = async || loop {
+            match secure::connect(address, &authorities, None).await {
+                Ok(stream) => break Client(Connection::new(Box::new(stream))),
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        };
+        open().await.expect("DEL 1 2 3 4 5 6 7 8 9 10 -> -ERR Protocol error: unauthenticated").await;
+        open().await.expect(&format!("AUTH {0} {0} -> -ERR Protocol error: unauthenticated", "x".repeat(3_000))).await;
+        open().await.expect(&("AUTH wrong -> -WRONGPASS\n".repeat(10) + "AUTH wrong -> closed")).await;
+
+        let (mut stranger, mut user) = (open().await, open().await);
+        user.expect(&format!("HELLO 3 -> -NOAUTH\nAUTH other {token} -> -WRONGPASS\nHELLO 2 AUTH shop {token} -> *14")).await;
+        for command in COMMANDS.iter().filter(|command| !command.is_public() && !command.has_flag("container")) {
+            let required = command.usage.split('[').next().unwrap_or_default().split_whitespace().count();
+            let words = command.name.replace('|', " ") + &" 1".repeat(required);
+            assert!(stranger.ask(&words).await.contains("NOAUTH"), "{words}");
+            if command.has_flag("readonly") || command.has_flag("write") {
+                user.expect(&format!("{words} -> -NOPERM")).await;
+            }
+        }
+        user.expect(
+            "MSET w/1 1 rw/1 1 -> +OK
+             MSET w/1 1 r/1 1 -> -NOPERM
+             INCR w/1 -> -NOPERM
+             APPEND w/1 1 -> -NOPERM
+             SET w/1 1 GET -> -NOPERM
+             GETDEL r/1 -> -NOPERM
+             WATCH other -> -NOPERM
+             KEYS r* -> -NOPERM
+             KEYS rw/* -> *1 $4 rw/1
+             MULTI -> +OK
+             INCR rw/1 -> +QUEUED",
+        )
+        .await;
+        server.ask_until(200, "DELETE", "/v1/users/shop", "").await;
+        user.expect("EXEC -> -EXECABORT\nGET rw/1 -> -NOAUTH").await;
+        assert_eq!(server.read("rw/1").await, "1");
+        server.stop().await;
+    });
+}
+
+#[test]
+fn scan_misses_no_key_after_a_restart() {
+    on_one_thread(async |directory| {
+        let (mut server, mut address) = start_with(directory.path(), |_| ()).await;
+        let keys: BTreeSet<String> = (0..100).map(|number| format!("k{number}")).collect();
+        let pairs: String = keys.iter().map(|key| format!(" {key} v")).collect();
+        Client::open(address).await.expect(&format!("MSET {pairs} -> +OK\nDBSIZE -> :100")).await;
+        let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+        for call in 0..30 {
+            if call == 5 {
+                server.stop().await;
+                (server, address) = start_with(directory.path(), |_| ()).await;
+            }
+            let reply = Client::open(address).await.ask(&format!("SCAN {cursor} COUNT 7")).await;
+            found.extend(reply.split(' ').filter(|word| word.starts_with('k')).map(str::to_owned));
+            cursor = reply.split(' ').nth(2).expect("a cursor").to_owned();
+            if cursor == "0" {
+                break;
+            }
+        }
+        assert!((101..130).contains(&found.len()), "only a part of one shard is repeated: {found:?}");
+        assert_eq!(BTreeSet::from_iter(found), keys);
+        server.stop().await;
+    });
+}
+
+#[test]
+fn limits_are_errors_and_the_connection_continues() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |config| config.limits.http_connections_max = 1).await;
+        let (mut client, keys) = (Client::open(address).await, " k".repeat(10_000));
+        let script = format!(
+            "SET k {} -> -ERR the command is too large
+             SETRANGE k 8388607 x -> :8388608
+             APPEND k x -> -ERR string exceeds
+             MGET k k k k k k k k k -> -ERR the values from one shard
+             MULTI -> +OK
+             MGET k k k k k k k k -> +QUEUED
+             GETDEL k -> +QUEUED
+             EXEC -> -ERR the values from one shard
+             WATCH k {keys} -> -ERR
+             MULTI -> +OK
+             DEL k -> +QUEUED
+             EXEC -> -EXECABORT
+             DEL k {keys} -> -ERR the command has 10001 keys
+             MULTI -> +OK
+             DEL {keys} -> +QUEUED
+             PING -> -ERR the transaction is too large
+             DBSIZE -> -ERR Command not allowed
+             EXEC -> -EXECABORT
+             STRLEN k -> :8388608",
+            "x".repeat(17 << 20)
+        );
+        client.expect(&script).await;
+        Client::open(address).await.expect("PING -> -ERR max number of clients").await;
+        assert_eq!(server.ask("GET", "/livez", "").await.0, 503);
+        client.expect("POST / HTTP/1.1 -> -ERR\nFLUSHALL -> closed").await;
+        server.stop().await;
+    });
+}
+
+#[test]
+fn small_commands_cause_limited_work() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |_| ()).await;
+        let mut client = Client::open(address).await;
+        client.expect(&format!("MULTI -> +OK{}", "\nINCRBYFLOAT f 1e-4000 -> +QUEUED".repeat(40))).await;
+        assert_eq!(client.ask("EXEC").await.matches("-ERR").count(), 8);
+
+        let pairs: String = (0..1_000).map(|number| format!(" {number:04000} v")).collect();
+        client.expect(&format!("MSET {pairs} -> +OK")).await;
+        assert!(client.ask("SCAN 0 COUNT 10000").await.len() < 3 << 20);
+        server.stop().await;
+    });
+}

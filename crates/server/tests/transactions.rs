@@ -1,0 +1,58 @@
+//! `POST /v1/txn` on a real node. The simulation tests the protocol.
+
+use crate::servers::{Server, config, on_one_thread, start};
+use serde_json::{Value, json};
+
+async fn send(server: &Server, headers: &[&str], body: &Value) -> (u16, Value) {
+    let response = server.send("POST", "/v1/txn", headers, body.to_string()).await;
+    (response.status, serde_json::from_slice(&response.body).expect("JSON"))
+}
+
+fn put(key: &str, value: &str) -> Value {
+    json!({"put": {"key": key, "value": value}})
+}
+
+#[test]
+fn retry_gets_the_first_response_after_a_restart() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        // The keys are in different shards, and the prepared transaction needs several rows.
+        let large = "x".repeat(200_000);
+        let body = json!({"if": [{"key": "a", "version": 0}], "then": [put("a", &large), put("b", "2"), {"get": {"key": "b"}}]});
+        let first = send(&server, &["Idempotency-Key: 1"], &body).await;
+        assert_eq!((first.0, &first.1["results"][2]["value"]), (200, &json!("2")), "{first:?}");
+        server.stop().await;
+
+        let server = start(config(directory.path(), |_| ())).await.expect("a restart");
+        assert_eq!(send(&server, &["Idempotency-Key: 1"], &body).await, first);
+        assert_eq!(send(&server, &[], &body).await, (200, json!({"succeeded": false, "results": []})));
+        let other = json!({"then": [put("b", "3"), {"get": {"key": "a"}}]});
+        assert_eq!(send(&server, &["Idempotency-Key: 1"], &other).await.0, 422);
+        assert_eq!(send(&server, &["Idempotency-Key: 2"], &other).await.0, 413);
+        assert_eq!((server.read("a").await, server.read("b").await), (large, "2".to_owned()));
+        server.stop().await;
+    });
+}
+
+#[test]
+fn rights_and_limits_apply_to_conditions_and_both_branches() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        let header = format!("Authorization: Bearer {}", server.create_user("shop").await);
+        for (body, status) in [
+            (json!({"if": [{"key": "w/1", "exists": false}, {"key": "r/1", "value": ""}], "else": [put("w/1", "")]}), 200),
+            (json!({}), 200),
+            (json!({"then": [put("r/1", "")]}), 403),
+            (json!({"else": [{"get": {"key": "w/1"}}]}), 403),
+            (json!({"if": [{"key": "w/1", "value": ""}]}), 403),
+            (json!({"if": [{"key": "other", "exists": true}]}), 403),
+            (json!({"if": [{"key": "r/1"}]}), 400),
+            (json!({"then": [{"delete": {"key": "w/1", "if_version": 1}}]}), 400),
+            (json!({"then": vec![put("w/1", ""); 10_000]}), 200),
+            (json!({"then": vec![put("w/1", ""); 10_000], "else": [put("w/1", "")]}), 413),
+        ] {
+            assert_eq!(send(&server, &[&header], &body).await.0, status, "{:.200}", body.to_string());
+        }
+        server.stop().await;
+    });
+}
