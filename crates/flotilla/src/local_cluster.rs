@@ -28,6 +28,8 @@ pub struct NodeSpec {
     pub output: PathBuf,
     pub http: SocketAddr,
     pub peer: SocketAddr,
+    /// For Redis clients.
+    pub resp: Option<SocketAddr>,
     /// HTTP addresses of members. If there are none, the node creates a cluster.
     pub join: Vec<SocketAddr>,
     /// More flags of `serve`.
@@ -53,6 +55,7 @@ impl NodeSpec {
             output,
             http,
             peer,
+            resp: None,
             join,
             flags: Vec::new(),
             wrapper: Vec::new(),
@@ -67,6 +70,9 @@ impl NodeSpec {
         flag("--name", self.name.clone());
         flag("--http-addr", self.http.to_string());
         flag("--peer-addr", self.peer.to_string());
+        if let Some(address) = self.resp {
+            flag("--resp-addr", address.to_string());
+        }
         if !self.join.is_empty() {
             let urls: Vec<String> = self.join.iter().map(|address| format!("http://{address}")).collect();
             flag("--join", urls.join(","));

@@ -45,9 +45,15 @@ pub(crate) struct BenchArgs {
     /// Size of each value.
     #[arg(long, value_name = "SIZE", default_value = "256B")]
     value_size: ByteSize,
-    /// Send each request to the leader of the key's shard. All nodes must be endpoints.
+    /// Send each request to the leader of the key's shard. All nodes must be endpoints, and in the same order in --redis.
     #[arg(long)]
     leader_direct: bool,
+    /// Send GET and SET to these Redis listeners instead of the endpoints, without TLS and credentials.
+    #[arg(long, value_name = "IP:PORT,...", value_delimiter = ',')]
+    redis: Vec<SocketAddr>,
+    /// Redis commands that a connection sends before it reads their replies.
+    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "redis", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pipeline: u16,
     /// Do not write all keys before a workload with reads.
     #[arg(long)]
     no_load: bool,
@@ -66,6 +72,8 @@ enum Workload {
     Put,
     Get,
     Mixed,
+    /// Transactions that write two keys.
+    Txn,
 }
 
 impl BenchArgs {
@@ -75,7 +83,7 @@ impl BenchArgs {
         }
         let plan = self.plan().await?;
         let bar = progress_bar();
-        if self.workload != Workload::Put && !self.no_load {
+        if plan.read_percent > 0 && !self.no_load {
             bar.set_message("writing the keys");
             preload(&plan, |progress| bar.set_position((progress * 1000.0) as u64)).await?;
         }
@@ -101,22 +109,31 @@ impl BenchArgs {
     async fn plan(&self) -> Result<LoadPlan, CommandError> {
         let endpoints = self.target.endpoints();
         let targets: Vec<SocketAddr> = endpoints.iter().map(resolve).collect::<Result<_, _>>()?;
+        if self.leader_direct && ![0, targets.len()].contains(&self.redis.len()) {
+            return Err(CommandError::Usage("with --leader-direct, --redis needs one address for each endpoint".to_owned()));
+        }
         let leaders = if self.leader_direct {
             let status = self.target.cluster_status().await?;
             Some(ShardMap::of(&status, &targets).map_err(|error| CommandError::Usage(format!("--leader-direct: {error}")))?)
         } else {
             None
         };
+        let (targets, protocol) = match (self.workload, self.redis.is_empty()) {
+            (Workload::Txn, true) => (targets, Protocol::Transactions),
+            (Workload::Txn, false) => return Err(CommandError::Usage("--redis supports the workloads put, get and mixed".to_owned())),
+            (_, true) => (targets, Protocol::Flotilla),
+            (_, false) => (self.redis.clone(), Protocol::Redis { pipeline: self.pipeline.into() }),
+        };
         Ok(LoadPlan {
             targets,
-            protocol: Protocol::Flotilla,
+            protocol,
             connections: usize::from(self.connections),
             rate_per_s: self.rate,
             duration: self.duration,
             operations_max: self.ops,
             warmup: self.warmup,
             read_percent: match self.workload {
-                Workload::Put => 0,
+                Workload::Put | Workload::Txn => 0,
                 Workload::Get => 100,
                 Workload::Mixed => self.read_percent,
             },

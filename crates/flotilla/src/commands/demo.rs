@@ -1,7 +1,7 @@
 //! `flotilla demo`: starts a cluster of node processes on this machine.
 //!
-//! The HTTP ports are 7070, 7071 and so on if all of them are free. Otherwise the system chooses the ports. With `--dir`, the next start
-//! uses the same ports.
+//! The HTTP ports are 7070, 7071 and so on if all of them are free, and the Redis ports start at 6380. Otherwise the system chooses
+//! the ports. With `--dir`, the next start uses the same HTTP ports.
 
 mod chaos;
 
@@ -18,6 +18,7 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 const FIRST_HTTP_PORT: u16 = 7070;
+const FIRST_REDIS_PORT: u16 = 6380;
 const FIRST_PEER_PORT: u16 = 7170;
 const START_TIME_MAX: Duration = Duration::from_secs(60);
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -124,11 +125,13 @@ impl Demo {
     async fn start_at(addresses: &[(SocketAddr, SocketAddr)], dir: &Path) -> anyhow::Result<Demo> {
         std::fs::write(addresses_file(dir), serde_json::to_vec(addresses)?).context("cannot save the addresses")?;
         let binary = std::env::current_exe().context("cannot find this program")?;
+        let has_usual_ports = addresses[0].0.port() == FIRST_HTTP_PORT;
+        let redis = free_addresses(addresses.len(), has_usual_ports.then_some(FIRST_REDIS_PORT)).context("cannot find free ports")?;
         let mut nodes = Vec::new();
         for (index, (http, peer)) in addresses.iter().enumerate() {
             // The first node creates the cluster, the others join it.
             let join = if index == 0 { Vec::new() } else { vec![addresses[0].0] };
-            let spec = NodeSpec::new(&format!("n{}", index + 1), dir, *http, *peer, join);
+            let spec = NodeSpec { resp: Some(redis[index]), ..NodeSpec::new(&format!("n{}", index + 1), dir, *http, *peer, join) };
             let process = spec.start(&binary)?;
             nodes.push((spec, Some(process)));
         }
@@ -157,6 +160,10 @@ impl Demo {
         print_line("\nTry, in another terminal:")?;
         print_line(&format!("  curl -X PUT {}/v1/kv/greeting -d 'hello'", url(0)))?;
         print_line(&format!("  curl {last}/v1/kv/greeting"))?;
+        if let Some(redis) = self.nodes[0].0.resp {
+            let ports: Vec<String> = self.nodes.iter().filter_map(|(spec, _)| Some(spec.resp?.port().to_string())).collect();
+            print_line(&format!("  redis-cli -p {} get greeting    # Redis ports: {}", redis.port(), ports.join(", ")))?;
+        }
         print_line(&format!("  flotilla cluster status --endpoint {}", url(0)))?;
         if let Some((_, Some(victim))) = self.nodes.get(2) {
             print_line(&format!("  kill -9 {}    # stops one node; the others keep serving", victim.id()))?;

@@ -17,6 +17,7 @@ mod put;
 mod resume;
 mod scan;
 mod serve;
+mod txn;
 mod user;
 
 use anyhow::Context;
@@ -56,6 +57,17 @@ pub(crate) enum Command {
     /// Add to the integer value of a key and print the sum.
     #[command(after_help = "Example: flotilla incr visits --by 10")]
     Incr(incr::IncrArgs),
+    /// Check, write and read several keys atomically.
+    #[command(after_help = r#"A condition has a "key" and one of "value", "version" and "exists".
+The operations are "get", "put" and "delete". If a condition is false,
+"else" runs instead of "then", and the exit code is 1.
+
+Example:
+  flotilla txn '{"if": [{"key":"alice","value":"100"}],
+    "then": [{"put":{"key":"alice","value":"70"}},
+             {"put":{"key":"bob","value":"30"}}],
+    "else": [{"get":{"key":"alice"}}]}'"#)]
+    Txn(txn::TxnArgs),
     /// Print keys and values in key order.
     #[command(after_help = "Example: flotilla scan --prefix user/ --limit 10")]
     Scan(scan::ScanArgs),
@@ -124,6 +136,7 @@ impl Command {
             Command::Put(args) => block_on(args.run()),
             Command::Del(args) => block_on(args.run()),
             Command::Incr(args) => block_on(args.run()),
+            Command::Txn(args) => block_on(args.run()),
             Command::Scan(args) => block_on(args.run()),
             Command::Export(args) => block_on(args.run()),
             Command::Import(args) => block_on(args.run()),
@@ -167,7 +180,7 @@ impl Target {
         };
         let token_of = |endpoint: &Endpoint| local.iter().find(|node| node.is_at(endpoint.authority()))?.token();
         let with_token = |endpoint: Endpoint| {
-            let token = self.token.clone().or_else(|| token_of(&endpoint));
+            let token = self.token.clone().filter(|token| !token.as_str().is_empty()).or_else(|| token_of(&endpoint));
             endpoint.with_token(token)
         };
         given.into_iter().map(with_token).collect()

@@ -69,11 +69,17 @@ fn announce(started: &Started, data_dir: &Path) {
     let _ = print_line(&format!("node {} {how} {}; its data is in {}", started.name, started.cluster, data_dir.display()));
     let scheme = if started.requires_tls { "https" } else { "http" };
     let _ = print_line(&format!("{scheme}://{http}  (other nodes reach it at {peer})"));
+    if let Some(address) = &started.advertised_resp {
+        let _ = print_line(&format!("Redis clients reach it at {address}"));
+    }
     if let Some(FirstAccess { admin, .. }) = &started.first_access {
         let _ = print_line(&format!("admin token, shown only once: {}", admin.as_str()));
     }
     if started.kind == StartKind::CreatedCluster {
         let _ = print_line(&next_node(started, &data_dir.display().to_string()));
+        if started.advertised_resp.is_some() {
+            let _ = print_line("For Redis clients, give each node its own --resp-addr.");
+        }
     }
 }
 
@@ -87,9 +93,14 @@ fn next_node(started: &Started, data_dir: &str) -> String {
         (true, true) => {
             let free = free_addresses(2, http_port.checked_add(2)).unwrap_or_default();
             let port = |at: usize, usual: u16| free.get(at).map_or(usual, |address| address.port());
+            let token = started
+                .first_access
+                .as_ref()
+                .map(|access| format!(" --require-credentials --join-token {}", access.join.as_str()))
+                .unwrap_or_default();
             format!(
                 "Start two more nodes to survive the loss of one. The next one, on this machine:\n  \
-                 flotilla serve --data-dir {data_dir}-2 --http-addr 127.0.0.1:{} --peer-addr 127.0.0.1:{} --join http://{http}",
+                 flotilla serve --data-dir {data_dir}-2 --http-addr 127.0.0.1:{} --peer-addr 127.0.0.1:{} --join http://{http}{token}",
                 port(0, http_port.saturating_add(2)),
                 port(1, peer_port.saturating_add(2))
             )

@@ -12,6 +12,11 @@ pub enum Protocol {
     Flotilla,
     /// The JSON gateway of etcd's v3 API.
     EtcdGateway,
+    /// `POST /v1/txn` with two puts.
+    Transactions,
+    Redis {
+        pipeline: usize,
+    },
 }
 
 /// A read and a write for one target.
@@ -22,11 +27,9 @@ pub struct Requests {
     get: Template,
 }
 
+/// The bytes around the keys.
 #[derive(Clone, Debug)]
-struct Template {
-    before_key: Vec<u8>,
-    after_key: Vec<u8>,
-}
+struct Template(Vec<Vec<u8>>);
 
 impl Requests {
     /// The values are random, so they cannot be compressed.
@@ -34,10 +37,27 @@ impl Requests {
         let LoadPlan { protocol, value_bytes, seed, ref token, .. } = *plan;
         let mut rng = Rng::new(seed);
         let value: Vec<u8> = (0..value_bytes).map(|_| b'!' + rng.below(94) as u8).collect();
-        let template = |before: String, after: Vec<u8>| Template { before_key: before.into_bytes(), after_key: after };
+        let template = |before: String, after: Vec<u8>| Template(vec![before.into_bytes(), after]);
+        let token = token.as_ref().map_or_else(String::new, |token| format!("authorization: Bearer {}\r\n", token.as_str()));
+        let key_bytes = key_of(0).len();
         match protocol {
+            Protocol::Redis { .. } => Requests {
+                protocol,
+                put: template(
+                    format!("*3\r\n$3\r\nSET\r\n${key_bytes}\r\n"),
+                    [format!("\r\n${value_bytes}\r\n").as_bytes(), &value, b"\r\n"].concat(),
+                ),
+                get: template(format!("*2\r\n$3\r\nGET\r\n${key_bytes}\r\n"), b"\r\n".into()),
+            },
+            Protocol::Transactions => {
+                let (start, end) = (r#"{"put":{"key":""#, format!(r#"","value":"{}"}}}}"#, &BASE64_STANDARD.encode(&value)[..value_bytes]));
+                let length = r#"{"then":[,]}"#.len() + 2 * (start.len() + key_bytes + end.len());
+                let head = format!("POST /v1/txn HTTP/1.1\r\nhost: {target}\r\n{token}content-length: {length}\r\n\r\n");
+                let parts = [format!(r#"{head}{{"then":[{start}"#), format!("{end},{start}"), format!("{end}]}}")];
+                let put = Template(parts.map(String::into_bytes).into());
+                Requests { protocol, get: put.clone(), put }
+            }
             Protocol::Flotilla => {
-                let token = token.as_ref().map_or_else(String::new, |token| format!("authorization: Bearer {}\r\n", token.as_str()));
                 let put_tail = format!(" HTTP/1.1\r\nhost: {target}\r\n{token}content-length: {value_bytes}\r\n\r\n");
                 let get_tail = format!(" HTTP/1.1\r\nhost: {target}\r\n{token}\r\n");
                 Requests {
@@ -67,11 +87,23 @@ impl Requests {
 
     /// Replaces `buffer` with a request for the key [`key_of`]`(number)`.
     pub fn write(&self, buffer: &mut Vec<u8>, is_put: bool, number: u64) {
-        let template = if is_put { &self.put } else { &self.get };
         buffer.clear();
-        buffer.extend_from_slice(&template.before_key);
+        self.append(buffer, is_put, || number);
+    }
+
+    /// Calls `choose` for the number of each key.
+    pub(super) fn append(&self, buffer: &mut Vec<u8>, is_put: bool, mut choose: impl FnMut() -> u64) {
+        let Template(parts) = if is_put { &self.put } else { &self.get };
+        buffer.extend_from_slice(&parts[0]);
+        for part in &parts[1..] {
+            self.append_key(buffer, choose());
+            buffer.extend_from_slice(part);
+        }
+    }
+
+    fn append_key(&self, buffer: &mut Vec<u8>, number: u64) {
         match self.protocol {
-            Protocol::Flotilla => {
+            Protocol::Flotilla | Protocol::Transactions | Protocol::Redis { .. } => {
                 // Faster than `key_of`.
                 let mut digits = *b"bench/000000000000";
                 let (mut rest, mut at) = (number, digits.len());
@@ -84,7 +116,6 @@ impl Requests {
             }
             Protocol::EtcdGateway => buffer.extend_from_slice(BASE64_STANDARD.encode(key_of(number).as_bytes()).as_bytes()),
         }
-        buffer.extend_from_slice(&template.after_key);
     }
 }
 

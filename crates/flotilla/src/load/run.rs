@@ -5,7 +5,7 @@ use super::batches::{BatchSizes, batch_counts};
 use super::keys::{KeyChooser, key_of};
 use super::pace::Pace;
 use super::report::{LatencyMs, LoadReport, per_100k};
-use super::request::Requests;
+use super::request::{Protocol, Requests};
 use crate::process_cpu::{listening_processes, processor_time_between, processor_times, thread_times};
 use flotilla_client::{Connection, Stream};
 use flotilla_types::{Key, Rng};
@@ -107,7 +107,7 @@ pub async fn run(plan: LoadPlan, progress: impl Fn(f64, u64)) -> Result<LoadRepo
             // The load does not wait for these responses.
             let counts_before = tokio::task::spawn_local({
                 let plan = plan.clone();
-                async move { batch_counts(&plan.targets).await }
+                async move { if let Protocol::Redis { .. } = plan.protocol { None } else { batch_counts(&plan.targets).await } }
             });
             while Instant::now() < end && tasks.iter().any(|task| !task.is_finished()) {
                 tokio::time::sleep(Duration::from_millis(100).min(end.saturating_duration_since(Instant::now()))).await;
@@ -153,7 +153,7 @@ pub async fn preload(plan: &LoadPlan, progress: impl Fn(f64)) -> Result<(), Load
     let tasks: Vec<_> = (0..plan.connections.min(plan.key_count as usize))
         .map(|index| {
             let (target, next, key_count) = (plan.targets[index % plan.targets.len()], next.clone(), plan.key_count);
-            let (requests, authorities) = (Requests::new(plan, target), plan.authorities.clone());
+            let (protocol, requests, authorities) = (plan.protocol, Requests::new(plan, target), plan.authorities.clone());
             local.spawn_local(async move {
                 let mut connection =
                     Connection::open_with(target, authorities.as_ref()).await.map_err(|source| LoadError::Connect { target, source })?;
@@ -161,11 +161,12 @@ pub async fn preload(plan: &LoadPlan, progress: impl Fn(f64)) -> Result<(), Load
                 while next.get() < key_count {
                     let number = next.replace(next.get() + 1);
                     requests.write(&mut buffer, true, number);
-                    let problem = match connection.exchange(&buffer).await {
-                        Ok(response) if (200..300).contains(&response.status) => continue,
-                        Ok(response) => format!("status {}: {}", response.status, String::from_utf8_lossy(response.body)),
-                        Err(error) => error.to_string(),
+                    let mut problem = None;
+                    let take = |status, body: &[u8]| {
+                        problem = (status >= 300).then(|| format!("status {status}: {}", String::from_utf8_lossy(body)))
                     };
+                    let error = exchange(&mut connection, protocol, &buffer, 1, take).await.err();
+                    let Some(problem) = error.map(|error| error.to_string()).or(problem) else { continue };
                     return Err(LoadError::Preload { key: key_of(number), problem });
                 }
                 Ok(())
@@ -211,24 +212,44 @@ impl Worker {
                 }
             }
             let Some(open) = &mut connection else { continue };
+            let count = if let Protocol::Redis { pipeline } = self.plan.protocol { pipeline } else { 1 };
             let is_put = !self.rng.chance(u64::from(self.plan.read_percent), 100);
-            requests.write(&mut buffer, is_put, choose_key(&self.chooser, self.leader_of_key.as_deref(), self.target, &mut self.rng));
-            self.tally.sent.set(self.tally.sent.get() + 1);
+            buffer.clear();
+            for _ in 0..count {
+                requests
+                    .append(&mut buffer, is_put, || choose_key(&self.chooser, self.leader_of_key.as_deref(), self.target, &mut self.rng));
+            }
+            self.tally.sent.set(self.tally.sent.get() + count as u64);
             let sent = Instant::now();
-            match open.exchange(&buffer).await.map(|response| (response.status, response.keep_alive)) {
-                Ok((status, keep_alive)) => {
-                    self.tally.count(status, is_put, sent, due);
-                    if !keep_alive {
-                        connection = None;
-                    }
-                }
-                Err(_) => {
-                    self.tally.fail(0);
-                    connection = None;
-                }
+            let kept = exchange(open, self.plan.protocol, &buffer, count, |status, _| self.tally.count(status, is_put, sent, due)).await;
+            if !kept.inspect_err(|_| self.tally.fail(0)).unwrap_or(false) {
+                connection = None;
             }
         }
     }
+}
+
+/// Sends `count` requests, and passes on the status and the body of each response. Returns whether the connection stays open.
+async fn exchange(
+    connection: &mut Connection<Box<dyn Stream>>,
+    protocol: Protocol,
+    requests: &[u8],
+    count: usize,
+    mut take: impl FnMut(u16, &[u8]),
+) -> io::Result<bool> {
+    if !matches!(protocol, Protocol::Redis { .. }) {
+        let response = connection.exchange(requests).await?;
+        take(response.status, response.body);
+        return Ok(response.keep_alive);
+    }
+    connection.send(requests).await?;
+    for _ in 0..count {
+        match connection.read_redis_reply().await? {
+            error @ [b'-', ..] => take(503, error),
+            reply => take(if reply.starts_with(b"$-1") { 404 } else { 200 }, reply),
+        }
+    }
+    Ok(true)
 }
 
 /// If the leaders are known, chooses a key whose leader is `target`.

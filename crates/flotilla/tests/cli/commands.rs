@@ -78,6 +78,12 @@ fn commands_work_on_demo_cluster() {
     let (code, _, error) = flotilla(&["incr", "a key/ä", "--endpoint", &first]);
     assert!(code == 1 && error.contains("not_an_integer") && error.contains("nothing was changed"), "{code} {error}");
 
+    let claim = r#"{"if":[{"key":"x","exists":false}],"then":[{"put":{"key":"x","value":"1"}},{"delete":{"key":"y"}}]}"#;
+    for (code, start) in [(0, r#"{"succeeded":true"#), (1, r#"{"succeeded":false"#)] {
+        let output = flotilla(&["txn", claim, "--endpoint", &last]);
+        assert!(output.0 == code && output.1.starts_with(start), "{output:?}");
+    }
+
     assert_eq!(flotilla(&["put", "brief", "here", "--ttl", "50ms", "--endpoint", &first]).0, 0);
     wait_for("expiry", || (flotilla(&["get", "brief", "--endpoint", &last]).0 == 3).then_some(()));
 

@@ -107,7 +107,7 @@ fn plan_text(task: &RecoveryTask) -> String {
     if !task.lost.is_empty() {
         lines.push(format!("plan {}", task.plan));
         lines.push(format!(
-            "removes {} permanently. Check these machines first: they may be running but unreachable from here. If one runs or can be started, fix that instead",
+            "removes {} permanently. Check these machines first: they may be running but unreachable from here. If one runs or can be started, fix that instead. A shard that loses writes may also lose its part of a transaction",
             task.removed.join(", ")
         ));
         if !task.unreachable.is_empty() {
