@@ -65,6 +65,7 @@ pub enum Capability {
     /// The disk was full during a checkpoint.
     CheckpointFull,
     Scan,
+    Transaction,
     /// All replicas of a shard were compared and were equal.
     Scrub,
     /// A process restarted with its data.
@@ -96,7 +97,7 @@ impl Fault {
 }
 
 impl Capability {
-    pub const ALL: [Capability; 18] = [
+    pub const ALL: [Capability; 19] = [
         Capability::Get,
         Capability::Put,
         Capability::Delete,
@@ -111,6 +112,7 @@ impl Capability {
         Capability::CheckpointCrash,
         Capability::CheckpointFull,
         Capability::Scan,
+        Capability::Transaction,
         Capability::Scrub,
         Capability::Recovery,
         Capability::Join,

@@ -214,6 +214,13 @@ impl World {
                 PeerMessage::SnapshotChunk { group, .. } => Some(*group),
                 _ => None,
             };
+            match &mut self.last_messages {
+                Some((host, 0)) if *host == number => break,
+                Some((host, left)) if *host == number => {
+                    *left -= usize::from(carries_data.is_some() || matches!(message, PeerMessage::Forward(_) | PeerMessage::Reply { .. }));
+                }
+                _ => {}
+            }
             if carries_data.is_some_and(|group| self.isolated == Some((group, to))) {
                 continue;
             }

@@ -6,9 +6,11 @@
 //! - [`scenario`] selects the settings of a seed, and [`campaign`] runs seeds.
 //! - [`world`] has the queue of events. `start_up`, `event_loop` and `threads` run a node, `links` and [`network`] connect nodes, `clients`
 //!   sends requests, `injection` injects faults, and `verdict` ends a run.
+//! - [`bank`] has the transactions that `tellers` send.
 //! - [`checkers`] has one property per file.
 //! - [`moves`] kills nodes during replica moves, and [`fleet`] runs the planner with many modelled nodes.
 
+pub mod bank;
 pub mod campaign;
 pub mod checkers;
 mod clients;
@@ -29,6 +31,7 @@ mod scans;
 pub mod scenario;
 mod stale;
 mod start_up;
+mod tellers;
 #[cfg(test)]
 mod tests;
 mod threads;

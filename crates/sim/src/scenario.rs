@@ -36,6 +36,8 @@ pub enum Family {
     Members,
     /// The same with TLS: a link needs both nodes to list each other. Nodes are cut off for long, while others are replaced.
     Keys,
+    /// Transactions over several shards, with snapshots, moves and broken connections.
+    Transactions,
 }
 
 impl Family {
@@ -53,10 +55,11 @@ impl Family {
             Family::Retries => "retries",
             Family::Members => "members",
             Family::Keys => "keys",
+            Family::Transactions => "transactions",
         }
     }
 
-    pub const ALL: [Family; 12] = [
+    pub const ALL: [Family; 13] = [
         Family::Mixed,
         Family::PowerCuts,
         Family::Elections,
@@ -69,6 +72,7 @@ impl Family {
         Family::Retries,
         Family::Members,
         Family::Keys,
+        Family::Transactions,
     ];
 
     /// The family in which a planted bug causes violations most often.
@@ -88,6 +92,17 @@ impl Family {
             PlantedFault::TableNotInSnapshot | PlantedFault::PutKeepsDeadline => Family::Retries,
             PlantedFault::RefusedDeleteDeletes => Family::Mixed,
             PlantedFault::RemovedReplicaStays => Family::Members,
+            PlantedFault::AbortOnSilence
+            | PlantedFault::LatePrepare
+            | PlantedFault::DeleteEarly
+            | PlantedFault::DeleteBeforeAnswer
+            | PlantedFault::ResendPrepare
+            | PlantedFault::ReadIgnoresLock
+            | PlantedFault::ScanIgnoresLock
+            | PlantedFault::KeyExpiresWhileLocked
+            | PlantedFault::RetryIgnoresRecord
+            | PlantedFault::RowsNotInSnapshot
+            | PlantedFault::UnorderedWaits => Family::Transactions,
             PlantedFault::RemovedKeyAccepted => Family::Keys,
             PlantedFault::RowLost | PlantedFault::RowChanged => Family::Damage,
         }
@@ -115,6 +130,8 @@ pub struct Scenario {
     pub node: NodeConfig,
     pub log: LogOptions,
     pub workload: WorkloadConfig,
+    /// Clients of the bank.
+    pub tellers: u32,
     /// A fault that is listed twice occurs twice as often.
     pub faults: Vec<Fault>,
     /// Mean time between two faults.
@@ -165,6 +182,7 @@ impl Scenario {
                 cuts_below_sync_mark: plant == Some(PlantedFault::CutBelowSyncMark),
             },
             workload: draw_workload(&mut rng),
+            tellers: 0,
             faults: Vec::new(),
             fault_interval: Duration::from_millis(rng.between(1_000, 5_000)),
             fault_time: Duration::from_secs(rng.between(60, 75)),
@@ -194,6 +212,11 @@ impl Scenario {
         let ms = Duration::from_millis;
         match self.family {
             Family::Mixed => {}
+            Family::Transactions => {
+                (self.tellers, self.shards) = (rng.between(4, 12) as u32, rng.between(2, 6) as u32);
+                self.fault_interval = ms(rng.between(800, 2_500));
+                self.node.log_keep_bytes = self.node.log_keep_bytes.min(1 << rng.between(12, 24));
+            }
             Family::PowerCuts => self.fault_interval = ms(rng.between(1_500, 3_000)),
             Family::Elections => self.fault_interval = ms(rng.between(500, 1_500)),
             Family::LoneVoter => {
@@ -290,6 +313,7 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         Family::Wipes => vec![Wipe, Wipe, Wipe, Isolation, Crash],
         Family::Snapshots => vec![Crash, PowerCut, Isolation, Isolation, Pause, SlowStore],
         Family::Forwarding => vec![Reconnect, Reconnect, Reconnect, Crash, Delay, Loss],
+        Family::Transactions => vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator],
         Family::Retries => vec![Isolation, Isolation, Pause, SlowStore, Crash],
         Family::Members | Family::Keys => vec![Operator, Operator, Operator, Operator, Crash, Isolation, Pause],
     };

@@ -18,8 +18,8 @@ use std::time::Duration;
 impl World {
     /// A slow disk must not make the log queue grow without limit. An append or a leader's entry may exceed it.
     pub(crate) fn check_log_queue(&mut self, number: HostNumber) {
-        let Scenario { node, workload, .. } = &self.scenario;
-        let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000);
+        let Scenario { node, workload, tellers, .. } = &self.scenario;
+        let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000) + *tellers as usize * 8_000;
         let limit = node.unsynced_bytes_max + entry_bytes_max.max(node.group.message_bytes_max as usize);
         let Some(running) = self.hosts[number].running() else { return };
         let entry_bytes = |record: &LogRecord| match record {
@@ -247,6 +247,7 @@ impl World {
                 let after = Duration::from_micros(self.rng.clients.between(20, 400));
                 self.schedule(after, SimEvent::Replied(ticket.0, Box::new(reply)));
             }
+            ReplyTo::Coordinator { .. } => unreachable!("it sends no gets"),
             ReplyTo::Peer { node, id } => self.send_all(number, vec![(node, PeerMessage::Reply { id, reply, leader: None })]),
         }
     }
@@ -257,7 +258,7 @@ impl World {
             let (at, incarnation) = (host.paused_until, host.incarnation);
             return self.queue.push(at, SimEvent::Scan(number, incarnation, job));
         }
-        let scanned = run_scan(&host.store, &job);
+        let scanned = run_scan(&job);
         self.deliver(number, Event::Scanned { part: job.part, scanned });
     }
 }

@@ -1,6 +1,7 @@
 //! The end of a run: the faults stop, and the cluster must converge. Then a write to each shard and a read of each key must succeed, and the
 //! checkers verify the whole run.
 
+use crate::bank;
 use crate::checkers::convergence::{self, DesiredMembers, ReplicaStatus};
 use crate::checkers::durability::{self, Survivors};
 use crate::checkers::exactly_once::Counters;
@@ -61,6 +62,9 @@ impl World {
         if self.scenario.family == crate::scenario::Family::Keys {
             self.check_members_link();
         }
+        if self.scenario.tellers > 0 {
+            self.check_locks();
+        }
         self.wait_until_converged();
         if let Some(fault) = self.scenario.plant.filter(|fault| fault.is_to_be_healed()) {
             self.tamper_and_wait(fault);
@@ -90,6 +94,8 @@ impl World {
                     problems.extend(member_problems(self, &control));
                     problems.extend(self.unfinished_move());
                     problems.extend(unused_rows(self));
+                    let open = views(self).into_iter().filter(|(_, view)| view.prepared + view.committed > 0);
+                    problems.extend(open.map(|(_, view)| format!("{} has rows of transactions", view.group)));
                     problems
                 }
                 None => vec!["the control group has no leader".to_owned()],
@@ -220,6 +226,7 @@ impl World {
             honest_outcomes::check(&operations, &survivors),
             durability::check(&permanent, &survivors),
             linearizability::check(&permanent),
+            self.check_bank(),
         ];
         results.into_iter().filter_map(Result::err).find(|violation| self.counts(violation)).map_or(Ok(()), Err)
     }
@@ -251,9 +258,11 @@ impl World {
             let store = self.hosts[number].store.clone();
             let state = read_state(&store, replica).map_err(wrong)?.ok_or_else(|| wrong(format!("{replica} has no state row")))?;
             let rows = rows(&store, view.filing).map_err(|error| wrong(error.to_string()))?;
+            let is_of_bank = |key: &[u8]| key[0] == layout::RowKind::Key as u8 && key[1..].starts_with(bank::PREFIX.as_bytes());
+            let bank_keys = rows.iter().filter(|(key, _)| is_of_bank(key)).count() as u64;
             stores.replicas.entry(view.group).or_default().push(ReplicaRows { replica: view.replica, applied: view.applied, rows });
             let Some(shard) = view.group.shard().filter(|_| view.leader == Some(view.replica)) else { continue };
-            let (mut present, mut expiring) = (0, 0);
+            let (mut present, mut expiring) = (bank_keys, 0);
             for number in keys.iter().filter(|key| shard_of(&Workload::key(**key), shards) == shard) {
                 let found = read::get(&store, replica, view.filing, &Workload::key(*number)).map_err(|error| wrong(error.to_string()))?;
                 let Some((version, bytes)) = found else { continue };

@@ -5,6 +5,7 @@
 //! The node of a machine is in `start_up`, `event_loop` and `threads`, the network in `links`, the clients in `clients`, the faults in
 //! `injection`, and the end of a run in `verdict`.
 
+use crate::bank::{Bank, Order};
 use crate::checkers::Violation;
 use crate::checkers::one_leader::Leaders;
 use crate::checkers::replica_agreement::Hashes;
@@ -61,6 +62,8 @@ pub(crate) enum SimEvent {
     SendJoin(HostNumber, u64),
     /// A client sends its next request.
     SendRequest(u32),
+    /// The same for a client of the bank.
+    SendOrder,
     /// A reply reaches the sender of the request.
     Replied(u64, Box<Reply>),
     /// A client stops waiting for a reply.
@@ -77,6 +80,7 @@ pub(crate) enum SimEvent {
 pub(crate) enum Waiter {
     Client { operation: usize, client: u32 },
     Scanner(Box<PendingScan>),
+    Teller(Box<Order>),
     StaleReader(PendingStaleRead),
     Joiner { host: HostNumber, incarnation: u64 },
     Operator,
@@ -110,6 +114,7 @@ pub struct World {
     pub(crate) rng: Rngs,
     pub(crate) workload: Workload,
     pub(crate) history: History,
+    pub(crate) bank: Bank,
     pub(crate) load: Load,
     pub(crate) requests_in_flight: u32,
     pub(crate) tickets: BTreeMap<u64, (Waiter, HostNumber)>,
@@ -133,6 +138,8 @@ pub struct World {
     pub(crate) awaited_reply: Option<(u64, Option<Reply>)>,
     /// No data of this group reaches this machine.
     pub(crate) isolated: Option<(GroupId, HostNumber)>,
+    /// A machine that falls silent after so many more requests, replies and appends.
+    pub(crate) last_messages: Option<(HostNumber, usize)>,
     /// The last reply to an operator.
     pub(crate) operator_reply: Option<Reply>,
     /// Time of the last fault that lost data of a disk.
@@ -155,6 +162,8 @@ impl World {
             rng: rngs,
             workload: Workload::new(scenario.workload.clone()),
             history: History::default(),
+            bank: Bank::default(),
+            last_messages: None,
             load: Load::Random,
             requests_in_flight: 0,
             tickets: BTreeMap::new(),
@@ -212,6 +221,7 @@ impl World {
         for client in 0..scenario.workload.clients {
             self.schedule(Duration::from_millis(300 + rng.below(300)), SimEvent::SendRequest(client));
         }
+        (0..scenario.tellers).for_each(|_| self.schedule(Duration::from_millis(500), SimEvent::SendOrder));
         self.schedule(CONNECT_INTERVAL, SimEvent::Connect);
         self.schedule(Duration::from_millis(1_500), SimEvent::Fault);
     }
@@ -263,6 +273,7 @@ impl World {
             SimEvent::LinkDown { at, other, connection, refused } => self.link_down(at, other, connection, refused),
             SimEvent::Connect => self.connect_all(),
             SimEvent::SendRequest(client) => self.send_request(client),
+            SimEvent::SendOrder => self.send_next_order(),
             SimEvent::Replied(ticket, reply) => self.replied(ticket, &reply),
             SimEvent::TimeOut(ticket) => self.time_out(ticket),
             SimEvent::Fault => self.fault(),

@@ -8,6 +8,7 @@ pub mod honest_outcomes;
 pub mod linearizability;
 pub mod one_leader;
 pub mod replica_agreement;
+pub mod serializability;
 pub mod versions;
 
 use flotilla_types::PlantedFault;
@@ -49,6 +50,17 @@ pub fn checker_of(fault: PlantedFault) -> &'static str {
         PlantedFault::AcknowledgeBeforeSync | PlantedFault::RefusedDeleteDeletes => durability::PROPERTY,
         PlantedFault::PutKeepsDeadline => expiry::PROPERTY,
         PlantedFault::RemovedReplicaStays => convergence::PROPERTY,
+        PlantedFault::AbortOnSilence
+        | PlantedFault::LatePrepare
+        | PlantedFault::DeleteEarly
+        | PlantedFault::DeleteBeforeAnswer
+        | PlantedFault::ResendPrepare
+        | PlantedFault::ReadIgnoresLock
+        | PlantedFault::ScanIgnoresLock
+        | PlantedFault::KeyExpiresWhileLocked
+        | PlantedFault::RetryIgnoresRecord => serializability::PROPERTY,
+        PlantedFault::RowsNotInSnapshot => replica_agreement::PROPERTY,
+        PlantedFault::UnorderedWaits => crate::tellers::LOCKS,
         PlantedFault::RemovedKeyAccepted => "keys",
         PlantedFault::RowLost | PlantedFault::RowChanged => "scrub",
     }

@@ -35,6 +35,8 @@ fn scenario(seed: u64) -> Scenario {
     (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (HOSTS, false, 6, 3);
     scenario.faults = vec![crate::coverage::Fault::Growth];
     scenario.workload.ttl_percent = 0;
+    // Their transactions may be lost in part, but must not stay open.
+    scenario.tellers = 4;
     scenario
 }
 

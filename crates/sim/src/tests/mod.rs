@@ -4,6 +4,7 @@ mod dead_leader;
 mod lost_quorum;
 mod only_replica;
 mod slow_hosts;
+mod transactions;
 mod wiped_voter;
 mod wrong_clock;
 
