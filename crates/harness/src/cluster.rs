@@ -208,6 +208,13 @@ pub fn loopback_specs(directory: &Path, count: usize) -> anyhow::Result<Vec<Node
     Ok((0..count).map(spec).collect())
 }
 
+/// The same with Redis listeners.
+pub fn redis_specs(directory: &Path, count: usize) -> anyhow::Result<Vec<NodeSpec>> {
+    // The first nodes get the ports of further ones.
+    let specs = loopback_specs(directory, 2 * count)?;
+    Ok(specs.iter().zip(&specs[count..]).map(|(spec, spare)| NodeSpec { resp: Some(spare.http), ..spec.clone() }).collect())
+}
+
 pub fn flags(words: &[&str]) -> Vec<OsString> {
     words.iter().map(OsString::from).collect()
 }

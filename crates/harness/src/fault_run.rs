@@ -12,6 +12,7 @@ use crate::report::Report;
 use crate::workload::ballast;
 use crate::workload::packages::packages;
 use crate::workload::recorders::Recorders;
+use crate::workload::tellers::Tellers;
 use crate::workload::writers::{Load, Writers};
 use flotilla_types::Rng;
 use std::net::SocketAddr;
@@ -44,6 +45,7 @@ pub struct FaultRun {
     pub operator: Operator,
     pub writers: Writers,
     pub recorders: Recorders,
+    pub tellers: Tellers,
     pub shards: usize,
     pub rng: Rng,
     pub report: Report,
@@ -55,6 +57,7 @@ impl FaultRun {
         self.operator = Operator::new(addresses.to_vec());
         self.writers.set_addresses(addresses.to_vec());
         self.recorders.set_addresses(addresses.to_vec());
+        self.tellers.set_addresses(addresses.to_vec());
     }
 
     /// Waits until all nodes have equal shares of replicas and leaders.
@@ -99,8 +102,9 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
 
     let mut rng = Rng::new(options.seed);
     let recorders = Recorders::start(cluster.addresses(), &mut rng);
+    let tellers = Tellers::start(options.tellers, cluster.addresses(), &mut rng);
     let writers = Writers::start(load(&options, &cluster, shards)?);
-    let mut run = FaultRun { options, cluster, networks, disks, operator, writers, recorders, shards, rng, report };
+    let mut run = FaultRun { options, cluster, networks, disks, operator, writers, recorders, tellers, shards, rng, report };
     // Nodes without a replica would forward the reads below to another node.
     let result = match fault(&mut run).await {
         Ok(()) => run.operator.wait_balanced(run.operator.addresses().len(), run.options.settle_time_max).await.map(drop),
@@ -116,6 +120,7 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     written.expected.extend(ballast::sample(run.options.ballast_keys, BALLAST_VALUE_BYTES));
     let late_max = if nodes == Nodes::Clocks { LATE_MAX } else { LATE_MAX_WITHOUT_LEADER };
     let report = &mut run.report;
+    run.tellers.stop(run.operator.addresses()[0], report).await;
     run.recorders.stop(run.operator.addresses(), late_max, report).await;
     report.figure("writes acknowledged", written.acknowledged);
     report.figure("failed requests", &written.failures);

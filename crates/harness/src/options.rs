@@ -32,6 +32,9 @@ pub struct Options {
     /// Clients at the same time.
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
+    /// Clients that send transactions on ten accounts.
+    #[arg(long, default_value_t = 4)]
+    pub tellers: usize,
     /// Keys of the clients. 0: each write has its own key.
     #[arg(long, default_value_t = 0)]
     pub keys: u64,

@@ -4,7 +4,7 @@ use crate::fault::{Fault, churn, clocks, damage, isolate, kill, moves, power, re
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
-use crate::scenario::{bulk, compare_etcd, dashboard, idle, mass_expiry, pressure, scan, starts};
+use crate::scenario::{bulk, compare_etcd, compare_redis, dashboard, idle, mass_expiry, pressure, redis_pressure, scan, starts};
 use anyhow::bail;
 use clap::Parser;
 use std::pin::Pin;
@@ -130,6 +130,18 @@ pub const RUNS: &[Run] = &[
         about: "CPU time and memory of idle nodes",
         options: "",
         kind: Custom(|context, report| Box::pin(idle::run(context, report))),
+    },
+    Run {
+        name: "redis-pressure",
+        about: "hostile, idle and deaf Redis clients",
+        options: "--clients 10000",
+        kind: Custom(|context, report| Box::pin(redis_pressure::run(context, report))),
+    },
+    Run {
+        name: "compare-redis",
+        about: "the same random commands to Flotilla and Redis 7 (redis-server)",
+        options: "--rounds 5000",
+        kind: Custom(|context, report| Box::pin(compare_redis::run(context, report))),
     },
     Run {
         name: "compare-etcd",

@@ -22,8 +22,8 @@ static MACHINE: RwLock<()> = RwLock::new(());
 /// Runs a command line of the harness. The bars are for a release build on an idle machine, so they do not matter here.
 fn run(command: &str) -> Report {
     let (run, options) = parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
-    let _alone = (run.name == "pressure").then(|| MACHINE.write());
-    let _shared = (run.name != "pressure").then(|| MACHINE.read());
+    let _alone = run.name.ends_with("pressure").then(|| MACHINE.write());
+    let _shared = (!run.name.ends_with("pressure")).then(|| MACHINE.read());
     let directory = tempfile::tempdir().expect("a temporary directory");
     let context = RunContext { binary: flotilla_binary().expect("the binary"), directory: directory.path().to_owned(), options };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -38,6 +38,19 @@ fn expect_no_faults(command: &str) {
 #[test]
 fn kill() {
     expect_no_faults("kill --rounds 1 --pause 2s --think-time 50ms");
+}
+
+#[test]
+fn compare_redis() {
+    let is_installed = std::process::Command::new("redis-server").arg("--version").output().is_ok();
+    if can_run("redis-server 7: apt-get install redis-server", is_installed) {
+        expect_no_faults("compare-redis --rounds 300 --nodes 1");
+    }
+}
+
+#[test]
+fn redis_pressure() {
+    expect_no_faults("redis-pressure --clients 500 --nodes 1");
 }
 
 #[test]

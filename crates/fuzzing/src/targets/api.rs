@@ -4,8 +4,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::{
     BatchOp, DELETE_RANGE_PARAMETERS, Item, LIMIT_MAX, PutOp, Query, SCAN_PARAMETERS, ScanParameters, accepts_ndjson, decode_key,
-    decode_segment, encode_key, increment_response, parse_batch, parse_if_match, parse_if_none_match, parse_range, put_response, scan_page,
-    write_etag, write_item,
+    decode_segment, encode_key, increment_response, parse_batch, parse_if_match, parse_if_none_match, parse_range, parse_transaction,
+    put_response, scan_page, write_etag, write_item,
 };
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_types::{Change, Key, Mutation, RequestId, Timestamp, Version};
@@ -54,6 +54,7 @@ pub(super) fn query_seeds() -> Vec<Vec<u8>> {
 
 pub(super) fn batch(input: &[u8]) {
     const VALUE_BYTES_MAX: usize = 64 << 10;
+    let _ = parse_transaction(input, VALUE_BYTES_MAX);
     let Ok(ops) = parse_batch(input, VALUE_BYTES_MAX) else { return };
     let puts: Vec<BatchOp> = ops
         .into_iter()
@@ -72,6 +73,7 @@ pub(super) fn batch(input: &[u8]) {
 pub(super) fn batch_seeds() -> Vec<Vec<u8>> {
     seeds(&[
         r#"{"ops":[]}"#,
+        r#"{"if":[{"key":"a","version":1}],"then":[{"delete":{"key":"a"}}],"else":[{"get":{"key":"a"}}]}"#,
         r#"{"ops":[{"put":{"key":"a","value":"1"}},{"get":{"key":"a"}},{"delete":{"key":"b","if_version":0}}]}"#,
         r#"{"ops":[{"put":{"key_b64":"/w==","value_b64":"AAE=","ttl_ms":30000,"if_version":42}}]}"#,
     ])

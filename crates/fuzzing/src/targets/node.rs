@@ -9,11 +9,12 @@ use flotilla_node::protocol::message::{Forward, LeaderCommit, LeaderCommits, Pee
 use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
-use flotilla_node::state_machine::{MutationBatch, Mutations, ReplicaState};
+use flotilla_node::protocol::transaction::{Part, Step};
+use flotilla_node::state_machine::{Item, MutationBatch, Mutations, ReplicaState};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
-    Change, ClusterId, Condition, GroupId, Instant, Key, KeyRange, LogIndex, Match, Membership, MembershipChange, Mutation, MutationResult,
-    NodeId, ReplicaId, RequestId, Term, Timestamp, Ttl, Version,
+    Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, LogIndex, Match, Membership, MembershipChange, Mutation,
+    MutationResult, NodeId, Operation, ReplicaId, RequestId, Term, Timestamp, Transaction, Ttl, Version,
 };
 use std::time::Duration;
 
@@ -28,17 +29,21 @@ fn condition() -> Condition {
 pub(super) fn mutations(input: &[u8]) {
     let Some((clock, decoded)) = decode_mutations(Bytes::copy_from_slice(input)) else { return };
     let mut batch = MutationBatch::default();
-    if !decoded.iter().all(|mutation| batch.push(mutation)) {
+    let push = |item: &Item| match item {
+        Item::Mutation(mutation) => batch.push(mutation),
+        Item::Step(step) => batch.push_step(step),
+    };
+    if !decoded.iter().all(push) {
         return; // Too large for one entry.
     }
     assert_eq!(decode_mutations(batch.finish(clock)), Some((clock, decoded)));
 }
 
-fn decode_mutations(data: Bytes) -> Option<(Timestamp, Vec<Mutation>)> {
+fn decode_mutations(data: Bytes) -> Option<(Timestamp, Vec<Item>)> {
     let mut mutations = Mutations::decode(data).ok()?;
     let mut decoded = Vec::new();
-    while let Some(mutation) = mutations.next_mutation().ok()? {
-        decoded.push(mutation);
+    while let Some(item) = mutations.next_item().ok()? {
+        decoded.push(item);
     }
     Some((mutations.clock(), decoded))
 }
@@ -50,7 +55,11 @@ pub(super) fn mutations_seeds() -> Vec<Vec<u8>> {
         batch.finish(Timestamp(42)).to_vec()
     };
     let delete = |name| Mutation::new(key(name), Change::Delete);
+    let mut run = MutationBatch::default();
+    let operations = vec![Operation::Get(key("a")), Operation::Write(Mutation::edit(key("a"), Edit::AddFloat("1".into())))];
+    run.push_step(&Step::Run(Part { transaction: Transaction::of(operations), ..Part::default() }));
     vec![
+        run.finish(Timestamp(42)).to_vec(),
         entry(&[Mutation { condition: condition(), ..Mutation::put(key("a"), "value") }]),
         entry(&[Mutation::put_with_ttl(key("a"), "value", Ttl::For(Duration::from_secs(1)))]),
         entry(&[Mutation { condition: condition(), ..delete("b") }]),

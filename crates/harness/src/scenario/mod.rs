@@ -3,9 +3,11 @@
 pub mod browser;
 pub mod bulk;
 pub mod compare_etcd;
+pub mod compare_redis;
 pub mod dashboard;
 pub mod idle;
 pub mod mass_expiry;
 pub mod pressure;
+pub mod redis_pressure;
 pub mod scan;
 pub mod starts;

@@ -3,4 +3,5 @@
 pub mod ballast;
 pub mod packages;
 pub mod recorders;
+pub mod tellers;
 pub mod writers;
