@@ -10,12 +10,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// Code that does not run here is optimized for size. So there are enough keys for checkpoints, merges and reads from tables.
-const LOAD: [&str; 9] = [
+const LOAD: [&str; 12] = [
     "bench put -c 256 --ops 100000 --keys 1000000 --warmup 0s --duration 5m",
     "bench put -c 64 --ops 100000 --keys 10000 --warmup 0s --duration 5m",
     "bench get -c 64 --ops 500000 --keys 10000 --warmup 0s --duration 5m",
     "bench mixed -c 2 --duration 2s --no-load",
     "bench put -c 8 --ops 3000 --keys 3000 --value-size 32KiB --warmup 0s --duration 5m",
+    "bench txn -c 64 --duration 3s --keys 10000",
+    "bench mixed -c 64 --duration 3s --keys 10000 --no-load --redis REDIS",
+    "bench mixed -c 16 --duration 3s --keys 10000 --no-load --redis REDIS --pipeline 16",
     "export keys.ndjson",
     "import keys.ndjson",
     "import keys.ndjson",
@@ -56,7 +59,9 @@ fn train(binary: &Path, folder: &Path, scheme: &str, load: &[&str]) -> Result<()
     let mut demo = Command::new(binary).args(["demo", "--dir", "data"]).current_dir(folder).stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(demo.stdout.take().context("a pipe")?).lines().map_while(Result::ok);
     let urls = lines.by_ref().filter(|line| line.starts_with("http://")).take(3).collect::<Vec<_>>().join(",");
+    let port = lines.find_map(|line| Some(line.trim().strip_prefix("redis-cli -p ")?.split_once(' ')?.0.to_owned())).unwrap_or_default();
     let run = |arguments: &str, urls: &str| {
+        let arguments = arguments.replace("REDIS", &format!("127.0.0.1:{port}"));
         eprintln!("=== flotilla {arguments}");
         output(Command::new(binary).args(arguments.split(' ')).args(["--endpoint", urls, "--timeout", "60s"]).current_dir(folder))
     };

@@ -30,6 +30,7 @@ const PARTS: &[(&str, &[&str])] = &[
     ("cluster_health", &["protocol"]),
     ("peers", &["protocol", "control", "effect", "event", "cluster_health"]),
     ("router", &["protocol", "effect", "keyspace", "peers", "turn"]),
+    ("coordinator", &["protocol", "effect", "turn"]),
     ("cluster", &["protocol", "control", "state_machine", "effect", "peers", "turn"]),
     (
         "shards",
