@@ -21,6 +21,8 @@ pub struct NodeConfig {
     pub busy_writes_per_tick: usize,
     /// On such a node, later writes wait for a batch of at least this many. Not 0.
     pub busy_writes_per_batch: usize,
+    /// Recent changes of all replicas, for watches and backups.
+    pub watch_history_bytes: usize,
     pub snapshot_chunk_bytes: usize,
     /// Snapshots sent at the same time.
     pub transfers_max: usize,
@@ -50,6 +52,7 @@ impl Default for NodeConfig {
             persist_interval: Duration::from_secs(600),
             busy_writes_per_tick: 32,
             busy_writes_per_batch: 4,
+            watch_history_bytes: 128 << 20,
             snapshot_chunk_bytes: 256 << 10,
             transfers_max: 4,
             scrub_bytes_per_second: 8 << 20,

@@ -3,13 +3,14 @@
 use crate::event::Ticket;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{LinkSecurity, Reply};
-use crate::protocol::transaction::Part;
+use crate::protocol::transaction::ShardRead;
 use crate::state_machine::{GroupApply, RecoveryJob, ReplicaState, ScanJob};
 use bytes::Bytes;
 use flotilla_storage::log::LogBatch;
 use flotilla_storage::store::layout::Filing;
 use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, Timestamp};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The effects of one turn. Each list is in order. The lists do not wait for each other: the node itself holds back what must wait for a
 /// sync.
@@ -113,7 +114,7 @@ pub enum StoreJob {
     /// Take a view for some shards of a scan, before later entries lock their keys.
     View { part: u64, shards: Vec<(ReplicaKey, Filing)> },
     /// Read several keys, before later entries lock them.
-    ReadPart { to: ReplyTo, replica: ReplicaKey, part: Box<Part>, known: Option<u128>, now: Timestamp },
+    ReadPart { to: ReplyTo, replica: ReplicaKey, read: Arc<ShardRead>, now: Timestamp },
 }
 
 impl StoreJob {

@@ -41,6 +41,7 @@ pub(crate) fn context() -> Context {
         control: control(),
         peers: Peers::new(NodeId(1), now.instant),
         is_shutting_down: false,
+        paused_until: Instant::ZERO,
     }
 }
 
@@ -65,5 +66,6 @@ pub(crate) fn report_of(leader: NodeId, term: Term, membership: Membership) -> G
         scrub: Default::default(),
         lagging: Vec::new(),
         sending: None,
+        is_restoring: false,
     }
 }

@@ -27,7 +27,7 @@ use crate::status::{GroupView, View};
 use crate::store_worker::StoredStates;
 use crate::turn::{Context, ControlApplied, FollowUp, ScanPartRequest, Turn};
 use flotilla_storage::log::Recovered;
-use flotilla_types::{GroupId, Instant, NodeId, PlantedFault, Rng};
+use flotilla_types::{GroupId, Instant, NodeId, PlantedFault, Rng, Timestamp};
 use std::time::Duration;
 
 /// One Raft tick.
@@ -43,6 +43,9 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The same after a change of members.
 const REPORT_SOON: Duration = Duration::from_millis(60);
 
+/// The time between two batches of answers to watches.
+const WATCH_PAUSE: Duration = Duration::from_micros(100);
+
 /// The process of a removed node ends with this message.
 pub const REMOVED: &str = "this node was removed from the cluster: delete its data directory";
 
@@ -54,6 +57,8 @@ pub struct Node {
     coordinator: Coordinator,
     shards: Shards,
     cluster: Cluster,
+    /// Writes that wait for the end of a pause, each with its latest start.
+    held: Vec<(Instant, Waiter, Request)>,
     next_tick: Instant,
     /// The node is idle after this time, unless something happens.
     busy_until: Instant,
@@ -91,7 +96,17 @@ impl Node {
         }
         let me = identity.node;
         let peers = Peers::new(me, now.instant);
-        let cx = Context { config, me, started: now.instant, now, awake_since: now.instant, control, peers, is_shutting_down: false };
+        let cx = Context {
+            config,
+            me,
+            started: now.instant,
+            now,
+            awake_since: now.instant,
+            control,
+            peers,
+            is_shutting_down: false,
+            paused_until: Instant::ZERO,
+        };
         let run = rng.next_u64();
         let mut turn = Turn::starting_at(run >> 16);
         let mut node = Node {
@@ -99,6 +114,7 @@ impl Node {
             coordinator: Coordinator::new(run),
             shards: Shards::start(recovered, stored, rng, &cx, &mut turn)?,
             cluster: Cluster::new(now.instant),
+            held: Vec::new(),
             next_tick: now.instant + TICK,
             busy_until: now.instant + IDLE_AFTER,
             idle_ticks: 0,
@@ -142,6 +158,9 @@ impl Node {
         });
         let Node { cx, turn, shards, cluster, .. } = self;
         match event {
+            Event::Request { ticket, request, expires } if cx.is_paused() && request.is_write() => {
+                self.held.push((now.instant + (expires - now.instant) / 2, Waiter { to: ReplyTo::Local(ticket), expires }, request));
+            }
             Event::Request { ticket, request, expires } => self.handle_request(Waiter { to: ReplyTo::Local(ticket), expires }, request),
             Event::Messages { from, messages } => {
                 cx.peers.note_heard(from, now.instant);
@@ -186,7 +205,18 @@ impl Node {
         }
         match request {
             Request::Transaction(transaction) => {
-                self.coordinator.begin(waiter, *transaction, &|group| router.has_route(group, &|group| shards.local(group), cx), cx, turn);
+                self.coordinator.begin(
+                    waiter,
+                    *transaction,
+                    &|group| router.route_of(group, &|group| shards.local(group), cx).is_some(),
+                    cx,
+                    turn,
+                );
+            }
+            Request::Pause(ms) => {
+                cx.peers.linked().into_iter().for_each(|node| turn.send(node, PeerMessage::Pause(ms)));
+                turn.answer(waiter.to, Reply::Absent);
+                self.pause(ms);
             }
             Request::Scan(request) => router.scan(waiter, request, &|group| shards.local(group), cx, turn),
             Request::Admin(AdminRequest { action: AdminAction::Recover { plan }, dry_run, .. }) => {
@@ -194,6 +224,19 @@ impl Node {
                 cluster.handle_recover(waiter, request, shards.inventory(cx), &shards.control_group(), cx, turn);
             }
             request => router.route(waiter, request, &|group| shards.local(group), cx, turn),
+        }
+    }
+
+    fn pause(&mut self, ms: u32) {
+        self.cx.paused_until = self.cx.now.instant + Duration::from_millis(ms.into());
+        self.release_held();
+    }
+
+    fn release_held(&mut self) {
+        let due: Vec<_> = self.held.extract_if(.., |(latest, ..)| !self.cx.is_paused() || *latest <= self.cx.now.instant).collect();
+        for (_, waiter, request) in due {
+            self.handle_request(waiter, request);
+            self.deliver();
         }
     }
 
@@ -228,6 +271,7 @@ impl Node {
                 let expires = now + Duration::from_millis(u64::from(expires_in_ms));
                 shards.serve_scan(ScanPartRequest { id: (from, number), groups, request, expires }, cx, turn);
             }
+            PeerMessage::Pause(ms) => self.pause(ms),
             PeerMessage::Finish(id, participants) => self.coordinator.finish(id, participants, cx, turn),
             PeerMessage::ScanPart { number, answer } => {
                 router.handle_scan_part((from, number), answer, &|group| shards.local(group), cx, turn);
@@ -398,11 +442,12 @@ impl Node {
             self.report();
         }
         self.answer_status_requests();
+        self.release_held();
         let Node { cx, turn, router, shards, .. } = self;
         shards.tick(missed as usize, cx, turn);
         self.idle_ticks = if now > self.busy_until { shards.idle_ticks(cx) as u32 } else { 0 };
         router.tick(&|group| shards.local(group), cx, turn);
-        self.coordinator.tick(&|group| router.has_route(group, &|group| shards.local(group), cx), cx, turn);
+        self.coordinator.tick(&|group| router.route_of(group, &|group| shards.local(group), cx).is_some(), cx, turn);
         cx.peers.advance_time(&cx.control, cx.now);
         if shards.is_heartbeat_tick(cx) {
             cx.peers.send_clock(&cx.control, &mut turn.effects, cx.now);
@@ -502,6 +547,9 @@ impl Node {
 
     /// When [`Event::Timer`] is due.
     pub fn next_timer(&self) -> Instant {
+        if self.shards.has_due_watches() {
+            return self.cx.now.instant + WATCH_PAUSE;
+        }
         if self.cx.now.instant > self.busy_until { self.next_tick + TICK * self.idle_ticks } else { self.next_tick }
     }
 
@@ -519,6 +567,16 @@ impl Node {
         View { cx: &self.cx, shards: &self.shards, cluster: &self.cluster, router: &self.router }
     }
 
+    /// The time of a majority as of the last event, or this node's own while that is unknown.
+    pub fn time(&self) -> Timestamp {
+        Some(self.cx.time()).filter(|time| *time != Timestamp(0)).unwrap_or(self.cx.now.wall)
+    }
+
+    /// The node that would get a request for the group now.
+    pub fn route_of(&self, group: GroupId) -> Option<NodeId> {
+        self.router.route_of(group, &|group| self.shards.local(group), &self.cx)
+    }
+
     /// The replicas on this node.
     pub fn inspect(&self) -> impl Iterator<Item = GroupView> + '_ {
         self.shards.views()
@@ -527,6 +585,7 @@ impl Node {
     pub fn stats(&mut self) -> &NodeStats {
         let stats = &mut self.turn.stats;
         self.shards.add_stats(stats);
+        stats.last_backup_ms = self.cx.control.last_backup.0;
         stats.scan_bytes = self.router.scan_bytes() as u64;
         stats
     }

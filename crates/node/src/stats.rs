@@ -27,6 +27,10 @@ pub struct NodeStats {
     pub prepared_transactions: u64,
     /// Requests that wait for them.
     pub lock_waiters: u64,
+    pub watch_requests: u64,
+    pub history_bytes: u64,
+    /// The restore point of the last complete backup; 0 if there is none.
+    pub last_backup_ms: u64,
     pub log_jobs: u64,
     pub raft_messages: u64,
     /// Times that a replica of this node asked for votes.

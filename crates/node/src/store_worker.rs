@@ -44,6 +44,8 @@ impl<S: StateStore> StoreWorker<S> {
             late_prepare: fault == Some(PlantedFault::LatePrepare),
             key_expires_while_locked: fault == Some(PlantedFault::KeyExpiresWhileLocked),
             retry_ignores_record: fault == Some(PlantedFault::RetryIgnoresRecord),
+            blocks_not_checked: fault == Some(PlantedFault::BlocksNotChecked),
+            write_during_restore: fault == Some(PlantedFault::WriteDuringRestore),
             put_keeps_deadline: fault == Some(PlantedFault::PutKeepsDeadline),
             refused_delete_deletes: fault == Some(PlantedFault::RefusedDeleteDeletes),
             ..StateMachineFaults::default()
@@ -137,8 +139,8 @@ impl<S: StateStore> StoreWorker<S> {
                 Some(StoreEvent::ExpiredFound { replica, found })
             }
             StoreJob::View { part, shards } => Some(StoreEvent::Viewed { part, shards, view: SharedView(Arc::new(self.store().view()?)) }),
-            StoreJob::ReadPart { to, replica, part, known, now } => {
-                let reply = match self.applier.read_part(replica, &part, known, now) {
+            StoreJob::ReadPart { to, replica, read, now } => {
+                let reply = match self.applier.read_part(replica, &read, now) {
                     Some(Ok(read)) => Reply::Shard(read),
                     Some(Err(StoreError::Damaged(detail))) => {
                         self.damage = Some(StoreEvent::Damaged { replica, detail: detail.clone() });

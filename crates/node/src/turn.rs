@@ -30,6 +30,8 @@ pub(crate) struct Context {
     pub(crate) control: ControlState,
     pub(crate) peers: Peers,
     pub(crate) is_shutting_down: bool,
+    /// Until then, a backup looks for a moment without writes.
+    pub(crate) paused_until: Instant,
 }
 
 impl Context {
@@ -40,6 +42,10 @@ impl Context {
     /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time is not known.
     pub(crate) fn time(&self) -> Timestamp {
         self.peers.time(&self.control, self.now)
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.now.instant < self.paused_until
     }
 
     pub(crate) fn is_removed(&self, node: NodeId) -> bool {

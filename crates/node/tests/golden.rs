@@ -224,6 +224,7 @@ impl Cluster {
                         load: None,
                         lagging: Vec::new(),
                         sending: None,
+                        is_restoring: false,
                     },
                 );
             }

@@ -44,7 +44,7 @@ fn put(index: u64) -> Entry {
 }
 
 fn job(from: Option<ReplicaKey>, to: ReplicaKey, entries: Vec<Entry>) -> RecoveryJob {
-    RecoveryJob { to, node: NODE, from, entries, control: None }
+    RecoveryJob { to, node: NODE, from, entries, control: None, now: Default::default() }
 }
 
 fn open(store: SimulatedStore) -> Applier<SimulatedStore> {

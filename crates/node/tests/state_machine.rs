@@ -31,6 +31,8 @@ const NO_FAULTS: StateMachineFaults = StateMachineFaults {
     late_prepare: false,
     key_expires_while_locked: false,
     retry_ignores_record: false,
+    blocks_not_checked: false,
+    write_during_restore: false,
     put_keeps_deadline: false,
     refused_delete_deletes: false,
 };

@@ -61,6 +61,32 @@ pub enum PlantedFault {
     KeyExpiresWhileLocked,
     /// A transaction with a known idempotency key runs again.
     RetryIgnoresRecord,
+    /// A watch request waits although the history has changes for it.
+    WaitWithoutCheck,
+    /// A watch starts at the position of a leader that no quorum has confirmed.
+    StartNotConfirmed,
+    /// Changes of listed keys are skipped until the list of their shard is complete.
+    ListedChangesSkipped,
+    /// A page of a list is sent without the changes up to its position.
+    PageBeforeChanges,
+    /// A history answers for positions before its start.
+    HistoryClaimsMore,
+    /// The id of an event covers later events of the same reply.
+    IdAheadOfEvents,
+    /// A restore point comes from one reading of the shards.
+    OneReading,
+    /// A restore point does not wait for prepared transactions.
+    PreparedIgnored,
+    /// A backup keeps the earlier keys of a shard whose position has expired.
+    ExpiredKeysKept,
+    /// A backup has changes from after its restore point.
+    ChangesAfterPoint,
+    /// A shard loads the blocks of a restore in any order.
+    BlocksNotChecked,
+    /// A shard accepts writes while it is restored.
+    WriteDuringRestore,
+    /// A restore does not raise the version counter.
+    VersionNotRaised,
     /// The store of one replica loses a row. Not a bug of the node, which must repair it.
     RowLost,
     /// A row of one replica and its checksum change. The node must repair this too.
@@ -71,7 +97,7 @@ impl PlantedFault {
     /// Whether planted bugs take effect. Only the simulation enables the feature, so the compiler removes them from releases.
     pub const ENABLED: bool = cfg!(feature = "planted-bugs");
 
-    pub const ALL: [PlantedFault; 31] = [
+    pub const ALL: [PlantedFault; 44] = [
         PlantedFault::AcknowledgeBeforeSync,
         PlantedFault::VoteNotPersisted,
         PlantedFault::LoneVoterSendsBeforeSync,
@@ -101,6 +127,19 @@ impl PlantedFault {
         PlantedFault::RowsNotInSnapshot,
         PlantedFault::KeyExpiresWhileLocked,
         PlantedFault::RetryIgnoresRecord,
+        PlantedFault::WaitWithoutCheck,
+        PlantedFault::StartNotConfirmed,
+        PlantedFault::ListedChangesSkipped,
+        PlantedFault::PageBeforeChanges,
+        PlantedFault::HistoryClaimsMore,
+        PlantedFault::IdAheadOfEvents,
+        PlantedFault::OneReading,
+        PlantedFault::PreparedIgnored,
+        PlantedFault::ExpiredKeysKept,
+        PlantedFault::ChangesAfterPoint,
+        PlantedFault::BlocksNotChecked,
+        PlantedFault::WriteDuringRestore,
+        PlantedFault::VersionNotRaised,
         PlantedFault::RowLost,
         PlantedFault::RowChanged,
     ];
@@ -142,6 +181,19 @@ impl PlantedFault {
             PlantedFault::RowsNotInSnapshot => "rows-not-in-snapshot",
             PlantedFault::KeyExpiresWhileLocked => "key-expires-while-locked",
             PlantedFault::RetryIgnoresRecord => "retry-ignores-record",
+            PlantedFault::WaitWithoutCheck => "wait-without-check",
+            PlantedFault::StartNotConfirmed => "start-not-confirmed",
+            PlantedFault::ListedChangesSkipped => "listed-changes-skipped",
+            PlantedFault::PageBeforeChanges => "page-before-changes",
+            PlantedFault::HistoryClaimsMore => "history-claims-more",
+            PlantedFault::IdAheadOfEvents => "id-ahead-of-events",
+            PlantedFault::OneReading => "one-reading",
+            PlantedFault::PreparedIgnored => "prepared-ignored",
+            PlantedFault::ExpiredKeysKept => "expired-keys-kept",
+            PlantedFault::ChangesAfterPoint => "changes-after-point",
+            PlantedFault::BlocksNotChecked => "blocks-not-checked",
+            PlantedFault::WriteDuringRestore => "write-during-restore",
+            PlantedFault::VersionNotRaised => "version-not-raised",
             PlantedFault::RowLost => "row-lost",
             PlantedFault::RowChanged => "row-changed",
         }

@@ -130,6 +130,11 @@ impl Mutation {
         matches!(&self.change, Change::Edit(edit) if matches!(**edit, Edit::Splice { .. } | Edit::SetDeadline { .. }))
     }
 
+    /// Whether it changes only the deadline.
+    pub fn keeps_value(&self) -> bool {
+        matches!(&self.change, Change::Edit(edit) if matches!(**edit, Edit::SetDeadline { .. }))
+    }
+
     /// Bytes of the key and the value.
     pub fn data_bytes(&self) -> usize {
         let value_bytes = match &self.change {

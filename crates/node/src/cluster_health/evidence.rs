@@ -47,6 +47,7 @@ pub struct GroupEvidence {
     pub leaderless_for: Option<Duration>,
     /// Whether its replicas differ and no majority agrees.
     pub is_undecided: bool,
+    pub is_restoring: bool,
 }
 
 impl Evidence {

@@ -83,6 +83,7 @@ struct Shards {
     down: Vec<GroupId>,
     /// Shards whose replicas differ.
     undecided: Vec<GroupId>,
+    restoring: usize,
     /// Shards that serve but lost replicas, by how many are left and desired.
     reduced: BTreeMap<(usize, usize), usize>,
     incomplete: usize,
@@ -116,6 +117,7 @@ pub fn assess(evidence: &Evidence) -> Health {
         } else if state.is_undecided {
             shards.undecided.push(*group);
         }
+        shards.restoring += usize::from(state.is_restoring);
         match &state.membership {
             Some(membership) => {
                 if let Some(left) = shards.count_replicas(evidence, state, membership).filter(|_| serves) {
@@ -136,7 +138,7 @@ pub fn assess(evidence: &Evidence) -> Health {
             "the control group has no leader that {name} reaches: nodes cannot join and replicas do not move; start the nodes that are down"
         ));
     }
-    let level = match (shards.down.len() + shards.undecided.len(), problems.is_empty()) {
+    let level = match (shards.down.len() + shards.undecided.len() + shards.restoring, problems.is_empty()) {
         (0, true) => HealthLevel::Ok,
         (0, false) => HealthLevel::Degraded,
         _ => HealthLevel::Down,
@@ -175,6 +177,11 @@ impl Shards {
                 shards_in_words(self.down.len()),
                 names(&self.down)
             ));
+        }
+        if self.restoring > 0 {
+            problems.push(
+                "clients get 503 until the restore is complete: wait, or run `flotilla restore` again if it was interrupted".to_owned(),
+            );
         }
         if !self.undecided.is_empty() {
             problems.push(format!(

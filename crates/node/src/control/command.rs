@@ -9,7 +9,7 @@ use crate::protocol::request::NodeProfile;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{GroupId, NodeId, ReplicaId};
+use flotilla_types::{GroupId, NodeId, ReplicaId, Timestamp};
 
 const FORMAT: u8 = 3;
 
@@ -101,6 +101,9 @@ pub enum ControlCommand {
         /// Whether all earlier ones stop working.
         revokes_earlier: bool,
     },
+    NoteBackup {
+        point: Timestamp,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,6 +129,7 @@ pub enum ControlAnswer {
     UserSet,
     AuthoritiesChanged,
     JoinTokenAdded,
+    BackupNoted,
     Unchanged,
     Refused(Refusal),
 }

@@ -66,6 +66,7 @@ mod tests {
             lagging: if replica == 1 { vec![] } else { vec![ReplicaId(replica)] },
             scrub: Default::default(),
             sending: None,
+            is_restoring: false,
         };
         let nodes = up.iter().map(|node| (NodeId(*node), NodeHealth::Up)).collect();
         let key = |id: &u64| ReplicaKey { group: SHARD, replica: ReplicaId(*id) };

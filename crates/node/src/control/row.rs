@@ -4,8 +4,9 @@
 use super::state::ControlState;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{GroupId, NodeId};
+use flotilla_types::{GroupId, NodeId, Timestamp};
 use std::collections::BTreeMap;
+use std::io::{self, Read};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RowKey {
@@ -18,6 +19,12 @@ pub enum RowKey {
 
 /// The format of the rows and of the whole state.
 const FORMAT: u8 = 4;
+
+/// Earlier builds wrote the state without its last field.
+pub(super) fn read_last_time(reader: &mut impl Read) -> io::Result<Timestamp> {
+    let mut rest = Vec::new();
+    if reader.take(8).read_to_end(&mut rest)? == 0 { Ok(Timestamp(0)) } else { borsh::from_slice(&rest) }
+}
 
 impl RowKey {
     /// The encoded keys have the same order as the keys.

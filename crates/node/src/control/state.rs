@@ -15,7 +15,7 @@ use super::user::{JoinToken, User};
 use crate::protocol::access::Authority;
 use crate::protocol::request::NodeProfile;
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{ClusterId, GroupId, Member, NodeId, ReplicaId, ReplicaKey};
+use flotilla_types::{ClusterId, GroupId, Member, NodeId, ReplicaId, ReplicaKey, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The default limit for snapshots that one node sends.
@@ -52,6 +52,9 @@ pub struct ControlState {
     pub authorities: Vec<Authority>,
     /// The oldest first.
     pub join_tokens: Vec<JoinToken>,
+    /// The restore point of the last complete backup; 0 if there is none.
+    #[borsh(deserialize_with = "super::row::read_last_time")]
+    pub last_backup: Timestamp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -138,6 +141,7 @@ impl ControlState {
             epoch,
             rebalancing: Rebalancing::On,
             move_bytes_per_second: MOVE_BYTES_PER_SECOND,
+            last_backup: Timestamp(0),
             nodes: BTreeMap::from([(node, NodeRecord { epoch, profile, state: NodeState::Active })]),
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,
@@ -167,6 +171,11 @@ impl ControlState {
             ControlCommand::SetUpgrade { expected, upgrade } => Ok(self.apply_set_upgrade(*expected, *upgrade, &mut rows)),
             ControlCommand::RaiseFormat { level } => self.apply_raise_format(*level, &mut rows),
             ControlCommand::SetRebalancing { rebalancing } => Ok(self.apply_rebalancing(*rebalancing, &mut rows)),
+            ControlCommand::NoteBackup { point } => {
+                self.last_backup = *point;
+                rows.push(RowKey::Header);
+                Ok(ControlAnswer::BackupNoted)
+            }
             ControlCommand::SetMoveRate { bytes_per_second } => Ok(self.apply_move_rate(*bytes_per_second, &mut rows)),
             ControlCommand::Recover(recovery) => self.apply_recovery(recovery, &mut rows),
             ControlCommand::AddAuthority { authority, is_successor } => Ok(self.apply_add_authority(authority, *is_successor, &mut rows)),

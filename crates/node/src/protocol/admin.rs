@@ -3,7 +3,7 @@
 use super::access::{Authority, Rights, TokenHash};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::ShardId;
+use flotilla_types::{ShardId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
@@ -82,6 +82,10 @@ pub enum AdminAction {
         lifetime_ms: Option<u64>,
         /// Whether all earlier ones stop working.
         revokes_earlier: bool,
+    },
+    /// Record that a backup is complete.
+    NoteBackup {
+        point: Timestamp,
     },
 }
 

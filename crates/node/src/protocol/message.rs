@@ -131,6 +131,8 @@ pub enum PeerMessage {
     RecoveryOrder(Bytes),
     /// Asks a coordinator to finish a transaction with these participants, unless it is doing so.
     Finish(TransactionId, Vec<GroupId>),
+    /// See [`Request::Pause`].
+    Pause(u32),
 }
 
 /// A client's request, forwarded to the leader of its shard. If the receiver does not lead the shard, it refuses the
@@ -338,6 +340,7 @@ impl PeerMessage {
             PeerMessage::Inventory { number, holdings } => out.write_value(&(26u8, number, holdings)),
             PeerMessage::RecoveryOrder(order) => out.write_value(&(27u8, order)),
             PeerMessage::Finish(id, participants) => out.write_value(&(28u8, id, participants)),
+            PeerMessage::Pause(ms) => out.write_value(&(29u8, ms)),
         }
     }
 
@@ -415,6 +418,7 @@ impl PeerMessage {
             26 => PeerMessage::Inventory { number: r.u64("inventory number")?, holdings: r.bytes("inventory")? },
             27 => PeerMessage::RecoveryOrder(r.bytes("recovery order")?),
             28 => PeerMessage::Finish(r.value("transaction")?, r.value("participants")?),
+            29 => PeerMessage::Pause(r.value("time")?),
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
     }

@@ -5,5 +5,7 @@ pub mod admin;
 pub mod message;
 pub mod report;
 pub mod request;
+pub mod restore;
 pub mod scan;
 pub mod transaction;
+pub mod watch;

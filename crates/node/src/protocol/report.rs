@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-const FORMAT: u8 = 7;
+const FORMAT: u8 = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Report {
@@ -73,6 +73,7 @@ pub struct GroupReport {
     pub lagging: Vec<ReplicaId>,
     /// The snapshot that the leader is sending.
     pub sending: Option<Sending>,
+    pub is_restoring: bool,
 }
 
 /// Progress of a snapshot transfer.

@@ -4,6 +4,7 @@ use super::access::TokenHash;
 use super::admin::{AdminReply, AdminRequest};
 use super::scan::{ScanPage, ScanRequest};
 use super::transaction::{Prepare, ShardRead, ShardReply, Step};
+use super::watch::{KeyChange, Watched};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
@@ -38,6 +39,8 @@ pub enum Request {
     Transaction(Box<Transaction>),
     Step(GroupId, Arc<Step>),
     ReadShard(GroupId, Arc<ShardRead>),
+    /// Asks all nodes to hold back new writes for so many milliseconds. 0 ends the pause.
+    Pause(u32),
 }
 
 /// Sent by a node when it joins and after each restart.
@@ -196,6 +199,8 @@ pub enum FailureReason {
     Forbidden,
     /// A transaction has locked a key.
     Locked,
+    /// A restore has closed the shard.
+    Restoring,
 }
 
 impl Failure {
@@ -207,6 +212,13 @@ impl Failure {
     pub(crate) fn no_leader(group: GroupId) -> Failure {
         let detail = format!("no leader of {group} could be reached in time: a majority of its replicas may be down or cut off");
         Failure::not_applied(FailureReason::NoQuorum, detail)
+    }
+
+    pub fn restoring() -> Failure {
+        Failure::not_applied(
+            FailureReason::Restoring,
+            "a restore is in progress: wait, or run `flotilla restore` again if it was interrupted",
+        )
     }
 
     /// The write may have happened.
@@ -258,6 +270,18 @@ impl Request {
         }
     }
 
+    pub(crate) fn shard_read(&self) -> Option<&ShardRead> {
+        if let Request::ReadShard(_, read) = self { Some(read) } else { None }
+    }
+
+    pub(crate) fn is_watch(&self) -> bool {
+        matches!(self.shard_read(), Some(ShardRead::Watch(_)))
+    }
+
+    pub(crate) fn is_restore(&self) -> bool {
+        matches!(self, Request::Step(_, step) if matches!(**step, Step::Restore(_)))
+    }
+
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
         self.key().into_iter().chain(self.transaction().into_iter().flat_map(Transaction::keys))
     }
@@ -271,7 +295,7 @@ impl Request {
 
     /// Whether it may need more disk space than it frees.
     pub(crate) fn needs_room(&self) -> bool {
-        self.has_mutation(|mutation| !matches!(mutation.change, Change::Delete | Change::Expire))
+        self.is_restore() || self.has_mutation(|mutation| !matches!(mutation.change, Change::Delete | Change::Expire))
     }
 
     /// Whether its effect depends on the time.
@@ -289,7 +313,7 @@ impl Request {
         match self {
             Request::Write(mutation) => mutation.data_bytes(),
             Request::Get { key } | Request::GetStale { key } => key.as_bytes().len(),
-            Request::Join(_) | Request::ClusterStatus | Request::Admin(_) => 256,
+            Request::Join(_) | Request::ClusterStatus | Request::Admin(_) | Request::Pause(_) => 256,
             Request::Step(_, step) => step.bytes(),
             Request::Transaction(_) | Request::ReadShard(..) => self.transaction().map_or(256, Transaction::memory_bytes),
             // The number of concurrent scans limits the memory for results.
@@ -314,6 +338,7 @@ impl Request {
             Request::Scan(scan) => out.write_value(&(4u8, scan)),
             Request::Join(join) => out.write_value(&(5u8, join)),
             Request::ClusterStatus => out.put_u8(6),
+            Request::Pause(ms) => out.write_value(&(11u8, ms)),
             Request::Admin(admin) => out.write_value(&(7u8, admin)),
             Request::Transaction(transaction) => out.write_value(&(8u8, transaction)),
             Request::Step(group, step) => out.write_value(&(9u8, group, &**step)),
@@ -333,6 +358,7 @@ impl Request {
             8 => Request::Transaction(r.value("transaction")?),
             9 => Request::Step(r.value("group")?, Arc::new(r.value("step")?)),
             10 => Request::ReadShard(r.value("group")?, Arc::new(r.value("read")?)),
+            11 => Request::Pause(r.value("time")?),
             other => return Err(DecodeError::Invalid("request kind", u64::from(other))),
         })
     }
@@ -348,6 +374,8 @@ impl Reply {
             Reply::Shard(ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. }) => {
                 vote.then.iter().chain(&vote.otherwise).map(OperationResult::bytes).sum()
             }
+            Reply::Shard(ShardReply::Listed(page)) => page.keys.iter().map(KeyChange::bytes).sum(),
+            Reply::Shard(ShardReply::Watched(shards)) => shards.iter().map(Watched::bytes).sum(),
             _ => 0,
         }
     }

@@ -1,6 +1,9 @@
 //! Requests to one shard as a whole, and their replies: steps of transactions, and reads of several keys (decision 25).
 
+use super::restore::{RestoreState, RestoreStep, ShardState};
+use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
 use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Transaction};
 
 /// One attempt to commit a transaction.
@@ -34,6 +37,7 @@ pub enum Step {
     Resolve(TransactionId, Option<Decision>),
     /// Deletes the rows of committed transactions.
     Forget(Vec<TransactionId>),
+    Restore(RestoreStep),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -64,6 +68,9 @@ pub enum ShardRead {
     /// Gives the position of a scan a number below 2^[`CURSOR_BITS`]. It lasts for a while, and only with this leader.
     SaveCursor(Key),
     LoadCursor(u64),
+    State,
+    List(ListRequest),
+    Watch(WatchRequest),
 }
 
 /// With the 14 bits of a slot, a cursor still fits into a JavaScript number.
@@ -89,6 +96,12 @@ pub enum ShardReply {
     Count(u64),
     Cursor(u64),
     Position(Option<Key>),
+    State(Box<ShardState>),
+    Listed(ListPage),
+    /// In the order of the request.
+    Watched(Vec<Watched>),
+    /// The state after a step of a restore.
+    Restored(Option<RestoreState>),
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.
@@ -103,13 +116,35 @@ impl Step {
     pub fn transaction(&self) -> Option<&Transaction> {
         match self {
             Step::Run(part) | Step::Prepare(Prepare { part, .. }) => Some(&part.transaction),
-            Step::Resolve(..) | Step::Forget(_) => None,
+            Step::Resolve(..) | Step::Forget(_) | Step::Restore(_) => None,
         }
     }
 
     pub fn bytes(&self) -> usize {
+        if let Step::Restore(RestoreStep::Load { changes, .. }) = self {
+            return changes.iter().map(KeyChange::bytes).sum();
+        }
         let ids = if let Step::Forget(ids) = self { ids.len() } else { 1 };
         ids * size_of::<TransactionId>() + self.transaction().map_or(0, Transaction::memory_bytes)
+    }
+}
+
+impl ShardReply {
+    /// The values in the reply to a read.
+    pub fn read_values(&mut self) -> Vec<&mut Bytes> {
+        match self {
+            ShardReply::Read { vote: Some(vote), .. } => {
+                let results = vote.then.iter_mut().chain(&mut vote.otherwise);
+                results.filter_map(|result| if let OperationResult::Value { value, .. } = result { Some(value) } else { None }).collect()
+            }
+            ShardReply::Listed(page) => page.keys.iter_mut().map(|key| &mut key.value).collect(),
+            ShardReply::Watched(shards) => {
+                let changes =
+                    shards.iter_mut().filter_map(|shard| if let Watched::Changes { changes, .. } = shard { Some(changes) } else { None });
+                changes.flatten().map(|(_, change)| &mut change.value).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 }
 

@@ -87,13 +87,12 @@ impl Router {
         self.leader_of(group, local, cx).filter(|node| cx.peers.is_linked(*node))
     }
 
-    /// Whether a request for the group would be sent now, to a node that responds.
-    pub(crate) fn has_route(&self, group: GroupId, local: Local, cx: &Context) -> bool {
-        local(group).is_some_and(|replica| replica.is_leader)
-            || self
-                .linked_leader_of(group, local, cx)
-                .or_else(|| self.relay_for(group, None, local, cx))
-                .is_some_and(|node| cx.is_reachable(node))
+    /// The node that would get a request for the group now, if it responds.
+    pub(crate) fn route_of(&self, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
+        if local(group).is_some_and(|replica| replica.is_leader) {
+            return Some(cx.me);
+        }
+        self.linked_leader_of(group, local, cx).or_else(|| self.relay_for(group, None, local, cx)).filter(|node| cx.is_reachable(*node))
     }
 
     /// The next member that may know the leader. `asked` may be cut off from it.
@@ -325,14 +324,18 @@ impl Router {
     fn expire(&mut self, cx: &Context, turn: &mut Turn) {
         let is_over = |waiter: &Waiter| waiter.expires <= cx.now.instant;
         for (group, parked) in &mut self.parked {
-            // A prepare does not wait for a leader, because its transaction has locks in other shards.
-            for late in parked.extract_if(.., |parked| is_over(&parked.waiter) || parked.request.prepare().is_some()) {
+            // A prepare does not wait for a leader, because its transaction has locks in other shards. A watch has other shards too.
+            for late in
+                parked.extract_if(.., |parked| is_over(&parked.waiter) || parked.request.prepare().is_some() || parked.request.is_watch())
+            {
                 turn.answer(late.waiter.to, Reply::Failed(Failure::no_leader(*group)));
             }
         }
         self.parked.retain(|_, parked| !parked.is_empty());
-        // A coordinator can ask the next leader instead.
-        let is_in_vain = |sent: &Forwarded| matches!(sent.waiter.to, ReplyTo::Coordinator { .. }) && !cx.is_reachable(sent.node);
+        // A coordinator or a watch can ask the next leader instead.
+        let is_in_vain = |sent: &Forwarded| {
+            (matches!(sent.waiter.to, ReplyTo::Coordinator { .. }) || sent.request.is_watch()) && !cx.is_reachable(sent.node)
+        };
         for (_, late) in self.forwarded.extract_if(.., |_, forwarded| is_over(&forwarded.waiter) || is_in_vain(forwarded)) {
             let detail = "the shard's leader did not answer in time";
             let failure = match late.request.may_change_something() {

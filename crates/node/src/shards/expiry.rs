@@ -46,11 +46,12 @@ impl Expiry {
 impl Shards {
     /// Asks the apply thread for the expired keys of the shards led here.
     pub(super) fn find_expired(&mut self, cx: &Context, turn: &mut Turn) {
-        if self.unapplied_bytes > cx.config.unapplied_bytes_max || cx.is_shutting_down {
+        if self.unapplied_bytes > cx.config.unapplied_bytes_max || cx.is_shutting_down || cx.is_paused() {
             return;
         }
         let wall = cx.time();
-        for (group, replica) in self.replicas.iter_mut() {
+        // A later block of a restore may extend a deadline.
+        for (group, replica) in self.replicas.iter_mut().filter(|(_, replica)| !replica.is_restoring()) {
             let expiry = &mut replica.expiry;
             let is_idle = !expiry.is_finding && expiry.proposed.is_none();
             if is_idle && expiry.is_due(wall) && *group != GroupId::CONTROL && replica.group.serves_reads() && replica.install.is_none() {

@@ -80,6 +80,7 @@ impl Shards {
             replica.change_at = None;
             self.reads.route_all(group, &mut self.replicas, &mut self.scans, turn);
             self.drop_transfers_of(group, turn);
+            self.watches.wake_shard(group, &self.replicas);
         }
         if leader == Some(me) {
             // The heartbeats of all groups go out in the same tick, which saves frames and wake-ups.

@@ -9,6 +9,7 @@ use super::scan::ScanParts;
 use crate::effect::{ReadJob, StoreJob};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::protocol::watch::ListRequest;
 use crate::turn::{Context, Turn};
 use flotilla_types::{Instant, Key, KeyRange, PlantedFault};
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,9 +73,19 @@ impl LockQueue {
 fn range_of(waiting: &Waiting) -> Option<KeyRange> {
     match waiting {
         Waiting::Scan { range, .. } => Some(range.clone()),
-        Waiting::Request(_, Request::ReadShard(_, read)) if **read == ShardRead::Count => Some(KeyRange::default()),
-        Waiting::Request(..) => None,
+        Waiting::Request(_, request) => match request.shard_read()? {
+            ShardRead::Count => Some(KeyRange::default()),
+            ShardRead::List(ListRequest { filter, after: None, .. }) => Some(filter.range()),
+            _ => None,
+        },
     }
+}
+
+/// The state machine itself refuses writes during a restore.
+fn is_read_of_client(waiting: &Waiting) -> bool {
+    let Waiting::Request(_, request) = waiting else { return true };
+    !request.is_write()
+        && !matches!(request.shard_read(), Some(ShardRead::State | ShardRead::List(ListRequest { is_for_restore: true, .. })))
 }
 
 /// Why a request cannot run now.
@@ -199,6 +210,9 @@ impl Replica {
     }
 
     fn run(&mut self, waiting: Waiting, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+        if self.is_restoring() && is_read_of_client(&waiting) {
+            return self.end_wait(waiting, Verdict::Refuse(Failure::restoring()), scans, cx, turn);
+        }
         let (waiter, request) = match waiting {
             Waiting::Scan { part, .. } => return scans.note_ready(part, self),
             Waiting::Request(waiter, request) => (waiter, request),
@@ -210,15 +224,10 @@ impl Replica {
                 turn.effects.reads.push(ReadJob { to, replica, filing: self.filing, key, clock: self.expiry.clock, lag_ms: None })
             }
             Request::ReadShard(_, read) => match &*read {
-                ShardRead::Part { part, known } => {
-                    turn.effects.store.push(StoreJob::ReadPart {
-                        to,
-                        replica,
-                        part: Box::new(part.clone()),
-                        known: *known,
-                        now: cx.time(),
-                    });
+                ShardRead::Part { .. } | ShardRead::List(_) => {
+                    turn.effects.store.push(StoreJob::ReadPart { to, replica, read, now: cx.time() })
                 }
+                ShardRead::State => turn.answer(to, Reply::Shard(ShardReply::State(self.state()))),
                 _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.keys))),
             },
             Request::Step(_, ref step) => {

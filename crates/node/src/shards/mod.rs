@@ -8,6 +8,7 @@
 //! | `replicas`, `replica`, `clients` | the members of Raft groups, and the clients that wait for them |
 //! | `requests`, `writes`, `reads`, `scan`, `cursors` | requests of clients |
 //! | `locks`, `lock_queue` | the keys of prepared transactions, and the requests that wait for them |
+//! | `history`, `watch` | recent changes, and the requests that read them |
 //! | `raft` | passes what Raft has ready to the log, to other nodes and to the apply thread |
 //! | `fast_followers`, `write_batch` | a busy leader sends entries to a quorum first, and in fuller batches |
 //! | `log_queue`, `apply_queue` | work for the log and apply threads |
@@ -24,6 +25,7 @@ mod damage;
 mod divergence;
 mod expiry;
 mod fast_followers;
+mod history;
 mod lag;
 mod leadership;
 mod lock_queue;
@@ -45,6 +47,7 @@ mod snapshot_sender;
 mod start;
 #[cfg(test)]
 mod tests;
+mod watch;
 mod write_batch;
 mod writes;
 
@@ -74,6 +77,7 @@ use scrub::Scrubs;
 use snapshot_sender::Transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use watch::Watches;
 use write_batch::WriteBatch;
 
 /// A replica without a leader for this long asks whether it was removed: 10 election timeouts.
@@ -100,6 +104,7 @@ pub(crate) struct Shards {
     reads: Reads,
     scans: ScanParts,
     cursors: Cursors,
+    watches: Watches,
     transfers: Transfers,
     scrubs: Scrubs,
     recoveries: Recoveries,
@@ -142,6 +147,11 @@ impl Shards {
     pub(crate) fn begin_reads(&mut self, cx: &Context, turn: &mut Turn) {
         self.reads.begin_round(&mut self.replicas, &mut self.scans, cx, turn);
         self.scans.read_ready(turn);
+        self.watches.answer(&mut self.replicas, cx, turn);
+    }
+
+    pub(crate) fn has_due_watches(&self) -> bool {
+        self.watches.has_work()
     }
 
     /// Collects the jobs of this turn for the log and apply threads.
@@ -168,6 +178,7 @@ impl Shards {
         self.apply.release_all();
         self.replace_dead_leaders(cx);
         self.expire_requests(cx, turn);
+        self.watches.tick(&self.replicas, cx);
         self.find_expired(cx, turn);
         self.step_scrubs(cx, turn);
         self.pace_transfers(cx, turn);
@@ -427,6 +438,7 @@ impl Shards {
             return;
         }
         self.drop_transfers_of(key.group, turn);
+        self.watches.wake_shard(key.group, &self.replicas);
         self.reads.route_all(key.group, &mut self.replicas, &mut self.scans, turn);
         let Some(mut replica) = self.replicas.remove(&key.group) else { return };
         self.apply.drop_replica(key);

@@ -2,6 +2,7 @@
 
 use super::clients::{Clients, Waiting};
 use super::expiry::Expiry;
+use super::history::History;
 use super::lag::Freshness;
 use super::lock_queue::LockQueue;
 use super::locks::Locks;
@@ -9,6 +10,8 @@ use super::scan::ScanParts;
 use super::scrub::Scrub;
 use super::snapshot_receiver::{Incoming, Install};
 use crate::control::HeldReplica;
+use crate::protocol::restore::{RestoreState, ShardState};
+use crate::protocol::watch::Position;
 use crate::state_machine::ReplicaState;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Group, RaftRole};
@@ -85,6 +88,8 @@ pub(super) struct Replica {
     pub(super) clients: Clients,
     pub(super) locks: Locks,
     pub(super) lock_queue: LockQueue,
+    pub(super) history: History,
+    pub(super) restore: Option<RestoreState>,
     /// Where its current rows are.
     pub(super) filing: Filing,
     /// The next generation of rows that a snapshot may fill.
@@ -148,6 +153,8 @@ impl Replica {
             clients: Clients::default(),
             locks: Locks::default(),
             lock_queue: LockQueue::default(),
+            history: History::default(),
+            restore: None,
             filing: Filing { under: key, generation: 1 },
             next_generation: 2,
             applying: VecDeque::new(),
@@ -181,6 +188,7 @@ impl Replica {
     pub(super) fn load(&mut self, state: &ReplicaState, now: Instant) {
         (self.applied, self.applied_term) = state.applied;
         (self.keys, self.bytes, self.expiry.clock) = (state.keys, state.bytes, state.clock);
+        (self.history, self.restore) = (History::starting_at(Position::of(state.version)), state.restore);
         self.locks = Locks::default();
         state.transactions.iter().for_each(|(id, open)| self.locks.update(id, Some(open), None, now));
     }
@@ -211,6 +219,15 @@ impl Replica {
     }
 
     // ---- requests ----
+
+    pub(super) fn is_restoring(&self) -> bool {
+        self.restore.is_some_and(RestoreState::is_closed)
+    }
+
+    pub(super) fn state(&self) -> Box<ShardState> {
+        let (position, oldest, has_locks) = (self.history.end, self.history.start, self.locks.holder_count() > 0);
+        Box::new(ShardState { position, oldest, keys: self.keys, has_locks, restore: self.restore })
+    }
 
     pub(super) fn accepts_writes(&self) -> bool {
         !self.diverged && !self.is_read_only

@@ -83,6 +83,7 @@ impl Shards {
             scrub: self.scrub_report(replica),
             lagging: lagging_replicas(replica, cx),
             sending: self.transfers.sending(replica.key.group, cx.now.instant),
+            is_restoring: replica.is_restoring(),
         }
     }
 
@@ -100,6 +101,7 @@ impl Shards {
                 load: None,
                 scrub: if replica.is_leader() { self.scrub_report(replica) } else { ScrubReport::default() },
                 lagging: Vec::new(),
+                is_restoring: replica.is_restoring(),
                 sending: self.transfers.sending(replica.key.group, cx.now.instant),
             };
             Some((replica.key.group, report))
@@ -126,6 +128,7 @@ impl Shards {
         (stats.leaders, stats.leaderless, stats.term_max, stats.unapplied_entries) = (0, 0, 0, 0);
         (stats.unapplied_entries_max, stats.entry_bytes, stats.keys, stats.key_bytes) = (0, 0, 0, 0);
         (stats.prepared_transactions, stats.lock_waiters) = (0, 0);
+        (stats.watch_requests, stats.history_bytes) = (self.watches.len() as u64, self.watches.history_bytes as u64);
         for replica in self.replicas.values() {
             let LogIndex(commit) = replica.group.commit();
             let lag = commit.saturating_sub(replica.applied.0);

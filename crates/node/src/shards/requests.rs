@@ -56,6 +56,7 @@ impl Shards {
             return turn.refuse(waiter.to, FailureReason::NotLeader, "the shard's replica left this node");
         };
         match request {
+            Request::GetStale { .. } if replica.is_restoring() => turn.answer(waiter.to, Reply::Failed(Failure::restoring())),
             Request::GetStale { key } if replica.may_serve_stale() => {
                 let (lag_ms, clock) = (Some(lag_ms(replica, &key, cx)), replica.expiry.clock);
                 turn.effects.reads.push(ReadJob { to: waiter.to, replica: replica.key, filing: replica.filing, key, clock, lag_ms });
@@ -69,6 +70,10 @@ impl Shards {
             }
             Request::ReadShard(_, ref read) if let ShardRead::LoadCursor(cursor) = **read => {
                 turn.answer(waiter.to, Reply::Shard(ShardReply::Position(self.cursors.load(group, cursor))));
+            }
+            Request::ReadShard(_, ref read) if let ShardRead::Watch(watch) = &**read => self.watches.add(waiter.to, watch.clone(), turn),
+            Request::ReadShard(_, ref read) if cx.config.has_fault(PlantedFault::StartNotConfirmed) && **read == ShardRead::State => {
+                turn.answer(waiter.to, Reply::Shard(ShardReply::State(replica.state())));
             }
             Request::Get { .. } | Request::ReadShard(..) => {
                 let read = Waiting::Request(waiter, request);
@@ -100,7 +105,12 @@ impl Shards {
                 }
             }
             // No node of this version sends these to a shard.
-            Request::Transaction(_) | Request::Scan(_) | Request::Join(_) | Request::Admin(_) | Request::ClusterStatus => {
+            Request::Transaction(_)
+            | Request::Scan(_)
+            | Request::Join(_)
+            | Request::Admin(_)
+            | Request::ClusterStatus
+            | Request::Pause(_) => {
                 turn.refuse(waiter.to, FailureReason::NotLeader, "a shard does not serve such requests");
             }
         }
@@ -119,7 +129,9 @@ impl Shards {
             return Some((FailureReason::Damaged, detail));
         }
         // Steps that end transactions release locks and memory.
-        request.keys().next()?;
+        if request.keys().next().is_none() && !request.is_restore() {
+            return None;
+        }
         if request.needs_time() && cx.time() == Timestamp(0) {
             let detail = "this node has just started and does not know the time of a majority yet: try again shortly";
             return Some((FailureReason::NoQuorum, detail));

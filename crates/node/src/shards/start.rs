@@ -39,6 +39,7 @@ impl Shards {
             apply: ApplyQueue::default(),
             scans: ScanParts::default(),
             cursors: Default::default(),
+            watches: Default::default(),
             scrubs: Scrubs::new(cx.now.instant),
             recoveries: Recoveries::default(),
             damaged: Damaged::default(),

@@ -83,7 +83,7 @@ impl Shards {
         self.apply.push(GroupApply { replica: key, entries, memberships, answers_wanted }, bytes, is_awaited);
     }
 
-    pub(super) fn handle_applied(&mut self, applied: GroupApplied, cx: &Context, turn: &mut Turn) {
+    pub(super) fn handle_applied(&mut self, mut applied: GroupApplied, cx: &Context, turn: &mut Turn) {
         let (key, group) = (applied.replica, applied.replica.group);
         let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.key == key) else { return };
         let (index, term) = applied.applied;
@@ -91,6 +91,9 @@ impl Shards {
             return self.stop_replica(key, reason, turn);
         }
         assert!(index >= replica.applied, "{key} was applied backwards, from {} to {index}", replica.applied);
+        replica.restore = applied.restore;
+        self.watches.record(group, applied.changes.take(), applied.position, &mut self.replicas, cx);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
         let has_new_locks = !applied.transactions.is_empty() || replica.applied_term != term;
         for (id, open) in &applied.transactions {
             replica.locks.update(*id, open.as_deref(), replica.freshness.current_at(replica.applied), cx.now.instant);

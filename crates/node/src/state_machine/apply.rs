@@ -9,18 +9,22 @@
 //! - An unknown entry or a damaged row stops one replica before that entry ([`StopReason`]).
 //! - A store error stops the applier, because its memory is ahead of the store ([`ApplyError`]).
 
+use super::changes::ChangeRun;
 use super::draft::Creations;
 use super::expiry::ExpirySweep;
 use super::idempotency::IdempotencyTable;
 use super::open_transactions::TransactionChange;
 use super::rows::RowWriter;
+use super::scan::list;
 use super::scrub::{self, Scrub, ScrubMark};
 use super::snapshot::Incoming;
 use super::state::{CHECKPOINT_EVERY, ReplicaState};
 use super::work::Work;
 use crate::control::{ControlAnswer, ControlState};
 use crate::protocol::request::Reply;
-use crate::protocol::transaction::{Part, ShardReply};
+use crate::protocol::restore::RestoreState;
+use crate::protocol::transaction::{ShardRead, ShardReply};
+use crate::protocol::watch::Position;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -72,6 +76,10 @@ pub struct GroupApplied {
     /// The results of each entry, in the order of its mutations, if they were requested.
     pub answers: Vec<(LogIndex, Term, Vec<Reply>)>,
     pub transactions: Vec<TransactionChange>,
+    /// All changes of keys up to `position`. `None` if some were not recorded.
+    pub changes: Option<Vec<ChangeRun>>,
+    pub position: Position,
+    pub restore: Option<RestoreState>,
     /// The control state, if this job changed it.
     pub control: Option<Arc<ControlState>>,
     /// The results of control commands, if they were requested.
@@ -139,6 +147,8 @@ pub struct StateMachineFaults {
     pub late_prepare: bool,
     pub key_expires_while_locked: bool,
     pub retry_ignores_record: bool,
+    pub blocks_not_checked: bool,
+    pub write_during_restore: bool,
 }
 
 /// Applies entries to the store. Has the state of every replica on this node.
@@ -180,6 +190,7 @@ pub(super) struct Live {
 struct Counters {
     version: Version,
     clock: Timestamp,
+    restore: Option<RestoreState>,
     hash: u64,
     keys: u64,
     bytes: u64,
@@ -271,7 +282,7 @@ impl<S: StateStore> Applier<S> {
     fn apply_unchecked(&mut self, job: ApplyJob) -> Result<Vec<GroupApplied>, ApplyError> {
         let mut results = Vec::with_capacity(job.groups.len());
         let mut seen_twice = false;
-        self.written_bytes = 0;
+        (self.written_bytes, self.writer.changes.job_bytes) = (0, 0);
         for group in job.groups {
             let result = self.apply_group(group, BATCH_BYTES_MAX, &mut seen_twice)?;
             if !self.faults.applied_index_apart {
@@ -291,15 +302,17 @@ impl<S: StateStore> Applier<S> {
     }
 
     /// Reads several keys between two jobs. `None` if the replica has stopped or left.
-    pub fn read_part(
-        &mut self,
-        replica: ReplicaKey,
-        part: &Part,
-        known: Option<u128>,
-        now: Timestamp,
-    ) -> Option<Result<ShardReply, StoreError>> {
+    pub fn read_part(&mut self, replica: ReplicaKey, read: &ShardRead, now: Timestamp) -> Option<Result<ShardReply, StoreError>> {
         let live = self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
-        Some(Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults).read_part(live, part, known, now))
+        match read {
+            ShardRead::Part { part, known } => {
+                Some(Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults).read_part(live, part, *known, now))
+            }
+            ShardRead::List(request) => {
+                Some(self.store.view().and_then(|view| list(&view, replica, &live.state, request)).map(ShardReply::Listed))
+            }
+            _ => None,
+        }
     }
 
     /// Written directly after the rows of its group, because a scrub mark may end the batch.
@@ -331,6 +344,9 @@ impl<S: StateStore> Applier<S> {
             applied: (LogIndex(0), Term(0)),
             answers: Vec::new(),
             transactions: Vec::new(),
+            changes: None,
+            position: Position(0),
+            restore: None,
             control: None,
             control_answers: Vec::new(),
             checkpoint: None,
@@ -414,6 +430,8 @@ impl<S: StateStore> Applier<S> {
         }
         *seen_twice |= work.seen_twice;
         result.transactions = work.transactions;
+        (result.changes, result.position, result.restore) =
+            (work.writer.changes.take(), Position::of(live.state.version), live.state.restore);
         result.applied = live.state.applied;
         result.keys = live.state.keys;
         result.bytes = live.state.bytes;
@@ -434,13 +452,13 @@ fn chain_entry(hash: u64, index: LogIndex, term: Term) -> u64 {
 
 impl Live {
     fn counters(&self) -> Counters {
-        let ReplicaState { version, clock, hash, keys, bytes, .. } = self.state;
-        Counters { version, clock, hash, keys, bytes }
+        let ReplicaState { version, clock, hash, keys, bytes, restore, .. } = self.state;
+        Counters { version, clock, hash, keys, bytes, restore }
     }
 
     fn restore(&mut self, counters: Counters) {
-        let Counters { version, clock, hash, keys, bytes } = counters;
-        self.state = ReplicaState { version, clock, hash, keys, bytes, ..self.state.clone() };
+        let Counters { version, clock, hash, keys, bytes, restore } = counters;
+        self.state = ReplicaState { version, clock, hash, keys, bytes, restore, ..self.state.clone() };
     }
 
     pub(super) fn reserve_versions(&mut self, count: usize) {

@@ -5,6 +5,7 @@ use super::change::{Effect, Stored, evaluate};
 use super::float;
 use super::rows::KeyHead;
 use super::work::Work;
+use super::write::Write;
 use crate::protocol::transaction::{Part, ShardReply, Vote};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -32,8 +33,8 @@ pub(super) struct Draft {
     pub(super) results: Vec<OperationResult>,
     /// The length of all values that its gets have found.
     returned: u64,
-    /// Each changed key before and after.
-    changes: BTreeMap<Key, (Option<KeyHead>, Option<Stored>)>,
+    /// All of them in order, because watches must see each one.
+    writes: Vec<Write>,
 }
 
 impl Draft {
@@ -104,11 +105,11 @@ impl<S: StateStore> Work<'_, S> {
     /// If the values exceed `space`, the results are incomplete. The changes do not depend on it.
     pub(super) fn draft(&mut self, live: &Live, operations: &[Operation], start: Start, space: u32) -> Result<Draft, StoreError> {
         let Start { clock, mut version } = start;
-        let (mut draft, mut rewritten) = (Draft::default(), 0);
+        let (mut draft, mut latest, mut rewritten) = (Draft::default(), BTreeMap::<&Key, usize>::new(), 0);
         for operation in operations {
             let key = operation.key();
-            let mut current = match draft.changes.get(key) {
-                Some((_, after)) => after.clone(),
+            let mut current = match latest.get(key) {
+                Some(at) => draft.writes[*at].after.clone(),
                 None => self.find(live, key)?,
             };
             let present = current.as_mut().filter(|stored| !stored.head.is_expired(clock));
@@ -142,7 +143,9 @@ impl<S: StateStore> Work<'_, S> {
                     version.0 += 1;
                     let (result, effect) = evaluate(mutation, current.as_ref(), clock, version);
                     if let Effect::Set(after) = effect {
-                        draft.changes.entry(key.clone()).or_insert((current.map(|stored| stored.head), None)).1 = after;
+                        latest.insert(key, draft.writes.len());
+                        let (before, keeps_value) = (current.map(|stored| stored.head), mutation.keeps_value());
+                        draft.writes.push(Write { key: key.clone(), before, after, version, clock, keeps_value });
                     }
                     OperationResult::Written(result)
                 }
@@ -154,7 +157,7 @@ impl<S: StateStore> Work<'_, S> {
 
     /// Writes the changes of a draft, and returns its results.
     pub(super) fn write_draft(&mut self, live: &mut Live, draft: Draft) -> Result<Vec<OperationResult>, EntryError> {
-        draft.changes.into_iter().try_for_each(|(key, (before, after))| self.write(live, key, before, after))?;
+        draft.writes.into_iter().try_for_each(|write| self.write(live, write))?;
         Ok(draft.results)
     }
 

@@ -5,6 +5,7 @@
 
 pub mod apply;
 mod change;
+pub mod changes;
 pub mod check;
 mod draft;
 pub mod entry;
@@ -16,6 +17,7 @@ mod idempotency;
 pub mod open_transactions;
 pub mod read;
 mod recovery;
+mod restore;
 pub mod rows;
 pub mod scan;
 pub mod scrub;

@@ -71,6 +71,10 @@ impl OpenTransactions {
         self.floors.get(&coordinator).copied().unwrap_or(0)
     }
 
+    pub(super) fn has_locks(&self) -> bool {
+        !self.locked.is_empty()
+    }
+
     pub(super) fn is_locked(&self, key: &Key) -> bool {
         self.locked.contains(key)
     }

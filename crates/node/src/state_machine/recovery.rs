@@ -9,7 +9,7 @@ use super::state::{GENESIS_START, ReplicaState};
 use crate::control::{ControlAnswer, ControlCommand, ControlState};
 use bytes::Bytes;
 use flotilla_storage::store::{StateStore, layout};
-use flotilla_types::{Entry, Member, Membership, NodeId, ReplicaKey, Version};
+use flotilla_types::{Entry, Member, Membership, NodeId, ReplicaKey, Timestamp, Version};
 use std::sync::Arc;
 
 /// Added to the version counter of a recovered shard, because the lost nodes may have used higher versions. At a million
@@ -28,6 +28,7 @@ pub struct RecoveryJob {
     pub from: Option<ReplicaKey>,
     /// The rest of the old replica's log, without membership changes. Part of it may be applied already.
     pub entries: Vec<Entry>,
+    pub now: Timestamp,
     /// Only for the control group.
     pub control: Option<NextControlState>,
 }
@@ -101,9 +102,11 @@ impl<S: StateStore> Applier<S> {
     }
 
     fn recover_empty(&mut self, job: RecoveryJob) -> Result<Result<ReplicaState, String>, ApplyError> {
-        let RecoveryJob { to, node, control, .. } = job;
+        let RecoveryJob { to, node, control, now, .. } = job;
         let blank = ReplicaState { applied: GENESIS_START, ..ReplicaState::new(Membership::default()) };
         let mut state = first_state(blank, to, node);
+        // The versions of a restored shard begin at the time in microseconds.
+        state.version.0 += now.0.saturating_mul(1_000).min(VERSION_FLOOR_MAX / 4 * 3);
         if let Some(control) = control {
             match after_recovery(None, control) {
                 Ok(control) => state.control = Some(Arc::new(control)),

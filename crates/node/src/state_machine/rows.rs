@@ -3,6 +3,7 @@
 //! The digest covers relative keys and values. They are the same on all replicas, unlike the prefix, which contains the
 //! replica's id. Each row write updates the digest, so it does not depend on how entries are combined into jobs.
 
+use super::changes::Recorder;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, INLINE_VALUE_BYTES_MAX, RowKind};
 use flotilla_storage::store::{StoreError, WriteBatch};
@@ -39,6 +40,7 @@ pub struct KeyHead {
 /// Collects the row writes of a job.
 #[derive(Debug, Default)]
 pub(super) struct RowWriter {
+    pub(super) changes: Recorder,
     buffer: BytesMut,
     pub(super) batch: WriteBatch,
 }

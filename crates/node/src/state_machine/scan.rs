@@ -4,8 +4,10 @@
 
 use super::read::{clock_in_force, read_chunks};
 use super::rows::KeyHead;
+use super::state::ReplicaState;
 use crate::protocol::request::{Failure, FailureReason};
 use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
+use crate::protocol::watch::{ChangeKind, KeyChange, ListPage, ListRequest, Position};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StoreError, StoreView};
@@ -19,6 +21,7 @@ use std::sync::Arc;
 const READ_AHEAD_ROWS_MIN: usize = 8;
 /// The most bytes to read ahead in a shard, except for a single longer row.
 const READ_AHEAD_BYTES: usize = 256 << 10;
+const LIST_ROWS_MAX: usize = 1_000;
 /// The offset of the key in the store's key of a key row.
 const KEY_AT: usize = GENERATION_PREFIX_BYTES + 1;
 
@@ -103,6 +106,26 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
         next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
     }
     Ok((chunk, gone))
+}
+
+/// A page of a watch's list. `state` is that of the view.
+pub(super) fn list(view: &dyn StoreView, replica: ReplicaKey, state: &ReplicaState, request: &ListRequest) -> Result<ListPage, StoreError> {
+    let (range, bytes_max) = (request.filter.range(), request.bytes_max as usize);
+    let range = request.after.as_ref().map_or(range.clone(), |key| range.intersection(&range.behind(key.as_bytes())));
+    let (mut source, mut keys, mut bytes) = (Source::new(view, replica, state.filing(replica), Timestamp(0), &range), Vec::new(), 0);
+    if !range.is_empty() {
+        source.read_ahead(false, (LIST_ROWS_MAX, bytes_max))?;
+    }
+    while let Some(Row { key, head, inline }) = source.ahead.pop_front_if(|_| bytes <= bytes_max) {
+        let value = match (request.filter.keys_only, head.chunks) {
+            (true, _) => Bytes::new(),
+            (false, 0) => inline,
+            (false, _) => read_chunks(view, source.filing, &key, head)?,
+        };
+        bytes += value.len();
+        keys.push(KeyChange { kind: ChangeKind::Create, key, version: head.version, deadline: head.deadline, value });
+    }
+    Ok(ListPage { keys, position: Position::of(state.version), has_more: !source.ahead.is_empty() || source.from < source.to })
 }
 
 struct Row {

@@ -4,6 +4,7 @@
 
 use super::open_transactions::OpenTransactions;
 use crate::control::ControlState;
+use crate::protocol::restore::RestoreState;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::Filing;
 use flotilla_types::wire::{DecodeError, Reader, Write};
@@ -45,6 +46,7 @@ pub struct ReplicaState {
     pub keys: u64,
     /// The bytes in keys and values.
     pub bytes: u64,
+    pub restore: Option<RestoreState>,
     /// Only in the control group, after the first snapshot. Stored in separate rows.
     pub control: Option<Arc<ControlState>>,
     /// Stored in separate rows.
@@ -66,6 +68,7 @@ impl ReplicaState {
             checkpoint: None,
             keys: 0,
             bytes: 0,
+            restore: None,
             control: None,
             transactions: OpenTransactions::default(),
         }
@@ -95,6 +98,7 @@ impl ReplicaState {
             out.put_u64_le(number);
         }
         self.membership.encode(out);
+        self.restore.iter().for_each(|restore| out.write_value(restore));
     }
 
     /// Includes the control state. The log stores the first state of a replica in this encoding.
@@ -131,6 +135,7 @@ impl ReplicaState {
             bytes: r.u64("bytes")?,
             filed_under: Some(ReplicaId(r.u64("replica id of the rows")?)).filter(|replica| replica.0 != 0),
             membership: Membership::decode(r)?,
+            restore: (r.remaining() > 0).then(|| r.value("restore")).transpose()?,
             control: None,
             transactions: OpenTransactions::default(),
         };

@@ -41,6 +41,7 @@ impl<S: StateStore> Work<'_, S> {
                 Ok(reply)
             }
             Step::Resolve(id, decision) => self.resolve(live, id, decision).map(Reply::Shard),
+            Step::Restore(step) => self.apply_restore(live, step).map(|()| Reply::Shard(ShardReply::Restored(live.state.restore))),
             Step::Forget(ids) => {
                 for id in ids {
                     if let Some(OpenTransaction::Committed { .. }) = live.state.transactions.get(id).as_deref() {
@@ -54,6 +55,9 @@ impl<S: StateStore> Work<'_, S> {
 
     /// The reply to a part that must not run: a refusal, or the result of its first run.
     fn early_reply(&self, live: &Live, part: &Part) -> Option<Reply> {
+        if let Some(refusal) = self.refusal_by_restore(live, part.transaction.request_id) {
+            return Some(refusal);
+        }
         if part.transaction.keys().any(|key| live.state.transactions.is_locked(key)) {
             return Some(locked());
         }

@@ -98,6 +98,9 @@ impl<'a, S: StateStore> Work<'a, S> {
 
     /// Applies a mutation with a request id only once.
     fn apply_mutation(&mut self, live: &mut Live, mut mutation: Mutation) -> Result<Reply, EntryError> {
+        if let Some(refusal) = self.refusal_by_restore(live, mutation.request_id) {
+            return Ok(refusal);
+        }
         if live.state.transactions.is_locked(&mutation.key) && !(self.faults.key_expires_while_locked && mutation.change == Change::Expire)
         {
             return Ok(locked());

@@ -7,9 +7,20 @@ use super::change::{Effect, Stored, evaluate};
 use super::read::read_chunks;
 use super::rows::KeyHead;
 use super::work::Work;
+use crate::protocol::watch::Position;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{Change, Condition, Key, Mutation, MutationResult, Version};
+use flotilla_types::{Change, Condition, Key, Mutation, MutationResult, Timestamp, Version};
+
+/// The effect of a mutation. Version and clock are those of its evaluation: a transaction writes later.
+pub(super) struct Write {
+    pub(super) key: Key,
+    pub(super) before: Option<KeyHead>,
+    pub(super) after: Option<Stored>,
+    pub(super) version: Version,
+    pub(super) clock: Timestamp,
+    pub(super) keeps_value: bool,
+}
 
 /// The number of keys and bytes that the key adds to the counters.
 fn size_of(key: &Key, head: Option<KeyHead>) -> (u64, u64) {
@@ -30,8 +41,8 @@ impl<S: StateStore> Work<'_, S> {
         if self.faults.conditions_ignored {
             mutation.condition = Condition::ALWAYS;
         }
-        let clock = live.state.clock;
-        let (result, mut effect) = evaluate(&mutation, before.as_ref(), clock, Version(live.state.version.0 + 1));
+        let (clock, version) = (live.state.clock, Version(live.state.version.0 + 1));
+        let (result, mut effect) = evaluate(&mutation, before.as_ref(), clock, version);
         let before = before.map(|stored| stored.head);
         match &mut effect {
             Effect::Keep if self.faults.refused_delete_deletes && mutation.change == Change::Delete => effect = Effect::Set(None),
@@ -41,13 +52,16 @@ impl<S: StateStore> Work<'_, S> {
             _ => {}
         }
         if let Effect::Set(after) = effect {
-            live.reserve_versions(1);
-            self.write(live, mutation.key, before, after)?;
+            self.write(live, Write { keeps_value: mutation.keeps_value(), key: mutation.key, before, after, version, clock })?;
         }
         Ok(result)
     }
 
-    pub(super) fn write(&mut self, live: &mut Live, key: Key, before: Option<KeyHead>, after: Option<Stored>) -> Result<(), EntryError> {
+    pub(super) fn write(&mut self, live: &mut Live, write: Write) -> Result<(), EntryError> {
+        // Each change has its own position, even if a transaction has reserved its version earlier.
+        live.reserve_versions(1);
+        self.writer.changes.note_write(&write, Position::of(live.state.version));
+        let Write { key, before, after, .. } = write;
         live.state.hash = match (&after, before) {
             (Some(Stored { head, value }), _) => self.writer.put_key(&live.prefix, &key, *head, value, before, live.state.hash),
             (None, Some(head)) => self.writer.delete_key(&live.prefix, &key, head, live.state.hash),

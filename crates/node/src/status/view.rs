@@ -194,6 +194,7 @@ impl View<'_> {
             lagging: report.lagging.iter().copied().collect(),
             lagging_for: self.cluster.reports().lagging_for(group, now),
             leaderless_for: lost.filter(|_| !has_new_leader).map(|at| now.saturating_since(at)),
+            is_restoring: report.is_restoring,
             is_undecided: report.scrub.last.is_some_and(|last| last.result == ScrubResult::Undecided),
         }
     }

@@ -55,6 +55,10 @@ impl<'a> Review<'a> {
             AdminAction::Undrain { node } => self.decide_undrain(node),
             AdminAction::MoveLeader { shard, to } => self.decide_leader(*shard, to.as_deref()),
             AdminAction::SetRebalancing { paused, bytes_per_second } => Ok(self.decide_rebalancing(*paused, *bytes_per_second)),
+            AdminAction::NoteBackup { point } if *point == self.cx.control.last_backup => {
+                Ok(Decision::Answer(reply(AdminStatus::Done, "{}")))
+            }
+            AdminAction::NoteBackup { point } => Ok(Decision::Propose(ControlCommand::NoteBackup { point: *point }, Vec::new())),
             AdminAction::FinishUpgrade { is_held } => self.decide_upgrade(*is_held),
             AdminAction::CreateUser { name, rights, credentials } => self.decide_create_user(name, rights, *credentials),
             AdminAction::RotateToken { name, credentials, is_urgent } => self.decide_rotate_token(name, *credentials, *is_urgent),
@@ -408,7 +412,7 @@ impl<'a> Review<'a> {
             }
             // Their routes have no dry run.
             AdminAction::CreateJoinToken { .. } | AdminAction::AddAuthority { .. } | AdminAction::RetireAuthority => Ok(nothing()),
-            AdminAction::FinishUpgrade { .. } | AdminAction::Recover { .. } => Ok(nothing()),
+            AdminAction::FinishUpgrade { .. } | AdminAction::NoteBackup { .. } | AdminAction::Recover { .. } => Ok(nothing()),
         };
         described.unwrap_or_else(|refused| refused)
     }

@@ -90,7 +90,10 @@ impl TestShards {
             self.handle_raft(group, message(2, kind, &[&[0], &[0; 16]]));
             self.turn();
         }
-        assert!(self.shards.replicas[&group].is_leader());
+        let replica = self.shards.replicas.get_mut(&group).expect("it is here");
+        assert!(replica.is_leader());
+        // There is no apply thread, and writes wait until a new leader knows its locks.
+        replica.applied_term = replica.group.term();
     }
 
     fn at(&mut self, seconds: u64) -> &mut TestShards {

@@ -1,0 +1,128 @@
+//! Changes of keys, and the requests that read them (decision 27).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flotilla_types::{GroupId, Key, KeyRange, Timestamp, Version};
+
+/// A point in the changes of a shard, the same on all replicas: twice the shard's version counter. An odd position belongs to an
+/// expired key that the next change overwrites.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub struct Position(pub u64);
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct KeyChange {
+    pub kind: ChangeKind,
+    pub key: Key,
+    pub version: Version,
+    pub deadline: Option<Timestamp>,
+    /// Empty if the key is gone, or values were not requested.
+    pub value: Bytes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum ChangeKind {
+    /// Also a key of a list.
+    Create,
+    Update,
+    /// Only the deadline and the version are new.
+    Deadline,
+    Delete,
+    Expire,
+}
+
+/// The keys of a watch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Filter {
+    pub prefix: Bytes,
+    /// Only the prefix itself matches.
+    pub is_exact: bool,
+    pub keys_only: bool,
+}
+
+/// Asks one node for the changes after some positions. It goes to the leader of the first shard.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct WatchRequest {
+    pub filter: Filter,
+    pub positions: Vec<(GroupId, Position)>,
+    /// The last change may exceed it.
+    pub bytes_max: u32,
+    /// How long it waits if there is no change.
+    pub wait_ms: u32,
+}
+
+/// The answer for one shard.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Watched {
+    /// All matching changes up to `end`.
+    Changes { changes: Vec<(Position, KeyChange)>, end: Position, has_more: bool, leads: bool },
+    /// The leader's history begins after the position.
+    Expired,
+    /// The node has no replica whose history has the position.
+    Behind,
+}
+
+/// Asks for the next keys of a shard, including expired ones that are not deleted yet.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ListRequest {
+    pub filter: Filter,
+    /// The first page waits for prepared transactions, whose clients may have their answers.
+    pub after: Option<Key>,
+    pub bytes_max: u32,
+    /// A restore may list a shard that is closed to clients.
+    pub is_for_restore: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ListPage {
+    pub keys: Vec<KeyChange>,
+    pub position: Position,
+    pub has_more: bool,
+}
+
+impl Position {
+    pub fn of(counter: Version) -> Position {
+        Position(2 * counter.0)
+    }
+
+    pub fn version(self) -> Version {
+        Version(self.0 / 2)
+    }
+}
+
+impl ChangeKind {
+    /// Its effect on the number of keys.
+    pub fn growth(self) -> i64 {
+        match self {
+            ChangeKind::Create => 1,
+            ChangeKind::Update | ChangeKind::Deadline => 0,
+            ChangeKind::Delete | ChangeKind::Expire => -1,
+        }
+    }
+
+    pub fn removes(self) -> bool {
+        self.growth() < 0
+    }
+}
+
+impl KeyChange {
+    pub fn bytes(&self) -> usize {
+        size_of::<KeyChange>() + self.key.as_bytes().len() + self.value.len()
+    }
+}
+
+impl Filter {
+    pub fn matches(&self, key: &[u8]) -> bool {
+        if self.is_exact { key == self.prefix } else { key.starts_with(&self.prefix) }
+    }
+
+    pub fn range(&self) -> KeyRange {
+        let range = KeyRange::of_prefix(&self.prefix);
+        if self.is_exact { KeyRange { end: Some([&self.prefix[..], &[0]].concat().into()), ..range } } else { range }
+    }
+}
+
+impl Watched {
+    pub fn bytes(&self) -> usize {
+        16 + if let Watched::Changes { changes, .. } = self { changes.iter().map(|(_, change)| change.bytes()).sum() } else { 0 }
+    }
+}

@@ -1,0 +1,61 @@
+//! The recent changes of one replica, in memory.
+
+use crate::protocol::watch::{Filter, Position, Watched};
+use crate::state_machine::changes::ChangeRun;
+use std::collections::VecDeque;
+
+/// Invariant: `runs` has all changes after `start`, up to `end`.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    pub(super) start: Position,
+    pub(super) end: Position,
+    runs: VecDeque<ChangeRun>,
+}
+
+/// What a request may still use.
+pub(super) struct Budget {
+    pub(super) bytes: usize,
+    /// Changes to look at, matching or not.
+    pub(super) changes: usize,
+}
+
+impl History {
+    pub(super) fn starting_at(start: Position) -> History {
+        History { start, end: start, runs: VecDeque::new() }
+    }
+
+    pub(super) fn extend(&mut self, runs: Vec<ChangeRun>, end: Position) {
+        self.runs.extend(runs);
+        self.end = end;
+    }
+
+    pub(super) fn drop_through(&mut self, position: Position) {
+        while let Some(run) = self.runs.pop_front_if(|run| run.last <= position) {
+            self.start = run.last;
+        }
+        if self.runs.capacity() > 4 * self.runs.len() + 64 {
+            self.runs.shrink_to_fit();
+        }
+    }
+
+    pub(super) fn read(&self, after: Position, filter: &Filter, leads: bool, budget: &mut Budget) -> Watched {
+        if !(self.start..=self.end).contains(&after) {
+            return if leads && after < self.start { Watched::Expired } else { Watched::Behind };
+        }
+        let (mut changes, mut end) = (Vec::new(), after);
+        for run in self.runs.range(self.runs.partition_point(|run| run.last <= after)..) {
+            for recorded in run.changes().filter(|recorded| recorded.position > after) {
+                if budget.bytes == 0 || budget.changes == 0 {
+                    return Watched::Changes { changes, end, has_more: true, leads };
+                }
+                (end, budget.changes) = (recorded.position, budget.changes - 1);
+                if filter.matches(recorded.key) {
+                    let change = run.expand(&recorded, filter.keys_only);
+                    budget.bytes = budget.bytes.saturating_sub(change.bytes());
+                    changes.push((end, change));
+                }
+            }
+        }
+        Watched::Changes { changes, end: self.end, has_more: false, leads }
+    }
+}

@@ -1,0 +1,54 @@
+//! Applies the steps of a restore, and keeps clients out meanwhile.
+
+use super::apply::{EntryError, Live};
+use super::change::Stored;
+use super::rows::KeyHead;
+use super::work::Work;
+use super::write::Write;
+use crate::protocol::request::{Failure, FailureReason, Reply};
+use crate::protocol::restore::{RestoreState, RestoreStep};
+use crate::protocol::watch::{KeyChange, Position};
+use flotilla_storage::store::StateStore;
+use flotilla_types::RequestId;
+
+/// A backup has no results of idempotent requests. Until they would be forgotten, a retry could take effect twice.
+const RETRY_WINDOW_MS: u64 = 15 * 60 * 1_000;
+
+impl<S: StateStore> Work<'_, S> {
+    pub(super) fn apply_restore(&mut self, live: &mut Live, step: RestoreStep) -> Result<(), EntryError> {
+        let closed = live.state.restore.filter(|state| state.is_closed());
+        let is_free = closed.is_none() && live.state.keys == 0 && !live.state.transactions.has_locks();
+        live.state.restore = match step {
+            RestoreStep::Start { expected, state } if is_free && expected == Position::of(live.state.version) => Some(state),
+            RestoreStep::Cancel { expected } if closed == Some(expected) && expected.block == 0 => None,
+            RestoreStep::Load { expected, block, changes } if closed == Some(expected) || self.faults.blocks_not_checked => {
+                self.writer.changes.has_gap = true;
+                for KeyChange { kind, key, version, deadline, value } in changes {
+                    let before = self.find(live, &key)?.map(|stored| stored.head);
+                    let after = (!kind.removes()).then(|| Stored { head: KeyHead::of_value(version, &value, deadline), value });
+                    self.write(live, Write { key, before, after, version, clock: live.state.clock, keeps_value: false })?;
+                }
+                Some(RestoreState { block, ..expected })
+            }
+            RestoreStep::Finish { expected, point, version } if closed == Some(expected) => {
+                live.state.version = live.state.version.max(version);
+                Some(RestoreState { point: Some(point), ..expected })
+            }
+            _ => return Ok(()),
+        };
+        // Earlier positions expire.
+        self.writer.changes.has_gap = true;
+        live.reserve_versions(1);
+        Ok(())
+    }
+
+    /// The reply to a write that a restore forbids.
+    pub(super) fn refusal_by_restore(&self, live: &Live, id: Option<RequestId>) -> Option<Reply> {
+        let Some(point) = live.state.restore.filter(|_| !self.faults.write_during_restore)?.point else {
+            return Some(Reply::Failed(Failure::restoring()));
+        };
+        let seconds = id.and(point.0.saturating_add(RETRY_WINDOW_MS).checked_sub(live.state.clock.0))?.div_ceil(1_000);
+        let detail = format!("a restore has dropped the records of Idempotency-Key: such requests work again in {seconds} s");
+        Some(Reply::Failed(Failure::not_applied(FailureReason::Restoring, detail)))
+    }
+}
