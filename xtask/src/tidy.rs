@@ -13,10 +13,11 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("api", &["types"]),
     ("client", &["types", "api"]),
     ("node", &["types", "consensus", "storage"]),
-    ("server", &["types", "storage", "node", "api", "client"]),
+    ("feed", &["types", "node"]),
+    ("server", &["types", "storage", "node", "feed", "api", "client"]),
     ("fuzzing", &["types", "consensus", "storage", "node", "api", "client", "server", "flotilla"]),
-    ("sim", &["types", "storage", "node", "consensus"]),
-    ("flotilla", &["types", "storage", "node", "api", "client", "server"]),
+    ("sim", &["types", "storage", "node", "feed", "consensus"]),
+    ("flotilla", &["types", "storage", "node", "feed", "api", "client", "server"]),
     ("harness", &["types", "api", "client", "node", "server", "flotilla", "sim"]),
 ];
 

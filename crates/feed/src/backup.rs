@@ -1,0 +1,181 @@
+//! A backup is a watch of all keys that ends at one moment of all shards: the restore point.
+//!
+//! Positions never fall. So if two readings of all shards are equal, each shard had that state at the moment between them. If the
+//! second one finds no locks, no transaction was half done. A pause of writes makes this likely, but correctness does not depend on it.
+
+use crate::block::{Block, End, Sequel};
+use crate::reader::{Item, Reader};
+use crate::{FeedError, Gateway};
+use borsh::{BorshDeserialize, BorshSerialize};
+use flotilla_node::keyspace::shard_of;
+use flotilla_node::protocol::request::{Failure, FailureReason, Request};
+use flotilla_node::protocol::restore::ShardState;
+use flotilla_node::protocol::watch::Filter;
+use flotilla_types::{Instant, PlantedFault, ShardId, Timestamp};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Even an empty block ends after this time, which shows the client that the node is alive.
+const BLOCK_TIME: Duration = Duration::from_secs(1);
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// For a shard without a leader, and for the restore point.
+const PATIENCE: Duration = Duration::from_secs(600);
+/// How often a shard may be listed again.
+const REPEATS_MAX: u8 = 5;
+
+pub struct Backup {
+    reader: Reader,
+    progress: Progress,
+    point: Option<(Timestamp, Vec<ShardState>)>,
+    pause: Duration,
+    first_try: Option<Instant>,
+    next_try: Instant,
+}
+
+/// What another node needs besides the reader's id.
+#[derive(BorshSerialize, BorshDeserialize)]
+struct Progress {
+    backup: u64,
+    blocks: u64,
+    /// For each shard, its keys so far, and how often it was listed again.
+    shards: Vec<(u64, u8)>,
+}
+
+fn failed(reason: FailureReason, detail: String) -> FeedError {
+    FeedError::Failed(Failure::not_applied(reason, detail))
+}
+
+impl Backup {
+    /// Continues after the block with this id, or begins a backup with the number `random`.
+    ///
+    /// # Errors
+    /// If the id is invalid, or the cluster is being restored.
+    pub async fn open(node: Rc<dyn Gateway>, random: u64, id: Option<&[u8]>) -> Result<Backup, FeedError> {
+        let restoring = FeedError::Failed(Failure::restoring());
+        if node.states(node.shards(), BLOCK_TIME).await.contains(&Err(restoring.clone())) {
+            return Err(restoring);
+        }
+        let (page_bytes, total) = (4 * node.page_bytes(), node.shards_total() as usize);
+        let mut reader = Reader::new(node, Filter::default(), page_bytes);
+        let progress = match id.map(borsh::from_slice::<(Progress, Vec<u8>)>) {
+            None => Progress { backup: random, blocks: 0, shards: vec![(0, 0); total] },
+            Some(Ok((progress, id))) if progress.shards.len() == total && reader.resume(&id) => progress,
+            Some(_) => return Err(FeedError::Expired),
+        };
+        Ok(Backup { reader, progress, point: None, pause: FIRST_PAUSE, first_try: None, next_try: Instant::ZERO })
+    }
+
+    /// # Errors
+    /// If the backup cannot be completed.
+    pub async fn next_block(&mut self) -> Result<Block, FeedError> {
+        let node = Rc::clone(&self.reader.node);
+        let (deadline, shards_total) = (node.now() + BLOCK_TIME, node.shards_total());
+        let (mut changes, mut discarded, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let end = loop {
+            if bytes >= 4 * node.page_bytes() as usize {
+                break None;
+            }
+            match self.reader.take() {
+                Some(Item::Change(shard, change)) => {
+                    let (keys, _) = &mut self.progress.shards[shard.0 as usize];
+                    *keys = keys.wrapping_add_signed(change.kind.growth());
+                    bytes += change.bytes();
+                    changes.push(change);
+                }
+                Some(Item::Expired(shard)) => {
+                    self.discard(shard)?;
+                    changes.retain(|change| shard_of(&change.key, shards_total) != shard);
+                    discarded.extend((!node.has_fault(PlantedFault::ExpiredKeysKept)).then_some(shard.0));
+                }
+                Some(Item::Synced) => {}
+                None if let Some(end) = self.end()? => break Some(end),
+                None if deadline <= node.now() => break None,
+                None if self.point.is_none() && self.reader.is_synced() && self.next_try <= node.now() => self.try_point().await?,
+                None => self.reader.fetch(false, deadline).await,
+            }
+        };
+        if let Some(shard) = self.reader.failing_for(PATIENCE).first() {
+            return Err(failed(
+                FailureReason::NoQuorum,
+                format!("shard {} has not answered for 10 minutes: see `flotilla cluster status`", shard.0),
+            ));
+        }
+        self.progress.blocks = self.progress.blocks.wrapping_add(1);
+        let id = borsh::to_vec(&(&self.progress, self.reader.id())).expect("lengths are below 4 GiB");
+        let sequel = end.map_or(Sequel::More { id, keys: self.keys() }, Sequel::End);
+        Ok(Block { backup: self.progress.backup, number: self.progress.blocks, shards_total, discarded, changes, sequel })
+    }
+
+    fn keys(&self) -> u64 {
+        self.progress.shards.iter().fold(0, |sum, (keys, _)| sum.wrapping_add(*keys))
+    }
+
+    fn discard(&mut self, shard: ShardId) -> Result<(), FeedError> {
+        let (keys, repeats) = &mut self.progress.shards[shard.0 as usize];
+        if *repeats >= REPEATS_MAX {
+            let detail =
+                format!("shard {} changes faster than the backup is read: use a faster target, or raise --watch-history-bytes", shard.0);
+            return Err(failed(FailureReason::Overloaded, detail));
+        }
+        (*keys, *repeats, self.point, self.first_try) = (0, *repeats + 1, None, None);
+        Ok(())
+    }
+
+    /// The end, if all shards have reached the restore point.
+    fn end(&self) -> Result<Option<End>, FeedError> {
+        let Some((point, states)) = &self.point else { return Ok(None) };
+        if self.reader.places.iter().zip(states).any(|(place, state)| place.position < state.position) {
+            return Ok(None);
+        }
+        if let Some(shard) = states.iter().zip(&self.progress.shards).position(|(state, (keys, _))| state.keys != *keys) {
+            let (counted, read) = (states[shard].keys, self.progress.shards[shard].0);
+            return Err(FeedError::Invalid(format!("shard {shard} counts {counted} keys, but {read} were read: run `flotilla doctor`")));
+        }
+        Ok(Some(End { point: *point, keys: self.keys(), positions: states.iter().map(|state| state.position).collect() }))
+    }
+
+    async fn try_point(&mut self) -> Result<(), FeedError> {
+        let node = Rc::clone(&self.reader.node);
+        let first_try = *self.first_try.get_or_insert(node.now());
+        // While a shard is down, a pause would be in vain.
+        let found = match self.read_states().await {
+            Ok(states) => {
+                node.send(Request::Pause(self.pause.as_millis() as u32), PAUSE_MAX).await;
+                let found = self.read_until_equal(states).await;
+                node.send(Request::Pause(0), PAUSE_MAX).await;
+                found.inspect_err(|_| self.pause = PAUSE_MAX.min(2 * self.pause))
+            }
+            Err(error) => Err(error),
+        };
+        self.next_try = node.now() + 5 * self.pause;
+        self.reader.ends = found.as_ref().ok().map(|(_, states)| states.iter().map(|state| state.position).collect());
+        self.point = if node.now() < first_try + PATIENCE { found.ok() } else { Some(found?) };
+        Ok(())
+    }
+
+    async fn read_states(&self) -> Result<Vec<ShardState>, FeedError> {
+        self.reader.node.states(self.reader.shards(), PAUSE_MAX).await.into_iter().collect()
+    }
+
+    async fn read_until_equal(&self, mut before: Vec<ShardState>) -> Result<(Timestamp, Vec<ShardState>), FeedError> {
+        let node = &self.reader.node;
+        let deadline = node.now() + self.pause;
+        let is_busy = |(before, after): (&ShardState, &ShardState)| {
+            (before.position != after.position && !node.has_fault(PlantedFault::OneReading))
+                || (after.has_locks && !node.has_fault(PlantedFault::PreparedIgnored))
+        };
+        loop {
+            let (now, time, after) = (node.now(), node.time(), self.read_states().await?);
+            let Some(shard) = before.iter().zip(&after).position(is_busy) else { return Ok((time, after)) };
+            if now >= deadline {
+                return Err(failed(
+                    FailureReason::Timeout,
+                    format!("shard {shard} had no quiet moment for 10 minutes: run `flotilla doctor`"),
+                ));
+            }
+            before = after;
+            node.sleep_until(now + Duration::from_millis(1)).await;
+        }
+    }
+}

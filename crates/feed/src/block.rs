@@ -1,0 +1,168 @@
+//! The file of a backup: numbered blocks with checksums (docs/formats.md, "Backups").
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::{Buf, Bytes, BytesMut};
+use flotilla_node::protocol::watch::{KeyChange, Position};
+use flotilla_types::{SLOT_COUNT, Timestamp, Version};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const MAGIC: [u8; 8] = *b"FLOTBAK1";
+/// Instead of a block, the reason why the backup failed.
+const ERROR_MAGIC: [u8; 8] = *b"FLOTFAIL";
+const HEADER_BYTES: usize = 20;
+/// Has space for the largest value.
+const BLOCK_BYTES_MAX: usize = 80 << 20;
+/// Leaves enough versions below 2^53.
+pub(crate) const VERSION_MAX: Version = Version(15 << 49);
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Block {
+    pub backup: u64,
+    /// From 1.
+    pub number: u64,
+    pub shards_total: u32,
+    /// These shards are listed again: their keys in earlier blocks do not count.
+    pub discarded: Vec<u32>,
+    pub changes: Vec<KeyChange>,
+    pub sequel: Sequel,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Sequel {
+    /// With this id, any node can write the next block.
+    More {
+        id: Vec<u8>,
+        keys: u64,
+    },
+    End(End),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct End {
+    /// The backup has all writes that were acknowledged before this time.
+    pub point: Timestamp,
+    pub keys: u64,
+    pub positions: Vec<Position>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BlockError {
+    #[error("not a Flotilla backup, or one of a newer release: decompress it first, or use `flotilla import` for an export")]
+    Foreign,
+    #[error("the backup is damaged in block {0}: use another copy")]
+    Damaged(u64),
+    #[error("the backup is incomplete: it ends after {0} blocks")]
+    Incomplete(u64),
+    #[error("the backup failed: {0}")]
+    Failed(String),
+}
+
+/// Finds damaged, missing, moved and foreign blocks.
+#[derive(Debug, Default)]
+pub struct BlockReader {
+    buffer: BytesMut,
+    backup: Option<u64>,
+    blocks: u64,
+    end: Option<End>,
+}
+
+fn frame(magic: [u8; 8], body: &[u8]) -> Vec<u8> {
+    [&magic[..], &(body.len() as u32).to_le_bytes(), &xxh3_64_with_seed(body, u64::from_le_bytes(magic)).to_le_bytes(), body].concat()
+}
+
+pub fn error_block(reason: &str) -> Vec<u8> {
+    frame(ERROR_MAGIC, reason.as_bytes())
+}
+
+impl Block {
+    pub fn encode(&self) -> Vec<u8> {
+        frame(MAGIC, &borsh::to_vec(self).expect("lengths are below 4 GiB"))
+    }
+
+    fn is_plausible(&self) -> bool {
+        (1..=SLOT_COUNT).contains(&self.shards_total) && self.changes.iter().all(|change| change.version <= VERSION_MAX)
+    }
+}
+
+impl BlockReader {
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.buffer.extend_from_slice(bytes);
+    }
+
+    /// Drops an incomplete block, before another node sends it again.
+    pub fn drop_rest(&mut self) {
+        self.buffer.clear();
+    }
+
+    /// The next block and its bytes, if it is complete.
+    ///
+    /// # Errors
+    /// If it is not the next block of this backup.
+    pub fn next_block(&mut self) -> Result<Option<(Block, Bytes)>, BlockError> {
+        let Some(mut header) = self.buffer.get(..HEADER_BYTES) else { return Ok(None) };
+        let (magic, length, checksum) = (header.get_u64_le(), header.get_u32_le() as usize, header.get_u64_le());
+        let damaged = BlockError::Damaged(self.blocks + 1);
+        match magic.to_le_bytes() {
+            MAGIC | ERROR_MAGIC if length > BLOCK_BYTES_MAX || self.end.is_some() => return Err(damaged),
+            MAGIC | ERROR_MAGIC if self.buffer.len() < HEADER_BYTES + length => return Ok(None),
+            MAGIC | ERROR_MAGIC => {}
+            _ => return Err(if self.blocks == 0 { BlockError::Foreign } else { damaged }),
+        }
+        let bytes = self.buffer.split_to(HEADER_BYTES + length).freeze();
+        let body = Some(&bytes[HEADER_BYTES..]).filter(|body| xxh3_64_with_seed(body, magic) == checksum).ok_or(damaged.clone())?;
+        if magic.to_le_bytes() == ERROR_MAGIC {
+            return Err(BlockError::Failed(String::from_utf8_lossy(body).into_owned()));
+        }
+        let is_next = |block: &Block| block.number == self.blocks + 1 && self.backup.is_none_or(|backup| backup == block.backup);
+        let block = borsh::from_slice(body).ok().filter(is_next).filter(Block::is_plausible).ok_or(damaged)?;
+        (self.backup, self.blocks) = (Some(block.backup), block.number);
+        if let Sequel::End(end) = &block.sequel {
+            self.end = Some(end.clone());
+        }
+        Ok(Some((block, bytes)))
+    }
+
+    /// Call this at the end of the input.
+    ///
+    /// # Errors
+    /// If that is not the end of the backup.
+    pub fn finish(&self) -> Result<End, BlockError> {
+        let end = self.end.clone().ok_or(BlockError::Incomplete(self.blocks))?;
+        if self.buffer.is_empty() { Ok(end) } else { Err(BlockError::Damaged(self.blocks + 1)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn block(backup: u64, number: u64) -> Vec<u8> {
+        let end = End { point: Timestamp(1), keys: 0, positions: vec![Position(2)] };
+        let sequel = if number == 3 { Sequel::End(end) } else { Sequel::More { id: vec![1], keys: 0 } };
+        Block { backup, number, shards_total: 1, discarded: Vec::new(), changes: Vec::new(), sequel }.encode()
+    }
+
+    fn verify(file: &[u8]) -> Result<End, BlockError> {
+        let mut reader = BlockReader::default();
+        reader.push(file);
+        while reader.next_block()?.is_some() {}
+        reader.finish()
+    }
+
+    #[test]
+    fn each_flipped_bit_and_each_cut_is_found() {
+        let file = [1, 2, 3].map(|number| block(7, number)).concat();
+        assert!(verify(&file).is_ok());
+        for bit in 0..8 * file.len() {
+            let mut flipped = file.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(verify(&flipped).is_err() && verify(&file[..bit / 8]).is_err(), "{bit}");
+        }
+    }
+
+    #[test]
+    fn missing_and_foreign_blocks_are_found() {
+        assert_eq!(verify(&[block(7, 1), block(7, 3)].concat()), Err(BlockError::Damaged(2)));
+        assert_eq!(verify(&[block(7, 1), block(8, 2), block(7, 3)].concat()), Err(BlockError::Damaged(2)));
+    }
+}

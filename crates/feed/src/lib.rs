@@ -1,0 +1,99 @@
+//! Watches, backups and restores (decision 27). They are clients of one node, and last for many requests.
+//!
+//! They are futures without a runtime: [`Gateway`] has all that they wait for. So the simulation runs the same code as the server.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `reader` | lists the keys of some shards, and follows their changes |
+//! | `bookmark` | how far a reader has come |
+//! | `watch` | the events of a watch |
+//! | `backup`, `block`, `restore` | a watch of all keys that ends; its file; the way back |
+
+mod backup;
+mod block;
+mod bookmark;
+mod reader;
+mod restore;
+mod watch;
+
+pub use backup::Backup;
+pub use block::{Block, BlockError, BlockReader, End, Sequel, error_block};
+pub use bookmark::{Listed, Place};
+pub use restore::Restore;
+pub use watch::{Watch, WatchEvent};
+
+use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_node::protocol::restore::ShardState;
+use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
+use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, ShardId, Timestamp};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub type Pending<T> = Pin<Box<dyn Future<Output = T>>>;
+
+/// The node that serves a watch, a backup or a restore.
+pub trait Gateway {
+    /// Sends the request at once, not when the future is polled.
+    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply>;
+    fn sleep_until(&self, instant: Instant) -> Pending<()>;
+    fn now(&self) -> Instant;
+    /// See [`flotilla_node::Node::time`].
+    fn time(&self) -> Timestamp;
+    /// See [`flotilla_node::Node::route_of`].
+    fn route_of(&self, group: GroupId) -> Option<NodeId>;
+    fn cluster(&self) -> ClusterId;
+    fn shards_total(&self) -> u32;
+
+    /// The size of the replies for a watch.
+    fn page_bytes(&self) -> u32 {
+        64 << 10
+    }
+
+    fn has_fault(&self, _fault: PlantedFault) -> bool {
+        false
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FeedError {
+    #[error("this is not the id of a recent event with the same cluster and parameters: start again with --initial or initial=true")]
+    Expired,
+    #[error("{0}")]
+    NotEmpty(&'static str),
+    /// Trying again will not help.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{}", .0.detail)]
+    Failed(Failure),
+}
+
+impl dyn Gateway {
+    fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.shards_total()).map(ShardId)
+    }
+
+    fn read(&self, shard: ShardId, read: ShardRead, timeout: Duration) -> Pending<Reply> {
+        self.send(Request::ReadShard(shard.group(), Arc::new(read)), timeout)
+    }
+
+    /// Reads the shards in parallel. Each read is linearizable. A shard that is being restored counts as a failure.
+    async fn states(&self, shards: impl Iterator<Item = ShardId>, timeout: Duration) -> Vec<Result<ShardState, FeedError>> {
+        let mut states = Vec::new();
+        for reply in shards.map(|shard| self.read(shard, ShardRead::State, timeout)).collect::<Vec<_>>() {
+            states.push(match reply.await {
+                Reply::Shard(ShardReply::State(state)) if state.restore.is_none_or(|restore| !restore.is_closed()) => Ok(*state),
+                Reply::Shard(ShardReply::State(_)) => Err(FeedError::Failed(Failure::restoring())),
+                other => Err(error_of(other)),
+            });
+        }
+        states
+    }
+}
+
+fn error_of(reply: Reply) -> FeedError {
+    FeedError::Failed(match reply {
+        Reply::Failed(failure) => failure,
+        _ => Failure::not_applied(FailureReason::Damaged, "the node answered a different request: this is a bug"),
+    })
+}

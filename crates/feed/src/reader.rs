@@ -1,0 +1,313 @@
+//! Lists the keys of some shards, one shard after the other, and follows the changes of the listed keys.
+//!
+//! A page of the list is from a later position than the keys before it. So it is held back until their changes up to that position
+//! are delivered. No snapshot stays open.
+
+use crate::bookmark::{self, Listed, Place};
+use crate::{Gateway, Pending};
+use flotilla_node::keyspace::shard_of_slot;
+use flotilla_node::protocol::request::Reply;
+use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
+use flotilla_node::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Position, WatchRequest, Watched};
+use flotilla_types::{Instant, Key, NodeId, PlantedFault, ShardId};
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A request stays at the leader after its client has left. So it waits only a few times as long as the reader has existed.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// In addition to the wait.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Between two requests for a shard that has failed, or that had no more changes and must not wait.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Invariant: each shard is in at most one call.
+pub(crate) struct Reader {
+    pub(crate) node: Rc<dyn Gateway>,
+    /// After the items that were taken.
+    pub(crate) places: Vec<Place>,
+    /// Later changes are not delivered.
+    pub(crate) ends: Option<Vec<Position>>,
+    filter: Filter,
+    page_bytes: u32,
+    seed: u64,
+    since: Instant,
+    contacts: Vec<Contact>,
+    calls: Vec<Call>,
+    page: Option<(usize, ListPage)>,
+    ready: VecDeque<(usize, Step)>,
+    /// Rotates the shards of a request, because the first one may fill the reply.
+    rounds: usize,
+}
+
+#[derive(Clone, Default)]
+struct Contact {
+    is_busy: bool,
+    has_answered: bool,
+    /// Its changes go before the list, because the history may drop them.
+    has_more: bool,
+    not_before: Instant,
+    failing_since: Option<Instant>,
+    /// A node that does not lead it. If the route still goes there, the shard needs its own request, which finds the leader.
+    refused_by: Option<NodeId>,
+    /// A replica has not reached the position. It may not exist.
+    is_in_doubt: bool,
+}
+
+struct Call {
+    kind: CallKind,
+    route: NodeId,
+    /// Indexes of `places`.
+    shards: Vec<usize>,
+    reply: Pending<Reply>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CallKind {
+    List,
+    Check,
+    Poll,
+    Wait,
+}
+
+enum Step {
+    Change(Position, KeyChange),
+    Advance(Position),
+    List(KeyChange),
+    EndList,
+    Expire,
+}
+
+pub(crate) enum Item {
+    /// A change, or a key of the list.
+    Change(ShardId, KeyChange),
+    /// All shards are listed.
+    Synced,
+    /// Changes of the shard are missing. It will be listed again.
+    Expired(ShardId),
+}
+
+impl Reader {
+    pub(crate) fn new(node: Rc<dyn Gateway>, filter: Filter, page_bytes: u32) -> Reader {
+        let key = Key::new(filter.prefix.clone()).ok().filter(|_| filter.is_exact);
+        let only = key.map(|key| key.slot()).or_else(|| filter.range().slot()).map(|slot| shard_of_slot(slot, node.shards_total()));
+        let shards = node.shards().filter(|shard| only.is_none_or(|only| only == *shard));
+        let places: Vec<Place> = shards.map(|shard| Place { shard, position: Position(0), listed: Listed::None }).collect();
+        let seed = xxh3_64(&borsh::to_vec(&(node.cluster().0, &filter)).expect("lengths are below 4 GiB"));
+        let (contacts, (ends, calls, page, ready, rounds)) = (vec![Contact::default(); places.len()], Default::default());
+        Reader { since: node.now(), node, places, ends, filter, page_bytes, seed, contacts, calls, page, ready, rounds }
+    }
+
+    pub(crate) fn start_over(&mut self) {
+        *self = Reader::new(Rc::clone(&self.node), self.filter.clone(), self.page_bytes);
+    }
+
+    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.places.iter().map(|place| place.shard)
+    }
+
+    pub(crate) fn id(&self) -> Vec<u8> {
+        bookmark::encode(&self.places, self.seed)
+    }
+
+    /// For a new reader. Returns whether the id is valid.
+    pub(crate) fn resume(&mut self, id: &[u8]) -> bool {
+        bookmark::decode(id, self.shards(), self.seed).map(|places| self.places = places).is_some()
+    }
+
+    pub(crate) fn is_synced(&self) -> bool {
+        self.places.iter().all(|place| place.listed == Listed::All)
+    }
+
+    /// The shards whose requests have failed for this long.
+    pub(crate) fn failing_for(&self, time: Duration) -> Vec<ShardId> {
+        let is_failing = |contact: &Contact| contact.failing_since.is_some_and(|since| since + time <= self.node.now());
+        self.shards().zip(&self.contacts).filter(|(_, contact)| is_failing(contact)).map(|(shard, _)| shard).collect()
+    }
+
+    /// Takes the next item that has arrived.
+    pub(crate) fn take(&mut self) -> Option<Item> {
+        loop {
+            if self.ready.is_empty() {
+                self.release_page();
+            }
+            let (at, step) = self.ready.pop_front()?;
+            let place = &mut self.places[at];
+            match step {
+                Step::Advance(position) => place.position = position,
+                Step::Change(position, change) => {
+                    place.position = position;
+                    let is_skipped = place.listed != Listed::All && self.node.has_fault(PlantedFault::ListedChangesSkipped);
+                    if place.listed.contains(&change.key) && !is_skipped {
+                        return Some(Item::Change(place.shard, change));
+                    }
+                }
+                Step::List(key) => {
+                    place.listed = Listed::Through(key.key.clone());
+                    return Some(Item::Change(place.shard, key));
+                }
+                Step::EndList => {
+                    place.listed = Listed::All;
+                    if self.is_synced() {
+                        return Some(Item::Synced);
+                    }
+                }
+                Step::Expire => {
+                    (place.listed, self.ends, self.contacts[at]) = (Listed::None, None, Contact::default());
+                    self.page.take_if(|(own, _)| *own == at);
+                    return Some(Item::Expired(place.shard));
+                }
+            }
+        }
+    }
+
+    fn release_page(&mut self) {
+        let fits = |place: &Place, page: &ListPage| place.listed == Listed::None || place.position == page.position;
+        let is_planted = self.node.has_fault(PlantedFault::PageBeforeChanges);
+        if let Some((at, page)) = self.page.take_if(|(at, page)| fits(&self.places[*at], page) || is_planted) {
+            self.places[at].position = page.position;
+            let steps = page.keys.into_iter().map(Step::List).chain((!page.has_more).then_some(Step::EndList));
+            self.ready.extend(steps.map(|step| (at, step)));
+        }
+    }
+
+    /// Waits for one reply, at most until `deadline`. All items must have been taken. It is safe to drop the future.
+    pub(crate) async fn fetch(&mut self, may_wait: bool, deadline: Instant) {
+        debug_assert!(self.ready.is_empty());
+        let retry_at = self.send_calls(may_wait && self.is_synced());
+        let mut timer = self.node.sleep_until(retry_at.map_or(deadline, |at| at.min(deadline)));
+        let answered = poll_fn(|cx| {
+            for (at, call) in self.calls.iter_mut().enumerate() {
+                if let Poll::Ready(reply) = call.reply.as_mut().poll(cx) {
+                    return Poll::Ready(Some((at, reply)));
+                }
+            }
+            timer.as_mut().poll(cx).map(|()| None)
+        });
+        if let Some((at, reply)) = answered.await {
+            let call = self.calls.remove(at);
+            self.handle_reply(&call, reply, may_wait && self.is_synced());
+        }
+    }
+
+    fn end_of(&self, at: usize) -> Option<Position> {
+        self.page.as_ref().filter(|(own, _)| *own == at).map(|(_, page)| page.position).or(self.ends.as_ref().map(|ends| ends[at]))
+    }
+
+    /// Returns when a paused shard is due.
+    fn send_calls(&mut self, may_wait: bool) -> Option<Instant> {
+        let (now, mut batches) = (self.node.now(), BTreeMap::<_, Vec<usize>>::new());
+        let has_cursor = self.places.iter().any(|place| matches!(place.listed, Listed::Through(_)));
+        let is_behind = self.contacts.iter().any(|contact| contact.has_more && contact.failing_since.is_none());
+        let mut may_list = !is_behind && self.page.is_none() && self.calls.iter().all(|call| call.kind != CallKind::List);
+        for at in 0..self.places.len() {
+            let (place, contact, end) = (&self.places[at], &self.contacts[at], self.end_of(at));
+            if contact.is_busy || contact.not_before > now || end.is_some_and(|end| place.position >= end) {
+                continue;
+            }
+            let Some(route) = self.node.route_of(place.shard.group()) else {
+                self.note_failure(at);
+                continue;
+            };
+            if contact.is_in_doubt {
+                self.call(CallKind::Check, route, vec![at], ShardRead::State);
+            } else if place.listed == Listed::All || end.is_some() {
+                // A reply must show soon that a shard is back. A client with short connections needs a newer id from each.
+                let waits = may_wait && contact.has_answered && contact.failing_since.is_none();
+                batches.entry((route, waits, (contact.refused_by == Some(route)).then_some(at))).or_default().push(at);
+            } else if may_list && (place.listed != Listed::None || !has_cursor) {
+                let after = if let Listed::Through(key) = &place.listed { Some(key.clone()) } else { None };
+                let request = ListRequest { filter: self.filter.clone(), after, bytes_max: self.page_bytes, is_for_restore: false };
+                self.call(CallKind::List, route, vec![at], ShardRead::List(request));
+                may_list = false;
+            }
+        }
+        for ((route, waits, _), mut shards) in batches {
+            // One waiting request for each node is enough. The reply to the replaced one is ignored.
+            let replaced = self.calls.extract_if(.., |call| waits && call.kind == CallKind::Wait && call.route == route);
+            shards.extend(replaced.flat_map(|call| call.shards));
+            self.rounds += 1;
+            let first = xxh3_64(&self.rounds.to_le_bytes()) as usize % shards.len();
+            shards.rotate_left(first);
+            let positions = shards.iter().map(|at| (self.places[*at].shard.group(), self.places[*at].position)).collect();
+            let (kind, wait_ms) = if waits {
+                (CallKind::Wait, (4 * (now - self.since)).clamp(PAUSE, WAIT_MAX).as_millis() as u32)
+            } else {
+                (CallKind::Poll, 0)
+            };
+            let request = WatchRequest { filter: self.filter.clone(), positions, bytes_max: self.page_bytes, wait_ms };
+            self.call(kind, route, shards, ShardRead::Watch(request));
+        }
+        self.contacts.iter().map(|contact| contact.not_before).filter(|at| *at > now).min()
+    }
+
+    fn call(&mut self, kind: CallKind, route: NodeId, shards: Vec<usize>, read: ShardRead) {
+        shards.iter().for_each(|at| self.contacts[*at].is_busy = true);
+        let reply = self.node.read(self.places[shards[0]].shard, read, if kind == CallKind::Wait { WAIT_MAX + TIMEOUT } else { TIMEOUT });
+        self.calls.push(Call { kind, route, shards, reply });
+    }
+
+    /// Paused shards become due together, so that they share a request.
+    fn pause(&mut self, at: usize, time: Duration) {
+        let now = self.node.now();
+        self.contacts[at].not_before = now + (time - Duration::from_nanos(now.as_nanos() % time.as_nanos() as u64));
+    }
+
+    fn note_failure(&mut self, at: usize) {
+        let now = self.node.now();
+        let since = *self.contacts[at].failing_since.get_or_insert(now);
+        self.pause(at, if now - since < 20 * PAUSE { PAUSE } else { 10 * PAUSE });
+    }
+
+    fn handle_reply(&mut self, call: &Call, reply: Reply, may_wait: bool) {
+        call.shards.iter().for_each(|at| self.contacts[*at].is_busy = false);
+        let (first, place) = (call.shards[0], &self.places[call.shards[0]]);
+        // The reads are linearizable, so a later position does not exist.
+        let is_ahead_of = |position| place.listed != Listed::None && place.position > position;
+        match reply {
+            Reply::Shard(ShardReply::Listed(page)) if is_ahead_of(page.position) => self.ready.push_back((first, Step::Expire)),
+            Reply::Shard(ShardReply::Listed(page)) => (self.contacts[first], self.page) = (Contact::default(), Some((first, page))),
+            Reply::Shard(ShardReply::State(state)) => {
+                self.ready.extend(is_ahead_of(state.position).then_some((first, Step::Expire)));
+                self.contacts[first].is_in_doubt = false;
+            }
+            Reply::Shard(ShardReply::Watched(shards)) => {
+                call.shards.iter().zip(shards).for_each(|(at, watched)| self.handle_watched(*at, watched, call.route, may_wait));
+            }
+            _ => call.shards.iter().for_each(|at| self.note_failure(*at)),
+        }
+    }
+
+    fn handle_watched(&mut self, at: usize, watched: Watched, route: NodeId, may_wait: bool) {
+        let limit = self.end_of(at).filter(|_| self.ends.is_none() || !self.node.has_fault(PlantedFault::ChangesAfterPoint));
+        match watched {
+            Watched::Expired => self.ready.push_back((at, Step::Expire)),
+            Watched::Behind => {
+                self.contacts[at].is_in_doubt = true;
+                self.note_failure(at);
+            }
+            Watched::Changes { changes, end, has_more, leads } => {
+                let end = limit.map_or(end, |limit| limit.min(end));
+                if changes.is_empty() {
+                    // The ids of the other shards' changes should have it already.
+                    self.places[at].position = end;
+                }
+                let is_planted = self.node.has_fault(PlantedFault::IdAheadOfEvents);
+                let changes = changes.into_iter().take_while(|(position, _)| *position <= end);
+                self.ready.extend(changes.map(|(position, change)| (at, Step::Change(if is_planted { end } else { position }, change))));
+                self.ready.push_back((at, Step::Advance(end)));
+                if !leads {
+                    self.contacts[at].refused_by = Some(route);
+                    return self.note_failure(at);
+                }
+                self.contacts[at] = Contact { has_answered: true, has_more: has_more && limit != Some(end), ..Contact::default() };
+                if !may_wait && !has_more && limit != Some(end) {
+                    self.pause(at, PAUSE);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Loads a backup into an empty cluster with any number of shards. All shards are closed to clients until all blocks are loaded.
+//!
+//! Each shard stores its last block. A second attempt reads the backup from its start, and skips what a shard already has.
+
+use crate::block::{Block, End, VERSION_MAX};
+use crate::{FeedError, Gateway, error_of};
+use flotilla_node::keyspace::{shard_of, slots_of};
+use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_node::protocol::restore::{RestoreState, RestoreStep, ShardState};
+use flotilla_node::protocol::transaction::{ShardRead, ShardReply, Step};
+use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
+use flotilla_types::{PlantedFault, ShardId, Version};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
+/// The clocks of two clusters may differ by this much.
+const CLOCK_ERROR_MS: u64 = 5_000;
+const HAS_KEYS: &str = "the cluster has keys: restore into a new cluster";
+const HAS_BACKUP: &str = "this backup was already restored here: to restore it again, use a new cluster";
+const HAS_OTHER: &str = "the cluster is restoring another backup: complete that one, or restore into a new cluster";
+
+pub struct Restore {
+    node: Rc<dyn Gateway>,
+    /// The state of a shard before its first block.
+    start: RestoreState,
+    /// For each shard, the last block so far that concerns it, and the last one that it had before this attempt.
+    blocks: Vec<(u64, u64)>,
+}
+
+fn step(shard: ShardId, step: RestoreStep) -> Request {
+    Request::Step(shard.group(), Arc::new(Step::Restore(step)))
+}
+
+impl Restore {
+    /// Closes all shards, or continues an earlier attempt.
+    ///
+    /// # Errors
+    /// If the cluster is not empty, or does not answer.
+    pub async fn begin(node: Rc<dyn Gateway>, backup: u64) -> Result<Restore, FeedError> {
+        let mut restore = Restore { start: RestoreState { backup, began: node.time(), block: 0, point: None }, node, blocks: Vec::new() };
+        let mut states = restore.states().await?;
+        // The step of an interrupted attempt may still arrive. So one shard starts first, and decides which attempt all continue.
+        for count in [1, usize::MAX] {
+            restore.adopt(&states);
+            let others: Vec<_> = restore.node.shards().zip(&states).filter(|(_, state)| restore.own(state.restore).is_none()).collect();
+            if others.iter().all(|(_, state)| state.keys == 0 && !state.restore.is_some_and(RestoreState::is_closed)) {
+                let start =
+                    |(shard, state): (_, &ShardState)| step(shard, RestoreStep::Start { expected: state.position, state: restore.start });
+                restore.send(others.into_iter().take(count).map(start)).await?;
+                states = restore.states().await?;
+            }
+        }
+        if let Some(blocks) = states.iter().map(|state| Some((0, restore.own(state.restore)?.block))).collect() {
+            return Ok(Restore { blocks, ..restore });
+        }
+        // A client or another restore was faster. The shards that are closed must not stay so.
+        if states.iter().filter_map(|state| restore.own(state.restore)).all(|state| state == restore.start) {
+            let closed = restore.node.shards().zip(&states).filter(|(_, state)| state.restore == Some(restore.start));
+            restore.send(closed.map(|(shard, _)| step(shard, RestoreStep::Cancel { expected: restore.start }))).await?;
+        }
+        Err(FeedError::NotEmpty(match states.iter().filter_map(|state| state.restore).find(|state| restore.own(Some(*state)).is_none()) {
+            Some(other) if other.is_closed() => HAS_OTHER,
+            Some(other) if other.backup == backup => HAS_BACKUP,
+            _ => HAS_KEYS,
+        }))
+    }
+
+    /// Call this for each block, in order.
+    ///
+    /// # Errors
+    /// If a shard does not take it. Then a new attempt must begin.
+    pub async fn load(&mut self, block: Block) -> Result<(), FeedError> {
+        let (total, number, mut parts) = (self.node.shards_total(), block.number, BTreeMap::<ShardId, Vec<KeyChange>>::new());
+        for source in block.discarded.iter().filter(|source| **source < block.shards_total).copied().map(ShardId) {
+            let (first, last) = slots_of(source, block.shards_total);
+            for shard in self.node.shards().filter(|shard| slots_of(*shard, total).0.0 <= last.0 && first.0 <= slots_of(*shard, total).1.0)
+            {
+                if self.blocks[shard.0 as usize].1 < number {
+                    self.delete(shard, |key| shard_of(&key.key, block.shards_total) == source).await?;
+                }
+                parts.entry(shard).or_default();
+            }
+        }
+        block.changes.into_iter().for_each(|change| parts.entry(shard_of(&change.key, total)).or_default().push(change));
+        let mut requests = Vec::new();
+        for (shard, changes) in parts {
+            let (expected, (last, loaded)) = (self.expected(shard), &mut self.blocks[shard.0 as usize]);
+            requests.extend((*loaded < number).then(|| step(shard, RestoreStep::Load { expected, block: number, changes })));
+            *last = number;
+        }
+        self.apply(requests, |state| state.block >= number).await
+    }
+
+    /// Opens the shards.
+    ///
+    /// # Errors
+    /// If keys are missing, or a shard does not answer.
+    pub async fn finish(self, end: &End) -> Result<(), FeedError> {
+        let (states, now) = (self.states().await?, self.node.time());
+        if now.0 + CLOCK_ERROR_MS < end.point.0 {
+            return Err(FeedError::Invalid(
+                "the restore point is in the future: check the clocks of the nodes, and run the restore again".to_owned(),
+            ));
+        }
+        // If a shard is open, an earlier attempt has counted, and clients may have written since.
+        let keys: u64 = states.iter().map(|state| state.keys).sum();
+        if keys != end.keys && states.iter().all(|state| self.own(state.restore).is_none_or(RestoreState::is_closed)) {
+            return Err(FeedError::Invalid(format!(
+                "the backup has {} keys, but {keys} were loaded: restore into a new cluster",
+                end.keys
+            )));
+        }
+        // Clients may have versions from after the backup. A shard uses fewer than one per microsecond.
+        let highest = end.positions.iter().max().map_or(0, |position| position.version().0);
+        let since_ms = now.0 + CLOCK_ERROR_MS - end.point.0;
+        let version = Version((highest + 1_000 * since_ms).max(1_000 * now.0)).min(VERSION_MAX);
+        let version = if self.node.has_fault(PlantedFault::VersionNotRaised) { Version(0) } else { version };
+        let finish = |shard| step(shard, RestoreStep::Finish { expected: self.expected(shard), point: end.point, version });
+        self.apply(self.node.shards().map(finish).collect(), |state| !state.is_closed()).await
+    }
+
+    /// Continues an incomplete restore of the same backup.
+    fn adopt(&mut self, states: &[ShardState]) {
+        let earlier = states.iter().filter_map(|state| state.restore).find(|state| state.is_closed() && state.backup == self.start.backup);
+        self.start.began = earlier.unwrap_or(self.start).began;
+    }
+
+    fn own(&self, state: Option<RestoreState>) -> Option<RestoreState> {
+        state.filter(|state| (state.backup, state.began) == (self.start.backup, self.start.began))
+    }
+
+    fn expected(&self, shard: ShardId) -> RestoreState {
+        RestoreState { block: self.blocks[shard.0 as usize].0, ..self.start }
+    }
+
+    /// Deletes keys between two blocks, page by page.
+    async fn delete(&self, shard: ShardId, is_discarded: impl Fn(&KeyChange) -> bool) -> Result<(), FeedError> {
+        let (filter, expected) = (Filter { keys_only: true, ..Filter::default() }, self.expected(shard));
+        let mut list = ListRequest { filter, after: None, bytes_max: 4 * self.node.page_bytes(), is_for_restore: true };
+        loop {
+            let page = match self.send([Request::ReadShard(shard.group(), Arc::new(ShardRead::List(list.clone())))]).await?.remove(0) {
+                Reply::Shard(ShardReply::Listed(page)) => page,
+                other => return Err(error_of(other)),
+            };
+            list.after = page.keys.last().map(|last| last.key.clone());
+            let changes = page.keys.into_iter().filter(&is_discarded).map(|key| KeyChange { kind: ChangeKind::Delete, ..key }).collect();
+            self.send([step(shard, RestoreStep::Load { expected, block: expected.block, changes })]).await?;
+            if !page.has_more {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn apply(&self, steps: Vec<Request>, is_done: impl Fn(RestoreState) -> bool) -> Result<(), FeedError> {
+        let is_done = |reply: &Reply| matches!(reply, Reply::Shard(ShardReply::Restored(state)) if self.own(*state).is_some_and(&is_done));
+        let error = || FeedError::Invalid("another restore or a recovery has changed a shard: run the restore again".to_owned());
+        self.send(steps).await?.iter().all(is_done).then_some(()).ok_or_else(error)
+    }
+
+    async fn states(&self) -> Result<Vec<ShardState>, FeedError> {
+        let replies = self.send(self.node.shards().map(|shard| Request::ReadShard(shard.group(), Arc::new(ShardRead::State)))).await?;
+        replies
+            .into_iter()
+            .map(|reply| if let Reply::Shard(ShardReply::State(state)) = reply { Ok(*state) } else { Err(error_of(reply)) })
+            .collect()
+    }
+
+    /// Sends requests in parallel, and repeats those that fail.
+    async fn send(&self, requests: impl IntoIterator<Item = Request>) -> Result<Vec<Reply>, FeedError> {
+        let (node, mut replies) = (&self.node, Vec::new());
+        let deadline = node.now() + RETRY_TIME_MAX;
+        for (reply, request) in requests.into_iter().map(|request| (node.send(request.clone(), TIMEOUT), request)).collect::<Vec<_>>() {
+            let mut reply = reply.await;
+            while let Reply::Failed(Failure { reason, .. }) = reply {
+                if matches!(reason, FailureReason::DiskFull | FailureReason::ShuttingDown) || node.now() >= deadline {
+                    return Err(error_of(reply));
+                }
+                node.sleep_until(node.now() + RETRY_PAUSE).await;
+                reply = node.send(request.clone(), TIMEOUT).await;
+            }
+            replies.push(reply);
+        }
+        Ok(replies)
+    }
+}

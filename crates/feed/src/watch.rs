@@ -1,0 +1,122 @@
+//! The events of one watch. After each of them, [`Watch::id`] lets any node continue.
+
+use crate::bookmark::{Listed, Place};
+use crate::reader::{Item, Reader};
+use crate::{FeedError, Gateway};
+use flotilla_node::protocol::watch::{Filter, KeyChange};
+use flotilla_types::{Instant, ShardId};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A watch that resumes does not wait longer for its shards before it responds.
+const RESUME_TIME_MAX: Duration = Duration::from_millis(800);
+const UNAVAILABLE_AFTER: Duration = Duration::from_secs(2);
+/// The time between an event and `Progress`, if the id has changed, and if not.
+const PROGRESS_AFTER: Duration = Duration::from_millis(500);
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+pub struct Watch {
+    reader: Reader,
+    has_list: bool,
+    first: Option<WatchEvent>,
+    /// The time of the last event, and the sum of its positions.
+    sent: (Instant, u64),
+    unavailable: Vec<ShardId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WatchEvent {
+    /// The client must drop its keys. A list follows.
+    Reset,
+    Change(KeyChange),
+    /// The list is complete.
+    Synced,
+    Progress {
+        unavailable: Vec<ShardId>,
+    },
+}
+
+impl Watch {
+    /// Begins with the present keys, unless it can continue after `id`.
+    pub fn with_list(node: Rc<dyn Gateway>, filter: Filter, id: Option<&[u8]>) -> Watch {
+        let page_bytes = node.page_bytes();
+        let mut reader = Reader::new(node, filter, page_bytes);
+        let first =
+            if id.is_some_and(|id| reader.resume(id)) { WatchEvent::Progress { unavailable: Vec::new() } } else { WatchEvent::Reset };
+        Watch { reader, has_list: true, first: Some(first), sent: Default::default(), unavailable: Vec::new() }
+    }
+
+    /// Has the changes after `id`, or after this call.
+    ///
+    /// # Errors
+    /// If the id has expired. Without an id: if a shard does not answer.
+    pub async fn of_changes(node: Rc<dyn Gateway>, filter: Filter, id: Option<&[u8]>, timeout: Duration) -> Result<Watch, FeedError> {
+        let mut watch = Watch { has_list: false, ..Watch::with_list(node, filter, id) };
+        if watch.first.replace(WatchEvent::Progress { unavailable: Vec::new() }) == Some(WatchEvent::Reset) && id.is_some() {
+            return Err(FeedError::Expired);
+        }
+        let states = watch.reader.node.states(watch.reader.shards(), id.map_or(timeout, |_| RESUME_TIME_MAX)).await;
+        for (place, state) in watch.reader.places.iter_mut().zip(states) {
+            if id.is_none() {
+                (place.position, place.listed) = (state?.position, Listed::All);
+            } else if place.listed != Listed::None && state.is_ok_and(|state| !(state.oldest..=state.position).contains(&place.position)) {
+                return Err(FeedError::Expired);
+            }
+        }
+        Ok(watch)
+    }
+
+    pub fn id(&self) -> Vec<u8> {
+        self.reader.id()
+    }
+
+    pub fn places(&self) -> &[Place] {
+        &self.reader.places
+    }
+
+    /// Waits for the next event. It is safe to drop the future.
+    ///
+    /// # Errors
+    /// If a watch without a list has missed changes. It must not be used again.
+    pub async fn next(&mut self) -> Result<WatchEvent, FeedError> {
+        loop {
+            if let Some(event) = self.try_next()? {
+                return Ok(event);
+            }
+            let due = self.sent.0 + if self.sent.1 == self.sum() { SILENCE_MAX } else { PROGRESS_AFTER };
+            let unavailable = self.reader.failing_for(UNAVAILABLE_AFTER);
+            if due <= self.reader.node.now() || unavailable != self.unavailable {
+                self.unavailable.clone_from(&unavailable);
+                self.first = Some(WatchEvent::Progress { unavailable });
+            } else {
+                self.reader.fetch(true, due).await;
+            }
+        }
+    }
+
+    /// The next event, if it has arrived.
+    ///
+    /// # Errors
+    /// As for [`Watch::next`].
+    pub fn try_next(&mut self) -> Result<Option<WatchEvent>, FeedError> {
+        let event = match self.first.take() {
+            Some(event) => event,
+            None => match self.reader.take() {
+                None => return Ok(None),
+                Some(Item::Change(_, change)) => WatchEvent::Change(change),
+                Some(Item::Synced) => WatchEvent::Synced,
+                Some(Item::Expired(_)) if !self.has_list => return Err(FeedError::Expired),
+                Some(Item::Expired(_)) => {
+                    self.reader.start_over();
+                    WatchEvent::Reset
+                }
+            },
+        };
+        self.sent = (self.reader.node.now(), self.sum());
+        Ok(Some(event))
+    }
+
+    fn sum(&self) -> u64 {
+        self.places().iter().fold(0, |sum, place| sum.wrapping_add(place.position.0))
+    }
+}
