@@ -79,6 +79,8 @@ error_codes! {
     BodyCutShort = "body_cut_short", 400, exit 1, Retry, "Incomplete body";
     /// The node accepts only encrypted connections.
     TlsRequired = "tls_required", 400, exit 2, Fix, "HTTPS required";
+    /// A backup is damaged or incomplete, or does not fit this cluster.
+    BadBackup = "bad_backup", 400, exit 1, Fix, "Invalid backup";
     /// The request needs credentials, or has invalid ones.
     Unauthorized = "unauthorized", 401, exit 1, Fix, "Credentials required";
     /// The user may not do this.
@@ -104,6 +106,10 @@ error_codes! {
     NotAnInteger = "not_an_integer", 409, exit 1, Fix, "Not an integer";
     /// The sum does not fit into a signed 64-bit integer.
     IncrementOverflow = "increment_overflow", 409, exit 1, Fix, "Increment would overflow";
+    /// A restore needs a cluster without keys.
+    NotEmpty = "not_empty", 409, exit 1, Fix, "Cluster not empty";
+    /// The changes after the id of a watch are no longer known.
+    Compacted = "compacted", 410, exit 1, Fix, "Id too old";
     /// The version of the key does not meet the condition.
     ConditionFailed = "condition_failed", 412, exit 1, Fix, "Condition failed";
     /// The value or body is larger than the limit.
@@ -127,6 +133,7 @@ error_codes! {
     IdempotencyTableFull = "idempotency_table_full", 503, exit 1, Retry, "Too many Idempotency-Keys";
     /// A transaction did not release the key in time.
     Locked = "locked", 503, exit 1, Retry, "Key locked";
+    Restoring = "restoring", 503, exit 1, Retry, "Refused because of a restore";
     /// The shard has no reachable leader, or no quorum.
     NoQuorum = "no_quorum", 503, exit 1, Retry, "No quorum";
     /// The node does not know the leaders of its shards yet.

@@ -11,6 +11,7 @@ use crate::start_progress::StartProgress;
 use crate::tls;
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem, Token};
+use flotilla_feed::Gateway;
 use flotilla_node::Location;
 use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
@@ -18,6 +19,7 @@ use flotilla_node::status::Figures;
 use flotilla_types::{Key, NodeId, Timestamp};
 use std::cell::OnceCell;
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 const STARTING: &str = "the node is starting";
@@ -56,6 +58,14 @@ impl Backend for NodeBackend {
 
     fn request(&self, request: Request, permit: Permit, timeout: Duration) -> impl Future<Output = Reply> {
         self.node().request(request, Some(permit), timeout)
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.node.get().is_some_and(|node| node.0.unread.is_crowded())
+    }
+
+    fn gateway(&self) -> Option<Rc<dyn Gateway>> {
+        Some(Rc::new(self.node.get()?.clone()))
     }
 
     fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {

@@ -152,6 +152,9 @@ pub struct Settings {
     /// Bytes per second that the scrub reads to compare replicas; 0 turns it off [default: 8MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_SCRUB_BYTES_PER_SECOND", help_heading = LIMITS)]
     pub scrub_bytes_per_second: Option<ByteSize>,
+    /// Memory for recent changes. Watches and backups that fall further behind must list their keys again [default: 128MiB].
+    #[arg(long, value_name = "SIZE", env = "FLOTILLA_WATCH_HISTORY_BYTES", help_heading = LIMITS)]
+    pub watch_history_bytes: Option<ByteSize>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
@@ -220,6 +223,7 @@ pub struct Limits {
     pub store_cache_bytes: ByteSize,
     /// 0 turns scrubs off.
     pub scrub_bytes_per_second: ByteSize,
+    pub watch_history_bytes: ByteSize,
 }
 
 /// Why settings cannot be used, in one line.
@@ -349,6 +353,7 @@ impl Settings {
                 link_bytes_max: size("--link-bytes-max", self.link_bytes_max, 64 << 20, 1 << 20, u64::MAX)?,
                 store_cache_bytes: size("--store-cache-bytes", self.store_cache_bytes, 128 << 20, 1 << 20, u64::MAX)?,
                 scrub_bytes_per_second: size("--scrub-bytes-per-second", self.scrub_bytes_per_second, 8 << 20, 0, SCRUB_BYTES_CEILING)?,
+                watch_history_bytes: size("--watch-history-bytes", self.watch_history_bytes, 128 << 20, 1 << 20, u64::MAX)?,
             },
         })
     }

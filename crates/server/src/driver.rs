@@ -7,7 +7,6 @@ use crate::disk_space::DiskSpace;
 use crate::handle::{NodeHandle, Shared};
 use crate::mailbox::Report;
 use crate::threads::{LogThread, Readers, StoreThread};
-use crate::unread_replies::UnreadReplies;
 use flotilla_node::effect::{Effects, Notice, NoticeLevel, ReplyTo};
 use flotilla_node::event::Event;
 use flotilla_node::protocol::message::PeerMessage;
@@ -32,22 +31,14 @@ pub(crate) struct Driver<S> {
     store: StoreThread,
     readers: Readers<S>,
     disk_space: DiskSpace,
-    unread: UnreadReplies,
     /// Empty between turns. Only the memory is reused.
     reports: Vec<Report>,
     events: VecDeque<Event>,
 }
 
 impl<S: StateStore> Driver<S> {
-    pub(crate) fn new(
-        handle: &NodeHandle,
-        log: LogThread,
-        store: StoreThread,
-        readers: Readers<S>,
-        disk_space: DiskSpace,
-        unread: UnreadReplies,
-    ) -> Driver<S> {
-        Driver { shared: Rc::clone(&handle.0), log, store, readers, disk_space, unread, reports: Vec::new(), events: VecDeque::new() }
+    pub(crate) fn new(handle: &NodeHandle, log: LogThread, store: StoreThread, readers: Readers<S>, disk_space: DiskSpace) -> Driver<S> {
+        Driver { shared: Rc::clone(&handle.0), log, store, readers, disk_space, reports: Vec::new(), events: VecDeque::new() }
     }
 
     /// Runs until [`Shared::stop`], or until the process must end for the returned reason.
@@ -153,7 +144,7 @@ impl<S: StateStore> Driver<S> {
             let mut tickets = self.shared.tickets.borrow_mut();
             for (ticket, reply) in replies {
                 // Values that another node has read count here, because the client is connected to this node.
-                tickets.reply(ticket, self.unread.add_reply(reply));
+                tickets.reply(ticket, self.shared.unread.add_reply(reply));
             }
         }
         for read in reads {

@@ -8,9 +8,12 @@ use crate::peer::Links;
 use crate::threads::{LogNumbers, StoreNumbers};
 use crate::tickets::Tickets;
 use crate::tls::Certificate;
+use crate::unread_replies::UnreadReplies;
+use flotilla_feed::{Gateway, Pending};
 use flotilla_node::Node;
 use flotilla_node::event::{Event, Ticket};
 use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_types::{ClusterId, GroupId, Instant, NodeId, Timestamp};
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::Pin;
@@ -33,6 +36,7 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     pub(crate) admission: Rc<Admission>,
     pub(crate) links: Links,
+    pub(crate) unread: UnreadReplies,
     pub(crate) stats: Cell<DriverStats>,
     pub(crate) log: Arc<LogNumbers>,
     pub(crate) store: Arc<StoreNumbers>,
@@ -86,6 +90,37 @@ impl NodeHandle {
 
     pub fn clock(&self) -> Clock {
         self.0.clock
+    }
+}
+
+/// Its requests need no permit: they may wait for long, and a connection has few of them.
+impl Gateway for NodeHandle {
+    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
+        Box::pin(self.request(request, None, timeout))
+    }
+
+    fn sleep_until(&self, instant: Instant) -> Pending<()> {
+        Box::pin(tokio::time::sleep_until(self.0.clock.deadline(instant)))
+    }
+
+    fn now(&self) -> Instant {
+        self.0.clock.instant()
+    }
+
+    fn time(&self) -> Timestamp {
+        self.with_node(|node| node.time())
+    }
+
+    fn route_of(&self, group: GroupId) -> Option<NodeId> {
+        self.with_node(|node| node.route_of(group))
+    }
+
+    fn cluster(&self) -> ClusterId {
+        self.with_node(|node| node.control().cluster)
+    }
+
+    fn shards_total(&self) -> u32 {
+        self.with_node(|node| node.control().shards_total)
     }
 }
 

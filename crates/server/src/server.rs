@@ -224,6 +224,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         clock,
         admission,
         links: links.clone(),
+        unread,
         stats: Cell::new(DriverStats::default()),
         log: log.numbers(),
         store: store.numbers(),
@@ -233,7 +234,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         store_cache_bytes_max: config.limits.store_cache_bytes.0,
         unapplied_bytes_max: config.limits.unapplied_bytes_max.0,
     }));
-    let driver = Driver::new(&handle, log, store, readers, DiskSpace::of(data_dir.path()), unread);
+    let driver = Driver::new(&handle, log, store, readers, DiskSpace::of(data_dir.path()));
 
     tasks.spawn_local(peer::listen(links.clone(), peer_listener));
     backend.set_started(handle.clone());
@@ -389,6 +390,7 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
         replace_after: config.replace_after,
         unapplied_bytes_max: usize_of(limits.unapplied_bytes_max.0),
         scrub_bytes_per_second: limits.scrub_bytes_per_second.0,
+        watch_history_bytes: usize_of(limits.watch_history_bytes.0),
         ..NodeConfig::default()
     }
 }

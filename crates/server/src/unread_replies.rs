@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::transaction::ShardReply;
-use flotilla_types::OperationResult;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -41,6 +40,16 @@ impl UnreadReplies {
         (before == 0 || before + counted.bytes.len() <= self.bytes_max).then(|| Bytes::from_owner(counted))
     }
 
+    /// For events, which leave half of the space to other replies.
+    pub(crate) fn has_space(&self, bytes: usize) -> bool {
+        self.fits(bytes, self.bytes_max / 2)
+    }
+
+    fn fits(&self, bytes: usize, limit: usize) -> bool {
+        let used = self.bytes.load(Ordering::Relaxed);
+        bytes <= SMALL_BYTES_MAX || used == 0 || used + bytes <= limit
+    }
+
     /// Whether a quarter of the space is used. Transactions that write must then not read: their replies cannot be refused later.
     pub(crate) fn is_crowded(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > self.bytes_max / 4
@@ -57,14 +66,19 @@ impl UnreadReplies {
                 failed @ Reply::Failed(_) => failed,
                 reply => Reply::Stale { lag_ms, reply: Box::new(reply) },
             },
-            Reply::Shard(ShardReply::Read { stamp, vote: Some(mut vote) }) => {
-                for result in vote.then.iter_mut().chain(&mut vote.otherwise) {
-                    if let OperationResult::Value { value, .. } = result {
-                        let Some(counted) = self.add(std::mem::take(value)) else { return Reply::Failed(too_many_unread()) };
-                        *value = counted;
-                    }
+            Reply::Shard(mut reply) => {
+                // Watches repeat their requests, so they leave half of the space to others.
+                let share = if matches!(reply, ShardReply::Read { .. }) { self.bytes_max } else { self.bytes_max / 2 };
+                let mut values = reply.read_values();
+                values.retain(|value| value.len() > SMALL_BYTES_MAX);
+                if !self.fits(values.iter().map(|value| value.len()).sum(), share) {
+                    return Reply::Failed(too_many_unread());
                 }
-                Reply::Shard(ShardReply::Read { stamp, vote: Some(vote) })
+                for value in values {
+                    self.bytes.fetch_add(value.len(), Ordering::Relaxed);
+                    *value = Bytes::from_owner(Counted { bytes: std::mem::take(value), count: Arc::clone(&self.bytes) });
+                }
+                Reply::Shard(reply)
             }
             other => other,
         }
@@ -90,10 +104,24 @@ impl Drop for Counted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_types::Version;
+    use flotilla_node::protocol::watch::{ChangeKind, KeyChange, ListPage, Position};
+    use flotilla_types::{Key, Version};
 
     fn value(length: usize) -> Reply {
         Reply::Value { version: Version(1), value: vec![7; length].into(), expires_at: None }
+    }
+
+    #[test]
+    fn page_counts_as_a_whole_and_leaves_space_for_gets() {
+        let (key, bytes) = (Key::new("k").expect("a key"), vec![0; 30_000].into());
+        let change = KeyChange { kind: ChangeKind::Create, key, version: Version(1), deadline: None, value: bytes };
+        let page = |count| {
+            Reply::Shard(ShardReply::Listed(ListPage { keys: vec![change.clone(); count], position: Position(0), has_more: false }))
+        };
+        let unread = UnreadReplies::new(100_000);
+        assert_eq!(unread.add_reply(page(4)), page(4));
+        let replies = [page(1), page(1), value(60_000)].map(|reply| unread.add_reply(reply));
+        assert_eq!(replies, [page(1), Reply::Failed(too_many_unread()), value(60_000)]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! All integration tests of this crate, in one program: linking each file separately takes much longer.
 
 mod docs;
+mod feeds;
 mod http;
 mod redis;
 mod secure;

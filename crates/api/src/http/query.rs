@@ -67,6 +67,12 @@ impl Query {
         self.value("ttl").map(|value| duration("ttl", value, TTL_MAX, "3650d")).transpose()
     }
 
+    /// # Errors
+    /// If it is not a duration from 1 ms to 10 minutes.
+    pub fn wait(&self) -> Result<Option<Duration>, Problem> {
+        self.value("wait").map(|value| duration("wait", value, Duration::from_secs(600), "10m")).transpose()
+    }
+
     /// The amount of an increment. The default is 1.
     ///
     /// # Errors

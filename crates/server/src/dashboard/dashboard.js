@@ -744,8 +744,9 @@ async function listPage(cursors) {
   }
 }
 
+const bytesOf = (item, name) => (item[name] === undefined ? bytesOfBase64(item[`${name}_b64`]) : encoder.encode(item[name]));
+
 function showItems(items) {
-  const bytesOf = (item, name) => (item[name] === undefined ? bytesOfBase64(item[`${name}_b64`]) : encoder.encode(item[name]));
   scan.keys = items.map((item) => bytesOf(item, "key"));
   byId("item-rows").replaceChildren(...items.map((item, at) => itemRow(at, scan.keys[at], bytesOf(item, "value"), item.version)));
   byId("items").hidden = items.length === 0;
@@ -773,6 +774,59 @@ function listenToScans() {
   byId("page-back").addEventListener("click", () => listPage(scan.cursors.slice(0, -1)));
 }
 
+// ---------------------------------------------------------------- live changes
+
+/** Follows a prefix until the signal aborts. `EventSource` cannot send the token. */
+async function watch(prefix, signal) {
+  const token = sessionStorage.getItem(TOKEN);
+  const headers = token === null ? {} : { authorization: `Bearer ${token}` };
+  let [from, note] = ["", "watching, newest first"];
+  while (!signal.aborted) {
+    try {
+      const response = await fetch(`v1/watch?${new URLSearchParams({ prefix, from })}`, { headers, signal });
+      if (response.status === 410) [from, note] = ["", "watching, but some changes were missed"];
+      if (!response.ok) throw new Error((await response.json()).detail);
+      byId("watch-result").textContent = note;
+      const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+      for (let rest = "", part; !(part = await reader.read()).done; ) {
+        const texts = (rest + part.value).split("\n\n");
+        rest = texts.pop();
+        const events = texts.slice(-ITEMS_PER_PAGE).map((text) => Object.fromEntries(text.split("\n").map((line) => line.split(/: (.*)/s))));
+        from = events.at(-1)?.id ?? from;
+        events.filter(({ event }) => event && event !== "progress").forEach(showChange);
+      }
+    } catch (failure) {
+      if (!signal.aborted) byId("watch-result").textContent = `${failure.message}; retrying`;
+    }
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  }
+}
+
+function showChange({ event, data }) {
+  const [item, rows] = [JSON.parse(data), byId("change-rows")];
+  const value = event === "put" ? formatValue(bytesOf(item, "value"), 80) : "";
+  const cells = [new Date().toLocaleTimeString(), event, formatValue(bytesOf(item, "key")), value];
+  rows.prepend(make("tr", null, ...cells.map((cell) => make("td", null, cell))));
+  rows.children[ITEMS_PER_PAGE]?.remove();
+  byId("changes").hidden = false;
+}
+
+function listenToWatches() {
+  let running = null;
+  byId("watch-form").addEventListener("submit", (event) => {
+    event.preventDefault();
+    running?.abort();
+    running = running ? null : new AbortController();
+    byId("watch").textContent = running ? "Stop" : "Watch";
+    byId("watch-result").textContent = running ? "connecting …" : "stopped";
+    if (!running) return;
+    byId("change-rows").replaceChildren();
+    watch(byId("watch-prefix").value, running.signal);
+  });
+}
+
+// ---------------------------------------------------------------- login
+
 function listenToLogin() {
   byId("login-form").addEventListener("submit", (event) => {
     event.preventDefault();
@@ -793,4 +847,5 @@ listenToLogin();
 listenToShards();
 listenToKeys();
 listenToScans();
+listenToWatches();
 repeat(pollCluster);

@@ -7,6 +7,7 @@ use super::HttpServer;
 use super::backend::Backend;
 use super::connections::ConnectionState;
 use super::route::Route;
+use super::routes::parse_filter;
 use crate::metrics::increment;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -57,6 +58,10 @@ impl KnownCredentials {
 impl Caller {
     pub(super) fn with_all_rights() -> Caller {
         Caller { rights: Rights::ADMIN, user: None, kind: CallerKind::Client }
+    }
+
+    pub(super) fn is_still_admin<B: Backend>(&self, backend: &B) -> bool {
+        self.user.as_ref().is_none_or(|(_, token)| backend.user_of(*token).is_some_and(|(_, rights)| rights.is_admin))
     }
 
     /// Whether the user still exists and may read the range. Long responses check this again.
@@ -143,7 +148,7 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
     // Each new route needs a decision, so there is no default.
     match route {
         Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_) => Ok(()),
-        Route::NotBuilt | Route::WrongMethod(_) | Route::Unknown => Ok(()),
+        Route::WrongMethod(_) | Route::Unknown => Ok(()),
         Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics => require(&|_| true),
         Route::Batch | Route::Transaction => require(&|rights| *rights != Rights::default()),
         Route::KvGet(key) => {
@@ -164,6 +169,11 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
             let range = ScanParameters::parse(query, u32::MAX)?.range;
             require(&|rights| rights.allows_range(KeyAccess::Read, &range))
         }
+        Route::Watch => {
+            let range = parse_filter(query)?.range();
+            require(&|rights| rights.allows_range(KeyAccess::Read, &range))
+        }
+        Route::Backup | Route::Restore => require(&|_| false),
         Route::DeleteRange => {
             let range = parse_range(query)?.unwrap_or_default();
             require(&|rights| rights.allows_range(KeyAccess::Write, &range))

@@ -6,6 +6,7 @@ use crate::admission::Permit;
 use crate::metrics::Exposition;
 use bytes::Bytes;
 use flotilla_api::{Problem, Token};
+use flotilla_feed::Gateway;
 use flotilla_node::Location;
 use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
@@ -13,6 +14,7 @@ use flotilla_node::status::Figures;
 use flotilla_types::{Key, NodeId};
 use std::future::Future;
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 pub trait Backend: 'static {
@@ -25,6 +27,16 @@ pub trait Backend: 'static {
     /// Executes a request. A reply always arrives within `timeout`, so the server needs no timer. Dropping the future does not
     /// cancel the request, which keeps its permit.
     fn request(&self, request: Request, permit: Permit, timeout: Duration) -> impl Future<Output = Reply>;
+
+    /// Whether memory for replies that no task has taken is short.
+    fn is_crowded(&self) -> bool {
+        false
+    }
+
+    /// For watches, backups and restores.
+    fn gateway(&self) -> Option<Rc<dyn Gateway>> {
+        None
+    }
 
     /// The name and the rights of the user with this token; `None` if no user has it.
     fn user_of(&self, _token: TokenHash) -> Option<(String, Rights)> {

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 /// A server that shuts down waits this long for the first request of a new connection. Clients retry only on reused connections.
 const FIRST_REQUEST_MS: u64 = 1_000;
+const CROWDED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Connections {
@@ -70,6 +71,9 @@ pub(super) struct ConnectionState {
     pub(super) response_lengths: RefCell<VecDeque<u64>>,
     /// The response was sent before the whole request was read.
     pub(super) unread: Cell<bool>,
+    /// A watch can resume, so it is closed early if its client does not read.
+    pub(super) is_watch: Cell<bool>,
+    pub(super) awaits_reader: Cell<bool>,
     pub(super) credentials: RefCell<Option<KnownCredentials>>,
     /// The hash of the public key in the client's certificate.
     pub(super) client_key: Cell<Option<TokenHash>>,
@@ -107,6 +111,8 @@ impl Connections {
             progress_ms: Cell::new(self.now_ms.get()),
             response_lengths: RefCell::default(),
             unread: Cell::new(false),
+            is_watch: Cell::new(false),
+            awaits_reader: Cell::new(false),
             credentials: RefCell::new(None),
             client_key: Cell::new(None),
             audit_detail: Cell::new(None),
@@ -138,17 +144,21 @@ impl Connections {
     }
 
     /// Advances the clock and finds stalled connections.
-    pub(super) fn sweep(&self, now_ms: u64, options: &HttpOptions) {
+    pub(super) fn sweep(&self, now_ms: u64, is_crowded: bool, options: &HttpOptions) {
         self.now_ms.set(now_ms);
         if self.draining.get() {
             self.drain();
         }
+        let unread_time_max = if is_crowded || self.draining.get() { CROWDED_UNREAD_TIME_MAX } else { options.body_timeout };
         let past = |since_ms: u64, timeout: Duration| u128::from(now_ms.saturating_sub(since_ms)) > timeout.as_millis();
         for connection in self.open.borrow().values() {
             let progress_ms = connection.progress_ms.get();
             let verdict = match connection.phase.get() {
                 Phase::Head if connection.head_began_ms.get().is_some_and(|began| past(began, options.head_timeout)) => {
                     Verdict::HeadStalled
+                }
+                Phase::Head if connection.is_watch.get() && connection.awaits_reader.get() && past(progress_ms, unread_time_max) => {
+                    Verdict::Close
                 }
                 Phase::Head if past(progress_ms, options.idle_timeout) => Verdict::Close,
                 Phase::Body if past(progress_ms, options.body_timeout) => Verdict::BodyStalled,

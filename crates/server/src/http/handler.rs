@@ -3,16 +3,18 @@
 use super::HttpServer;
 use super::backend::Backend;
 use super::connections::{ConnectionState, Phase};
-use super::request::{HttpRequest, is_write};
+use super::request::{HttpRequest, is_write, may_start_later};
 use super::request_body::RequestBody;
 use super::response::Response;
 use super::response_body::ResponseBody;
-use super::route::Route;
+use super::route::{Route, RouteKind};
 use super::routes;
 use crate::audit::AuditLine;
 use crate::metrics::add;
+use flotilla_api::{ErrorCode, Problem};
 use flotilla_types::Outcome;
 use http_body_util::Either;
+use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use std::rc::Rc;
@@ -51,9 +53,15 @@ pub(super) async fn respond<B: Backend>(
     connection.phase.set(Phase::Node);
     let route = Route::of(&parts.method, path);
     let request = HttpRequest::new(server, connection, parts, route, began);
+    // The time of a blocking get says nothing about the speed of reads.
+    let waits = request.as_ref().is_ok_and(|request| request.query.value("wait").is_some());
     let is_allowed = request.is_ok();
     let result = match request {
         Ok(request) => routes::respond(route, &request, body).await,
+        // `EventSource` reconnects after an empty stream, but never after an error.
+        Err(Problem { code: ErrorCode::NotReady, .. }) if route == Route::Watch && may_start_later(parts) => {
+            Ok(Response::new(StatusCode::OK, "text/event-stream", ": the node is starting\n\n"))
+        }
         Err(problem) => Err(problem),
     };
     let mut response = result.unwrap_or_else(|problem| Response::problem(&problem));
@@ -89,7 +97,12 @@ pub(super) async fn respond<B: Backend>(
         };
         if is_allowed && route.is_administrative() { audit.add(line) } else { audit.add_refusal(line) }
     }
-    server.metrics.record(route.kind(), response.status, response.outcome == Some(Outcome::Unknown), began.elapsed());
+    server.metrics.record(
+        if waits { RouteKind::Watch } else { route.kind() },
+        response.status,
+        response.outcome == Some(Outcome::Unknown),
+        began.elapsed(),
+    );
     // A stream counts its own bytes, and ends its connection.
     add(&server.metrics.body_bytes_out, response.sent_length(&parts.method).unwrap_or(0));
     connection.progress_ms.set(server.connections.now_ms.get());

@@ -44,9 +44,10 @@ use metrics::HttpMetrics;
 use recent_stats::RecentStats;
 use response::raw_problem;
 use std::cell::RefCell;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::{Duration, SystemTime};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
@@ -116,7 +117,7 @@ pub async fn serve<B: Backend>(
         tokio::select! {
             _ = sweeps.tick() => {
                 let now_ms = began.elapsed().as_millis() as u64;
-                server.connections.sweep(now_ms, &server.options);
+                server.connections.sweep(now_ms, server.unread.is_crowded() || server.backend.is_crowded(), &server.options);
                 server.date.replace(current_date());
                 if let Some(audit) = &server.options.audit {
                     audit.sweep(server.clock.now().wall.0);
@@ -159,6 +160,21 @@ pub async fn serve<B: Backend>(
 }
 
 impl<B: Backend> HttpServer<B> {
+    /// Runs long work until the deadline, or until the server shuts down, which wakes all connections.
+    async fn until<T>(&self, deadline: Option<std::time::Instant>, work: impl Future<Output = T>) -> Result<T, Problem> {
+        let (mut work, mut timer) = (pin!(work), deadline.map(|at| Box::pin(tokio::time::sleep_until(at.into()))));
+        poll_fn(|cx| {
+            if self.connections.draining.get() {
+                Poll::Ready(Err(Problem::new(ErrorCode::ShuttingDown, "this node is shutting down: try another one")))
+            } else if timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+                Poll::Ready(Err(Problem::new(ErrorCode::Timeout, "the time of ?timeout= has run out")))
+            } else {
+                work.as_mut().poll(cx).map(Ok)
+            }
+        })
+        .await
+    }
+
     /// Executes a request without a body, or a part of a request.
     async fn request(&self, request: Request, timeout: Duration) -> Reply {
         match self.admission.admit() {

@@ -11,9 +11,12 @@ use super::route::{Route, RouteKind};
 use super::routes::not_built;
 use crate::admission::Permit;
 use crate::metrics::add;
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use flotilla_api::http::{Query, parse_if_match, parse_if_none_match};
 use flotilla_api::{ErrorCode, Problem};
+use flotilla_feed::Gateway;
 use flotilla_node::protocol::access::TokenHash;
 use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{Condition, RequestId};
@@ -25,6 +28,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
@@ -35,7 +39,7 @@ pub(super) struct HttpRequest<'a, B> {
     pub(super) timeout: Duration,
     /// `None`: only public routes are allowed.
     pub(super) caller: Option<Rc<Caller>>,
-    connection: &'a ConnectionState,
+    pub(super) connection: &'a ConnectionState,
     parts: &'a Parts,
     began: Instant,
     /// The permit from the body, until the request is submitted.
@@ -45,6 +49,13 @@ pub(super) struct HttpRequest<'a, B> {
 /// Whether the method may change data. Errors of such requests need an outcome.
 pub(super) fn is_write(method: &Method) -> bool {
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE | Method::CONNECT)
+}
+
+/// Whether a watch misses nothing if it begins with its next request.
+pub(super) fn may_start_later(parts: &Parts) -> bool {
+    let query = Query::parse(parts.uri.query(), Route::Watch.parameters().unwrap_or_default()).unwrap_or_default();
+    let mut ids = parts.headers.get(LAST_EVENT_ID).map(HeaderValue::as_bytes).into_iter().chain(query.value("from"));
+    matches!(query.switch("initial"), Ok(Some(true))) || ids.any(|id| !id.is_empty())
 }
 
 impl<'a, B: Backend> HttpRequest<'a, B> {
@@ -112,6 +123,21 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         self.permit.set(permit);
         add(&self.server.metrics.body_bytes_in, bytes.len() as u64);
         Ok(bytes)
+    }
+
+    pub(super) fn gateway(&self) -> Result<Rc<dyn Gateway>, Problem> {
+        self.server.backend.gateway().ok_or_else(|| Problem::new(ErrorCode::NotReady, "the node has not started yet"))
+    }
+
+    /// The end of a request that has no default timeout.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.query.value("timeout").map(|_| self.began + self.timeout)
+    }
+
+    /// The id after which a stream continues. One that is not base64 becomes empty, which is invalid too.
+    pub(super) fn resume_id(&self) -> Option<Vec<u8>> {
+        let id = self.header(LAST_EVENT_ID).chain(self.query.value("from")).find(|id| !id.is_empty())?;
+        Some(BASE64_URL_SAFE_NO_PAD.decode(id).unwrap_or_default())
     }
 
     /// The remaining part of the timeout.

@@ -85,6 +85,16 @@ impl RequestBody {
         Ok((received.into_bytes(), permit))
     }
 
+    /// The next piece of a body of any length. The time between two calls does not count as a stall of the client.
+    pub(super) async fn read_piece(&mut self, connection: &ConnectionState, now_ms: u64) -> Result<Option<Bytes>, Problem> {
+        connection.progress_ms.set(now_ms);
+        connection.phase.set(Phase::Body);
+        let piece = self.next(connection).await;
+        connection.phase.set(Phase::Node);
+        self.is_read = matches!(piece, Ok(None));
+        piece
+    }
+
     /// The next piece; `None` at the end.
     async fn next(&mut self, connection: &ConnectionState) -> Result<Option<Bytes>, Problem> {
         loop {

@@ -52,6 +52,12 @@ impl Response {
         }
     }
 
+    pub(super) fn stream(content_type: &'static str, first: StepFuture) -> Response {
+        // Proxies must not buffer it.
+        let headers = &[("cache-control", "no-store"), ("x-accel-buffering", "no")];
+        Response { content_type: Some(content_type), stream: Some(first), headers, close: true, ..Response::empty(StatusCode::OK) }
+    }
+
     pub(super) fn json(status: StatusCode, body: impl Into<Bytes>) -> Response {
         Response::new(status, "application/json", body)
     }
@@ -171,6 +177,7 @@ pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
         FailureReason::Damaged => ErrorCode::Damaged,
         FailureReason::ShuttingDown => ErrorCode::ShuttingDown,
         FailureReason::Forbidden => ErrorCode::Forbidden,
+        FailureReason::Restoring => ErrorCode::Restoring,
         FailureReason::Locked => ErrorCode::Locked,
         FailureReason::TooLarge => ErrorCode::TooLarge,
     };

@@ -30,6 +30,8 @@ pub(super) struct Step {
 /// What follows a part.
 pub(super) enum Next {
     Step(StepFuture),
+    /// The step runs when the socket has taken all earlier parts.
+    Flush(StepFuture),
     End,
     /// The stream ends without its final chunk, so that the client cannot take it for complete.
     Abort,
@@ -70,14 +72,18 @@ impl Body for ResponseBody {
             ResponseBody::Stream(stream) => stream,
         };
         loop {
+            stream.connection.awaits_reader.set(false);
             let step = match &mut stream.next {
-                Next::Step(step) => std::task::ready!(step.as_mut().poll(cx)),
+                Next::Flush(_) if stream.connection.poll_flushed().is_pending() => return Poll::Pending,
+                Next::Step(step) | Next::Flush(step) => std::task::ready!(step.as_mut().poll(cx)),
                 Next::End => return Poll::Ready(None),
                 // The earlier parts must reach the socket first: on an error, hyper drops its buffer.
                 Next::Abort => return stream.connection.poll_flushed().map(|()| Some(Err(Aborted))),
             };
             stream.next = step.next;
             if !step.bytes.is_empty() {
+                // hyper polls again as soon as its buffer has space.
+                stream.connection.awaits_reader.set(true);
                 return Poll::Ready(Some(Ok(Frame::data(step.bytes))));
             }
         }

@@ -23,6 +23,12 @@ pub(super) enum Route<'a> {
     Batch,
     /// `POST /v1/txn`
     Transaction,
+    /// `GET /v1/watch`
+    Watch,
+    /// `GET /v1/backup`
+    Backup,
+    /// `POST /v1/restore`
+    Restore,
     /// `GET /v1/cluster`
     Cluster,
     /// `POST /v1/cluster/nodes`
@@ -69,8 +75,7 @@ pub(super) enum Route<'a> {
     OpenApi,
     /// `GET /` and the files that the page loads.
     Dashboard(DashboardFile),
-    /// Planned, but not built yet.
-    NotBuilt,
+
     /// With the allowed methods.
     WrongMethod(&'static str),
     Unknown,
@@ -89,6 +94,7 @@ pub(super) enum RouteKind {
     DeleteRange,
     Batch,
     Transaction,
+    Watch,
     Cluster,
     Admin,
     Probe,
@@ -96,7 +102,7 @@ pub(super) enum RouteKind {
 }
 
 impl RouteKind {
-    pub(super) const ALL: [RouteKind; 12] = [
+    pub(super) const ALL: [RouteKind; 13] = [
         RouteKind::KvGet,
         RouteKind::KvPut,
         RouteKind::KvDelete,
@@ -105,6 +111,7 @@ impl RouteKind {
         RouteKind::KvIncrement,
         RouteKind::Batch,
         RouteKind::Transaction,
+        RouteKind::Watch,
         RouteKind::Cluster,
         RouteKind::Admin,
         RouteKind::Probe,
@@ -121,6 +128,7 @@ impl RouteKind {
             RouteKind::DeleteRange => "delete_range",
             RouteKind::Batch => "batch",
             RouteKind::Transaction => "txn",
+            RouteKind::Watch => "watch",
             RouteKind::Cluster => "cluster",
             RouteKind::Admin => "admin",
             RouteKind::Probe => "probe",
@@ -172,8 +180,9 @@ impl<'a> Route<'a> {
             "/v1/users" => (Route::UserCreate, method == Method::POST, "GET, HEAD, POST"),
             "/v1/batch" => (Route::Batch, method == Method::POST, "POST"),
             "/v1/txn" => (Route::Transaction, method == Method::POST, "POST"),
-            "/v1/restore" => (Route::NotBuilt, method == Method::POST, "POST"),
-            "/v1/watch" | "/v1/backup" => (Route::NotBuilt, read, "GET, HEAD"),
+            "/v1/restore" => (Route::Restore, method == Method::POST, "POST"),
+            "/v1/watch" => (Route::Watch, read, "GET, HEAD"),
+            "/v1/backup" => (Route::Backup, read, "GET, HEAD"),
             _ => {
                 if let Some(name) = path.strip_prefix("/v1/cluster/nodes/") {
                     match name.split_once('/') {
@@ -203,7 +212,7 @@ impl<'a> Route<'a> {
     /// Whether everyone may use the route, whatever credentials they send.
     pub(super) fn is_public(self) -> bool {
         matches!(self, Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_))
-            || matches!(self, Route::NotBuilt | Route::WrongMethod(_) | Route::Unknown)
+            || matches!(self, Route::WrongMethod(_) | Route::Unknown)
     }
 
     /// Whether the request changes the cluster.
@@ -221,19 +230,24 @@ impl<'a> Route<'a> {
             Route::DeleteRange => RouteKind::DeleteRange,
             Route::Batch => RouteKind::Batch,
             Route::Transaction => RouteKind::Transaction,
+            Route::Watch => RouteKind::Watch,
+            Route::Backup | Route::Restore => RouteKind::Admin,
             Route::Cluster | Route::Join | Route::Locate(_) | Route::Stats => RouteKind::Cluster,
             Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => RouteKind::Admin,
             Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => RouteKind::Admin,
             Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => RouteKind::Admin,
             Route::Livez | Route::Readyz | Route::Metrics | Route::Authority | Route::OpenApi | Route::Dashboard(_) => RouteKind::Probe,
-            Route::NotBuilt | Route::WrongMethod(_) | Route::Unknown => RouteKind::Other,
+            Route::WrongMethod(_) | Route::Unknown => RouteKind::Other,
         }
     }
 
     /// The allowed query parameters; `None` if they are not checked.
     pub(super) fn parameters(self) -> Option<&'static [&'static str]> {
         match self {
-            Route::KvGet(_) => Some(&["timeout", "consistency"]),
+            Route::KvGet(_) => Some(&["timeout", "consistency", "wait"]),
+            Route::Watch => Some(&["timeout", "key", "prefix", "initial", "keys_only", "from"]),
+            Route::Backup => Some(&["timeout", "bytes_per_second", "from"]),
+            Route::Restore => Some(&["timeout"]),
             Route::KvPut(_) => Some(&["timeout", "ttl"]),
             Route::KvIncrement(_) => Some(&["timeout", "by"]),
             Route::Scan => Some(SCAN_PARAMETERS),
@@ -252,7 +266,7 @@ impl<'a> Route<'a> {
             Route::KvDelete(_) | Route::Join | Route::Locate(_) | Route::Stats => Some(&["timeout"]),
             Route::JoinTokens | Route::Users | Route::UserCreate | Route::UserDelete(_) => Some(&["timeout"]),
             Route::Livez | Route::Readyz | Route::Metrics | Route::Authority | Route::OpenApi | Route::Dashboard(_) => Some(&[]),
-            Route::NotBuilt | Route::WrongMethod(_) | Route::Unknown => None,
+            Route::WrongMethod(_) | Route::Unknown => None,
         }
     }
 }
@@ -286,9 +300,6 @@ mod tests {
         assert_eq!((route("GET", "/v1/users"), route("POST", "/v1/users")), (Route::Users, Route::UserCreate));
         assert_eq!(route("DELETE", "/v1/users/shop"), Route::UserDelete("shop"));
         assert_eq!(route("POST", "/v1/users/shop/rotate"), Route::UserRotate("shop"));
-        for (method, path) in [("GET", "/v1/watch"), ("GET", "/v1/backup"), ("POST", "/v1/restore")] {
-            assert_eq!(route(method, path), Route::NotBuilt, "{method} {path}");
-        }
     }
 
     #[test]

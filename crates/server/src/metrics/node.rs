@@ -87,6 +87,13 @@ fn write_requests(exposition: &mut Exposition, node: &NodeStats, driver: &Driver
             node.prepared_transactions,
         ),
         Sample::gauge("flotilla_lock_waiters", "Requests that wait for locks.", node.lock_waiters),
+        Sample::gauge("flotilla_watch_requests", "Requests of watches that wait for the shards led here.", node.watch_requests),
+        Sample::gauge("flotilla_watch_history_bytes", "Memory of recent changes, for watches and backups.", node.history_bytes),
+        Sample::gauge(
+            "flotilla_last_backup_timestamp_seconds",
+            "Restore point of the last complete backup, or 0.",
+            node.last_backup_ms / 1_000,
+        ),
         Sample::gauge("flotilla_requests_in_flight", "Client requests in progress.", admission.requests() as u64),
         Sample::gauge("flotilla_requests_in_flight_bytes", "Memory used by the bodies of client requests.", admission.bytes() as u64),
         Sample::counter("flotilla_read_rounds_total", "Leadership confirmations started for reads.", node.read_rounds),

@@ -403,7 +403,10 @@ impl QueueLimits {
             message => matches!(message, PeerMessage::Forward(_) | PeerMessage::Scan(_) | PeerMessage::ScanPart { answer: Ok(_), .. }),
         };
         let (whole_bytes_max, parts_bytes_max) = if is_of_client { (whole / 4 * 3, parts / 3 * 2) } else { (whole, parts) };
-        QueueLimits { whole_bytes_max, parts_bytes_max }
+        // Watches repeat their requests, and one change can cause thousands of replies.
+        let share =
+            1 + u64::from(is_of_client && matches!(message, PeerMessage::Reply { reply: Reply::Shard(ShardReply::Watched(_)), .. }));
+        QueueLimits { whole_bytes_max: whole_bytes_max / share, parts_bytes_max: parts_bytes_max / share }
     }
 }
 
@@ -418,7 +421,11 @@ fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
         PeerMessage::Reply { id, reply, leader } => {
             let reply = match reply {
                 _ if !is_long(reply) => reply.clone(),
-                Reply::Value { .. } | Reply::Stale { .. } | Reply::Shard(ShardReply::Read { .. }) => Reply::Failed(too_many_unread()),
+                Reply::Value { .. }
+                | Reply::Stale { .. }
+                | Reply::Shard(ShardReply::Read { .. } | ShardReply::Listed(_) | ShardReply::Watched(_)) => {
+                    Reply::Failed(too_many_unread())
+                }
                 _ => Reply::Failed(Failure::unknown(FailureReason::Timeout, "a link between two nodes had no space for the results")),
             };
             Some(PeerMessage::Reply { id: *id, reply, leader: *leader })

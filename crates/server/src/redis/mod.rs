@@ -210,6 +210,7 @@ impl RedisServer {
             _ if outcome == Outcome::Unknown => "ERR outcome unknown:",
             FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::ShuttingDown => "CLUSTERDOWN",
             FailureReason::Overloaded | FailureReason::Locked | FailureReason::Timeout => "TRYAGAIN",
+            FailureReason::Restoring => "LOADING",
             FailureReason::DiskFull => "MISCONF",
             FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => "ERR",
         };

@@ -9,7 +9,7 @@ use crate::mailbox::{Mailbox, Report};
 use crate::metrics::{Counter, Histogram};
 use crate::unread_replies::UnreadReplies;
 use flotilla_node::Reply;
-use flotilla_node::effect::StoreJob;
+use flotilla_node::effect::{ReplyTo, StoreJob};
 use flotilla_node::event::{Event, StoreEvent};
 use flotilla_node::store_worker::{Checkpoint, StoreWorker};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -140,6 +140,8 @@ impl<S: StateStore> Background<S> {
     fn post(&self, mut event: StoreEvent, mailbox: &Mailbox) {
         match &mut event {
             StoreEvent::Failed { disk_full: false, detail, .. } => self.failure.note(detail),
+            // The loop counts the replies to local clients.
+            StoreEvent::PartRead { to: ReplyTo::Local(_), .. } => {}
             StoreEvent::PartRead { reply, .. } => *reply = self.unread.add_reply(std::mem::replace(reply, Reply::Absent)),
             _ => {}
         }

@@ -52,7 +52,7 @@ fn curl_commands_have_documented_status() {
         assert_eq!(rebalancing["paused"], false, "the last example resumes rebalancing");
         for (template, item) in document.0["paths"].as_object().expect("paths") {
             for method in ["get", "put", "delete", "post"] {
-                if item.get(method).is_some_and(|operation| operation["x-not-built"] != true) {
+                if item.get(method).is_some() {
                     let operation = format!("{} {template}", method.to_uppercase());
                     assert!(shown.contains(&operation), "docs/api.md has no curl command for {operation}");
                 }

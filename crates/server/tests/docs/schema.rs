@@ -61,6 +61,7 @@ impl Document {
             return errors;
         };
         match content_type {
+            _ if method == "HEAD" => {}
             "application/json" | "application/problem+json" => match serde_json::from_slice(&response.body) {
                 Ok(json) => self.check(&content["schema"], &json, "the body", &mut errors),
                 Err(error) => errors.push(format!("the body is not JSON: {error}")),

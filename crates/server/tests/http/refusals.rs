@@ -60,7 +60,7 @@ fn invalid_requests_are_refused() {
             ("DELETE", "/v1/kv?prefix=a&limit=1", &[], "", 400, "unknown_parameter"),
             ("DELETE", "/v1/kv?prefix=a", &["If-Match: *"], "", 400, "bad_condition"),
             ("POST", "/v1/kv", &[], "", 405, "method_not_allowed"),
-            ("POST", "/v1/restore", &[], "{}", 501, "not_built"),
+            ("POST", "/v1/restore", &[], "{}", 400, "bad_backup"),
             ("POST", "/v1/cluster/nodes/n1/drain", &["Origin: http://evil.example"], "", 403, "cross_origin"),
             ("POST", "/v1/cluster/nodes/n1/drain?undo=perhaps", &[], "", 400, "bad_parameter"),
             ("DELETE", "/v1/cluster/nodes/%ff", &[], "", 400, "bad_encoding"),

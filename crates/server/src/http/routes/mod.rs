@@ -1,6 +1,7 @@
 //! One function per route. It parses the request, executes it and builds the response.
 
 mod admin;
+mod backup;
 mod batch;
 mod cluster;
 mod dashboard;
@@ -13,18 +14,21 @@ mod read;
 mod scan;
 mod transaction;
 mod users;
+mod watch;
 mod write;
 
 pub(super) use dashboard::DashboardFile;
 pub use join_tokens::join_tokens_json;
 pub use users::users_json;
+pub(super) use watch::parse_filter;
 
 use super::backend::Backend;
 use super::request::HttpRequest;
 use super::request_body::RequestBody;
-use super::response::Response;
+use super::response::{Response, problem_of};
 use super::route::Route;
 use flotilla_api::{ErrorCode, Problem};
+use flotilla_feed::FeedError;
 use flotilla_node::protocol::request::Reply;
 use flotilla_types::{Outcome, WriteRefusal};
 
@@ -35,6 +39,7 @@ pub(super) async fn respond<B: Backend>(
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     match route {
+        Route::KvGet(key) if let Some(time) = request.query.wait()? => Box::pin(watch::get_after_change(request, key, time)).await,
         Route::KvGet(key) => read::get(request, key).await,
         Route::KvPut(key) => write::put(request, key, body).await,
         Route::KvDelete(key) => write::delete(request, key).await,
@@ -43,6 +48,9 @@ pub(super) async fn respond<B: Backend>(
         Route::DeleteRange => Box::pin(delete_range::delete_range(request)).await,
         Route::Batch => Box::pin(batch::batch(request, body)).await,
         Route::Transaction => Box::pin(transaction::transaction(request, body)).await,
+        Route::Watch => Box::pin(watch::watch(request)).await,
+        Route::Backup => Box::pin(backup::backup(request)).await,
+        Route::Restore => Box::pin(backup::restore(request, body)).await,
         Route::Cluster => Box::pin(cluster::status(request)).await,
         Route::Locate(key) => cluster::locate(request, key),
         Route::Join => Box::pin(join::join(request, body)).await,
@@ -66,7 +74,6 @@ pub(super) async fn respond<B: Backend>(
         Route::Authority => monitoring::authorities(request.server),
         Route::OpenApi => openapi::document(request),
         Route::Dashboard(file) => Ok(file.response()),
-        Route::NotBuilt => Err(not_built("this route")),
         Route::WrongMethod(allow) => {
             let problem = Problem::new(ErrorCode::MethodNotAllowed, format!("this path takes {allow}, not {}", request.method()));
             Ok(Response { allow: Some(allow), ..Response::problem(&problem) })
@@ -77,6 +84,16 @@ pub(super) async fn respond<B: Backend>(
 
 pub(super) fn not_built(part: &str) -> Problem {
     Problem::new(ErrorCode::NotBuilt, format!("{part} is not built yet"))
+}
+
+fn feed_problem(error: FeedError) -> Problem {
+    let code = match error {
+        FeedError::Failed(failure) => return problem_of(failure),
+        FeedError::Expired => ErrorCode::Compacted,
+        FeedError::NotEmpty(_) => ErrorCode::NotEmpty,
+        FeedError::Invalid(_) => ErrorCode::BadBackup,
+    };
+    Problem::new(code, error.to_string())
 }
 
 fn condition_problem() -> Problem {

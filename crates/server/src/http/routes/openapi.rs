@@ -49,7 +49,10 @@ mod tests {
             Route::Scan => Route::DeleteRange,
             Route::DeleteRange => Route::Batch,
             Route::Batch => Route::Transaction,
-            Route::Transaction => Route::Cluster,
+            Route::Transaction => Route::Watch,
+            Route::Watch => Route::Backup,
+            Route::Backup => Route::Restore,
+            Route::Restore => Route::Cluster,
             Route::Cluster => Route::Join,
             Route::Join => Route::JoinTokens,
             Route::JoinTokens => Route::JoinTokenCreate,
@@ -74,7 +77,7 @@ mod tests {
             Route::OpenApi => Route::Dashboard(DashboardFile::Page),
             Route::Dashboard(DashboardFile::Page) => Route::Dashboard(DashboardFile::Script),
             Route::Dashboard(DashboardFile::Script) => Route::Dashboard(DashboardFile::Style),
-            Route::Dashboard(DashboardFile::Style) | Route::NotBuilt | Route::WrongMethod(_) | Route::Unknown => return None,
+            Route::Dashboard(DashboardFile::Style) | Route::WrongMethod(_) | Route::Unknown => return None,
         })
     }
 
@@ -86,7 +89,7 @@ mod tests {
             let methods: BTreeSet<&str> = METHODS.into_iter().filter(|method| item.get(method).is_some()).collect();
             for method in METHODS {
                 let route = route(method, &path);
-                let Some(operation) = item.get(method) else {
+                if item.get(method).is_none() {
                     // A key may end in `/incr`. The other methods of this path belong to `/v1/kv/{key}`.
                     let of_other_path =
                         template.ends_with("/incr") && matches!(route, Route::KvGet(_) | Route::KvPut(_) | Route::KvDelete(_));
@@ -98,12 +101,9 @@ mod tests {
                     assert!(methods.iter().all(|method| allow.contains(*method)), "{template}: {methods:?} are not {allow:?}");
                     continue;
                 };
-                if operation["x-not-built"] == true {
-                    assert_eq!(route, Route::NotBuilt, "{method} {template}");
-                } else {
-                    assert!(!matches!(route, Route::NotBuilt | Route::WrongMethod(_) | Route::Unknown), "{method} {template} is {route:?}");
-                    documented.push(format!("{:?}", route));
-                }
+
+                assert!(!matches!(route, Route::WrongMethod(_) | Route::Unknown), "{method} {template} is {route:?}");
+                documented.push(format!("{route:?}"));
             }
         }
         let mut next = Some(Route::KvGet("x"));
@@ -118,11 +118,12 @@ mod tests {
         for (template, item) in paths() {
             let path = template.replace("{key}", "x").replace("{name}", "x").replace("{shard}", "x").replace("{user}", "x");
             for method in METHODS {
-                let Some(operation) = item.get(method).filter(|operation| operation["x-not-built"] != true) else { continue };
+                let Some(operation) = item.get(method) else { continue };
                 let named = operation["parameters"].as_array().into_iter().flatten();
                 let named = named.map(|parameter| parameter["$ref"].as_str().expect("a reference").rsplit('/').next().expect("a name"));
-                let headers = ["if_match", "if_none_match", "idempotency_key"];
-                let named: BTreeSet<&str> = named.filter(|name| !headers.contains(name)).collect();
+                let headers = ["if_match", "if_none_match", "idempotency_key", "last_event_id"];
+                let named: BTreeSet<&str> =
+                    named.filter(|name| !headers.contains(name)).map(|name| name.trim_start_matches("watched_")).collect();
                 let taken: BTreeSet<&str> =
                     route(method, &path).parameters().expect("documented routes have parameters").iter().copied().collect();
                 assert_eq!(named, taken, "{method} {template}");

@@ -1,0 +1,134 @@
+//! `GET /v1/backup` and `POST /v1/restore`: the blocks of a backup as a stream.
+
+use super::feed_problem;
+use crate::data_dir::random_bytes;
+use crate::http::HttpServer;
+use crate::http::access::{Caller, forbidden};
+use crate::http::backend::Backend;
+use crate::http::request::HttpRequest;
+use crate::http::request_body::RequestBody;
+use crate::http::response::Response;
+use crate::http::response_body::{Next, Step, StepFuture};
+use crate::metrics::add;
+use bytes::Bytes;
+use flotilla_api::http::{TIMEOUT_DEFAULT, parse_move_rate};
+use flotilla_api::{ErrorCode, Problem};
+use flotilla_feed::{Backup, BlockError, BlockReader, End, Restore, Sequel, error_block};
+use flotilla_node::protocol::admin::{AdminAction, AdminRequest};
+use flotilla_node::{Reply, Request};
+use flotilla_types::{ByteSize, Outcome, Timestamp};
+use hyper::StatusCode;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+const RATE_DEFAULT: ByteSize = ByteSize(64 << 20);
+/// A block is sent in parts, so that the rate does not cause long silence after a large value.
+const PART_BYTES_MAX: usize = 512 << 10;
+
+pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+    let rate = request.query.text("bytes_per_second")?.map_or(Ok(RATE_DEFAULT), parse_move_rate);
+    let ByteSize(rate) = rate.map_err(|error| Problem::new(ErrorCode::BadParameter, format!("bytes_per_second: {error}")))?;
+    let random = random_bytes().map_err(|error| Problem::new(ErrorCode::Internal, format!("no random numbers: {error}")))?;
+    let backup =
+        Backup::open(request.gateway()?, u64::from_le_bytes(random), request.resume_id().as_deref()).await.map_err(feed_problem)?;
+    let (server, caller, deadline) = (Rc::clone(request.server), request.caller.clone().ok_or_else(forbidden)?, request.deadline());
+    let blocks = Blocks { server, caller, deadline, backup, rate, due: Instant::now(), unsent: Bytes::new(), point: None };
+    Ok(Response::stream("application/octet-stream", Box::new(blocks).step()))
+}
+
+struct Blocks<B> {
+    server: Rc<HttpServer<B>>,
+    caller: Rc<Caller>,
+    deadline: Option<Instant>,
+    backup: Backup,
+    /// Bytes per second; 0: no limit.
+    rate: u64,
+    due: Instant,
+    unsent: Bytes,
+    /// Set with the last block.
+    point: Option<Timestamp>,
+}
+
+impl<B: Backend> Blocks<B> {
+    fn step(mut self: Box<Self>) -> StepFuture {
+        Box::pin(async move {
+            let server = Rc::clone(&self.server);
+            match server.until(self.deadline, self.next_part()).await.flatten() {
+                Ok(bytes) if let Some(point) = self.point.filter(|_| self.unsent.is_empty()) => {
+                    Step { bytes, next: Next::Flush(Box::pin(note_backup(server, point))) }
+                }
+                Ok(bytes) => Step { bytes, next: Next::Step(self.step()) },
+                // Without a reason, the client continues at another node.
+                Err(problem) if problem.code == ErrorCode::ShuttingDown || !self.unsent.is_empty() => {
+                    Step { bytes: Bytes::new(), next: Next::Abort }
+                }
+                Err(problem) => {
+                    tracing::warn!("a backup failed: {}", problem.detail);
+                    Step { bytes: error_block(&problem.detail).into(), next: Next::Abort }
+                }
+            }
+        })
+    }
+
+    async fn next_part(&mut self) -> Result<Bytes, Problem> {
+        if self.unsent.is_empty() {
+            let block = self.backup.next_block().await.map_err(feed_problem)?;
+            if !self.caller.is_still_admin(&*self.server.backend) {
+                return Err(forbidden());
+            }
+            self.point = if let Sequel::End(end) = &block.sequel { Some(end.point) } else { None };
+            self.unsent = block.encode().into();
+        }
+        tokio::time::sleep_until(self.due.into()).await;
+        let part = self.unsent.split_to(self.unsent.len().min(PART_BYTES_MAX));
+        self.due =
+            Instant::now().max(self.due + Duration::from_micros((part.len() as u64 * 1_000_000).checked_div(self.rate).unwrap_or(0)));
+        add(&self.server.metrics.body_bytes_out, part.len() as u64);
+        Ok(part)
+    }
+}
+
+async fn note_backup<B: Backend>(server: Rc<HttpServer<B>>, point: Timestamp) -> Step {
+    let request = Request::Admin(AdminRequest { action: AdminAction::NoteBackup { point }, dry_run: false, token: None });
+    if let Reply::Failed(failure) = server.request(request, TIMEOUT_DEFAULT).await {
+        tracing::warn!("a backup is complete, but its time was not recorded: {}", failure.detail);
+    }
+    Step { bytes: Bytes::new(), next: Next::End }
+}
+
+pub(super) async fn restore<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody) -> Result<Response, Problem> {
+    let mut outcome = Outcome::NotApplied;
+    Ok(match request.server.until(request.deadline(), load(request, body, &mut outcome)).await.flatten() {
+        Ok(End { keys, point, .. }) => Response::json(StatusCode::OK, format!("{{\"keys\":{keys},\"restore_point_ms\":{}}}\n", point.0)),
+        Err(problem) if problem.code == ErrorCode::NotEmpty => Response::problem(&problem),
+        Err(problem) => Response { outcome: Some(outcome), ..Response::problem(&problem) },
+    })
+}
+
+async fn load<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody, outcome: &mut Outcome) -> Result<End, Problem> {
+    let (server, mut reader, mut restore) = (request.server, BlockReader::default(), None);
+    let invalid = |error: BlockError| Problem::new(ErrorCode::BadBackup, error.to_string());
+    while let Some(piece) = body.read_piece(request.connection, server.connections.now_ms.get()).await? {
+        add(&server.metrics.body_bytes_in, piece.len() as u64);
+        reader.push(&piece);
+        while let Some((block, _)) = reader.next_block().map_err(invalid)? {
+            if !request.caller.as_ref().is_some_and(|caller| caller.is_still_admin(&*server.backend)) {
+                return Err(forbidden());
+            }
+            if let Some(bytes) = block.changes.iter().map(|change| change.value.len()).find(|bytes| *bytes > server.options.value_bytes_max)
+            {
+                let detail = format!("the backup has a value of {bytes} bytes: raise --value-bytes-max on all nodes, and restore again");
+                return Err(Problem::new(ErrorCode::TooLarge, detail));
+            }
+            *outcome = Outcome::Unknown;
+            let restore = match &mut restore {
+                Some(restore) => restore,
+                None => restore.insert(Restore::begin(request.gateway()?, block.backup).await.map_err(feed_problem)?),
+            };
+            restore.load(block).await.map_err(feed_problem)?;
+        }
+    }
+    let end = reader.finish().map_err(invalid)?;
+    restore.expect("the end is in a block").finish(&end).await.map_err(feed_problem)?;
+    Ok(end)
+}
