@@ -7,7 +7,7 @@ use crate::socket::{Socket, Stream};
 use crate::{Authorities, ClientError, Endpoint, Request, Response, ResponseStream};
 use bytes::Bytes;
 use flotilla_types::Outcome;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Channel, Either, Full};
 use hyper::Method;
 use hyper::client::conn::http1;
 use hyper::http::response::Parts;
@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
+const UPLOAD_TIME_MAX: Duration = Duration::from_hours(365 * 24);
 
 /// A list of endpoints, and the time that a request may take.
 #[derive(Clone, Debug)]
@@ -78,6 +79,35 @@ impl Client {
         self.try_each(request, async |_, stream, _| Ok(stream)).await
     }
 
+    /// Sends a request to the first endpoint, with the pieces of `next` as its body. The timeout limits each piece, and the response.
+    ///
+    /// # Errors
+    /// If the endpoint does not respond, or the status is not 2xx.
+    pub async fn upload(&self, request: &Request, mut next: impl AsyncFnMut() -> Option<Bytes>) -> Result<Response, ClientError> {
+        let (endpoint, (mut sender, body)) = (&self.endpoints[0], Channel::new(1));
+        let time = AttemptTime { read_by: Instant::now() + self.timeout, deadline: Instant::now() + UPLOAD_TIME_MAX };
+        let stall = async {
+            while let Some(piece) = next().await {
+                match tokio::time::timeout(self.timeout, sender.send_data(piece)).await {
+                    Ok(Ok(())) => {}
+                    // The response has the reason.
+                    Ok(Err(_)) => break,
+                    Err(_) => return,
+                }
+            }
+            drop(sender);
+            tokio::time::sleep(self.timeout).await;
+        };
+        let exchange = async {
+            let (head, stream) = self.open(endpoint, request, Either::Right(body), time).await?;
+            whole(head, stream, Instant::now() + self.timeout).await?.into_success()
+        };
+        tokio::select! {
+            result = exchange => result,
+            () = stall => Err(ClientError::TimedOut { endpoint: endpoint.clone() }),
+        }
+    }
+
     /// Sends a request to one endpoint after the other, until one takes it. Reads the body of a successful response with `read`.
     async fn try_each<T>(
         &self,
@@ -87,7 +117,7 @@ impl Client {
         let mut last = ClientError::OutOfTime { timeout: self.timeout };
         for (endpoint, time) in self.attempts() {
             let by = time.response_by(request);
-            let result = match self.open(endpoint, request, time).await {
+            let result = match self.open(endpoint, request, Either::Left(Full::new(request.body.clone())), time).await {
                 Ok((head, stream)) if head.status.is_success() => read(head, stream, by).await,
                 Ok((head, stream)) => whole(head, stream, by).await.and_then(|response| Err(ClientError::Refused(Box::new(response)))),
                 Err(error) => Err(error),
@@ -134,7 +164,13 @@ impl Client {
     }
 
     /// Sends a request and reads the head of its response.
-    async fn open(&self, endpoint: &Endpoint, request: &Request, time: AttemptTime) -> Result<(Parts, ResponseStream), ClientError> {
+    async fn open(
+        &self,
+        endpoint: &Endpoint,
+        request: &Request,
+        body: Either<Full<Bytes>, Channel<Bytes>>,
+        time: AttemptTime,
+    ) -> Result<(Parts, ResponseStream), ClientError> {
         let socket = self.connect(endpoint, time.read_by).await?;
         let by = time.response_by(request);
         let path = request.path_with_timeout(by.saturating_duration_since(Instant::now()));
@@ -145,7 +181,7 @@ impl Client {
         for (name, value) in &request.headers {
             message = message.header(*name, value);
         }
-        let message = message.body(Full::new(request.body.clone())).map_err(ClientError::InvalidRequest)?;
+        let message = message.body(body).map_err(ClientError::InvalidRequest)?;
         let exchange = async {
             let (mut sender, connection) = http1::handshake(Socket(socket)).await?;
             let driver = tokio::spawn(connection);

@@ -12,12 +12,13 @@ pub struct Request {
     path: String,
     pub(crate) headers: Vec<(&'static str, String)>,
     pub(crate) body: Bytes,
+    is_endless: bool,
 }
 
 impl Request {
     /// `path` starts with `/`, is percent-encoded, and may have a query.
     pub fn new(method: Method, path: impl Into<String>) -> Request {
-        Request { method, path: path.into(), headers: Vec::new(), body: Bytes::new() }
+        Request { method, path: path.into(), headers: Vec::new(), body: Bytes::new(), is_endless: false }
     }
 
     #[must_use]
@@ -32,6 +33,12 @@ impl Request {
         self
     }
 
+    /// The server gets no timeout.
+    #[must_use]
+    pub fn endless(self) -> Request {
+        Request { is_endless: true, ..self }
+    }
+
     pub(crate) fn is_write(&self) -> bool {
         self.method != Method::GET && self.method != Method::HEAD
     }
@@ -39,7 +46,7 @@ impl Request {
     /// The path with a timeout for the server, unless it has one. The server gets a little less than `time`, so that its
     /// response arrives before the client gives up.
     pub(crate) fn path_with_timeout(&self, time: Duration) -> String {
-        if !self.path.starts_with("/v1/") || self.path.contains("timeout=") {
+        if self.is_endless || !self.path.starts_with("/v1/") || self.path.contains("timeout=") {
             return self.path.clone();
         }
         let separator = if self.path.contains('?') { '&' } else { '?' };

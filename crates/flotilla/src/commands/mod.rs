@@ -1,5 +1,6 @@
 //! The commands. Each has its own file.
 
+mod backup;
 mod bench;
 mod check;
 mod cluster;
@@ -8,17 +9,20 @@ mod demo;
 mod doctor;
 mod environment;
 mod export;
+mod failover;
 mod get;
 mod help;
 mod import;
 mod incr;
 pub(crate) mod planned;
 mod put;
+mod restore;
 mod resume;
 mod scan;
 mod serve;
 mod txn;
 mod user;
+mod watch;
 
 use anyhow::Context;
 use clap::{ArgMatches, Args, Subcommand};
@@ -71,12 +75,24 @@ Example:
     /// Print keys and values in key order.
     #[command(after_help = "Example: flotilla scan --prefix user/ --limit 10")]
     Scan(scan::ScanArgs),
+    /// Print the changes of a key, a prefix or all keys.
+    #[command(after_help = "Example: flotilla watch --prefix config/ --initial")]
+    Watch(watch::WatchArgs),
+    /// Save all keys as of one moment, while the cluster runs.
+    #[command(after_help = "Examples:
+  flotilla backup monday.backup
+  set -o pipefail; flotilla backup - | zstd | aws s3 cp - s3://b/monday.zst")]
+    Backup(backup::BackupArgs),
+    /// Load a backup into an empty cluster.
+    #[command(after_help = "Example: flotilla restore monday.backup
+If it is interrupted, the same command continues.")]
+    Restore(restore::RestoreArgs),
     /// Write keys and values to a file, one JSON object per line.
-    #[command(after_help = "Example: flotilla export backup.ndjson
+    #[command(after_help = "Example: flotilla export keys.ndjson
 If it is interrupted, the same command continues.")]
     Export(export::ExportArgs),
     /// Import keys and values from a file written by `export`.
-    #[command(after_help = "Example: flotilla import backup.ndjson
+    #[command(after_help = "Example: flotilla import keys.ndjson
 If it is interrupted, the same command continues.")]
     Import(import::ImportArgs),
     /// Show and manage nodes and shards.
@@ -138,6 +154,9 @@ impl Command {
             Command::Incr(args) => block_on(args.run()),
             Command::Txn(args) => block_on(args.run()),
             Command::Scan(args) => block_on(args.run()),
+            Command::Watch(args) => block_on(args.run()),
+            Command::Backup(args) => block_on(args.run()),
+            Command::Restore(args) => block_on(args.run()),
             Command::Export(args) => block_on(args.run()),
             Command::Import(args) => block_on(args.run()),
             Command::Cluster(args) => block_on(args.run()),

@@ -2,7 +2,7 @@
 
 use clap::error::{ContextKind, ContextValue};
 
-const PLANNED: &[&str] = &["watch", "backup", "restore", "split", "merge"];
+const PLANNED: &[&str] = &["split", "merge"];
 
 /// The message if the command line has a planned command.
 pub(crate) fn message(error: &clap::Error) -> Option<String> {

@@ -79,7 +79,7 @@ impl ScanArgs {
     }
 }
 
-fn line(item: &Item, is_terminal: bool) -> String {
+pub(super) fn line(item: &Item, is_terminal: bool) -> String {
     let key = escape(&item.key);
     let Some(value) = &item.value else { return format!("{key}\n") };
     let start = if is_terminal { &value[..value.len().min(4 * VALUE_CHARS_MAX)] } else { &value[..] };

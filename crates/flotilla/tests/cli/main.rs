@@ -1,6 +1,7 @@
 //! Runs the binary as users do: commands, and nodes that start, fail and leave.
 #![allow(clippy::disallowed_methods, reason = "tests of processes need clocks and files")]
 
+mod backup;
 mod chaos;
 mod check;
 mod commands;

@@ -20,7 +20,7 @@ fn help_prints_manuals_and_completions() {
 
 #[test]
 fn usage_errors_exit_with_2_and_one_line() {
-    for arguments in [&["watch"][..], &["backup"], &["cluster", "split"], &["get", ""], &["serve", "--data-dir", "/x", "--replicas", "2"]] {
+    for arguments in [&["cluster", "split"][..], &["get", ""], &["serve", "--data-dir", "/x", "--replicas", "2"]] {
         let (code, out, error) = flotilla(arguments);
         assert_eq!((code, out.as_str(), error.lines().count()), (2, "", 1), "{arguments:?}: {error}");
     }

@@ -1,0 +1,125 @@
+//! `flotilla restore`: verifies a backup and sends it. The cluster remembers how far it has come.
+
+use super::backup::{describe, progress_bar};
+use super::failover::Failover;
+use super::resume::interruption;
+use super::{CommandError, Target, print_line};
+use anyhow::{Context, anyhow};
+use bytes::Bytes;
+use clap::Args;
+use flotilla_api::http::parse_duration;
+use flotilla_client::{Client, ClientError, Method, Request};
+use flotilla_feed::BlockReader;
+use indicatif::ProgressBar;
+use std::fs::File;
+use std::io::{Read, stdin};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+const PIECE_BYTES: u64 = 256 << 10;
+/// A node gives up on a shard earlier.
+const STALL_TIME_MAX: Duration = Duration::from_secs(70);
+
+#[derive(Args, Debug)]
+pub(crate) struct RestoreArgs {
+    /// The file, or - for standard input.
+    file: PathBuf,
+    /// Only verify the backup. This needs no cluster.
+    #[arg(long)]
+    dry_run: bool,
+    /// How long to retry without progress. A pipe cannot be retried.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    retry_for: Duration,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Reads and verifies a backup.
+struct Source {
+    file: File,
+    reader: BlockReader,
+    bar: ProgressBar,
+}
+
+impl RestoreArgs {
+    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+        if self.dry_run {
+            print_line(&format!("the backup is intact: {}", self.open("verifying")?.verify()?))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        let can_repeat = self.file != Path::new("-") && self.file.is_file();
+        if can_repeat {
+            self.open("verifying")?.verify()?;
+        }
+        let (nodes, interruption) = (Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?, interruption()?);
+        let result = tokio::select! {
+                    () = interruption.notified() => Err(anyhow!("interrupted")),
+                    result = self.restore(nodes, can_repeat) => result,
+        };
+        if result.as_ref().is_err_and(
+            |error| !matches!(error.downcast_ref(), Some(ClientError::Refused(response)) if matches!(response.status, 401 | 403 | 409)),
+        ) {
+            eprintln!("flotilla: if the restore has begun, clients get 503 until you run it again with the same backup");
+        }
+        print_line(&format!("restored {}\nRequests with an Idempotency-Key are refused until 15 minutes after that time.", result?))?;
+        Ok(ExitCode::SUCCESS)
+    }
+
+    async fn restore(&self, mut nodes: Failover, can_repeat: bool) -> anyhow::Result<String> {
+        let mut furthest = 0;
+        loop {
+            // A pipe must not be spent on a dead node.
+            if let Err(error) = nodes.client().with_timeout(self.target.timeout).get("/livez").await {
+                nodes.handle(error.into()).await?;
+                continue;
+            }
+            let mut source = self.open("restoring")?;
+            let result = source.send(nodes.client()).await;
+            if source.bar.position() > furthest {
+                furthest = source.bar.position();
+                nodes.note_progress();
+            }
+            drop(source);
+            match result {
+                Err(error) if can_repeat => nodes.handle(error).await?,
+                result => return result,
+            }
+        }
+    }
+
+    fn open(&self, message: &'static str) -> anyhow::Result<Source> {
+        let file = if self.file == Path::new("-") { stdin().as_fd().try_clone_to_owned().map(File::from) } else { File::open(&self.file) };
+        let file = file.with_context(|| format!("cannot read {}", self.file.display()))?;
+        let length = file.metadata().ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len());
+        Ok(Source { file, reader: BlockReader::default(), bar: progress_bar(length, message) })
+    }
+}
+
+impl Source {
+    fn next_piece(&mut self) -> anyhow::Result<Option<Bytes>> {
+        let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
+        if (&self.file).take(PIECE_BYTES).read_to_end(&mut piece).context("cannot read the backup")? == 0 {
+            return Ok(self.reader.finish().map(|_| None)?);
+        }
+        self.reader.push(&piece);
+        while self.reader.next_block()?.is_some() {}
+        self.bar.inc(piece.len() as u64);
+        Ok(Some(piece.into()))
+    }
+
+    /// Reads the rest, and describes the backup.
+    fn verify(&mut self) -> anyhow::Result<String> {
+        while self.next_piece()?.is_some() {}
+        Ok(describe(&self.reader.finish()?, self.bar.position()))
+    }
+
+    async fn send(&mut self, client: &Client) -> anyhow::Result<String> {
+        let mut failure = None;
+        let next = async || self.next_piece().map_err(|error| failure = Some(error)).unwrap_or_default();
+        let response = client.upload(&Request::new(Method::POST, "/v1/restore").endless(), next).await;
+        failure.map_or_else(|| response.map_err(anyhow::Error::from), Err)?;
+        self.verify()
+    }
+}

@@ -1,0 +1,93 @@
+//! `flotilla watch`: prints one line for each event, and resumes after failures.
+
+use super::failover::{Failover, SILENCE_MAX};
+use super::{CommandError, Target, scan};
+use anyhow::Context;
+use clap::Args;
+use flotilla::item::Item;
+use flotilla_api::http::encode_segment;
+use flotilla_client::{Method, Request};
+use serde_json::{Map, Value};
+use std::ffi::OsString;
+use std::io::{self, ErrorKind, IsTerminal, Write, stdout};
+use std::os::unix::ffi::OsStrExt;
+use std::process::ExitCode;
+use std::time::Duration;
+
+#[derive(Args, Debug)]
+pub(crate) struct WatchArgs {
+    /// Only this key.
+    #[arg(conflicts_with = "prefix")]
+    key: Option<OsString>,
+    /// Only keys with this prefix.
+    #[arg(long)]
+    prefix: Option<OsString>,
+    /// First print the present keys, between the events "reset" and "synced".
+    #[arg(long)]
+    initial: bool,
+    /// Omit the values.
+    #[arg(long)]
+    keys_only: bool,
+    /// Print each event as JSON, with its id.
+    #[arg(long)]
+    json: bool,
+    /// Continue after the event with this id.
+    #[arg(long, value_name = "ID")]
+    from: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl WatchArgs {
+    pub(super) async fn run(mut self) -> Result<ExitCode, CommandError> {
+        let mut nodes = Failover::new(&self.target, SILENCE_MAX, Duration::MAX).await?;
+        loop {
+            match self.follow(&mut nodes).await {
+                Ok(()) => nodes.change_node().await,
+                Err(error) if error.downcast_ref().map(io::Error::kind) == Some(ErrorKind::BrokenPipe) => return Ok(ExitCode::SUCCESS),
+                Err(error) => nodes.handle(error).await?,
+            }
+        }
+    }
+
+    /// Prints the events of one connection.
+    async fn follow(&mut self, nodes: &mut Failover) -> anyhow::Result<()> {
+        let (name, keys) = self.key.clone().map_or(("prefix", self.prefix.clone().unwrap_or_default()), |key| ("key", key));
+        let path = format!("/v1/watch?{name}={}&initial={}&keys_only={}", encode_segment(keys.as_bytes()), self.initial, self.keys_only);
+        let request = Request::new(Method::GET, path).header("last-event-id", self.from.clone().unwrap_or_default()).endless();
+        let (mut stream, mut received) = (nodes.client().stream(&request).await?, Vec::new());
+        while let Some(part) = stream.next().await? {
+            let searched = received.len().saturating_sub(1);
+            received.extend_from_slice(&part);
+            let Some(end) = memchr::memmem::rfind(&received[searched..], b"\n\n") else { continue };
+            let (events, mut lines, mut is_degraded) =
+                (String::from_utf8(received.drain(..searched + end + 2).collect())?, String::new(), false);
+            for event in events.split_terminator("\n\n").filter(|event| !event.starts_with(':')) {
+                let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).context("invalid event");
+                let (name, data, id) = (field("event: ")?, field("data: ")?, field("id: ")?);
+                lines.extend(self.line(name, data, id)?.map(|line| line.trim_end_matches('\n').to_owned() + "\n"));
+                (self.from, is_degraded) = (Some(id.to_owned()), is_degraded || (name == "progress" && data != "{}"));
+            }
+            stdout().write_all(lines.as_bytes())?;
+            nodes.note_progress();
+            if is_degraded {
+                eprintln!("flotilla: some shards are down, cut off or being restored, so their changes are delayed; trying the next node");
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn line(&self, name: &str, data: &str, id: &str) -> anyhow::Result<Option<String>> {
+        Ok(match name {
+            _ if self.json => {
+                let mut fields: Map<String, Value> = serde_json::from_str(data)?;
+                fields.extend([("event".to_owned(), name.into()), ("id".to_owned(), id.into())]);
+                Some(Value::Object(fields).to_string())
+            }
+            "progress" => None,
+            "reset" | "synced" => Some(name.to_owned()),
+            _ => Some(format!("{name}\t{}", scan::line(&Item::parse(data.into())?, stdout().is_terminal()))),
+        })
+    }
+}

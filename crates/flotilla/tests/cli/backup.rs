@@ -1,0 +1,47 @@
+//! `watch`, `backup` and `restore`, while their node dies.
+
+use super::{Cluster, binary, flotilla};
+use flotilla::local_cluster::spawn_bound;
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Command, Stdio};
+
+fn succeed(cluster: &Cluster, arguments: &[&str]) -> String {
+    let (code, out, error) = flotilla(&[arguments, &["--endpoint", &cluster.endpoints(), "--timeout", "30s"]].concat());
+    assert_eq!(code, 0, "{}: {error}", arguments[0]);
+    out
+}
+
+#[test]
+fn watch_and_backup_continue_at_another_node() {
+    let mut cluster = Cluster::start(3);
+    (0..10).for_each(|number| _ = succeed(&cluster, &["put", &format!("k{number}"), &"x".repeat(100_000)]));
+    let endpoints = cluster.endpoints();
+    let spawn = |arguments: &str| {
+        let mut command = Command::new(binary());
+        command.args(arguments.split(' ')).arg("--endpoint").args(endpoints.split(',').take(1)).stdout(Stdio::piped());
+        let mut process = spawn_bound(&mut command).expect("the binary runs");
+        (BufReader::new(process.stdout.take().expect("piped")), process)
+    };
+    let (events, mut watch) = spawn("watch --prefix new --initial");
+    let mut events = events.lines().map(|line| line.expect("text"));
+    assert_eq!(events.by_ref().take(2).collect::<Vec<_>>(), ["reset", "synced"]);
+    let (mut blocks, mut backup) = spawn("backup - --bytes-per-second 128KiB");
+    blocks.fill_buf().expect("the first block");
+
+    cluster.nodes[0].1.kill();
+    let mut bytes = Vec::new();
+    blocks.read_to_end(&mut bytes).expect("the rest");
+    assert!(backup.wait().expect("our child").success());
+    let keys = succeed(&cluster, &["export"]);
+    succeed(&cluster, &["put", "new", "1"]);
+    assert_eq!(events.next().as_deref(), Some("put\tnew\t1"));
+    watch.kill().and_then(|()| watch.wait()).expect("our child");
+
+    let (file, target) = (tempfile::NamedTempFile::new().expect("a file"), Cluster::start(1));
+    let path = file.path().to_str().expect("text");
+    std::fs::write(path, &bytes[..bytes.len() - 1]).expect("space");
+    assert!(flotilla(&["restore", "--dry-run", path]).2.contains("incomplete"));
+    std::fs::write(path, &bytes).expect("space");
+    assert!(succeed(&target, &["restore", path]).starts_with("restored 10 keys"));
+    assert_eq!(succeed(&target, &["export"]), keys);
+}
