@@ -4,7 +4,7 @@ use crate::fault::{Fault, churn, clocks, damage, isolate, kill, moves, power, re
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
-use crate::scenario::{bulk, compare_etcd, compare_redis, dashboard, idle, mass_expiry, pressure, redis_pressure, scan, starts};
+use crate::scenario::{bulk, compare_etcd, compare_redis, dashboard, idle, mass_expiry, pressure, redis_pressure, scan, starts, watchers};
 use anyhow::bail;
 use clap::Parser;
 use std::pin::Pin;
@@ -130,6 +130,12 @@ pub const RUNS: &[Run] = &[
         about: "CPU time and memory of idle nodes",
         options: "",
         kind: Custom(|context, report| Box::pin(idle::run(context, report))),
+    },
+    Run {
+        name: "watchers",
+        about: "the delay of events, and the cost of thousands of watchers",
+        options: "--clients 10000 --rounds 10",
+        kind: Custom(|context, report| Box::pin(watchers::run(context, report))),
     },
     Run {
         name: "redis-pressure",

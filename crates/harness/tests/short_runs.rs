@@ -49,6 +49,11 @@ fn compare_redis() {
 }
 
 #[test]
+fn watchers() {
+    expect_no_faults("watchers --clients 300 --rounds 2 --nodes 1");
+}
+
+#[test]
 fn redis_pressure() {
     expect_no_faults("redis-pressure --clients 500 --nodes 1");
 }

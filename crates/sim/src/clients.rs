@@ -134,6 +134,7 @@ impl World {
                 }
             }
             Waiter::Scanner(scan) => self.finish_scan(&scan, Some(reply)),
+            Waiter::Task(task, slot) => self.answer_task(task, &slot, Some(reply)),
             Waiter::Teller(order) => self.finish_order(*order, Some(reply)),
             Waiter::StaleReader(read) => self.finish_stale_read(read, Some(reply)),
             Waiter::Joiner { host, incarnation } if self.is_current(host, incarnation) => self.join_answered(host, reply),
@@ -147,6 +148,7 @@ impl World {
         match self.tickets.remove(&ticket) {
             Some((Waiter::Client { operation, client }, _)) => self.answered(operation, client, Answer::Unknown),
             Some((Waiter::Scanner(scan), _)) => self.finish_scan(&scan, None),
+            Some((Waiter::Task(task, slot), _)) => self.answer_task(task, &slot, None),
             Some((Waiter::Teller(order), _)) => self.finish_order(*order, None),
             Some((Waiter::StaleReader(read), _)) => self.finish_stale_read(read, None),
             Some((Waiter::Joiner { .. } | Waiter::Operator, _)) | None => {}

@@ -17,6 +17,7 @@ mod clients;
 pub mod clock;
 pub mod coverage;
 mod event_loop;
+mod feeds;
 pub mod fleet;
 pub mod history;
 pub mod host;

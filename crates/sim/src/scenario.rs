@@ -38,6 +38,8 @@ pub enum Family {
     Keys,
     /// Transactions over several shards, with snapshots, moves and broken connections.
     Transactions,
+    /// Watches and backups with short histories, then a restore into another cluster.
+    Feeds,
 }
 
 impl Family {
@@ -56,10 +58,11 @@ impl Family {
             Family::Members => "members",
             Family::Keys => "keys",
             Family::Transactions => "transactions",
+            Family::Feeds => "feeds",
         }
     }
 
-    pub const ALL: [Family; 13] = [
+    pub const ALL: [Family; 14] = [
         Family::Mixed,
         Family::PowerCuts,
         Family::Elections,
@@ -73,6 +76,7 @@ impl Family {
         Family::Members,
         Family::Keys,
         Family::Transactions,
+        Family::Feeds,
     ];
 
     /// The family in which a planted bug causes violations most often.
@@ -103,6 +107,19 @@ impl Family {
             | PlantedFault::RetryIgnoresRecord
             | PlantedFault::RowsNotInSnapshot
             | PlantedFault::UnorderedWaits => Family::Transactions,
+            PlantedFault::WaitWithoutCheck
+            | PlantedFault::StartNotConfirmed
+            | PlantedFault::ListedChangesSkipped
+            | PlantedFault::PageBeforeChanges
+            | PlantedFault::HistoryClaimsMore
+            | PlantedFault::IdAheadOfEvents
+            | PlantedFault::OneReading
+            | PlantedFault::PreparedIgnored
+            | PlantedFault::ExpiredKeysKept
+            | PlantedFault::ChangesAfterPoint
+            | PlantedFault::BlocksNotChecked
+            | PlantedFault::WriteDuringRestore
+            | PlantedFault::VersionNotRaised => Family::Feeds,
             PlantedFault::RemovedKeyAccepted => Family::Keys,
             PlantedFault::RowLost | PlantedFault::RowChanged => Family::Damage,
         }
@@ -201,7 +218,7 @@ impl Scenario {
             Family::Retries => 50,
             _ => 15,
         };
-        scenario.workload.ttl_percent = if matches!(family, Family::Mixed | Family::Retries) { 12 } else { 0 };
+        scenario.workload.ttl_percent = if matches!(family, Family::Mixed | Family::Retries | Family::Feeds) { 12 } else { 0 };
         // Simulated clients are slow, so a node counts as busy much earlier.
         scenario.node.busy_writes_per_tick = rng.below(3) as usize;
         scenario.node.busy_writes_per_batch = 1 + scenario.node.busy_writes_per_tick;
@@ -212,6 +229,11 @@ impl Scenario {
         let ms = Duration::from_millis;
         match self.family {
             Family::Mixed => {}
+            Family::Feeds => {
+                (self.tellers, self.shards) = (rng.between(1, 3) as u32, rng.between(1, 5) as u32);
+                (self.fault_interval, self.fault_time) = (ms(rng.between(800, 2_500)), ms(20_000));
+                self.node.watch_history_bytes = 1 << rng.between(12, 20);
+            }
             Family::Transactions => {
                 (self.tellers, self.shards) = (rng.between(4, 12) as u32, rng.between(2, 6) as u32);
                 self.fault_interval = ms(rng.between(800, 2_500));
@@ -313,7 +335,7 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         Family::Wipes => vec![Wipe, Wipe, Wipe, Isolation, Crash],
         Family::Snapshots => vec![Crash, PowerCut, Isolation, Isolation, Pause, SlowStore],
         Family::Forwarding => vec![Reconnect, Reconnect, Reconnect, Crash, Delay, Loss],
-        Family::Transactions => vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator],
+        Family::Transactions | Family::Feeds => vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator],
         Family::Retries => vec![Isolation, Isolation, Pause, SlowStore, Crash],
         Family::Members | Family::Keys => vec![Operator, Operator, Operator, Operator, Crash, Isolation, Pause],
     };

@@ -4,6 +4,7 @@
 use crate::checkers::Violation;
 use crate::coverage::Capability;
 use crate::network::HostNumber;
+use crate::scenario::Family;
 use crate::scenario::Scenario;
 use crate::verdict;
 use crate::world::{SimEvent, World};
@@ -20,6 +21,8 @@ impl World {
     pub(crate) fn check_log_queue(&mut self, number: HostNumber) {
         let Scenario { node, workload, tellers, .. } = &self.scenario;
         let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000) + *tellers as usize * 8_000;
+        // A restore writes whole blocks.
+        let entry_bytes_max = entry_bytes_max + if self.scenario.family == Family::Feeds { 256 << 10 } else { 0 };
         let limit = node.unsynced_bytes_max + entry_bytes_max.max(node.group.message_bytes_max as usize);
         let Some(running) = self.hosts[number].running() else { return };
         let entry_bytes = |record: &LogRecord| match record {
@@ -138,6 +141,7 @@ impl World {
         let Some(running) = self.hosts[number].running() else { return };
         for event in running.finish_store_job() {
             if let (true, StoreEvent::Applied(groups)) = (applies, &event) {
+                groups.iter().for_each(|group| self.observe_changes(group));
                 let replicas: Vec<ReplicaKey> = groups.iter().map(|group| group.replica).collect();
                 replicas.into_iter().for_each(|replica| self.observe_hash(&store, replica));
             }

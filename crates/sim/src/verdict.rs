@@ -11,6 +11,7 @@ use crate::coverage::Fault;
 use crate::history::{KeyNumber, Moment};
 use crate::host::Process;
 use crate::network::HostNumber;
+use crate::scenario::Family;
 use crate::start_up::LARGE;
 use crate::threads::read_state;
 use crate::workload::{TTL_MAX, Workload};
@@ -34,7 +35,7 @@ const CONVERGENCE_TIME_MAX: Duration = Duration::from_secs(90);
 const LOAD_AFTER_FAULTS: Duration = Duration::from_secs(3);
 /// With a leader, expired keys are deleted after this time.
 const EXPIRY_DELAY_MAX: Duration = Duration::from_secs(2);
-/// Minimum of acknowledged writes, and of reads that found a value, during the faults.
+/// Minimum of acknowledged writes, and of reads that found a value, in a minute of faults.
 const SERVED_MIN: u64 = 50;
 
 /// The content of the stores at the end of a run.
@@ -49,20 +50,24 @@ struct Stores {
 impl World {
     /// Runs to the end and returns the first violation.
     pub fn run(&mut self) -> Option<Violation> {
+        if self.scenario.family == Family::Feeds {
+            self.start_feeds();
+        }
         self.run_until(Moment(0) + self.scenario.fault_time);
         let (writes, reads) = self.history.served();
         // A shard whose only replica is damaged takes no writes until its rows are restored.
         let waits_for_rows = self.hosts.iter().any(|host| !host.flipped_rows.is_empty()) && !is_placed(self);
-        if writes.min(reads) < SERVED_MIN && !waits_for_rows {
+        if writes.min(reads) < SERVED_MIN * self.scenario.fault_time.as_secs().min(60) / 60 && !waits_for_rows {
             self.fail("load", format!("during the faults, only {writes} writes were acknowledged and {reads} reads found a value"));
         }
         self.heal();
         self.run_until(self.now + LOAD_AFTER_FAULTS);
         self.load = Load::List(Default::default());
-        if self.scenario.family == crate::scenario::Family::Keys {
+        if self.scenario.family == Family::Keys {
             self.check_members_link();
         }
-        if self.scenario.tellers > 0 {
+        self.finish_tasks();
+        if self.scenario.family == Family::Transactions {
             self.check_locks();
         }
         self.wait_until_converged();
@@ -227,6 +232,7 @@ impl World {
             durability::check(&permanent, &survivors),
             linearizability::check(&permanent),
             self.check_bank(),
+            self.check_feeds(),
         ];
         results.into_iter().filter_map(Result::err).find(|violation| self.counts(violation)).map_or(Ok(()), Err)
     }

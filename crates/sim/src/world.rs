@@ -11,6 +11,7 @@ use crate::checkers::one_leader::Leaders;
 use crate::checkers::replica_agreement::Hashes;
 use crate::clock::Clock;
 use crate::coverage::{Coverage, Fault};
+use crate::feeds::{Feeds, ReplySlot};
 use crate::history::{History, KeyNumber, Moment};
 use crate::host::{Host, Process};
 use crate::injection::Ending;
@@ -64,6 +65,8 @@ pub(crate) enum SimEvent {
     SendRequest(u32),
     /// The same for a client of the bank.
     SendOrder,
+    /// A task of [`crate::feeds`] may continue.
+    Poll(usize),
     /// A reply reaches the sender of the request.
     Replied(u64, Box<Reply>),
     /// A client stops waiting for a reply.
@@ -81,6 +84,7 @@ pub(crate) enum Waiter {
     Client { operation: usize, client: u32 },
     Scanner(Box<PendingScan>),
     Teller(Box<Order>),
+    Task(usize, ReplySlot),
     StaleReader(PendingStaleRead),
     Joiner { host: HostNumber, incarnation: u64 },
     Operator,
@@ -115,6 +119,7 @@ pub struct World {
     pub(crate) workload: Workload,
     pub(crate) history: History,
     pub(crate) bank: Bank,
+    pub(crate) feeds: Feeds,
     pub(crate) load: Load,
     pub(crate) requests_in_flight: u32,
     pub(crate) tickets: BTreeMap<u64, (Waiter, HostNumber)>,
@@ -163,6 +168,7 @@ impl World {
             workload: Workload::new(scenario.workload.clone()),
             history: History::default(),
             bank: Bank::default(),
+            feeds: Feeds::default(),
             last_messages: None,
             load: Load::Random,
             requests_in_flight: 0,
@@ -273,6 +279,7 @@ impl World {
             SimEvent::LinkDown { at, other, connection, refused } => self.link_down(at, other, connection, refused),
             SimEvent::Connect => self.connect_all(),
             SimEvent::SendRequest(client) => self.send_request(client),
+            SimEvent::Poll(task) => self.poll_task(task),
             SimEvent::SendOrder => self.send_next_order(),
             SimEvent::Replied(ticket, reply) => self.replied(ticket, &reply),
             SimEvent::TimeOut(ticket) => self.time_out(ticket),

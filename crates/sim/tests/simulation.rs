@@ -23,6 +23,8 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::LoneVoterSendsBeforeSync => 9,
         PlantedFault::ReadAnsweredByEarlierRound => 11,
         PlantedFault::SnapshotSwitchedBeforeDurable => 18,
+        PlantedFault::DeleteEarly => 8,
+        PlantedFault::DeleteBeforeAnswer => 7,
         _ => 0,
     }
 }

@@ -124,6 +124,18 @@ impl Page<'_> {
         self.report.case("confirm before deleting", result);
         let result = self.list(&mut other).await;
         self.report.case("list keys", result);
+        let result = self.watch(&mut other).await;
+        self.report.case("watch a prefix", result);
+    }
+
+    async fn watch(&mut self, other: &mut NodeClient) -> anyhow::Result<String> {
+        self.browser.type_into("watch-prefix", "ship/")?;
+        self.browser.click("#watch")?;
+        self.browser.wait_until("document.getElementById('watch-result').textContent.includes('watching')", UPDATE_TIME_MAX)?;
+        ensure!(other.put(b"ship/01", b"<b>sunk</b>").await.is_ok(), "a key was not written");
+        self.browser.wait_until("document.getElementById('change-rows').textContent.includes('<b>sunk</b>')", UPDATE_TIME_MAX)?;
+        self.browser.click("#watch")?;
+        Ok("a change appears as text".to_owned())
     }
 
     async fn write_text(&mut self, other: &mut NodeClient) -> anyhow::Result<String> {

@@ -11,3 +11,4 @@ pub mod pressure;
 pub mod redis_pressure;
 pub mod scan;
 pub mod starts;
+pub mod watchers;

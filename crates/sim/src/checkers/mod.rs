@@ -59,6 +59,19 @@ pub fn checker_of(fault: PlantedFault) -> &'static str {
         | PlantedFault::ScanIgnoresLock
         | PlantedFault::KeyExpiresWhileLocked
         | PlantedFault::RetryIgnoresRecord => serializability::PROPERTY,
+        PlantedFault::WaitWithoutCheck
+        | PlantedFault::StartNotConfirmed
+        | PlantedFault::ListedChangesSkipped
+        | PlantedFault::PageBeforeChanges
+        | PlantedFault::HistoryClaimsMore
+        | PlantedFault::IdAheadOfEvents => crate::feeds::WATCH,
+        PlantedFault::OneReading
+        | PlantedFault::PreparedIgnored
+        | PlantedFault::ExpiredKeysKept
+        | PlantedFault::ChangesAfterPoint
+        | PlantedFault::BlocksNotChecked
+        | PlantedFault::WriteDuringRestore
+        | PlantedFault::VersionNotRaised => crate::feeds::BACKUP,
         PlantedFault::RowsNotInSnapshot => replica_agreement::PROPERTY,
         PlantedFault::UnorderedWaits => crate::tellers::LOCKS,
         PlantedFault::RemovedKeyAccepted => "keys",

@@ -74,6 +74,7 @@ impl Shard {
             scrub: Default::default(),
             lagging: Vec::new(),
             sending: None,
+            is_restoring: false,
         }
     }
 

@@ -1,0 +1,146 @@
+//! A client that takes one backup after the other, and one that restores a backup into another cluster. Both are interrupted anywhere.
+
+use super::truth::{Keys, Truth, apply, compare};
+use super::{BACKUP, Port};
+use crate::bank;
+use crate::checkers::Violation;
+use crate::checkers::serializability::balance;
+use crate::history::Moment;
+use crate::scenario::{Family, Scenario};
+use crate::trace::Lines;
+use crate::world::World;
+use flotilla_feed::{Backup, Block, End, FeedError, Gateway, Restore, Sequel};
+use flotilla_node::keyspace::shard_of;
+use flotilla_node::protocol::watch::Position;
+use flotilla_node::{Reply, Request};
+use flotilla_types::{Key, Mutation, ShardId, Timestamp};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+const RESTORE_FAULT_TIME: Duration = Duration::from_secs(8);
+
+pub(super) async fn back_up(port: Rc<Port>, longest: Rc<RefCell<Vec<Block>>>) -> Result<(), String> {
+    while !port.is_ending.get() || longest.borrow().is_empty() {
+        if let Some((blocks, end)) = take(&port).await? {
+            check(&keys_of(&blocks)?, &end, &port.truth.borrow())?;
+            if blocks.len() > longest.borrow().len() {
+                longest.replace(blocks);
+            }
+        }
+        port.sleep(2_000).await;
+    }
+    Ok(())
+}
+
+/// `None` if the histories were too short.
+async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End)>, String> {
+    let (mut blocks, mut from) = (Vec::new(), None);
+    loop {
+        port.reconnect().await;
+        let copy = async {
+            let mut backup = Backup::open(port.clone(), 1, from.as_deref()).await?;
+            loop {
+                match blocks.push_mut(backup.next_block().await?).sequel.clone() {
+                    Sequel::More { id, .. } => from = Some(id),
+                    Sequel::End(end) => return Ok(end),
+                }
+            }
+        };
+        match port.interrupt(100 << port.below(7), copy).await {
+            Some(Ok(end)) => return Ok(Some((blocks, end))),
+            Some(Err(FeedError::Failed(_))) => return Ok(None),
+            Some(Err(error)) => return Err(error.to_string()),
+            None => {}
+        }
+    }
+}
+
+fn keys_of(blocks: &[Block]) -> Result<Keys, String> {
+    let mut keys = Keys::new();
+    for block in blocks {
+        block.discarded.iter().for_each(|shard| keys.retain(|key, _| shard_of(key, block.shards_total).0 != *shard));
+        block.changes.iter().try_for_each(|change| apply(&mut keys, change))?;
+    }
+    Ok(keys)
+}
+
+fn check(keys: &Keys, end: &End, truth: &Truth) -> Result<(), String> {
+    let shards = || (0..).map(ShardId).zip(end.positions.iter().copied());
+    compare(keys, &shards().flat_map(|(shard, position)| truth.keys_at(shard, position)).collect())?;
+    let included = shards().filter_map(|(shard, end)| Some(truth.after(shard, Position(0)).rfind(|(at, ..)| *at <= end)?.2)).max();
+    let excluded = shards().filter_map(|(shard, end)| Some(truth.after(shard, end).next()?.2)).min();
+    if excluded.is_some_and(|excluded| Some(excluded) < included || excluded < Moment(end.point.0 * 1_000_000)) {
+        return Err(format!("the backup of {:?} has a change of {included:?}, but not one of {excluded:?}", end.point));
+    }
+    let is_account = |key: &Key| key.as_bytes().strip_prefix(bank::PREFIX.as_bytes()).is_some_and(|rest| rest[0].is_ascii_digit());
+    match keys.values().filter(|row| is_account(&row.key)).map(|account| balance(&account.value)).sum() {
+        0i64 => Ok(()),
+        total => Err(format!("the balances in the backup add up to {total}")),
+    }
+}
+
+async fn restore(port: Rc<Port>, blocks: Vec<Block>) -> Result<(), String> {
+    let Some(Sequel::End(end)) = blocks.last().map(|last| last.sequel.clone()) else { return Err("no backup is complete".to_owned()) };
+    // The time of this world begins again.
+    let (end, mut may_be_open) = (End { point: Timestamp(0), ..end }, false);
+    loop {
+        port.reconnect().await;
+        let attempt = async {
+            let mut restore = Restore::begin(port.clone(), 1).await?;
+            for block in &blocks {
+                restore.load(block.clone()).await?;
+                if !may_be_open && port.below(blocks.len() as u64) < 2 {
+                    expect_closed(&port).await?;
+                }
+            }
+            may_be_open = true;
+            restore.finish(&end).await
+        };
+        match port.interrupt(20 << port.below(10), attempt).await {
+            Some(Ok(())) => break,
+            Some(Err(FeedError::NotEmpty(_))) if may_be_open => break,
+            Some(Err(FeedError::Failed(_))) | None => {}
+            Some(Err(error)) => return Err(error.to_string()),
+        }
+    }
+    let (copy, new_end) = loop {
+        if let Some(backup) = take(&port).await? {
+            break backup;
+        }
+    };
+    let (mut found, mut expected) = (keys_of(&copy)?, keys_of(&blocks)?);
+    // The write of an interrupted check may arrive late, and keys may have expired.
+    found.remove(&intruder());
+    expected.retain(|key, row| row.deadline.is_none() || found.contains_key(key));
+    compare(&found, &expected)?;
+    if new_end.positions.iter().min() > end.positions.iter().max() { Ok(()) } else { Err("versions go back after a restore".to_owned()) }
+}
+
+fn intruder() -> Key {
+    Key::new("intruder").expect("a key")
+}
+
+async fn expect_closed(port: &Port) -> Result<(), FeedError> {
+    let request = if port.below(2) == 0 { Request::Get { key: intruder() } } else { Request::Write(Mutation::put(intruder(), "")) };
+    match port.send(request, Duration::from_secs(1)).await {
+        Reply::Failed(_) => Ok(()),
+        reply => Err(FeedError::Invalid(format!("a client got {reply:?} during a restore"))),
+    }
+}
+
+impl World {
+    pub(super) fn restore_elsewhere(&mut self) -> Result<(), Violation> {
+        let (seed, blocks) = (self.rng.faults.next_u64(), self.feeds.backup.take());
+        let mut scenario = Scenario::draw(seed, self.scenario.plant, Some(Family::Feeds));
+        (scenario.workload.clients, scenario.tellers, scenario.fault_time) = (0, 0, RESTORE_FAULT_TIME);
+        (scenario.workload.value_bytes_max, scenario.fault_interval) =
+            (self.scenario.workload.value_bytes_max, scenario.fault_interval / 2);
+        let mut world = World::new(seed, scenario, Lines::Dropped);
+        world.spawn(BACKUP, |port| restore(port, blocks));
+        world.run_until(Moment(0) + RESTORE_FAULT_TIME);
+        world.heal();
+        world.finish_tasks();
+        world.violation.map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,213 @@
+//! Watches, backups and restores. Their clients are tasks, which the world polls when a reply or a timer is due.
+
+mod backups;
+mod truth;
+mod watchers;
+
+use crate::checkers::Violation;
+use crate::history::Moment;
+use crate::network::HostNumber;
+use crate::world::{SimEvent, Waiter, World};
+use flotilla_feed::{Block, Gateway, Pending};
+use flotilla_node::protocol::request::Failure;
+use flotilla_node::{Event, FailureReason, Reply, Request, Ticket};
+use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, Rng, ShardId, Timestamp};
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use truth::Truth;
+
+pub(crate) const WATCH: &str = "watch";
+pub(crate) const BACKUP: &str = "backup";
+/// After the end of the faults.
+const FINISH_TIME_MAX: Duration = Duration::from_secs(120);
+
+pub(crate) type ReplySlot = Rc<RefCell<Option<Reply>>>;
+
+#[derive(Default)]
+pub(crate) struct Feeds {
+    tasks: Vec<Option<Task>>,
+    pub(crate) truth: Rc<RefCell<Truth>>,
+    /// The tasks must complete their work, and end.
+    is_ending: Rc<Cell<bool>>,
+    /// The longest complete backup.
+    backup: Rc<RefCell<Vec<Block>>>,
+}
+
+struct Task {
+    property: &'static str,
+    port: Rc<Port>,
+    future: Pending<Result<(), String>>,
+    /// Its earliest event in the queue.
+    due: Moment,
+}
+
+/// Connects a task with the world.
+struct Port {
+    truth: Rc<RefCell<Truth>>,
+    is_ending: Rc<Cell<bool>>,
+    rng: RefCell<Rng>,
+    now: Rc<Cell<Moment>>,
+    timer: Rc<Cell<Option<Moment>>>,
+    host: Cell<HostNumber>,
+    routes: RefCell<Vec<Option<NodeId>>>,
+    outbox: RefCell<Vec<(Request, Duration, ReplySlot)>>,
+    /// Steps of a restore that may arrive again.
+    steps: RefCell<Vec<Request>>,
+    hosts: u64,
+    shards: u32,
+    page_bytes: u32,
+    plant: Option<PlantedFault>,
+}
+
+impl Port {
+    fn below(&self, end: u64) -> u64 {
+        self.rng.borrow_mut().below(end)
+    }
+
+    fn sleep(&self, ms_max: u64) -> Pending<()> {
+        self.sleep_until(self.now() + Duration::from_millis(1 + self.below(ms_max)))
+    }
+
+    /// Moves to any node.
+    async fn reconnect(&self) {
+        self.host.set(self.below(self.hosts) as usize);
+        self.sleep(30).await;
+    }
+
+    /// Drops the work at a random moment, unless it ends before.
+    async fn interrupt<T>(&self, ms_max: u64, work: impl Future<Output = T>) -> Option<T> {
+        let (mut work, mut timer) = (std::pin::pin!(work), self.sleep(ms_max));
+        poll_fn(|cx| if timer.as_mut().poll(cx).is_ready() { Poll::Ready(None) } else { work.as_mut().poll(cx).map(Some) }).await
+    }
+}
+
+impl Gateway for Port {
+    fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
+        let (slot, mut outbox, mut steps) = (ReplySlot::default(), self.outbox.borrow_mut(), self.steps.borrow_mut());
+        if let Request::Step(..) = request {
+            steps.push(request.clone());
+            let late = steps.get(self.below(3 * steps.len() as u64) as usize);
+            outbox.extend(late.map(|late| (late.clone(), timeout, ReplySlot::default())));
+        }
+        // A restore point must be correct without the pause too.
+        let request = if matches!(request, Request::Pause(_)) && self.below(4) == 0 { Request::Pause(0) } else { request };
+        outbox.push((request, timeout, Rc::clone(&slot)));
+        Box::pin(poll_fn(move |_| slot.take().map_or(Poll::Pending, Poll::Ready)))
+    }
+
+    fn sleep_until(&self, instant: Instant) -> Pending<()> {
+        let (at, now, timer) = (Moment(instant.as_nanos()), Rc::clone(&self.now), Rc::clone(&self.timer));
+        Box::pin(poll_fn(move |_| {
+            if now.get() >= at {
+                return Poll::Ready(());
+            }
+            timer.set(Some(timer.get().map_or(at, |earlier| earlier.min(at))));
+            Poll::Pending
+        }))
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO + Duration::from_nanos(self.now.get().0)
+    }
+
+    fn time(&self) -> Timestamp {
+        Timestamp(self.now.get().0 / 1_000_000)
+    }
+
+    fn route_of(&self, group: GroupId) -> Option<NodeId> {
+        self.routes.borrow()[group.shard()?.0 as usize]
+    }
+
+    fn cluster(&self) -> ClusterId {
+        ClusterId(1)
+    }
+
+    fn shards_total(&self) -> u32 {
+        self.shards
+    }
+
+    fn page_bytes(&self) -> u32 {
+        self.page_bytes
+    }
+
+    fn has_fault(&self, fault: PlantedFault) -> bool {
+        self.plant == Some(fault)
+    }
+}
+
+impl World {
+    pub(crate) fn start_feeds(&mut self) {
+        (0..3).for_each(|_| self.spawn(WATCH, watchers::watch));
+        let longest = Rc::clone(&self.feeds.backup);
+        self.spawn(BACKUP, |port| backups::back_up(port, longest));
+    }
+
+    fn spawn<F: Future<Output = Result<(), String>> + 'static>(&mut self, property: &'static str, task: impl FnOnce(Rc<Port>) -> F) {
+        let (now, timer, host, routes, outbox, steps) = Default::default();
+        let (truth, is_ending, mut rng) = (Rc::clone(&self.feeds.truth), Rc::clone(&self.feeds.is_ending), self.rng.clients.fork());
+        let (hosts, shards, page_bytes, plant) =
+            (self.hosts.len() as u64, self.scenario.shards, 1 << rng.between(8, 13), self.scenario.plant);
+        let port =
+            Rc::new(Port { truth, is_ending, rng: rng.into(), now, timer, host, routes, outbox, steps, hosts, shards, page_bytes, plant });
+        self.schedule(Duration::from_millis(1_500), SimEvent::Poll(self.feeds.tasks.len()));
+        self.feeds.tasks.push(Some(Task { property, future: Box::pin(task(Rc::clone(&port))), port, due: Moment(0) }));
+    }
+
+    pub(crate) fn poll_task(&mut self, number: usize) {
+        let Some(mut task) = self.feeds.tasks[number].take() else { return };
+        let (port, host) = (Rc::clone(&task.port), task.port.host.get());
+        let running = self.hosts[host].running();
+        port.routes.replace((0..port.shards).map(|shard| running.as_ref()?.node.route_of(ShardId(shard).group())).collect());
+        port.now.set(self.now);
+        if let Poll::Ready(result) = task.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return result.unwrap_or_else(|detail| self.fail(task.property, detail));
+        }
+        for (request, timeout, slot) in port.outbox.take() {
+            let ticket = self.add_waiter(Waiter::Task(number, slot), host);
+            self.trace.note(self.now, "task", &[number as u64, ticket], || format!("task {number} asks n{}: {request:?}", host + 1));
+            self.deliver(
+                host,
+                Event::Request { ticket: Ticket(ticket), request, expires: self.hosts[host].clock.now(self.now).instant + timeout },
+            );
+            self.schedule(
+                if self.is_member(host) { timeout + Duration::from_secs(1) } else { Duration::from_millis(1) },
+                SimEvent::TimeOut(ticket),
+            );
+        }
+        if let Some(at) = port.timer.take().filter(|at| task.due <= self.now || *at < task.due) {
+            task.due = at;
+            self.queue.push(at, SimEvent::Poll(number));
+        }
+        self.feeds.tasks[number] = Some(task);
+    }
+
+    pub(crate) fn answer_task(&mut self, number: usize, slot: &ReplySlot, reply: Option<&Reply>) {
+        self.trace.note(self.now, "task answer", &[number as u64], || format!("task {number}: {reply:?}"));
+        slot.replace(Some(reply.cloned().unwrap_or_else(|| Reply::Failed(Failure::unknown(FailureReason::Timeout, "no reply")))));
+        self.schedule(Duration::ZERO, SimEvent::Poll(number));
+    }
+
+    /// Call this when faults and load have ended. All tasks must complete.
+    pub(crate) fn finish_tasks(&mut self) {
+        let deadline = self.now + FINISH_TIME_MAX;
+        self.feeds.is_ending.set(true);
+        while let Some(task) = self.feeds.tasks.iter().flatten().next().filter(|_| self.violation.is_none()) {
+            if self.now > deadline {
+                self.fail(task.property, "a client does not reach the final state without faults");
+            }
+            self.run_until(self.now + Duration::from_millis(100));
+        }
+    }
+
+    /// The recorded changes must lead to the rows, and a backup must be restorable.
+    pub(crate) fn check_feeds(&mut self) -> Result<(), Violation> {
+        if self.feeds.tasks.is_empty() {
+            return Ok(());
+        }
+        self.check_truth().map_err(|detail| Violation::new(WATCH, detail))?;
+        self.restore_elsewhere()
+    }
+}

@@ -1,0 +1,105 @@
+//! All changes that any replica has applied. Watches and backups are compared with them, and in the end the rows.
+
+use crate::history::Moment;
+use crate::threads::read_state;
+use crate::verdict::views;
+use crate::world::World;
+use flotilla_node::protocol::watch::{ChangeKind, KeyChange, Position};
+use flotilla_node::state_machine::{GroupApplied, read};
+use flotilla_types::{Key, ReplicaKey, ShardId, Timestamp};
+use std::collections::BTreeMap;
+
+/// Each as a list would have it.
+pub(super) type Keys = BTreeMap<Key, KeyChange>;
+
+#[derive(Default)]
+pub(crate) struct Truth {
+    /// Each with the time when it was first applied.
+    changes: BTreeMap<(ShardId, Position), (KeyChange, Moment)>,
+    positions: BTreeMap<ShardId, BTreeMap<Key, Vec<Position>>>,
+}
+
+/// # Errors
+/// If the change does not fit the earlier ones.
+pub(super) fn apply(keys: &mut Keys, change: &KeyChange) -> Result<(), String> {
+    let before = match change.kind.removes() {
+        true => keys.remove(&change.key),
+        false => keys.insert(change.key.clone(), KeyChange { kind: ChangeKind::Create, ..change.clone() }),
+    };
+    let fits = before.is_none() == (change.kind == ChangeKind::Create)
+        && before
+            .as_ref()
+            .is_none_or(|old| old.version <= change.version && (change.kind != ChangeKind::Deadline || old.value == change.value));
+    if fits { Ok(()) } else { Err(format!("{change:?} follows {before:?}")) }
+}
+
+pub(super) fn compare(found: &Keys, expected: &Keys) -> Result<(), String> {
+    match found.keys().chain(expected.keys()).find(|key| found.get(key) != expected.get(key)) {
+        Some(key) => Err(format!("found {:?} instead of {:?}", found.get(key), expected.get(key))),
+        None => Ok(()),
+    }
+}
+
+impl Truth {
+    /// The changes after a position.
+    pub(super) fn after(&self, shard: ShardId, position: Position) -> impl DoubleEndedIterator<Item = (Position, &KeyChange, Moment)> {
+        self.changes
+            .range((shard, Position(position.0 + 1))..(shard, Position(u64::MAX)))
+            .map(|((_, at), (change, time))| (*at, change, *time))
+    }
+
+    pub(super) fn end(&self, shard: ShardId) -> Position {
+        self.after(shard, Position(0)).next_back().map_or(Position(0), |(at, ..)| at)
+    }
+
+    pub(super) fn keys_at(&self, shard: ShardId, position: Position) -> impl Iterator<Item = (Key, KeyChange)> {
+        self.positions.get(&shard).into_iter().flatten().filter_map(move |(key, positions)| {
+            let (last, _) = &self.changes[&(shard, *positions.iter().rfind(|at| **at <= position)?)];
+            (!last.kind.removes()).then(|| (key.clone(), KeyChange { kind: ChangeKind::Create, ..last.clone() }))
+        })
+    }
+
+    fn add(&mut self, shard: ShardId, position: Position, change: &KeyChange, now: Moment) -> bool {
+        let (first, _) = self.changes.entry((shard, position)).or_insert_with(|| {
+            let positions = self.positions.entry(shard).or_default().entry(change.key.clone()).or_default();
+            positions.insert(positions.partition_point(|at| *at < position), position);
+            (change.clone(), now)
+        });
+        // A lease is written once. If it returns, its expiry was false.
+        first == change
+            && (change.kind != ChangeKind::Create || change.deadline.is_some() || !change.key.as_bytes().starts_with(b"bank/lease"))
+    }
+}
+
+impl World {
+    pub(crate) fn observe_changes(&mut self, applied: &GroupApplied) {
+        let Some(shard) = applied.replica.group.shard().filter(|_| !self.feeds.tasks.is_empty()) else { return };
+        for run in applied.changes.iter().flatten() {
+            for change in run.changes().filter(|change| change.position <= applied.position) {
+                if !self.feeds.truth.borrow_mut().add(shard, change.position, &run.expand(&change, false), self.now) {
+                    self.fail(super::WATCH, format!("{} has an unexpected change at {:?}", applied.replica, change.position));
+                }
+            }
+        }
+    }
+
+    pub(super) fn check_truth(&self) -> Result<(), String> {
+        for (host, view) in views(self) {
+            let (Some(shard), store) = (view.group.shard(), &self.hosts[host].store) else { continue };
+            let state = read_state(store, ReplicaKey { group: view.group, replica: view.replica })?.ok_or("a replica has no state")?;
+            let expected: Keys = self.feeds.truth.borrow().keys_at(shard, Position::of(state.version)).collect();
+            let row = |key: &Key| {
+                let (head, value) = read::get_at(store, view.filing, key, Timestamp(0)).ok()??;
+                Some((
+                    key.clone(),
+                    KeyChange { kind: ChangeKind::Create, key: key.clone(), version: head.version, deadline: head.deadline, value },
+                ))
+            };
+            compare(&expected.keys().filter_map(row).collect(), &expected)?;
+            if state.keys != expected.len() as u64 {
+                return Err(format!("{} has {} keys, but its changes lead to {}", view.group, state.keys, expected.len()));
+            }
+        }
+        Ok(())
+    }
+}
