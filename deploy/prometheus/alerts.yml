@@ -298,7 +298,7 @@ groups:
             restart (docs/operations.md, "TLS").
 
       - alert: FlotillaMemoryHigh
-        # 2 GiB. The default limits add up to 2.7 GiB; raise this threshold together with them.
+        # 2 GiB. The default limits add up to 2.9 GiB; raise this threshold together with them.
         expr: process_resident_memory_bytes{job="flotilla"} > 2147483648
         for: 10m
         labels:
@@ -319,3 +319,14 @@ groups:
           description: >-
             A node that cannot open its own files exits. Raise the limit of open files (ulimit -n, LimitNOFILE), or lower
             http-connections-max (docs/operations.md, "Memory").
+
+      - alert: FlotillaBackupOld
+        # 26 hours, for daily backups. It also fires if there never was one.
+        expr: time() - max by (job) (flotilla_last_backup_timestamp_seconds{job="flotilla"}) > 93600
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The cluster has no backup from the last 26 hours'
+          description: >-
+            Check the job that runs flotilla backup, or set one up (docs/operations.md, "Backups").

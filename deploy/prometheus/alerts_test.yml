@@ -133,3 +133,16 @@ tests:
           - { labels: '{alertname="FlotillaSnapshotsRepeat", instance="a"}', value: 1 }
           - { labels: '{alertname="FlotillaStoreStalls", instance="a"}', value: 1 }
           - { labels: '{alertname="FlotillaUnknownOutcomes", instance="a"}', value: 1 }
+
+  - name: a backup gets old
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_last_backup_timestamp_seconds{job="flotilla", instance="a"}', values: 3600x1800 }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="FlotillaBackupOld"})
+        eval_time: 26h
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertname="FlotillaBackupOld", alertstate="firing"})
+        eval_time: 29h
+        exp_samples:
+          - { labels: '{alertname="FlotillaBackupOld"}', value: 1 }
