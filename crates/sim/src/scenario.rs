@@ -366,7 +366,9 @@ mod tests {
         for seed in 0..2_000 {
             let scenario = Scenario::draw(seed, None, None);
             assert!(scenario.faults.iter().collect::<BTreeSet<_>>().len() >= 3, "seed {seed}: {:?}", scenario.faults);
-            assert!(scenario.fault_time >= Duration::from_secs(60) && scenario.link.min_us <= scenario.link.max_us);
+            // A seed of `feeds` has two clusters, and less time for each.
+            let seconds_min = if scenario.family == Family::Feeds { 20 } else { 60 };
+            assert!(scenario.fault_time >= Duration::from_secs(seconds_min) && scenario.link.min_us <= scenario.link.max_us);
         }
     }
 }
