@@ -35,6 +35,8 @@ pub(crate) struct Router {
     parked: BTreeMap<GroupId, Vec<Parked>>,
     /// Boxed, because the map moves its values around.
     forwarded: BTreeMap<u64, Box<Forwarded>>,
+    /// None of them expires earlier.
+    next_expiry: Instant,
     /// The leaders of groups without a replica here, as far as other nodes have reported them.
     hints: BTreeMap<GroupId, NodeId>,
     /// Groups whose leader this node does not reach, while other nodes may.
@@ -183,6 +185,7 @@ impl Router {
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
         let may_relay = !matches!(waiter.to, ReplyTo::Peer { .. }) && self.cut_off.contains_key(&group);
         let forward = Forward { id, expires_in_ms, term, may_relay, request: request.clone() };
+        self.next_expiry = self.next_expiry.min(waiter.expires);
         self.forwarded.insert(id, Box::new(Forwarded { waiter, node, group, request }));
         turn.send(node, PeerMessage::Forward(forward));
     }
@@ -332,6 +335,10 @@ impl Router {
             }
         }
         self.parked.retain(|_, parked| !parked.is_empty());
+        // Looking at thousands of watches in each tick would delay other clients.
+        if cx.now.instant < self.next_expiry && cx.peers.linked().into_iter().all(|node| cx.is_reachable(node)) {
+            return;
+        }
         // A coordinator or a watch can ask the next leader instead.
         let is_in_vain = |sent: &Forwarded| {
             (matches!(sent.waiter.to, ReplyTo::Coordinator { .. }) || sent.request.is_watch()) && !cx.is_reachable(sent.node)
@@ -344,6 +351,7 @@ impl Router {
             };
             turn.answer(late.waiter.to, Reply::Failed(failure));
         }
+        self.next_expiry = self.forwarded.values().map(|sent| sent.waiter.expires).min().unwrap_or(cx.now.instant);
     }
 }
 
