@@ -5,13 +5,13 @@
 
 use crate::block::{Block, End, Sequel};
 use crate::reader::{Item, Reader};
-use crate::{FeedError, Gateway};
+use crate::{FeedError, Gateway, Place};
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_node::keyspace::shard_of;
+use flotilla_node::keyspace::{SlotMap, shard_of};
 use flotilla_node::protocol::request::{Failure, FailureReason, Request};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::Filter;
-use flotilla_types::{Instant, PlantedFault, ShardId, Timestamp};
+use flotilla_types::{Instant, PlantedFault, SLOT_COUNT, ShardId, Slots, Timestamp};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// For a shard without a leader, and for the restore point.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// How often a shard may be listed again.
+/// How often a region may be listed again.
 const REPEATS_MAX: u8 = 5;
 
 pub struct Backup {
@@ -38,8 +38,9 @@ pub struct Backup {
 struct Progress {
     backup: u64,
     blocks: u64,
-    /// For each shard, its keys so far, and how often it was listed again.
-    shards: Vec<(u64, u8)>,
+    /// The slots are divided into equal regions, one for each shard at the start. For each, its keys so far, and how often it was
+    /// listed again.
+    regions: Vec<(u64, u8)>,
 }
 
 fn failed(reason: FailureReason, detail: String) -> FeedError {
@@ -53,14 +54,14 @@ impl Backup {
     /// If the id is invalid, or the cluster is being restored.
     pub async fn open(node: Rc<dyn Gateway>, random: u64, id: Option<&[u8]>) -> Result<Backup, FeedError> {
         let restoring = FeedError::Failed(Failure::restoring());
-        if node.states(node.shards(), BLOCK_TIME).await.contains(&Err(restoring.clone())) {
+        if node.states(node.slots().iter(), BLOCK_TIME).await.contains(&Err(restoring.clone())) {
             return Err(restoring);
         }
-        let (page_bytes, total) = (4 * node.page_bytes(), node.shards_total() as usize);
+        let (page_bytes, total) = (4 * node.page_bytes(), node.slots().shard_count() as usize);
         let mut reader = Reader::new(node, Filter::default(), page_bytes);
         let progress = match id.map(borsh::from_slice::<(Progress, Vec<u8>)>) {
-            None => Progress { backup: random, blocks: 0, shards: vec![(0, 0); total] },
-            Some(Ok((progress, id))) if progress.shards.len() == total && reader.resume(&id) => progress,
+            None => Progress { backup: random, blocks: 0, regions: vec![(0, 0); total] },
+            Some(Ok((progress, id))) if (1..=SLOT_COUNT as usize).contains(&progress.regions.len()) && reader.resume(&id) => progress,
             Some(_) => return Err(FeedError::Expired),
         };
         Ok(Backup { reader, progress, point: None, pause: FIRST_PAUSE, first_try: None, next_try: Instant::ZERO })
@@ -70,23 +71,25 @@ impl Backup {
     /// If the backup cannot be completed.
     pub async fn next_block(&mut self) -> Result<Block, FeedError> {
         let node = Rc::clone(&self.reader.node);
-        let (deadline, shards_total) = (node.now() + BLOCK_TIME, node.shards_total());
+        let (deadline, shards_total) = (node.now() + BLOCK_TIME, self.progress.regions.len() as u32);
         let (mut changes, mut discarded, mut bytes) = (Vec::new(), Vec::new(), 0);
         let end = loop {
             if bytes >= 4 * node.page_bytes() as usize {
                 break None;
             }
             match self.reader.take() {
-                Some(Item::Change(shard, change)) => {
-                    let (keys, _) = &mut self.progress.shards[shard.0 as usize];
+                Some(Item::Change(change)) => {
+                    let (keys, _) = &mut self.progress.regions[shard_of(&change.key, shards_total).0 as usize];
                     *keys = keys.wrapping_add_signed(change.kind.growth());
                     bytes += change.bytes();
                     changes.push(change);
                 }
-                Some(Item::Expired(shard)) => {
-                    self.discard(shard)?;
-                    changes.retain(|change| shard_of(&change.key, shards_total) != shard);
-                    discarded.extend((!node.has_fault(PlantedFault::ExpiredKeysKept)).then_some(shard.0));
+                Some(Item::Expired(expired)) => {
+                    for (region, slots) in SlotMap::even(shards_total).iter().filter(|(_, slots)| slots.intersection(expired).is_some()) {
+                        self.discard(region.0 as usize, slots)?;
+                        changes.retain(|change| !slots.has_key(&change.key));
+                        discarded.extend((!node.has_fault(PlantedFault::ExpiredKeysKept)).then_some(region.0));
+                    }
                 }
                 Some(Item::Synced) => {}
                 None if let Some(end) = self.end()? => break Some(end),
@@ -108,57 +111,69 @@ impl Backup {
     }
 
     fn keys(&self) -> u64 {
-        self.progress.shards.iter().fold(0, |sum, (keys, _)| sum.wrapping_add(*keys))
+        self.progress.regions.iter().fold(0, |sum, (keys, _)| sum.wrapping_add(*keys))
     }
 
-    fn discard(&mut self, shard: ShardId) -> Result<(), FeedError> {
-        let (keys, repeats) = &mut self.progress.shards[shard.0 as usize];
+    fn discard(&mut self, region: usize, slots: Slots) -> Result<(), FeedError> {
+        let (keys, repeats) = &mut self.progress.regions[region];
         if *repeats >= REPEATS_MAX {
             let detail =
-                format!("shard {} changes faster than the backup is read: use a faster target, or raise --watch-history-bytes", shard.0);
+                format!("the slots {slots} change faster than the backup is read: use a faster target, or raise --watch-history-bytes");
             return Err(failed(FailureReason::Overloaded, detail));
         }
         (*keys, *repeats, self.point, self.first_try) = (0, *repeats + 1, None, None);
+        self.reader.list_again(slots);
         Ok(())
     }
 
     /// The end, if all shards have reached the restore point.
     fn end(&self) -> Result<Option<End>, FeedError> {
         let Some((point, states)) = &self.point else { return Ok(None) };
-        if self.reader.places.iter().zip(states).any(|(place, state)| place.position < state.position) {
+        if self.reader.places.iter().zip(self.reader.ends.iter().flatten()).any(|(place, end)| place.position < *end) {
             return Ok(None);
         }
-        if let Some(shard) = states.iter().zip(&self.progress.shards).position(|(state, (keys, _))| state.keys != *keys) {
-            let (counted, read) = (states[shard].keys, self.progress.shards[shard].0);
-            return Err(FeedError::Invalid(format!("shard {shard} counts {counted} keys, but {read} were read: run `flotilla doctor`")));
+        let (counted, keys) = (states.iter().map(|state| state.keys).sum::<u64>(), self.keys());
+        if counted != keys && states.iter().all(|state| !state.is_uncounted) {
+            return Err(FeedError::Invalid(format!("the shards count {counted} keys, but {keys} were read: run `flotilla doctor`")));
         }
-        Ok(Some(End { point: *point, keys: self.keys(), positions: states.iter().map(|state| state.position).collect() }))
+        Ok(Some(End { point: *point, keys, positions: states.iter().map(|state| state.position).collect() }))
+    }
+
+    pub fn places(&self) -> &[Place] {
+        &self.reader.places
     }
 
     async fn try_point(&mut self) -> Result<(), FeedError> {
         let node = Rc::clone(&self.reader.node);
         let first_try = *self.first_try.get_or_insert(node.now());
+        let map = node.slots();
+        let owner = |place: &Place| map.iter().position(|(_, slots)| slots.covers(place.slots));
+        let Some(owners) = self.reader.places.iter().map(owner).collect::<Option<Vec<_>>>() else {
+            // The reader has not reached a split yet.
+            self.next_try = node.now() + FIRST_PAUSE;
+            return Ok(());
+        };
         // While a shard is down, a pause would be in vain.
-        let found = match self.read_states().await {
+        let found = match self.read_states(&map).await {
             Ok(states) => {
                 node.send(Request::Pause(self.pause.as_millis() as u32), PAUSE_MAX).await;
-                let found = self.read_until_equal(states).await;
+                let found = self.read_until_equal(&map, states).await;
                 node.send(Request::Pause(0), PAUSE_MAX).await;
                 found.inspect_err(|_| self.pause = PAUSE_MAX.min(2 * self.pause))
             }
             Err(error) => Err(error),
         };
         self.next_try = node.now() + 5 * self.pause;
-        self.reader.ends = found.as_ref().ok().map(|(_, states)| states.iter().map(|state| state.position).collect());
+        self.reader.ends = found.as_ref().ok().map(|(_, states)| owners.iter().map(|at| states[*at].position).collect());
         self.point = if node.now() < first_try + PATIENCE { found.ok() } else { Some(found?) };
         Ok(())
     }
 
-    async fn read_states(&self) -> Result<Vec<ShardState>, FeedError> {
-        self.reader.node.states(self.reader.shards(), PAUSE_MAX).await.into_iter().collect()
+    async fn read_states(&self, map: &SlotMap) -> Result<Vec<ShardState>, FeedError> {
+        self.reader.node.states(map.iter(), PAUSE_MAX).await.into_iter().collect()
     }
 
-    async fn read_until_equal(&self, mut before: Vec<ShardState>) -> Result<(Timestamp, Vec<ShardState>), FeedError> {
+    async fn read_until_equal(&self, map: &SlotMap, mut before: Vec<ShardState>) -> Result<(Timestamp, Vec<ShardState>), FeedError> {
         let node = &self.reader.node;
         let deadline = node.now() + self.pause;
         let is_busy = |(before, after): (&ShardState, &ShardState)| {
@@ -166,8 +181,10 @@ impl Backup {
                 || (after.has_locks && !node.has_fault(PlantedFault::PreparedIgnored))
         };
         loop {
-            let (now, time, after) = (node.now(), node.time(), self.read_states().await?);
-            let Some(shard) = before.iter().zip(&after).position(is_busy) else { return Ok((time, after)) };
+            let (now, time, after) = (node.now(), node.time(), self.read_states(map).await?);
+            let Some((ShardId(shard), _)) = before.iter().zip(&after).position(is_busy).and_then(|at| map.iter().nth(at)) else {
+                return Ok((time, after));
+            };
             if now >= deadline {
                 return Err(failed(
                     FailureReason::Timeout,

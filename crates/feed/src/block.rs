@@ -20,8 +20,9 @@ pub struct Block {
     pub backup: u64,
     /// From 1.
     pub number: u64,
+    /// The slots are divided into this many equal regions.
     pub shards_total: u32,
-    /// These shards are listed again: their keys in earlier blocks do not count.
+    /// These regions are listed again: their keys in earlier blocks do not count.
     pub discarded: Vec<u32>,
     pub changes: Vec<KeyChange>,
     pub sequel: Sequel,

@@ -1,70 +1,67 @@
-//! How far a reader has come in each shard, and the id from which any node can continue (docs/formats.md, "Watch ids").
+//! How far a reader has come in each range of slots, and the id from which any node can continue (docs/formats.md, "Watch ids").
 
-use flotilla_node::protocol::watch::Position;
-use flotilla_types::{Key, ShardId};
+use flotilla_node::protocol::watch::{Listed, Position};
+use flotilla_types::{Key, ShardId, Slots};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
-/// The client has exactly the listed keys of the shard, as of the position.
+/// The client has exactly the listed keys of these slots, as of the position. Before the first key, the position has no meaning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
+    pub slots: Slots,
+    /// The shard with their next changes.
     pub shard: ShardId,
     pub position: Position,
     pub listed: Listed,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Listed {
-    /// The position has no meaning yet.
-    None,
-    /// At most one shard is in this state.
-    Through(Key),
-    All,
-}
-
-impl Listed {
-    pub fn contains(&self, key: &Key) -> bool {
-        match self {
-            Listed::None => false,
-            Listed::Through(last) => key <= last,
-            Listed::All => true,
-        }
-    }
-}
-
 /// `seed` stands for the cluster and the parameters.
 pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
     let lowest = places.iter().filter(|place| place.listed != Listed::None).map(|place| place.position.0).min().unwrap_or(0);
-    let (mut id, mut cursor) = (Vec::with_capacity(20 + 3 * places.len()), &[][..]);
+    let (mut id, mut sorted) = (Vec::with_capacity(20 + 6 * places.len()), Vec::from_iter(places));
+    sorted.sort_by_key(|place| place.slots);
     id.push(FORMAT);
     put_number(&mut id, lowest);
-    for Place { position, listed, .. } in places {
-        if let Listed::Through(key) = listed {
-            cursor = key.as_bytes();
-        }
+    for Place { slots, shard, position, listed } in sorted {
+        put_number(&mut id, slots.width().into());
+        put_number(&mut id, shard.0.into());
         put_number(&mut id, if *listed == Listed::None { 0 } else { 2 * (position.0 - lowest + 1) + u64::from(*listed != Listed::All) });
+        if let Listed::Through(key) = listed {
+            put_number(&mut id, key.as_bytes().len() as u64);
+            id.extend(key.as_bytes());
+        }
     }
-    id.extend(cursor);
     id.extend(xxh3_64_with_seed(&id, seed).to_le_bytes());
     id
 }
 
-pub(crate) fn decode(id: &[u8], shards: impl Iterator<Item = ShardId>, seed: u64) -> Option<Vec<Place>> {
+/// The places must add up to `open`.
+pub(crate) fn decode(id: &[u8], mut open: Slots, seed: u64) -> Option<Vec<Place>> {
     let (body, _) = id.split_last_chunk().filter(|(body, sum)| xxh3_64_with_seed(body, seed).to_le_bytes() == **sum)?;
-    let mut rest = body.strip_prefix(&[FORMAT])?;
-    let lowest = take_number(&mut rest)?;
-    let numbers: Vec<(ShardId, u64)> = shards.map(|shard| Some((shard, take_number(&mut rest)?))).collect::<Option<_>>()?;
-    let mut cursor = Key::new(rest.to_vec()).ok();
-    let place = |(shard, number): (ShardId, u64)| {
+    let rest = &mut body.strip_prefix(&[FORMAT])?;
+    let (lowest, mut places) = (take_number(rest)?, Vec::new());
+    while !open.is_empty() {
+        let width = take_number(rest).filter(|width| (1..=open.width().into()).contains(width))? as u16;
+        let shard = ShardId(take_number(rest).filter(|shard| *shard < u32::MAX.into())? as u32);
+        let number = take_number(rest)?;
         let listed = match number {
             0 => Listed::None,
-            _ if number % 2 == 1 => Listed::Through(cursor.take()?),
+            _ if number % 2 == 1 => {
+                let length = take_number(rest)? as usize;
+                Listed::Through(Key::new(rest.split_off(..length)?.to_vec()).ok()?)
+            }
             _ => Listed::All,
         };
-        Some(Place { shard, position: Position(lowest + (number / 2).saturating_sub(1)), listed })
-    };
-    numbers.into_iter().map(place).collect()
+        places.push(Place {
+            slots: Slots { end: open.start + width, ..open },
+            shard,
+            position: Position(lowest + (number / 2).saturating_sub(1)),
+            listed,
+        });
+        open.start += width;
+    }
+    Some(places)
 }
 
 fn put_number(out: &mut Vec<u8>, mut number: u64) {
@@ -87,10 +84,15 @@ mod tests {
 
     #[test]
     fn only_the_intact_id_with_the_same_seed_decodes() {
-        let place = |shard, position, listed| Place { shard: ShardId(shard), position: Position(position), listed };
+        let place = |shard, position, listed| Place {
+            slots: Slots { start: shard, end: shard + 1 },
+            shard: ShardId(shard.into()),
+            position: Position(position),
+            listed,
+        };
         let cursor = Listed::Through(Key::new("k").expect("a key"));
         let places = vec![place(0, 7, Listed::All), place(1, (1 << 54) - 1, cursor), place(2, 7, Listed::None)];
-        let (id, read) = (encode(&places, 1), |id: &[u8], seed| decode(id, (0..3).map(ShardId), seed));
+        let (id, read) = (encode(&places, 1), |id: &[u8], seed| decode(id, Slots { start: 0, end: 3 }, seed));
         assert_eq!((read(&id, 1), read(&id, 2)), (Some(places), None));
         assert!((0..id.len()).all(|length| read(&id[..length], 1).is_none()));
     }

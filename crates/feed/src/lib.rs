@@ -18,14 +18,15 @@ mod watch;
 
 pub use backup::Backup;
 pub use block::{Block, BlockError, BlockReader, End, Sequel, error_block};
-pub use bookmark::{Listed, Place};
+pub use bookmark::Place;
 pub use restore::Restore;
 pub use watch::{Watch, WatchEvent};
 
+use flotilla_node::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, ShardId, Timestamp};
+use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, ShardId, Slots, Timestamp};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,10 @@ pub trait Gateway {
     /// See [`flotilla_node::Node::route_of`].
     fn route_of(&self, group: GroupId) -> Option<NodeId>;
     fn cluster(&self) -> ClusterId;
-    fn shards_total(&self) -> u32;
+    /// See [`flotilla_node::Node::slots`].
+    fn slots(&self) -> Arc<SlotMap>;
+    /// Whether the shard was removed after a merge.
+    fn is_dropped(&self, shard: ShardId) -> bool;
 
     /// The size of the replies for a watch.
     fn page_bytes(&self) -> u32 {
@@ -68,19 +72,21 @@ pub enum FeedError {
     Failed(Failure),
 }
 
-impl dyn Gateway {
-    fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
-        (0..self.shards_total()).map(ShardId)
+impl FeedError {
+    fn is_moved(&self) -> bool {
+        matches!(self, FeedError::Failed(Failure { reason: FailureReason::Moved(_), .. }))
     }
+}
 
+impl dyn Gateway {
     fn read(&self, shard: ShardId, read: ShardRead, timeout: Duration) -> Pending<Reply> {
         self.send(Request::ReadShard(shard.group(), Arc::new(read)), timeout)
     }
 
     /// Reads the shards in parallel. Each read is linearizable. A shard that is being restored counts as a failure.
-    async fn states(&self, shards: impl Iterator<Item = ShardId>, timeout: Duration) -> Vec<Result<ShardState, FeedError>> {
+    async fn states(&self, shards: impl Iterator<Item = (ShardId, Slots)>, timeout: Duration) -> Vec<Result<ShardState, FeedError>> {
         let mut states = Vec::new();
-        for reply in shards.map(|shard| self.read(shard, ShardRead::State, timeout)).collect::<Vec<_>>() {
+        for reply in shards.map(|(shard, slots)| self.read(shard, ShardRead::State(slots), timeout)).collect::<Vec<_>>() {
             states.push(match reply.await {
                 Reply::Shard(ShardReply::State(state)) if state.restore.is_none_or(|restore| !restore.is_closed()) => Ok(*state),
                 Reply::Shard(ShardReply::State(_)) => Err(FeedError::Failed(Failure::restoring())),

@@ -2,14 +2,16 @@
 //!
 //! A page of the list is from a later position than the keys before it. So it is held back until their changes up to that position
 //! are delivered. No snapshot stays open.
+//!
+//! When slots leave a shard, its history says where they went. The reader follows them there, with the same position.
 
-use crate::bookmark::{self, Listed, Place};
+use crate::bookmark::{self, Place};
 use crate::{Gateway, Pending};
-use flotilla_node::keyspace::shard_of_slot;
-use flotilla_node::protocol::request::Reply;
+use flotilla_node::protocol::migration::Departure;
+use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_node::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Position, WatchRequest, Watched};
-use flotilla_types::{Instant, Key, NodeId, PlantedFault, ShardId};
+use flotilla_node::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched};
+use flotilla_types::{Instant, Key, NodeId, PlantedFault, ShardId, Slots};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -22,15 +24,16 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// In addition to the wait.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two requests for a shard that has failed, or that had no more changes and must not wait.
-const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
-/// Invariant: each shard is in at most one call.
+/// Invariant: each place is in at most one call.
 pub(crate) struct Reader {
     pub(crate) node: Rc<dyn Gateway>,
     /// After the items that were taken.
     pub(crate) places: Vec<Place>,
     /// Later changes are not delivered.
     pub(crate) ends: Option<Vec<Position>>,
+    slots: Slots,
     filter: Filter,
     page_bytes: u32,
     seed: u64,
@@ -55,6 +58,8 @@ struct Contact {
     refused_by: Option<NodeId>,
     /// A replica has not reached the position. It may not exist.
     is_in_doubt: bool,
+    /// Its list was refused, because slots have left. The history says when.
+    has_moved: bool,
 }
 
 struct Call {
@@ -77,36 +82,93 @@ enum Step {
     Change(Position, KeyChange),
     Advance(Position),
     List(KeyChange),
-    EndList,
+    EndPage(Listed),
     Expire,
+    Move(Departure),
 }
 
 pub(crate) enum Item {
     /// A change, or a key of the list.
-    Change(ShardId, KeyChange),
+    Change(KeyChange),
     /// All shards are listed.
     Synced,
-    /// Changes of the shard are missing. It will be listed again.
-    Expired(ShardId),
+    /// Changes of these slots are missing. The caller must list them again.
+    Expired(Slots),
+}
+
+fn unlisted(node: &dyn Gateway, slots: Slots) -> Vec<Place> {
+    node.slots().parts_of(slots).map(|(shard, slots)| Place { slots, shard, position: Position(0), listed: Listed::None }).collect()
+}
+
+/// The parts of a range before and after a hole.
+fn outside(range: Slots, hole: Slots) -> impl Iterator<Item = Slots> {
+    [Slots { start: 0, end: hole.start }, Slots { start: hole.end, ..Slots::ALL }]
+        .into_iter()
+        .filter_map(move |side| side.intersection(range))
 }
 
 impl Reader {
     pub(crate) fn new(node: Rc<dyn Gateway>, filter: Filter, page_bytes: u32) -> Reader {
         let key = Key::new(filter.prefix.clone()).ok().filter(|_| filter.is_exact);
-        let only = key.map(|key| key.slot()).or_else(|| filter.range().slot()).map(|slot| shard_of_slot(slot, node.shards_total()));
-        let shards = node.shards().filter(|shard| only.is_none_or(|only| only == *shard));
-        let places: Vec<Place> = shards.map(|shard| Place { shard, position: Position(0), listed: Listed::None }).collect();
+        let slots = key.map(|key| key.slot()).or_else(|| filter.range().slot()).map_or(Slots::ALL, Slots::only);
+        let places = unlisted(&*node, slots);
         let seed = xxh3_64(&borsh::to_vec(&(node.cluster().0, &filter)).expect("lengths are below 4 GiB"));
         let (contacts, (ends, calls, page, ready, rounds)) = (vec![Contact::default(); places.len()], Default::default());
-        Reader { since: node.now(), node, places, ends, filter, page_bytes, seed, contacts, calls, page, ready, rounds }
+        Reader { since: node.now(), node, places, ends, slots, filter, page_bytes, seed, contacts, calls, page, ready, rounds }
     }
 
-    pub(crate) fn start_over(&mut self) {
-        *self = Reader::new(Rc::clone(&self.node), self.filter.clone(), self.page_bytes);
+    /// Forgets the keys of these slots.
+    pub(crate) fn list_again(&mut self, slots: Slots) {
+        let kept = self.places.iter().flat_map(|place| outside(place.slots, slots).map(|slots| Place { slots, ..place.clone() }));
+        self.set_places(kept.chain(unlisted(&*self.node, slots.intersection(self.slots).unwrap_or_default())).collect());
     }
 
-    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> {
-        self.places.iter().map(|place| place.shard)
+    /// Drops all that has not been taken. It is requested again.
+    fn set_places(&mut self, places: Vec<Place>) {
+        (self.contacts, self.places) = (vec![Contact::default(); places.len()], places);
+        (self.ends, self.calls, self.page, self.ready) = Default::default();
+    }
+
+    /// Handles splits and merges that no history shows.
+    fn update_places(&mut self) {
+        let map = self.node.slots();
+        for at in (0..self.places.len()).filter(|at| self.contacts[*at].failing_since.is_some()) {
+            let Place { slots, shard, ref listed, .. } = self.places[at];
+            if *listed == Listed::None && !map.parts_of(slots).eq([(shard, slots)]) {
+                return self.list_again(slots);
+            }
+            if self.node.is_dropped(shard) {
+                return self.ready.push_back((at, Step::Expire));
+            }
+        }
+        if self.places.len() > map.shard_count() as usize && self.ends.is_none() {
+            let mut places = self.places.clone();
+            places.sort_by_key(|place| place.slots);
+            places.dedup_by(|next, place| {
+                let is_same = (next.shard, next.position, &next.listed) == (place.shard, place.position, &place.listed);
+                place.slots.end = if is_same { next.slots.end } else { place.slots.end };
+                is_same
+            });
+            if places.len() < self.places.len() {
+                self.set_places(places);
+            }
+        }
+    }
+
+    fn follow(&mut self, at: usize, Departure { position, slots, target }: Departure) {
+        let before = Place { position, ..self.places[at].clone() };
+        for kept in outside(before.slots, slots) {
+            self.places.push(Place { slots: kept, ..before.clone() });
+            self.contacts.push(Contact::default());
+            self.ends.iter_mut().for_each(|ends| ends.push(ends[at]));
+        }
+        self.places[at] = Place { slots: before.slots.intersection(slots).unwrap_or_default(), shard: target, ..before };
+        self.contacts[at] = Contact::default();
+        self.page.take_if(|(own, _)| *own == at);
+    }
+
+    pub(crate) fn shards(&self) -> impl Iterator<Item = (ShardId, Slots)> {
+        self.places.iter().map(|place| (place.shard, place.slots))
     }
 
     pub(crate) fn id(&self) -> Vec<u8> {
@@ -115,7 +177,7 @@ impl Reader {
 
     /// For a new reader. Returns whether the id is valid.
     pub(crate) fn resume(&mut self, id: &[u8]) -> bool {
-        bookmark::decode(id, self.shards(), self.seed).map(|places| self.places = places).is_some()
+        bookmark::decode(id, self.slots, self.seed).map(|places| self.set_places(places)).is_some()
     }
 
     pub(crate) fn is_synced(&self) -> bool {
@@ -125,7 +187,7 @@ impl Reader {
     /// The shards whose requests have failed for this long.
     pub(crate) fn failing_for(&self, time: Duration) -> Vec<ShardId> {
         let is_failing = |contact: &Contact| contact.failing_since.is_some_and(|since| since + time <= self.node.now());
-        self.shards().zip(&self.contacts).filter(|(_, contact)| is_failing(contact)).map(|(shard, _)| shard).collect()
+        self.shards().zip(&self.contacts).filter(|(_, contact)| is_failing(contact)).map(|((shard, _), _)| shard).collect()
     }
 
     /// Takes the next item that has arrived.
@@ -142,24 +204,21 @@ impl Reader {
                     place.position = position;
                     let is_skipped = place.listed != Listed::All && self.node.has_fault(PlantedFault::ListedChangesSkipped);
                     if place.listed.contains(&change.key) && !is_skipped {
-                        return Some(Item::Change(place.shard, change));
+                        return Some(Item::Change(change));
                     }
                 }
                 Step::List(key) => {
                     place.listed = Listed::Through(key.key.clone());
-                    return Some(Item::Change(place.shard, key));
+                    return Some(Item::Change(key));
                 }
-                Step::EndList => {
-                    place.listed = Listed::All;
+                Step::EndPage(listed) => {
+                    place.listed = listed;
                     if self.is_synced() {
                         return Some(Item::Synced);
                     }
                 }
-                Step::Expire => {
-                    (place.listed, self.ends, self.contacts[at]) = (Listed::None, None, Contact::default());
-                    self.page.take_if(|(own, _)| *own == at);
-                    return Some(Item::Expired(place.shard));
-                }
+                Step::Expire => return Some(Item::Expired(place.slots)),
+                Step::Move(departure) => self.follow(at, departure),
             }
         }
     }
@@ -169,7 +228,7 @@ impl Reader {
         let is_planted = self.node.has_fault(PlantedFault::PageBeforeChanges);
         if let Some((at, page)) = self.page.take_if(|(at, page)| fits(&self.places[*at], page) || is_planted) {
             self.places[at].position = page.position;
-            let steps = page.keys.into_iter().map(Step::List).chain((!page.has_more).then_some(Step::EndList));
+            let steps = page.keys.into_iter().map(Step::List).chain([Step::EndPage(page.listed)]);
             self.ready.extend(steps.map(|step| (at, step)));
         }
     }
@@ -177,6 +236,10 @@ impl Reader {
     /// Waits for one reply, at most until `deadline`. All items must have been taken. It is safe to drop the future.
     pub(crate) async fn fetch(&mut self, may_wait: bool, deadline: Instant) {
         debug_assert!(self.ready.is_empty());
+        self.update_places();
+        if !self.ready.is_empty() {
+            return;
+        }
         let retry_at = self.send_calls(may_wait && self.is_synced());
         let mut timer = self.node.sleep_until(retry_at.map_or(deadline, |at| at.min(deadline)));
         let answered = poll_fn(|cx| {
@@ -213,14 +276,14 @@ impl Reader {
                 continue;
             };
             if contact.is_in_doubt {
-                self.call(CallKind::Check, route, vec![at], ShardRead::State);
-            } else if place.listed == Listed::All || end.is_some() {
+                self.call(CallKind::Check, route, vec![at], ShardRead::State(place.slots));
+            } else if place.listed == Listed::All || end.is_some() || contact.has_moved {
                 // A reply must show soon that a shard is back. A client with short connections needs a newer id from each.
                 let waits = may_wait && contact.has_answered && contact.failing_since.is_none();
                 batches.entry((route, waits, (contact.refused_by == Some(route)).then_some(at))).or_default().push(at);
             } else if may_list && (place.listed != Listed::None || !has_cursor) {
-                let after = if let Listed::Through(key) = &place.listed { Some(key.clone()) } else { None };
-                let request = ListRequest { filter: self.filter.clone(), after, bytes_max: self.page_bytes, is_for_restore: false };
+                let (slots, after) = (place.slots, place.listed.cursor());
+                let request = ListRequest { slots, filter: self.filter.clone(), after, bytes_max: self.page_bytes, is_for_restore: false };
                 self.call(CallKind::List, route, vec![at], ShardRead::List(request));
                 may_list = false;
             }
@@ -232,7 +295,8 @@ impl Reader {
             self.rounds += 1;
             let first = xxh3_64(&self.rounds.to_le_bytes()) as usize % shards.len();
             shards.rotate_left(first);
-            let positions = shards.iter().map(|at| (self.places[*at].shard.group(), self.places[*at].position)).collect();
+            let positions =
+                shards.iter().map(|at| (self.places[*at].shard.group(), self.places[*at].slots, self.places[*at].position)).collect();
             let (kind, wait_ms) = if waits {
                 (CallKind::Wait, (4 * (now - self.since)).clamp(PAUSE, WAIT_MAX).as_millis() as u32)
             } else {
@@ -277,6 +341,10 @@ impl Reader {
             Reply::Shard(ShardReply::Watched(shards)) => {
                 call.shards.iter().zip(shards).for_each(|(at, watched)| self.handle_watched(*at, watched, call.route, may_wait));
             }
+            Reply::Failed(Failure { reason: FailureReason::Moved(_), .. }) if matches!(call.kind, CallKind::List | CallKind::Check) => {
+                (self.contacts[first].is_in_doubt, self.contacts[first].has_moved) = (false, place.listed != Listed::None);
+                self.note_failure(first);
+            }
             _ => call.shards.iter().for_each(|at| self.note_failure(*at)),
         }
     }
@@ -285,6 +353,20 @@ impl Reader {
         let limit = self.end_of(at).filter(|_| self.ends.is_none() || !self.node.has_fault(PlantedFault::ChangesAfterPoint));
         match watched {
             Watched::Expired => self.ready.push_back((at, Step::Expire)),
+            Watched::Moved { changes, departure } if limit.is_some_and(|limit| limit < departure.position) => {
+                self.handle_watched(
+                    at,
+                    Watched::Changes { changes, end: departure.position, has_more: false, leads: true },
+                    route,
+                    may_wait,
+                );
+            }
+            Watched::Moved { changes, departure } => {
+                let changes = changes.into_iter().filter(|_| !self.node.has_fault(PlantedFault::WatchSkipsToTarget));
+                self.ready.extend(
+                    changes.map(|(position, change)| Step::Change(position, change)).chain([Step::Move(departure)]).map(|step| (at, step)),
+                );
+            }
             Watched::Behind => {
                 self.contacts[at].is_in_doubt = true;
                 self.note_failure(at);

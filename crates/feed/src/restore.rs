@@ -4,12 +4,12 @@
 
 use crate::block::{Block, End, VERSION_MAX};
 use crate::{FeedError, Gateway, error_of};
-use flotilla_node::keyspace::{shard_of, slots_of};
+use flotilla_node::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply, Step};
 use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
-use flotilla_types::{PlantedFault, ShardId, Version};
+use flotilla_types::{PlantedFault, ShardId, Slots, Version};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,7 +29,9 @@ pub struct Restore {
     /// The state of a shard before its first block.
     start: RestoreState,
     /// For each shard, the last block so far that concerns it, and the last one that it had before this attempt.
-    blocks: Vec<(u64, u64)>,
+    blocks: BTreeMap<ShardId, (u64, u64)>,
+    /// Closed shards neither split nor merge.
+    map: Arc<SlotMap>,
 }
 
 fn step(shard: ShardId, step: RestoreStep) -> Request {
@@ -42,30 +44,51 @@ impl Restore {
     /// # Errors
     /// If the cluster is not empty, or does not answer.
     pub async fn begin(node: Rc<dyn Gateway>, backup: u64) -> Result<Restore, FeedError> {
-        let mut restore = Restore { start: RestoreState { backup, began: node.time(), block: 0, point: None }, node, blocks: Vec::new() };
+        let deadline = node.now() + RETRY_TIME_MAX;
+        loop {
+            match Restore::try_begin(Rc::clone(&node), backup).await {
+                Err(error) if error.is_moved() && node.now() < deadline => node.sleep_until(node.now() + 5 * RETRY_PAUSE).await,
+                result => return result,
+            }
+        }
+    }
+
+    async fn try_begin(node: Rc<dyn Gateway>, backup: u64) -> Result<Restore, FeedError> {
+        let mut restore = Restore {
+            map: node.slots(),
+            start: RestoreState { backup, began: node.time(), block: 0, point: None },
+            node,
+            blocks: BTreeMap::new(),
+        };
         let mut states = restore.states().await?;
         // The step of an interrupted attempt may still arrive. So one shard starts first, and decides which attempt all continue.
         for count in [1, usize::MAX] {
             restore.adopt(&states);
-            let others: Vec<_> = restore.node.shards().zip(&states).filter(|(_, state)| restore.own(state.restore).is_none()).collect();
-            if others.iter().all(|(_, state)| state.keys == 0 && !state.restore.is_some_and(RestoreState::is_closed)) {
+            let others: Vec<_> = restore.shards().zip(&states).filter(|(_, state)| restore.own(state.restore).is_none()).collect();
+            if others.iter().all(|(_, state)| state.keys == 0 && !state.is_migrating && !state.restore.is_some_and(RestoreState::is_closed))
+            {
                 let start =
                     |(shard, state): (_, &ShardState)| step(shard, RestoreStep::Start { expected: state.position, state: restore.start });
                 restore.send(others.into_iter().take(count).map(start)).await?;
                 states = restore.states().await?;
             }
         }
-        if let Some(blocks) = states.iter().map(|state| Some((0, restore.own(state.restore)?.block))).collect() {
+        // A shard that is open again has all blocks, and may have split since.
+        let loaded = |state: RestoreState| if state.is_closed() { state.block } else { u64::MAX };
+        if let Some(blocks) =
+            restore.shards().zip(&states).map(|(shard, state)| Some((shard, (0, loaded(restore.own(state.restore)?))))).collect()
+        {
             return Ok(Restore { blocks, ..restore });
         }
-        // A client or another restore was faster. The shards that are closed must not stay so.
+        // A client, a migration or another restore was faster. The shards that are closed must not stay so.
         if states.iter().filter_map(|state| restore.own(state.restore)).all(|state| state == restore.start) {
-            let closed = restore.node.shards().zip(&states).filter(|(_, state)| state.restore == Some(restore.start));
+            let closed = restore.shards().zip(&states).filter(|(_, state)| state.restore == Some(restore.start));
             restore.send(closed.map(|(shard, _)| step(shard, RestoreStep::Cancel { expected: restore.start }))).await?;
         }
         Err(FeedError::NotEmpty(match states.iter().filter_map(|state| state.restore).find(|state| restore.own(Some(*state)).is_none()) {
             Some(other) if other.is_closed() => HAS_OTHER,
             Some(other) if other.backup == backup => HAS_BACKUP,
+            _ if states.iter().all(|state| state.keys == 0) => return Err(FeedError::Failed(Failure::moved(0))),
             _ => HAS_KEYS,
         }))
     }
@@ -75,21 +98,19 @@ impl Restore {
     /// # Errors
     /// If a shard does not take it. Then a new attempt must begin.
     pub async fn load(&mut self, block: Block) -> Result<(), FeedError> {
-        let (total, number, mut parts) = (self.node.shards_total(), block.number, BTreeMap::<ShardId, Vec<KeyChange>>::new());
-        for source in block.discarded.iter().filter(|source| **source < block.shards_total).copied().map(ShardId) {
-            let (first, last) = slots_of(source, block.shards_total);
-            for shard in self.node.shards().filter(|shard| slots_of(*shard, total).0.0 <= last.0 && first.0 <= slots_of(*shard, total).1.0)
-            {
-                if self.blocks[shard.0 as usize].1 < number {
-                    self.delete(shard, |key| shard_of(&key.key, block.shards_total) == source).await?;
+        let (number, mut parts) = (block.number, BTreeMap::<ShardId, Vec<KeyChange>>::new());
+        for (_, discarded) in SlotMap::even(block.shards_total).iter().filter(|(region, _)| block.discarded.contains(&region.0)) {
+            for (shard, slots) in self.map.parts_of(discarded) {
+                if self.blocks[&shard].1 < number {
+                    self.delete(shard, slots).await?;
                 }
                 parts.entry(shard).or_default();
             }
         }
-        block.changes.into_iter().for_each(|change| parts.entry(shard_of(&change.key, total)).or_default().push(change));
+        block.changes.into_iter().for_each(|change| parts.entry(self.map.shard_of(&change.key)).or_default().push(change));
         let mut requests = Vec::new();
         for (shard, changes) in parts {
-            let (expected, (last, loaded)) = (self.expected(shard), &mut self.blocks[shard.0 as usize]);
+            let (expected, (last, loaded)) = (self.expected(shard), self.blocks.entry(shard).or_default());
             requests.extend((*loaded < number).then(|| step(shard, RestoreStep::Load { expected, block: number, changes })));
             *last = number;
         }
@@ -121,7 +142,7 @@ impl Restore {
         let version = Version((highest + 1_000 * since_ms).max(1_000 * now.0)).min(VERSION_MAX);
         let version = if self.node.has_fault(PlantedFault::VersionNotRaised) { Version(0) } else { version };
         let finish = |shard| step(shard, RestoreStep::Finish { expected: self.expected(shard), point: end.point, version });
-        self.apply(self.node.shards().map(finish).collect(), |state| !state.is_closed()).await
+        self.apply(self.shards().map(finish).collect(), |state| !state.is_closed()).await
     }
 
     /// Continues an incomplete restore of the same backup.
@@ -134,23 +155,27 @@ impl Restore {
         state.filter(|state| (state.backup, state.began) == (self.start.backup, self.start.began))
     }
 
+    fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.map.iter().map(|(shard, _)| shard)
+    }
+
     fn expected(&self, shard: ShardId) -> RestoreState {
-        RestoreState { block: self.blocks[shard.0 as usize].0, ..self.start }
+        RestoreState { block: self.blocks[&shard].0, ..self.start }
     }
 
     /// Deletes keys between two blocks, page by page.
-    async fn delete(&self, shard: ShardId, is_discarded: impl Fn(&KeyChange) -> bool) -> Result<(), FeedError> {
+    async fn delete(&self, shard: ShardId, slots: Slots) -> Result<(), FeedError> {
         let (filter, expected) = (Filter { keys_only: true, ..Filter::default() }, self.expected(shard));
-        let mut list = ListRequest { filter, after: None, bytes_max: 4 * self.node.page_bytes(), is_for_restore: true };
+        let mut list = ListRequest { slots, filter, after: None, bytes_max: 4 * self.node.page_bytes(), is_for_restore: true };
         loop {
             let page = match self.send([Request::ReadShard(shard.group(), Arc::new(ShardRead::List(list.clone())))]).await?.remove(0) {
                 Reply::Shard(ShardReply::Listed(page)) => page,
                 other => return Err(error_of(other)),
             };
-            list.after = page.keys.last().map(|last| last.key.clone());
-            let changes = page.keys.into_iter().filter(&is_discarded).map(|key| KeyChange { kind: ChangeKind::Delete, ..key }).collect();
+            list.after = page.listed.cursor();
+            let changes = page.keys.into_iter().map(|key| KeyChange { kind: ChangeKind::Delete, ..key }).collect();
             self.send([step(shard, RestoreStep::Load { expected, block: expected.block, changes })]).await?;
-            if !page.has_more {
+            if list.after.is_none() {
                 return Ok(());
             }
         }
@@ -163,7 +188,8 @@ impl Restore {
     }
 
     async fn states(&self) -> Result<Vec<ShardState>, FeedError> {
-        let replies = self.send(self.node.shards().map(|shard| Request::ReadShard(shard.group(), Arc::new(ShardRead::State)))).await?;
+        let replies =
+            self.send(self.map.iter().map(|(shard, slots)| Request::ReadShard(shard.group(), Arc::new(ShardRead::State(slots))))).await?;
         replies
             .into_iter()
             .map(|reply| if let Reply::Shard(ShardReply::State(state)) = reply { Ok(*state) } else { Err(error_of(reply)) })
@@ -177,7 +203,9 @@ impl Restore {
         for (reply, request) in requests.into_iter().map(|request| (node.send(request.clone(), TIMEOUT), request)).collect::<Vec<_>>() {
             let mut reply = reply.await;
             while let Reply::Failed(Failure { reason, .. }) = reply {
-                if matches!(reason, FailureReason::DiskFull | FailureReason::ShuttingDown) || node.now() >= deadline {
+                if matches!(reason, FailureReason::DiskFull | FailureReason::Moved(_) | FailureReason::ShuttingDown)
+                    || node.now() >= deadline
+                {
                     return Err(error_of(reply));
                 }
                 node.sleep_until(node.now() + RETRY_PAUSE).await;

@@ -1,10 +1,10 @@
 //! The events of one watch. After each of them, [`Watch::id`] lets any node continue.
 
-use crate::bookmark::{Listed, Place};
-use crate::reader::{Item, Reader};
+use crate::bookmark::Place;
+use crate::reader::{Item, PAUSE, Reader};
 use crate::{FeedError, Gateway};
-use flotilla_node::protocol::watch::{Filter, KeyChange};
-use flotilla_types::{Instant, ShardId};
+use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
+use flotilla_types::{Instant, ShardId, Slots};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -55,11 +55,23 @@ impl Watch {
         if watch.first.replace(WatchEvent::Progress { unavailable: Vec::new() }) == Some(WatchEvent::Reset) && id.is_some() {
             return Err(FeedError::Expired);
         }
-        let states = watch.reader.node.states(watch.reader.shards(), id.map_or(timeout, |_| RESUME_TIME_MAX)).await;
+        let node = Rc::clone(&watch.reader.node);
+        let deadline = node.now() + id.map_or(timeout, |_| RESUME_TIME_MAX);
+        let states = loop {
+            let states = node.states(watch.reader.shards(), deadline.saturating_since(node.now())).await;
+            if id.is_some() || node.now() + PAUSE >= deadline || !states.iter().any(|state| state.as_ref().is_err_and(FeedError::is_moved))
+            {
+                break states;
+            }
+            node.sleep_until(node.now() + PAUSE).await;
+            watch.reader.list_again(Slots::ALL);
+        };
         for (place, state) in watch.reader.places.iter_mut().zip(states) {
             if id.is_none() {
                 (place.position, place.listed) = (state?.position, Listed::All);
-            } else if place.listed != Listed::None && state.is_ok_and(|state| !(state.oldest..=state.position).contains(&place.position)) {
+            } else if place.listed != Listed::None
+                && (node.is_dropped(place.shard) || state.is_ok_and(|state| !(state.oldest..=state.position).contains(&place.position)))
+            {
                 return Err(FeedError::Expired);
             }
         }
@@ -103,11 +115,11 @@ impl Watch {
             Some(event) => event,
             None => match self.reader.take() {
                 None => return Ok(None),
-                Some(Item::Change(_, change)) => WatchEvent::Change(change),
+                Some(Item::Change(change)) => WatchEvent::Change(change),
                 Some(Item::Synced) => WatchEvent::Synced,
                 Some(Item::Expired(_)) if !self.has_list => return Err(FeedError::Expired),
                 Some(Item::Expired(_)) => {
-                    self.reader.start_over();
+                    self.reader.list_again(Slots::ALL);
                     WatchEvent::Reset
                 }
             },

@@ -1,5 +1,6 @@
 //! The limits and timings of one process.
 
+use crate::control::ShardRules;
 use flotilla_consensus::GroupConfig;
 use flotilla_types::PlantedFault;
 use std::time::Duration;
@@ -23,6 +24,7 @@ pub struct NodeConfig {
     pub busy_writes_per_batch: usize,
     /// Recent changes of all replicas, for watches and backups.
     pub watch_history_bytes: usize,
+    /// Also sets the size of the pages of a migration.
     pub snapshot_chunk_bytes: usize,
     /// Snapshots sent at the same time.
     pub transfers_max: usize,
@@ -31,6 +33,8 @@ pub struct NodeConfig {
     pub scrub_interval: Duration,
     /// After this time, the replicas of a node that is down are created on other nodes. `None`: never.
     pub replace_after: Option<Duration>,
+    /// When shards split and merge. `None`: only for an operator.
+    pub shard_rules: Option<ShardRules>,
     pub group: GroupConfig,
     /// A bug that the simulation plants to test its checks.
     pub fault: Option<PlantedFault>,
@@ -58,6 +62,7 @@ impl Default for NodeConfig {
             scrub_bytes_per_second: 8 << 20,
             scrub_interval: Duration::from_secs(3600),
             replace_after: Some(Duration::from_secs(300)),
+            shard_rules: Some(ShardRules::default()),
             group: GroupConfig::default(),
             fault: None,
         }

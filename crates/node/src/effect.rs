@@ -4,7 +4,7 @@ use crate::event::Ticket;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{LinkSecurity, Reply};
 use crate::protocol::transaction::ShardRead;
-use crate::state_machine::{GroupApply, RecoveryJob, ReplicaState, ScanJob};
+use crate::state_machine::{GroupApply, PageJob, RecoveryJob, ReplicaState, ScanJob};
 use bytes::Bytes;
 use flotilla_storage::log::LogBatch;
 use flotilla_storage::store::layout::Filing;
@@ -115,6 +115,8 @@ pub enum StoreJob {
     View { part: u64, shards: Vec<(ReplicaKey, Filing)> },
     /// Read several keys, before later entries lock them.
     ReadPart { to: ReplyTo, replica: ReplicaKey, read: Arc<ShardRead>, now: Timestamp },
+    /// Read a page of a migration.
+    ReadPage { to: ReplyTo, replica: ReplicaKey, job: Box<PageJob> },
 }
 
 impl StoreJob {
@@ -139,8 +141,8 @@ pub(crate) struct Waiter {
 pub enum ReplyTo {
     /// To a client of this node.
     Local(Ticket),
-    /// To a transaction that this node coordinates. It sends no [`ReadJob`]s.
-    Coordinator { task: u64, participant: usize },
+    /// To a transaction or a migration that this node drives. They send no [`ReadJob`]s.
+    Task { task: u64, participant: usize },
     /// To the node that forwarded the request.
     Peer {
         node: NodeId,

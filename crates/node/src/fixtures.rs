@@ -33,6 +33,7 @@ pub(crate) fn control() -> ControlState {
 pub(crate) fn context() -> Context {
     let now = at(0);
     Context {
+        slots: control().layout.slots.into(),
         config: NodeConfig::default(),
         me: NodeId(1),
         started: now.instant,
@@ -56,6 +57,7 @@ pub(crate) fn add_nodes(control: &mut ControlState, ids: std::ops::RangeInclusiv
 
 pub(crate) fn report_of(leader: NodeId, term: Term, membership: Membership) -> GroupReport {
     GroupReport {
+        slots: Default::default(),
         leader,
         term,
         membership,

@@ -1,21 +1,65 @@
-//! Maps a key to its shard. The mapping of a cluster never changes.
+//! Maps slots to shards.
 
-use flotilla_types::{Key, SLOT_COUNT, ShardId, Slot};
+use borsh::{BorshDeserialize, BorshSerialize};
+use flotilla_types::{Key, SLOT_COUNT, ShardId, Slot, Slots};
 
-/// The shard of a key: slot x shards / 16384.
+/// Invariant: the ranges are sorted, cover all slots, and belong to different shards.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct SlotMap(Vec<(ShardId, Slots)>);
+
+/// The shard of a key in a new cluster.
 pub fn shard_of(key: &Key, shards_total: u32) -> ShardId {
-    shard_of_slot(key.slot(), shards_total)
+    ShardId(u32::from(key.slot().0) * shards_total / SLOT_COUNT)
 }
 
-pub fn shard_of_slot(slot: Slot, shards_total: u32) -> ShardId {
-    ShardId(u32::from(slot.0) * shards_total / SLOT_COUNT)
-}
+impl SlotMap {
+    /// The equal ranges of a new cluster.
+    pub fn even(shards: u32) -> SlotMap {
+        let start = |shard: u32| (shard * SLOT_COUNT).div_ceil(shards) as u16;
+        SlotMap((0..shards).map(|shard| (ShardId(shard), Slots { start: start(shard), end: start(shard + 1) })).collect())
+    }
 
-/// The first and the last slot of a shard.
-pub fn slots_of(shard: ShardId, shards_total: u32) -> (Slot, Slot) {
-    let first = |shard: u32| (u64::from(shard) * u64::from(SLOT_COUNT)).div_ceil(u64::from(shards_total));
-    let (low, next) = (first(shard.0), first(shard.0 + 1));
-    (Slot(low as u16), Slot((next - 1) as u16))
+    pub fn shard_count(&self) -> u32 {
+        self.0.len() as u32
+    }
+
+    /// In the order of the slots.
+    pub fn iter(&self) -> impl Iterator<Item = (ShardId, Slots)> + Clone {
+        self.0.iter().copied()
+    }
+
+    /// The owner of a slot, with all its slots.
+    pub fn find(&self, slot: Slot) -> (ShardId, Slots) {
+        self.0[self.0.partition_point(|(_, slots)| slots.end <= slot.0)]
+    }
+
+    pub fn shard_of(&self, key: &Key) -> ShardId {
+        self.find(key.slot()).0
+    }
+
+    pub fn slots_of(&self, shard: ShardId) -> Option<Slots> {
+        self.iter().find(|(own, _)| *own == shard).map(|(_, slots)| slots)
+    }
+
+    /// Divides a range among its owners.
+    pub fn parts_of(&self, range: Slots) -> impl Iterator<Item = (ShardId, Slots)> {
+        self.iter().filter_map(move |(shard, slots)| Some((shard, slots.intersection(range)?)))
+    }
+
+    /// Gives the last slots of a shard, or all of them, to a new shard or a neighbor.
+    pub fn assign(&mut self, moved: Slots, target: ShardId) {
+        let (source, slots) = self.find(Slot(moved.start));
+        if source != target {
+            let changed = [(source, slots.before(moved)), (target, self.slots_of(target).unwrap_or_default().with(moved))];
+            self.0.retain(|(shard, _)| *shard != source && *shard != target);
+            self.0.extend(changed.into_iter().filter(|(_, slots)| !slots.is_empty()));
+            self.0.sort_by_key(|(_, slots)| *slots);
+        }
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.iter().try_fold(0, |at, (_, slots)| (slots.start == at && !slots.is_empty()).then_some(slots.end)) == Some(Slots::ALL.end)
+    }
 }
 
 #[cfg(test)]
@@ -23,12 +67,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_slot_is_in_the_range_of_its_shard() {
-        for shards_total in [1, 3, 64, 100, 16_384] {
-            for slot in (0..SLOT_COUNT as u16).map(Slot) {
-                let (first, last) = slots_of(shard_of_slot(slot, shards_total), shards_total);
-                assert!(first <= slot && slot <= last, "slot {slot:?} of {shards_total} shards");
-            }
+    fn even_ranges_match_the_formula() {
+        for shards in [1, 3, 6, 64, 1000, SLOT_COUNT] {
+            let map = SlotMap::even(shards);
+            assert!(map.is_complete());
+            assert!((0..SLOT_COUNT).all(|slot| map.find(Slot(slot as u16)).0 == ShardId(slot * shards / SLOT_COUNT)));
         }
+    }
+
+    #[test]
+    fn merge_undoes_split() {
+        let (mut map, moved) = (SlotMap::even(2), Slots { start: 100, end: 8192 });
+        map.assign(moved, ShardId(2));
+        assert_eq!([99, 100, 8191, 8192].map(|slot| map.find(Slot(slot)).0.0), [0, 2, 2, 1]);
+        map.assign(moved, ShardId(0));
+        assert_eq!(map, SlotMap::even(2));
     }
 }

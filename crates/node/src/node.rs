@@ -6,20 +6,22 @@
 //!
 //! [`Node`] passes each event to one of its parts, and delivers the [`FollowUp`]s that the parts have for each other.
 
+mod requests;
+
 use crate::boot::Identity;
 use crate::check::StartError;
-use crate::cluster::recovery::{self, RecoverRequest};
+use crate::cluster::recovery;
 use crate::cluster::{Cluster, control_copy};
 use crate::config::NodeConfig;
 use crate::control::ControlState;
 use crate::coordinator::Coordinator;
 use crate::effect::{Effects, Notice, ReplyTo, StoreJob, Waiter};
 use crate::event::{Event, Now};
+use crate::keyspace::SlotMap;
 use crate::peers::{Peers, Signs};
-use crate::protocol::admin::{AdminAction, AdminRequest};
 use crate::protocol::message::{PeerMessage, ScanForward};
 use crate::protocol::report::{Figures, Report};
-use crate::protocol::request::{FailureReason, Reply, Request};
+use crate::protocol::request::{Reply, Request};
 use crate::router::Router;
 use crate::shards::Shards;
 use crate::stats::NodeStats;
@@ -28,6 +30,7 @@ use crate::store_worker::StoredStates;
 use crate::turn::{Context, ControlApplied, FollowUp, ScanPartRequest, Turn};
 use flotilla_storage::log::Recovered;
 use flotilla_types::{GroupId, Instant, NodeId, PlantedFault, Rng, Timestamp};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// One Raft tick.
@@ -57,7 +60,7 @@ pub struct Node {
     coordinator: Coordinator,
     shards: Shards,
     cluster: Cluster,
-    /// Writes that wait for the end of a pause, each with its latest start.
+    /// Requests that wait for the end of a pause or for a migration, each with its latest start.
     held: Vec<(Instant, Waiter, Request)>,
     next_tick: Instant,
     /// The node is idle after this time, unless something happens.
@@ -102,6 +105,7 @@ impl Node {
             started: now.instant,
             now,
             awake_since: now.instant,
+            slots: Arc::new(control.layout.slots.clone()),
             control,
             peers,
             is_shutting_down: false,
@@ -189,57 +193,6 @@ impl Node {
         self.deliver();
     }
 
-    fn handle_request(&mut self, waiter: Waiter, request: Request) {
-        let Node { cx, turn, router, shards, cluster, .. } = self;
-        turn.stats.requests += 1;
-        if cx.is_shutting_down {
-            return turn.refuse(waiter.to, FailureReason::ShuttingDown, "this node is shutting down: try another one");
-        }
-        if let Request::Join(join) = &request {
-            // The nodes must find each other before they can agree on a new address.
-            cx.peers.note_address(join.id, join.profile.peer.clone(), &cx.control, &mut turn.effects);
-            // A member that only lacks the control state may be needed for the quorum, so it must not wait for one.
-            if join.token.is_none() && cx.control.members().any(|(id, record)| id == join.id && record.profile == join.profile) {
-                return turn.answer(waiter.to, Reply::Joined { state: cx.control.encode() });
-            }
-        }
-        match request {
-            Request::Transaction(transaction) => {
-                self.coordinator.begin(
-                    waiter,
-                    *transaction,
-                    &|group| router.route_of(group, &|group| shards.local(group), cx).is_some(),
-                    cx,
-                    turn,
-                );
-            }
-            Request::Pause(ms) => {
-                cx.peers.linked().into_iter().for_each(|node| turn.send(node, PeerMessage::Pause(ms)));
-                turn.answer(waiter.to, Reply::Absent);
-                self.pause(ms);
-            }
-            Request::Scan(request) => router.scan(waiter, request, &|group| shards.local(group), cx, turn),
-            Request::Admin(AdminRequest { action: AdminAction::Recover { plan }, dry_run, .. }) => {
-                let request = RecoverRequest { dry_run, plan };
-                cluster.handle_recover(waiter, request, shards.inventory(cx), &shards.control_group(), cx, turn);
-            }
-            request => router.route(waiter, request, &|group| shards.local(group), cx, turn),
-        }
-    }
-
-    fn pause(&mut self, ms: u32) {
-        self.cx.paused_until = self.cx.now.instant + Duration::from_millis(ms.into());
-        self.release_held();
-    }
-
-    fn release_held(&mut self) {
-        let due: Vec<_> = self.held.extract_if(.., |(latest, ..)| !self.cx.is_paused() || *latest <= self.cx.now.instant).collect();
-        for (_, waiter, request) in due {
-            self.handle_request(waiter, request);
-            self.deliver();
-        }
-    }
-
     fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
         let Node { cx, turn, router, shards, cluster, .. } = self;
         let now = cx.now.instant;
@@ -319,7 +272,12 @@ impl Node {
                     router.route_again(group, waiter, request, &|group| shards.local(group), cx, turn);
                 }
                 FollowUp::Send { waiter, request } => router.route(waiter, request, &|group| shards.local(group), cx, turn),
-                FollowUp::Answered { task, participant, reply } => self.coordinator.handle_reply(task, participant, reply, cx, turn),
+                FollowUp::Answered { task, participant, reply } => {
+                    if let Some(reply) = shards.handle_migration_reply(task, reply, cx, turn) {
+                        self.coordinator.handle_reply(task, participant, reply, cx, turn);
+                    }
+                }
+                FollowUp::Moved { waiter, request, released } => self.handle_moved(waiter, request, released),
                 FollowUp::Finish(id, participants) => self.coordinator.finish(id, participants, cx, turn),
                 FollowUp::LeaderFound(group) => router.handle_leader_found(group, &|group| shards.local(group), cx, turn),
                 FollowUp::ServeScan(part) => shards.serve_scan(part, cx, turn),
@@ -329,7 +287,10 @@ impl Node {
                 FollowUp::ControlApplied(applied) => self.handle_control_applied(applied),
                 FollowUp::ControlConfirmed => shards.replace_hidden_replicas(cx, turn),
                 FollowUp::ReportSoon => self.next_report = self.next_report.min(cx.now.instant + REPORT_SOON),
-                FollowUp::Propose { command, proposer } => {
+                FollowUp::Propose { mut command, proposer } => {
+                    if cx.config.has_fault(PlantedFault::OpenWithFewerVoters) {
+                        command.plant_single_voter();
+                    }
                     let at = shards.propose_control(&command, turn);
                     cluster.handle_proposed(proposer, at, turn);
                 }
@@ -370,6 +331,11 @@ impl Node {
         let has_only_voter = has_only_voter(control);
         let has_new_access = (&control.users, &control.authorities, &control.join_tokens)
             != (&cx.control.users, &cx.control.authorities, &cx.control.join_tokens);
+        let has_new_layout = control.layout != cx.control.layout;
+        if has_new_layout {
+            cx.slots = Arc::new(control.layout.slots.clone());
+            turn.follow_ups.push(FollowUp::ReportSoon);
+        }
         cx.control = control.clone();
         cx.peers.drop_agreed_addresses(&cx.control);
         let peers = cx.peers.list(&cx.control);
@@ -383,8 +349,8 @@ impl Node {
                 shards.handle_link_down(node, false, cx, turn);
             }
         }
-        // A node that restarts without a control replica must know its peers, its users, and whether others have its data.
-        if has_new_peers || has_new_access || has_only_voter != had_only_voter {
+        // A node that restarts without a control replica must know its peers, its users, the slots, and whether others have its data.
+        if has_new_peers || has_new_access || has_new_layout || has_only_voter != had_only_voter {
             identity.control = cx.control.encode();
             shards.save_identity(identity.encode());
         }
@@ -532,6 +498,8 @@ impl Node {
     /// Ends the turn, and returns its effects.
     pub fn flush(&mut self, now: Now) -> Effects {
         self.set_time(now);
+        self.shards.advance_migrations(&self.cx, &mut self.turn);
+        self.deliver();
         while self.shards.advance_group(&self.cx, &mut self.turn) {
             self.deliver();
         }
@@ -550,6 +518,9 @@ impl Node {
         if self.shards.has_due_watches() {
             return self.cx.now.instant + WATCH_PAUSE;
         }
+        if let Some(due) = self.shards.next_migration_step() {
+            return due.max(self.cx.now.instant).min(self.next_tick);
+        }
         if self.cx.now.instant > self.busy_until { self.next_tick + TICK * self.idle_ticks } else { self.next_tick }
     }
 
@@ -560,6 +531,11 @@ impl Node {
     /// The latest control state that this node has.
     pub fn control(&self) -> &ControlState {
         &self.cx.control
+    }
+
+    /// The shards that this node sends requests to.
+    pub fn slots(&self) -> &Arc<SlotMap> {
+        &self.cx.slots
     }
 
     /// The cluster and this node, as of the last event.
@@ -586,6 +562,7 @@ impl Node {
         let stats = &mut self.turn.stats;
         self.shards.add_stats(stats);
         stats.last_backup_ms = self.cx.control.last_backup.0;
+        (stats.shards, stats.migrations) = (self.cx.slots.shard_count().into(), self.cx.control.layout.ended);
         stats.scan_bytes = self.router.scan_bytes() as u64;
         stats
     }

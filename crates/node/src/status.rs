@@ -1,5 +1,6 @@
 //! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view` builds it from the parts of the node.
 
+mod migration;
 mod view;
 
 use crate::cluster_health::Health;
@@ -8,6 +9,7 @@ pub use crate::protocol::report::Figures;
 pub use crate::shards::GroupView;
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
+pub use migration::{HotSlot, MigrationStatus};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 pub use view::View;
@@ -19,6 +21,9 @@ pub struct ClusterStatus {
     /// The desired replicas of each shard.
     pub replicas_wanted: u32,
     pub shards_total: u32,
+    /// The number of shards after the splits and merges that are in progress or due.
+    #[serde(default)]
+    pub shards_planned: u32,
     /// Newer features wait for the end of an upgrade. Null if there is none.
     #[serde(default)]
     pub upgrade: Option<UpgradeStatus>,
@@ -28,10 +33,15 @@ pub struct ClusterStatus {
     pub control: ControlStatus,
     /// Members, by name.
     pub nodes: Vec<NodeStatus>,
-    /// Shards, by id.
+    /// Shards, in the order of their slots.
     pub shards: Vec<ShardStatus>,
     /// Replicas that are moving.
     pub moves: Vec<MoveStatus>,
+    /// Splits and merges in progress.
+    #[serde(default)]
+    pub migrations: Vec<MigrationStatus>,
+    #[serde(default)]
+    pub hot_slots: Vec<HotSlot>,
     /// Whether and how fast replicas move.
     pub rebalancing: RebalancingStatus,
     /// The node that answers.
@@ -94,6 +104,12 @@ pub struct ShardStatus {
     pub id: ShardId,
     /// Its first and last slot.
     pub slots: [u16; 2],
+    /// Bytes of its keys and values.
+    #[serde(default)]
+    pub bytes: u64,
+    /// Requests per second; a write counts as four. Null while its leader is new.
+    #[serde(default)]
+    pub load: Option<u64>,
     pub leader: Option<String>,
     pub term: u64,
     pub replicas: Vec<ReplicaStatus>,
@@ -179,6 +195,8 @@ impl ClusterStatus {
             && self.health.shards_incomplete == 0
             && self.shards.iter().all(|shard| shard.leader.is_some())
             && self.moves.is_empty()
+            && self.migrations.is_empty()
+            && self.shards_total >= self.shards_planned
             && self.members().all(|node| node.state == "up")
     }
 }

@@ -4,6 +4,7 @@
 use crate::effect::{ReadJob, StoreJob};
 use crate::event::{SnapshotRead, StoreEvent};
 use crate::protocol::request::{Failure, FailureReason, Reply};
+use crate::protocol::transaction::ShardReply;
 use crate::state_machine::{
     Applier, ApplyError, ApplyJob, InstallError, ReplicaState, SharedView, SnapshotReader, StateMachineFaults, read,
 };
@@ -48,6 +49,7 @@ impl<S: StateStore> StoreWorker<S> {
             write_during_restore: fault == Some(PlantedFault::WriteDuringRestore),
             put_keeps_deadline: fault == Some(PlantedFault::PutKeepsDeadline),
             refused_delete_deletes: fault == Some(PlantedFault::RefusedDeleteDeletes),
+            planted: fault,
             ..StateMachineFaults::default()
         };
         let not_in_snapshot = match fault {
@@ -140,22 +142,29 @@ impl<S: StateStore> StoreWorker<S> {
             }
             StoreJob::View { part, shards } => Some(StoreEvent::Viewed { part, shards, view: SharedView(Arc::new(self.store().view()?)) }),
             StoreJob::ReadPart { to, replica, read, now } => {
-                let reply = match self.applier.read_part(replica, &read, now) {
-                    Some(Ok(read)) => Reply::Shard(read),
-                    Some(Err(StoreError::Damaged(detail))) => {
-                        self.damage = Some(StoreEvent::Damaged { replica, detail: detail.clone() });
-                        Reply::Failed(Failure::not_applied(FailureReason::Damaged, detail))
-                    }
-                    Some(Err(error)) => return Err(error.into()),
-                    None => Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED)),
-                };
-                Some(StoreEvent::PartRead { to, reply })
+                let read = self.applier.read_part(replica, &read, now);
+                Some(StoreEvent::PartRead { to, reply: self.reply_of(replica, read)? })
+            }
+            StoreJob::ReadPage { to, replica, job } => {
+                let read = self.applier.read_page(replica, *job).map(|page| Ok(Reply::Shard(ShardReply::Page(Box::new(page?)))));
+                Some(StoreEvent::PartRead { to, reply: self.reply_of(replica, read)? })
             }
             StoreJob::Sweep => {
                 self.applier.sweep(SWEEP_ROWS)?;
                 None
             }
         })
+    }
+
+    fn reply_of(&mut self, replica: ReplicaKey, read: Option<Result<Reply, StoreError>>) -> Result<Reply, StoreError> {
+        match read {
+            Some(Err(StoreError::Damaged(detail))) => {
+                self.damage = Some(StoreEvent::Damaged { replica, detail: detail.clone() });
+                Ok(Reply::Failed(Failure::not_applied(FailureReason::Damaged, detail)))
+            }
+            Some(read) => read,
+            None => Ok(Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED))),
+        }
     }
 
     fn read_snapshot(
@@ -254,7 +263,7 @@ pub fn run_read<S: StateStore>(store: &S, job: &ReadJob) -> (Reply, Option<Store
 fn read_reply<S: StateStore>(store: &S, job: &ReadJob, damage: &mut Option<StoreEvent>) -> Reply {
     let found = read::get_at(store, job.filing, &job.key, job.clock);
     // The rows may have been deleted meanwhile, after a snapshot or a move.
-    if !matches!(found, Ok(Some(_))) && matches!(read::is_in_force(store, job.replica, job.filing.generation), Ok(false)) {
+    if !matches!(found, Ok(Some(_))) && matches!(read::is_in_force(store, job.replica, job.filing.generation, &job.key), Ok(false)) {
         return Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED));
     }
     let reply = match found {

@@ -7,14 +7,14 @@ use crate::config::NodeConfig;
 use crate::control::{ControlAnswer, ControlCommand, ControlState, NodeState};
 use crate::effect::{Effects, Notice, ReplyTo, Waiter};
 use crate::event::Now;
-use crate::keyspace;
+use crate::keyspace::SlotMap;
 use crate::peers::Peers;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::scan::{ScanPart, ScanRequest};
 use crate::protocol::transaction::TransactionId;
 use crate::stats::NodeStats;
-use flotilla_types::{GroupId, Instant, Key, LogIndex, Membership, NodeId, ReplicaKey, Term, Timestamp};
+use flotilla_types::{GroupId, Instant, Key, LogIndex, Membership, NodeId, ReplicaKey, Slots, Term, Timestamp};
 use std::sync::Arc;
 
 /// What all parts can read.
@@ -28,6 +28,8 @@ pub(crate) struct Context {
     pub(crate) awake_since: Instant,
     /// The latest control state that this node has.
     pub(crate) control: ControlState,
+    /// Its slots, with the releases that shards have reported since.
+    pub(crate) slots: Arc<SlotMap>,
     pub(crate) peers: Peers,
     pub(crate) is_shutting_down: bool,
     /// Until then, a backup looks for a moment without writes.
@@ -36,7 +38,7 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn group_of(&self, key: &Key) -> GroupId {
-        keyspace::shard_of(key, self.control.shards_total).group()
+        self.slots.shard_of(key).group()
     }
 
     /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time is not known.
@@ -75,7 +77,9 @@ pub(crate) enum FollowUp {
     Serve(LocalRequest),
     /// This node stopped leading before it proposed or served the request.
     Route { group: GroupId, waiter: Waiter, request: Request },
-    /// The coordinator has a request for the leader of a shard.
+    /// The shard lacks slots of the request, which had no effect.
+    Moved { waiter: Waiter, request: Request, released: u64 },
+    /// A task has a request for the leader of a shard.
     Send { waiter: Waiter, request: Request },
     /// The reply to such a request.
     Answered { task: u64, participant: usize, reply: Reply },
@@ -127,7 +131,7 @@ pub(crate) type PartId = (NodeId, u64);
 #[derive(Debug)]
 pub(crate) struct ScanPartRequest {
     pub(crate) id: PartId,
-    pub(crate) groups: Vec<GroupId>,
+    pub(crate) groups: Vec<(GroupId, Slots)>,
     pub(crate) request: ScanRequest,
     pub(crate) expires: Instant,
 }
@@ -216,7 +220,7 @@ impl Turn {
     pub(crate) fn answer(&mut self, to: ReplyTo, reply: Reply) {
         match to {
             ReplyTo::Local(ticket) => self.effects.replies.push((ticket, reply)),
-            ReplyTo::Coordinator { task, participant } => self.follow_ups.push(FollowUp::Answered { task, participant, reply }),
+            ReplyTo::Task { task, participant } => self.follow_ups.push(FollowUp::Answered { task, participant, reply }),
             ReplyTo::Peer { node, id } => self.send(node, PeerMessage::Reply { id, reply, leader: None }),
         }
     }
@@ -224,6 +228,10 @@ impl Turn {
     /// Answers a request that was certainly not applied.
     pub(crate) fn refuse(&mut self, to: ReplyTo, reason: FailureReason, detail: impl Into<String>) {
         self.answer(to, Reply::Failed(Failure::not_applied(reason, detail)));
+    }
+
+    pub(crate) fn moved(&mut self, waiter: Waiter, request: Request, released: u64) {
+        self.follow_ups.push(FollowUp::Moved { waiter, request, released });
     }
 
     pub(crate) fn route(&mut self, group: GroupId, waiter: Waiter, request: Request) {

@@ -214,6 +214,7 @@ impl Cluster {
                 observed.groups.insert(
                     *id,
                     GroupReport {
+                        slots: Default::default(),
                         leader,
                         term: group.term,
                         membership,

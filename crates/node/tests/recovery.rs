@@ -44,7 +44,7 @@ fn put(index: u64) -> Entry {
 }
 
 fn job(from: Option<ReplicaKey>, to: ReplicaKey, entries: Vec<Entry>) -> RecoveryJob {
-    RecoveryJob { to, node: NODE, from, entries, control: None, now: Default::default() }
+    RecoveryJob { assignment: None, to, node: NODE, from, entries, control: None, now: Default::default() }
 }
 
 fn open(store: SimulatedStore) -> Applier<SimulatedStore> {
@@ -91,7 +91,7 @@ fn last_replica_becomes_only_voter_with_its_whole_log() {
     assert!(state.version >= Version(before.version.0 + VERSION_MARGIN), "{}", state.version);
     assert_eq!((state.keys, state.filing(new)), (8, Filing { under: old, generation: 1 }), "the rows do not move");
     holds(applier.store(), new, &state, 1..=8);
-    assert!(!read::is_in_force(applier.store(), old, 1).unwrap());
+    assert!(!read::is_in_force(applier.store(), old, 1, &Key::new("k").unwrap()).unwrap());
 
     // Repeating it changes nothing, also after a restart.
     assert_eq!(applier.recover(job(Some(old), new, Vec::new())).unwrap().unwrap(), state);

@@ -11,8 +11,8 @@ use flotilla_node::state_machine::{Applier, ApplyJob, GroupApply, MutationBatch,
 use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX};
 use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
 use flotilla_types::{
-    Entry, EntryKind, GroupId, Key, KeyRange, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId, ReplicaKey, Rng, Term, Timestamp,
-    Ttl,
+    Entry, EntryKind, GroupId, Key, KeyRange, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId, ReplicaKey, Rng, Slots, Term,
+    Timestamp, Ttl,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -55,7 +55,7 @@ fn job(store: &impl StateStore, ask: &ScanRequest, shards: std::ops::Range<u32>)
     let view = SharedView(std::sync::Arc::new(store.view().unwrap()));
     ScanJob {
         part: 1,
-        shards: shards.map(|number| (shard(number), Filing { under: shard(number), generation: 1 }, view.clone())).collect(),
+        shards: shards.map(|number| (shard(number), Filing { under: shard(number), generation: 1 }, Slots::ALL, view.clone())).collect(),
         request: ask.clone(),
     }
 }

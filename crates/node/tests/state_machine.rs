@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const NO_FAULTS: StateMachineFaults = StateMachineFaults {
+    planted: None,
     apply_twice_after_restart: false,
     applied_index_apart: false,
     conditions_ignored: false,

@@ -28,7 +28,7 @@ const NAME_BYTES_MAX: usize = 63;
 const HTTP_PORT: u16 = 7070;
 const PEER_PORT: u16 = 7071;
 /// Shards of a new cluster.
-pub const SHARDS_DEFAULT: u32 = 64;
+pub const SHARDS_DEFAULT: u32 = 6;
 /// Replicas of each shard of a new cluster.
 pub const REPLICAS_DEFAULT: u32 = 3;
 const WEIGHT_MAX: u32 = 1_000_000;
@@ -96,7 +96,7 @@ pub struct Settings {
     /// Join as a new node and remove the dead node with the same name.
     #[arg(long, env = "FLOTILLA_REPLACE", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub replace: Option<bool>,
-    /// Number of shards, set when the cluster is created [default: 64].
+    /// Number of shards of a new cluster, and its minimum [default: 6].
     #[arg(long, env = "FLOTILLA_SHARDS")]
     pub shards: Option<u32>,
     /// Replicas of each shard, set when the cluster is created [default: 3].

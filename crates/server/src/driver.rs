@@ -168,7 +168,7 @@ impl<S: StateStore> Driver<S> {
     fn deliver(&self, to: ReplyTo, reply: Reply) {
         match to {
             ReplyTo::Local(ticket) => self.shared.tickets.borrow_mut().reply(ticket, reply),
-            ReplyTo::Coordinator { .. } => unreachable!("it sends no gets"),
+            ReplyTo::Task { .. } => unreachable!("it sends no gets"),
             ReplyTo::Peer { node, id } => self.shared.links.send(node, &PeerMessage::Reply { id, reply, leader: None }),
         }
     }

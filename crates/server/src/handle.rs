@@ -12,8 +12,9 @@ use crate::unread_replies::UnreadReplies;
 use flotilla_feed::{Gateway, Pending};
 use flotilla_node::Node;
 use flotilla_node::event::{Event, Ticket};
+use flotilla_node::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Reply, Request};
-use flotilla_types::{ClusterId, GroupId, Instant, NodeId, Timestamp};
+use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Timestamp};
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::Pin;
@@ -119,8 +120,12 @@ impl Gateway for NodeHandle {
         self.with_node(|node| node.control().cluster)
     }
 
-    fn shards_total(&self) -> u32 {
-        self.with_node(|node| node.control().shards_total)
+    fn slots(&self) -> Arc<SlotMap> {
+        self.with_node(|node| Arc::clone(node.slots()))
+    }
+
+    fn is_dropped(&self, shard: ShardId) -> bool {
+        self.with_node(|node| node.control().is_dropped(shard.group()))
     }
 }
 

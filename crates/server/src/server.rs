@@ -194,8 +194,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         .map_err(|reason| ServerError::Start { path: data_dir.path().display().to_string(), reason })?;
 
     let control = node.control();
-    for (flag, given, actual) in
-        [("--shards", config.shards, control.shards_total), ("--replicas", config.replicas, control.replicas_wanted)]
+    for (flag, given, actual) in [("--shards", config.shards, control.shards_min), ("--replicas", config.replicas, control.replicas_wanted)]
     {
         if let Some(given) = given.filter(|given| *given != actual) {
             tracing::warn!("{flag} {given} is ignored: the cluster was created with {flag} {actual}");

@@ -116,7 +116,11 @@ mod tests {
         let (key, bytes) = (Key::new("k").expect("a key"), vec![0; 30_000].into());
         let change = KeyChange { kind: ChangeKind::Create, key, version: Version(1), deadline: None, value: bytes };
         let page = |count| {
-            Reply::Shard(ShardReply::Listed(ListPage { keys: vec![change.clone(); count], position: Position(0), has_more: false }))
+            Reply::Shard(ShardReply::Listed(ListPage {
+                keys: vec![change.clone(); count],
+                position: Position(0),
+                listed: Default::default(),
+            }))
         };
         let unread = UnreadReplies::new(100_000);
         assert_eq!(unread.add_reply(page(4)), page(4));

@@ -73,6 +73,8 @@ pub enum Capability {
     Join,
     /// A node was removed and learned of it.
     Removal,
+    /// A shard released slots.
+    Migration,
 }
 
 impl Fault {
@@ -97,7 +99,7 @@ impl Fault {
 }
 
 impl Capability {
-    pub const ALL: [Capability; 19] = [
+    pub const ALL: [Capability; 20] = [
         Capability::Get,
         Capability::Put,
         Capability::Delete,
@@ -117,6 +119,7 @@ impl Capability {
         Capability::Recovery,
         Capability::Join,
         Capability::Removal,
+        Capability::Migration,
     ];
 }
 

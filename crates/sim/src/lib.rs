@@ -30,6 +30,7 @@ pub mod network;
 pub mod queue;
 mod scans;
 pub mod scenario;
+mod splits;
 mod stale;
 mod start_up;
 mod tellers;

@@ -5,6 +5,7 @@
 use crate::coverage::Fault;
 use crate::workload::WorkloadConfig;
 use flotilla_node::NodeConfig;
+use flotilla_node::control::ShardRules;
 use flotilla_storage::log::LogOptions;
 use flotilla_types::{PlantedFault, Rng};
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub enum Family {
     Transactions,
     /// Watches and backups with short histories, then a restore into another cluster.
     Feeds,
+    /// All of that while shards split and merge.
+    Split,
 }
 
 impl Family {
@@ -59,10 +62,11 @@ impl Family {
             Family::Keys => "keys",
             Family::Transactions => "transactions",
             Family::Feeds => "feeds",
+            Family::Split => "split",
         }
     }
 
-    pub const ALL: [Family; 14] = [
+    pub const ALL: [Family; 15] = [
         Family::Mixed,
         Family::PowerCuts,
         Family::Elections,
@@ -77,6 +81,7 @@ impl Family {
         Family::Keys,
         Family::Transactions,
         Family::Feeds,
+        Family::Split,
     ];
 
     /// The family in which a planted bug causes violations most often.
@@ -120,6 +125,15 @@ impl Family {
             | PlantedFault::BlocksNotChecked
             | PlantedFault::WriteDuringRestore
             | PlantedFault::VersionNotRaised => Family::Feeds,
+            PlantedFault::OpenWithoutRelease
+            | PlantedFault::VersionNotCopied
+            | PlantedFault::OldRowsKept
+            | PlantedFault::SlotsNotChecked
+            | PlantedFault::ScanShowsForeignRows
+            | PlantedFault::ResultsNotCopied
+            | PlantedFault::ReleaseIgnoresLocks
+            | PlantedFault::WatchSkipsToTarget
+            | PlantedFault::OpenWithFewerVoters => Family::Split,
             PlantedFault::RemovedKeyAccepted => Family::Keys,
             PlantedFault::RowLost | PlantedFault::RowChanged => Family::Damage,
         }
@@ -212,13 +226,14 @@ impl Scenario {
         scenario.faults = draw_faults(&scenario, &mut rng);
         scenario.adapt_to_family(&mut rng);
         // Idempotency keys work for 15 minutes if the clocks of a majority are correct. Clocks that jump by an hour break this.
-        let may_repeat = matches!(family, Family::Mixed | Family::Retries) && !scenario.faults.contains(&Fault::Clock);
+        let may_repeat = matches!(family, Family::Mixed | Family::Retries | Family::Split) && !scenario.faults.contains(&Fault::Clock);
         scenario.workload.increment_percent = match family {
             _ if !may_repeat => 0,
             Family::Retries => 50,
             _ => 15,
         };
-        scenario.workload.ttl_percent = if matches!(family, Family::Mixed | Family::Retries | Family::Feeds) { 12 } else { 0 };
+        scenario.workload.ttl_percent =
+            if matches!(family, Family::Mixed | Family::Retries | Family::Feeds | Family::Split) { 12 } else { 0 };
         // Simulated clients are slow, so a node counts as busy much earlier.
         scenario.node.busy_writes_per_tick = rng.below(3) as usize;
         scenario.node.busy_writes_per_batch = 1 + scenario.node.busy_writes_per_tick;
@@ -233,6 +248,14 @@ impl Scenario {
                 (self.tellers, self.shards) = (rng.between(1, 3) as u32, rng.between(1, 5) as u32);
                 (self.fault_interval, self.fault_time) = (ms(rng.between(800, 2_500)), ms(20_000));
                 self.node.watch_history_bytes = 1 << rng.between(12, 20);
+            }
+            Family::Split => {
+                (self.tellers, self.shards) = (rng.between(1, 4) as u32, rng.between(1, 2) as u32);
+                (self.fault_interval, self.fault_time) = (ms(rng.between(1_000, 3_500)), ms(30_000));
+                self.node.watch_history_bytes = 1 << rng.between(11, 20);
+                let bytes_max = self.workload.value_bytes_max as u64 * rng.between(4, 40) + 2_000;
+                self.node.shard_rules =
+                    Some(ShardRules { bytes_max, per_node_max: 1, calm_time: ms(rng.between(1_000, 8_000)), ..ShardRules::default() });
             }
             Family::Transactions => {
                 (self.tellers, self.shards) = (rng.between(4, 12) as u32, rng.between(2, 6) as u32);
@@ -277,7 +300,7 @@ impl Scenario {
 fn draw_node_config(rng: &mut Rng, fault: Option<PlantedFault>) -> NodeConfig {
     // Each shard is scrubbed several times per run, in several steps.
     let (scrub_bytes_per_second, scrub_interval) = (256 << 10, Duration::from_secs(4));
-    let mut config = NodeConfig { fault, scrub_bytes_per_second, scrub_interval, ..NodeConfig::default() };
+    let mut config = NodeConfig { fault, shard_rules: None, scrub_bytes_per_second, scrub_interval, ..NodeConfig::default() };
     if rng.chance(3, 4) {
         config.log_keep_bytes = 1 << rng.between(10, 16);
         config.persist_bytes = 1 << rng.between(10, 15);
@@ -335,7 +358,7 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         Family::Wipes => vec![Wipe, Wipe, Wipe, Isolation, Crash],
         Family::Snapshots => vec![Crash, PowerCut, Isolation, Isolation, Pause, SlowStore],
         Family::Forwarding => vec![Reconnect, Reconnect, Reconnect, Crash, Delay, Loss],
-        Family::Transactions | Family::Feeds => vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator],
+        Family::Transactions | Family::Feeds | Family::Split => vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator],
         Family::Retries => vec![Isolation, Isolation, Pause, SlowStore, Crash],
         Family::Members | Family::Keys => vec![Operator, Operator, Operator, Operator, Crash, Isolation, Pause],
     };

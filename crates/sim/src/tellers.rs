@@ -4,12 +4,13 @@ use crate::bank::Order;
 use crate::checkers::Violation;
 use crate::coverage::{Capability, Fault};
 use crate::network::HostNumber;
+use crate::scenario::Family;
 use crate::verdict::views;
 use crate::world::{Load, SimEvent, Waiter, World};
 use bytes::Bytes;
-use flotilla_node::keyspace::shard_of;
 use flotilla_node::state_machine::read;
 use flotilla_node::{Event, Reply, Ticket};
+use flotilla_types::SLOT_COUNT;
 use flotilla_types::{Key, ReplicaKey};
 use std::time::Duration;
 
@@ -54,7 +55,9 @@ impl World {
         if let Some(Reply::Transaction(_)) = reply {
             self.coverage.capability(Capability::Transaction, self.now);
         }
-        if let Err(violation) = self.bank.answer(order, reply, self.scenario.shards, self.now) {
+        // While shards split, only the keys of a slot are certain to share one.
+        let shards = if self.scenario.family == Family::Split { SLOT_COUNT } else { self.scenario.shards };
+        if let Err(violation) = self.bank.answer(order, reply, shards, self.now) {
             self.note_violation(violation);
         }
         self.requests_in_flight -= 1;
@@ -93,9 +96,9 @@ impl World {
     }
 
     pub(crate) fn check_bank(&self) -> Result<(), Violation> {
-        let views = views(self);
+        let (views, map) = (views(self), self.slot_map());
         let value = |key: &Key| -> Option<Bytes> {
-            let group = shard_of(key, self.scenario.shards).group();
+            let group = map.shard_of(key).group();
             let (host, view) = views.iter().find(|(_, view)| view.group == group && view.leader == Some(view.replica))?;
             Some(read::get(&self.hosts[*host].store, ReplicaKey { group, replica: view.replica }, view.filing, key).ok()??.1)
         };

@@ -18,7 +18,6 @@ use crate::workload::{TTL_MAX, Workload};
 use crate::world::{Load, SimEvent, World};
 use bytes::Bytes;
 use flotilla_node::control::{ControlState, NodeState, Rebalancing};
-use flotilla_node::keyspace::shard_of;
 use flotilla_node::protocol::admin::AdminAction;
 use flotilla_node::state_machine::read;
 use flotilla_node::status::GroupView;
@@ -50,7 +49,10 @@ struct Stores {
 impl World {
     /// Runs to the end and returns the first violation.
     pub fn run(&mut self) -> Option<Violation> {
-        if self.scenario.family == Family::Feeds {
+        if self.scenario.family == Family::Split {
+            self.schedule(Duration::from_secs(1), SimEvent::Reshard);
+        }
+        if matches!(self.scenario.family, Family::Feeds | Family::Split) {
             self.start_feeds();
         }
         self.run_until(Moment(0) + self.scenario.fault_time);
@@ -99,6 +101,7 @@ impl World {
                     problems.extend(member_problems(self, &control));
                     problems.extend(self.unfinished_move());
                     problems.extend(unused_rows(self));
+                    problems.extend(self.unfinished_migrations(&control));
                     let open = views(self).into_iter().filter(|(_, view)| view.prepared + view.committed > 0);
                     problems.extend(open.map(|(_, view)| format!("{} has rows of transactions", view.group)));
                     problems
@@ -178,15 +181,16 @@ impl World {
         if self.violation.is_some() {
             return;
         }
-        let shards = self.scenario.shards;
-        let mut missing: BTreeSet<u32> = (0..shards).collect();
+        let map = self.slot_map();
+        // Finding a key for a narrow shard would take long.
+        let mut missing: BTreeSet<_> = map.iter().filter(|(_, slots)| slots.width() >= 16).map(|(shard, _)| shard).collect();
         let mut keys: Vec<KeyNumber> = (0..self.workload.key_count()).map(KeyNumber).collect();
         let mut writes = Vec::new();
         for number in 0.. {
             if missing.is_empty() {
                 break;
             }
-            if missing.remove(&shard_of(&Workload::key(KeyNumber(number)), shards).0) {
+            if missing.remove(&map.shard_of(&Workload::key(KeyNumber(number)))) {
                 writes.push((KeyNumber(number), true));
                 if number >= self.workload.key_count() {
                     keys.push(KeyNumber(number));
@@ -257,7 +261,7 @@ impl World {
     /// Reads the rows of all replicas, and the values of all keys from the leaders.
     fn read_stores(&self, keys: &BTreeSet<KeyNumber>) -> Result<Stores, Violation> {
         let wrong = |detail: String| Violation::new("stores", detail);
-        let shards = self.scenario.shards;
+        let map = self.slot_map();
         let mut stores = Stores::default();
         for (number, view) in views(self) {
             let replica = ReplicaKey { group: view.group, replica: view.replica };
@@ -269,7 +273,7 @@ impl World {
             stores.replicas.entry(view.group).or_default().push(ReplicaRows { replica: view.replica, applied: view.applied, rows });
             let Some(shard) = view.group.shard().filter(|_| view.leader == Some(view.replica)) else { continue };
             let (mut present, mut expiring) = (bank_keys, 0);
-            for number in keys.iter().filter(|key| shard_of(&Workload::key(**key), shards) == shard) {
+            for number in keys.iter().filter(|key| map.shard_of(&Workload::key(**key)) == shard) {
                 let found = read::get(&store, replica, view.filing, &Workload::key(*number)).map_err(|error| wrong(error.to_string()))?;
                 let Some((version, bytes)) = found else { continue };
                 present += 1;
@@ -308,7 +312,7 @@ pub(crate) fn is_placed(world: &World) -> bool {
 }
 
 /// The control state of the control group's newest leader, and the desired members of each group.
-fn desired(world: &World) -> Option<(ControlState, BTreeMap<GroupId, DesiredMembers>)> {
+pub(crate) fn desired(world: &World) -> Option<(ControlState, BTreeMap<GroupId, DesiredMembers>)> {
     let all = views(world);
     let leaders = all.iter().filter(|(_, view)| view.group == GroupId::CONTROL && view.leader == Some(view.replica));
     let (number, _) = leaders.max_by_key(|(_, view)| view.term)?;

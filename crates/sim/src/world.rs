@@ -21,6 +21,7 @@ use crate::network::{HostNumber, Network, Pipe};
 use crate::queue::Queue;
 use crate::scans::PendingScan;
 use crate::scenario::{Latency, Scenario};
+use crate::splits::Owners;
 use crate::stale::PendingStaleRead;
 use crate::trace::{Lines, Trace};
 use crate::workload::Workload;
@@ -71,6 +72,8 @@ pub(crate) enum SimEvent {
     Replied(u64, Box<Reply>),
     /// A client stops waiting for a reply.
     TimeOut(u64),
+    /// An operator asks for a split or a merge.
+    Reshard,
     /// The next fault starts.
     Fault,
     EndFault(Ending),
@@ -126,6 +129,7 @@ pub struct World {
     pub(crate) next_ticket: u64,
     pub(crate) leaders: Leaders,
     pub(crate) hashes: Hashes,
+    pub(crate) owners: Owners,
     pub(crate) coverage: Coverage,
     pub(crate) trace: Trace,
     pub(crate) violation: Option<Violation>,
@@ -176,6 +180,7 @@ impl World {
             next_ticket: 1,
             leaders: Leaders::default(),
             hashes: Hashes::default(),
+            owners: Owners::new(),
             coverage: Coverage::default(),
             trace: Trace::new(lines),
             violation: None,
@@ -284,6 +289,7 @@ impl World {
             SimEvent::Replied(ticket, reply) => self.replied(ticket, &reply),
             SimEvent::TimeOut(ticket) => self.time_out(ticket),
             SimEvent::Fault => self.fault(),
+            SimEvent::Reshard => self.reshard(),
             SimEvent::EndFault(ending) => self.end_fault(ending),
             SimEvent::KillVictims => self.kill_victims(),
             // The process has ended.

@@ -87,6 +87,24 @@ pub enum PlantedFault {
     WriteDuringRestore,
     /// A restore does not raise the version counter.
     VersionNotRaised,
+    /// The target of a migration opens before the source has released the slots.
+    OpenWithoutRelease,
+    /// A target does not take over the source's version counter.
+    VersionNotCopied,
+    /// A target that copies again keeps the rows of its first try.
+    OldRowsKept,
+    /// A shard applies writes for slots that it does not own.
+    SlotsNotChecked,
+    /// A scan returns rows of slots that the shard does not own.
+    ScanShowsForeignRows,
+    /// A migration leaves the results of idempotent requests behind.
+    ResultsNotCopied,
+    /// A source releases slots with keys of prepared transactions.
+    ReleaseIgnoresLocks,
+    /// A watch continues at the target before it has read up to the release.
+    WatchSkipsToTarget,
+    /// A new shard has a single voter when it takes over the slots.
+    OpenWithFewerVoters,
     /// The store of one replica loses a row. Not a bug of the node, which must repair it.
     RowLost,
     /// A row of one replica and its checksum change. The node must repair this too.
@@ -97,7 +115,7 @@ impl PlantedFault {
     /// Whether planted bugs take effect. Only the simulation enables the feature, so the compiler removes them from releases.
     pub const ENABLED: bool = cfg!(feature = "planted-bugs");
 
-    pub const ALL: [PlantedFault; 44] = [
+    pub const ALL: [PlantedFault; 53] = [
         PlantedFault::AcknowledgeBeforeSync,
         PlantedFault::VoteNotPersisted,
         PlantedFault::LoneVoterSendsBeforeSync,
@@ -140,6 +158,15 @@ impl PlantedFault {
         PlantedFault::BlocksNotChecked,
         PlantedFault::WriteDuringRestore,
         PlantedFault::VersionNotRaised,
+        PlantedFault::OpenWithoutRelease,
+        PlantedFault::VersionNotCopied,
+        PlantedFault::OldRowsKept,
+        PlantedFault::SlotsNotChecked,
+        PlantedFault::ScanShowsForeignRows,
+        PlantedFault::ResultsNotCopied,
+        PlantedFault::ReleaseIgnoresLocks,
+        PlantedFault::WatchSkipsToTarget,
+        PlantedFault::OpenWithFewerVoters,
         PlantedFault::RowLost,
         PlantedFault::RowChanged,
     ];
@@ -194,6 +221,15 @@ impl PlantedFault {
             PlantedFault::BlocksNotChecked => "blocks-not-checked",
             PlantedFault::WriteDuringRestore => "write-during-restore",
             PlantedFault::VersionNotRaised => "version-not-raised",
+            PlantedFault::OpenWithoutRelease => "open-without-release",
+            PlantedFault::VersionNotCopied => "version-not-copied",
+            PlantedFault::OldRowsKept => "old-rows-kept",
+            PlantedFault::SlotsNotChecked => "slots-not-checked",
+            PlantedFault::ScanShowsForeignRows => "scan-shows-foreign-rows",
+            PlantedFault::ResultsNotCopied => "results-not-copied",
+            PlantedFault::ReleaseIgnoresLocks => "release-ignores-locks",
+            PlantedFault::WatchSkipsToTarget => "watch-skips-to-target",
+            PlantedFault::OpenWithFewerVoters => "open-with-fewer-voters",
             PlantedFault::RowLost => "row-lost",
             PlantedFault::RowChanged => "row-changed",
         }

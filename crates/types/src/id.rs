@@ -16,7 +16,7 @@ pub struct ClusterId(pub u128);
 pub struct NodeId(pub u64);
 
 /// A range of hash slots, numbered from 0.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 pub struct ShardId(pub u32);
 
 /// A Raft group. Group 0 is the control group; group `s + 1` is shard `s`.

@@ -17,8 +17,8 @@ pub enum Distribution {
 /// The leaders of all shards.
 #[derive(Clone, Debug)]
 pub struct ShardMap {
-    /// Indexes of targets, one per shard.
-    pub leaders: Vec<usize>,
+    /// The last slot of each shard, and the index of its target.
+    pub leaders: Vec<(u16, usize)>,
 }
 
 #[derive(Clone, Debug)]
@@ -77,14 +77,16 @@ impl ShardMap {
             let name = shard.leader.as_deref().ok_or_else(|| format!("{} has no leader", shard.id))?;
             let http = cluster.node(name).and_then(|node| node.http.as_deref()).unwrap_or_default();
             let at = targets.iter().position(|target| target.to_string() == http);
-            at.ok_or_else(|| format!("the leader of {} is {name} at {http:?}, which is not an endpoint", shard.id))
+            at.map(|at| (shard.slots[1], at))
+                .ok_or_else(|| format!("the leader of {} is {name} at {http:?}, which is not an endpoint", shard.id))
         };
         Ok(ShardMap { leaders: cluster.shards.iter().map(leader_of).collect::<Result<_, _>>()? })
     }
 
     /// The index of the target that leads the key's shard.
     pub fn target_of(&self, key: &Key) -> usize {
-        self.leaders[shard_of(key, self.leaders.len())]
+        let slot = key.slot().0;
+        self.leaders.get(self.leaders.partition_point(|(last, _)| *last < slot)).map_or(0, |(_, target)| *target)
     }
 }
 

@@ -14,7 +14,7 @@ use flotilla_node::state_machine::{Item, MutationBatch, Mutations, ReplicaState}
 use flotilla_types::wire::Reader;
 use flotilla_types::{
     Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, LogIndex, Match, Membership, MembershipChange, Mutation,
-    MutationResult, NodeId, Operation, ReplicaId, RequestId, Term, Timestamp, Transaction, Ttl, Version,
+    MutationResult, NodeId, Operation, ReplicaId, RequestId, Slots, Term, Timestamp, Transaction, Ttl, Version,
 };
 use std::time::Duration;
 
@@ -185,7 +185,16 @@ pub(super) fn encoded(message: &PeerMessage) -> Bytes {
 
 pub(super) fn messages() -> Vec<PeerMessage> {
     let group = GroupId(2);
-    let forward = |request| PeerMessage::Forward(Forward { id: 5, expires_in_ms: 1000, term: None, may_relay: false, request });
+    let forward = |request| {
+        PeerMessage::Forward(Forward {
+            group: flotilla_types::GroupId(1),
+            id: 5,
+            expires_in_ms: 1000,
+            term: None,
+            may_relay: false,
+            request,
+        })
+    };
     let reply = |reply| PeerMessage::Reply { id: 5, reply, leader: Some(NodeId(7)) };
     let ask = ScanRequest {
         range: KeyRange::of_prefix(b"user/"),
@@ -227,7 +236,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         }),
         PeerMessage::LeaderCommitsSeen { asked: Instant::from_nanos(5), clock: Instant::from_nanos(7) },
         PeerMessage::Degraded { reason: DegradedReason::SlowDisk },
-        PeerMessage::Scan(ScanForward { number: 4, expires_in_ms: 1000, groups: vec![group, GroupId(3)], request: ask }),
+        PeerMessage::Scan(ScanForward { number: 4, expires_in_ms: 1000, groups: vec![(group, Slots::ALL)], request: ask }),
         PeerMessage::ScanPart {
             number: 4,
             answer: Ok(ScanPart { chunk: ScanChunk { items: vec![item], more: true }, refused: vec![(group, Some(NodeId(7)))] }),

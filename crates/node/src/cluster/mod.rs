@@ -17,7 +17,7 @@ mod reports;
 #[cfg(test)]
 mod tests;
 
-use crate::control::{ControlAnswer, Inventory, Observed, PlanLimits, plan, replace_damaged};
+use crate::control::{ControlAnswer, Inventory, Observed, PlanLimits, Resharder, plan, replace_damaged};
 use crate::effect::{Notice, Waiter};
 use crate::peers::SILENCE_MAX;
 use crate::protocol::message::PeerMessage;
@@ -42,6 +42,7 @@ pub(crate) struct Cluster {
     joins: Joins,
     operator_requests: OperatorRequests,
     surveys: Surveys,
+    resharder: Resharder,
     /// Requests for the status, and when they arrived.
     status_requests: Vec<(Instant, Waiter)>,
 }
@@ -54,6 +55,7 @@ impl Cluster {
             joins: Joins::default(),
             operator_requests: OperatorRequests::default(),
             surveys: Surveys::default(),
+            resharder: Resharder::default(),
             status_requests: Vec::new(),
         }
     }
@@ -94,7 +96,10 @@ impl Cluster {
     }
 
     /// Proposes the next changes, on the control group's leader.
-    pub(crate) fn plan(&self, control: &ControlGroup, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn plan(&mut self, control: &ControlGroup, cx: &Context, turn: &mut Turn) {
+        if !control.leads {
+            self.resharder = Resharder::default();
+        }
         // A new leader first needs reports.
         if !control.is_current {
             return;
@@ -104,6 +109,7 @@ impl Cluster {
         if commands.is_empty() {
             commands = plan(&cx.control, &observed, &plan_limits(&observed, cx));
         }
+        commands.extend(self.resharder.plan(&cx.control, &observed, cx.config.shard_rules, cx.now.instant));
         commands.extend(cx.control.next_upgrade_step(cx.time()));
         turn.follow_ups.extend(commands.into_iter().map(|command| FollowUp::Propose { command, proposer: Proposer::Planner }));
     }
@@ -210,9 +216,9 @@ impl Cluster {
 }
 
 fn plan_limits(observed: &Observed, cx: &Context) -> PlanLimits {
-    let replace_after = cx.config.replace_after;
+    let (replace_after, splits_first) = (cx.config.replace_after, cx.config.shard_rules.is_some());
     match observed.groups.values().all(|report| report.bytes <= SMALL_GROUP_BYTES) {
-        true => PlanLimits { motions_max: 128, motions_per_node_max: 128, commands_max: 256, replace_after },
-        false => PlanLimits { replace_after, ..PlanLimits::default() },
+        true => PlanLimits { motions_max: 128, motions_per_node_max: 128, commands_max: 256, replace_after, splits_first },
+        false => PlanLimits { replace_after, splits_first, ..PlanLimits::default() },
     }
 }

@@ -46,7 +46,11 @@ impl Reports {
     /// Records a report, and returns whether the groups that the node leads, or their members, have changed.
     pub(super) fn add(&mut self, from: NodeId, report: Report, now: Instant) -> bool {
         let led = |report: &Report| {
-            report.groups.iter().map(|(group, led)| (*group, led.membership.clone(), led.record_epoch)).collect::<Vec<_>>()
+            report
+                .groups
+                .iter()
+                .map(|(group, led)| (*group, led.membership.clone(), led.record_epoch, led.slots.finished))
+                .collect::<Vec<_>>()
         };
         for (group, led) in &report.groups {
             self.led_before.remove(group);
@@ -59,7 +63,7 @@ impl Reports {
         let Some((_, before)) = self.latest.insert(from, (now, report)) else { return true };
         let has_changed = led(&before) != after;
         for (group, led) in before.groups {
-            if !after.iter().any(|(still_led, _, _)| *still_led == group) {
+            if !after.iter().any(|(still_led, ..)| *still_led == group) {
                 self.led_before.insert(group, (now, led));
             }
         }
@@ -85,7 +89,7 @@ impl Reports {
     pub(crate) fn observed(&self, cx: &Context) -> Observed {
         let reports = || self.latest.values().map(|(_, report)| report);
         let damaged = reports().flat_map(|report| &report.damaged).copied().collect();
-        let mut observed = Observed { damaged, ..Observed::default() };
+        let mut observed = Observed { damaged, epoch_min: cx.control.epoch, ..Observed::default() };
         for node in cx.control.nodes.keys() {
             let heard = self.last(*node).map(|(at, _)| at);
             let silent_since = heard.unwrap_or(cx.started);
@@ -94,9 +98,12 @@ impl Reports {
                 Some(at) if cx.now.instant.saturating_since(at) < REPORT_TIMEOUT => NodeHealth::Up,
                 _ => NodeHealth::Down { for_time: cx.now.instant.saturating_since(silent_since.max(self.watching_since)) },
             };
+            if let Some((_, report)) = self.last(*node).filter(|_| health == NodeHealth::Up) {
+                observed.epoch_min = observed.epoch_min.min(report.epoch);
+            }
             observed.nodes.insert(*node, health);
         }
-        for (group, led) in reports().flat_map(|report| &report.groups) {
+        for (group, led) in reports().flat_map(|report| &report.groups).filter(|(group, _)| !cx.control.is_dropped(**group)) {
             if observed.groups.get(group).is_none_or(|known| known.term < led.term) {
                 observed.groups.insert(*group, led.clone());
             }
@@ -131,6 +138,7 @@ impl Reports {
     /// Checks regularly whether this node can judge which others are down. After a pause, or while it is cut off itself, it cannot.
     pub(super) fn watch(&mut self, cx: &Context) {
         let now = cx.now.instant;
+        self.led_before.retain(|group, _| !cx.control.is_dropped(*group));
         let was_paused = now.saturating_since(std::mem::replace(&mut self.last_watch, now)) > REPORT_TIMEOUT;
         let is_heard = |node: NodeId| node == cx.me || self.last(node).is_some_and(|(at, _)| now.saturating_since(at) < REPORT_TIMEOUT);
         let heard = cx.control.members().filter(|(node, _)| is_heard(*node)).count();

@@ -1,5 +1,6 @@
 //! Commands of the control group and their results.
 
+use super::layout::{MigrationPlan, Stage, Target};
 use super::recovery::Recovery;
 use super::state::{NodeState, Rebalancing, Removal};
 use super::upgrade::Upgrade;
@@ -9,7 +10,7 @@ use crate::protocol::request::NodeProfile;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{GroupId, NodeId, ReplicaId, Timestamp};
+use flotilla_types::{GroupId, NodeId, ReplicaId, ShardId, Timestamp};
 
 const FORMAT: u8 = 3;
 
@@ -104,6 +105,22 @@ pub enum ControlCommand {
     NoteBackup {
         point: Timestamp,
     },
+    StartMigration(MigrationPlan),
+    /// Ends a stage of a migration.
+    AdvanceMigration {
+        number: u64,
+        from: Stage,
+        /// Of the records of source and target. After a recovery, their reports do not count.
+        expected_epochs: [u64; 2],
+    },
+    /// Removes a shard without slots.
+    DropShard {
+        shard: ShardId,
+    },
+    /// Sets the number of shards that an operator has asked for.
+    RequestShards {
+        total: u32,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,6 +147,7 @@ pub enum ControlAnswer {
     AuthoritiesChanged,
     JoinTokenAdded,
     BackupNoted,
+    LayoutChanged,
     Unchanged,
     Refused(Refusal),
 }
@@ -163,6 +181,13 @@ pub enum Refusal {
 }
 
 impl ControlCommand {
+    /// For the planted bug `OpenWithFewerVoters`.
+    pub(crate) fn plant_single_voter(&mut self) {
+        if let ControlCommand::StartMigration(MigrationPlan { target: Target::New { voters, leader, .. }, .. }) = self {
+            *voters = vec![*leader];
+        }
+    }
+
     /// The data of a log entry of the control group.
     pub fn encode(&self) -> Bytes {
         encode_with_format(FORMAT, self)

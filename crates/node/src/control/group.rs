@@ -4,7 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{Member, NodeId, ReplicaId, Role};
 
 /// The desired members. The group's Raft configuration has the actual ones.
-#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct GroupRecord {
     /// The epoch of the last change.
     pub epoch: u64,

@@ -7,11 +7,13 @@
 mod command;
 mod group;
 mod inventory;
+mod layout;
 mod moves;
 pub mod planner;
 pub mod reconcile;
 mod recovery;
 mod replacement;
+mod resharding;
 mod row;
 mod state;
 #[cfg(test)]
@@ -22,11 +24,13 @@ mod user;
 pub use command::{ControlAnswer, ControlCommand, Refusal};
 pub use group::{GroupRecord, GroupRecovery, Standing};
 pub use inventory::{HeldReplica, Inventory};
+pub use layout::{Layout, MigrationPlan, MigrationRecord, Rule, Stage, Target};
 pub use moves::{Move, Phase, moves};
 pub use planner::{Change, NodeHealth, Observed, PlanLimits, plan, preview};
 pub use reconcile::{Step, next_step};
 pub use recovery::{RecoveredGroup, Recovery};
 pub use replacement::replace_damaged;
+pub use resharding::{Resharder, Resharding, ShardRules};
 pub use row::RowKey;
 pub use state::{Applied, ControlState, MOVE_BYTES_PER_SECOND, NodeRecord, NodeState, Rebalancing, Removal};
 pub use upgrade::{Upgrade, UpgradeStatus};

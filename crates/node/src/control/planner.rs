@@ -19,7 +19,9 @@
 
 use super::command::ControlCommand;
 use super::group::GroupRecord;
+use super::layout::Rule;
 use super::reconcile::is_settled;
+use super::resharding::Resharding;
 use super::state::{ControlState, NodeState, Rebalancing, Removal};
 use crate::placement::{Electorate, NodeWeight, assign, assign_leaders, exchange_for_load};
 use crate::protocol::report::GroupReport;
@@ -36,6 +38,8 @@ pub struct Observed {
     /// block others.
     pub groups: BTreeMap<GroupId, GroupReport>,
     pub damaged: BTreeSet<ReplicaKey>,
+    /// All nodes that are up have a control state of at least this epoch.
+    pub epoch_min: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +49,7 @@ pub enum NodeHealth {
 }
 
 /// Leaders are not moved for their load if all shards together have fewer reads per second.
-const LOAD_MIN: u64 = 1_000;
+pub(super) const LOAD_MIN: u64 = 1_000;
 
 /// Limits of one plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,11 +61,19 @@ pub struct PlanLimits {
     pub commands_max: usize,
     /// Replicas on a node that is down for this long are replaced; `None`: never.
     pub replace_after: Option<Duration>,
+    /// Whether shards split for new nodes. That comes before moves for balance, and saves most of them.
+    pub splits_first: bool,
 }
 
 impl Default for PlanLimits {
     fn default() -> PlanLimits {
-        PlanLimits { motions_max: 16, motions_per_node_max: 4, commands_max: 64, replace_after: Some(Duration::from_secs(300)) }
+        PlanLimits {
+            motions_max: 16,
+            motions_per_node_max: 4,
+            commands_max: 64,
+            replace_after: Some(Duration::from_secs(300)),
+            splits_first: false,
+        }
     }
 }
 
@@ -217,9 +229,10 @@ impl<'a> Planner<'a> {
         }
         // Groups with the fewest voters survive the fewest failures.
         urgent.sort_by_key(|(group, _, _)| (self.state.groups[group].voters.len(), *group));
-        if self.state.rebalancing == Rebalancing::Paused {
+        if self.state.rebalancing == Rebalancing::Paused || (!for_balance.is_empty() && self.awaits_splits()) {
             for_balance.clear();
         }
+        for_balance.retain(|(group, ..)| group.shard().is_none_or(|shard| self.state.layout.migration_of(shard).is_none()));
         let mut budget = Planner { settled: BTreeSet::new(), moving_on: self.moving_on.clone(), ..*self };
         let mut commands = Vec::new();
         for (group, voters, learners) in urgent.into_iter().chain(for_balance) {
@@ -238,6 +251,13 @@ impl<'a> Planner<'a> {
         commands
     }
 
+    fn awaits_splits(&self) -> bool {
+        let view = Resharding::new(self.state, self.observed);
+        let can_split = |(shard, _): &(_, _)| self.state.layout.migration_of(*shard).is_some() || view.check_ready(*shard).is_ok();
+        let is_splitting = self.state.layout.migrations.iter().any(|record| record.rule == Rule::Nodes);
+        self.limits.splits_first && (is_splitting || view.wide_shards().iter().any(can_split))
+    }
+
     /// The nodes that should have the replicas of each group.
     fn desired(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
         let with_replicas: BTreeSet<NodeId> = self.state.groups.values().flat_map(|r| r.wanted().map(|m| m.node)).collect();
@@ -248,8 +268,14 @@ impl<'a> Planner<'a> {
             members.map(|(node, r)| (node, NodeWeight { zone: r.profile.zone.clone(), weight: r.profile.weight })).collect();
         let usable = nodes.values().filter(|n| n.weight > 0).count();
         let present = |group: &GroupId| (*group, self.state.groups[group].wanted().map(|m| m.node).collect::<Vec<_>>());
-        let shards = self.state.groups.keys().filter(|g| **g != GroupId::CONTROL).map(present);
+        // Shards without slots must not take the place of others.
+        let in_use = self.state.layout.groups_in_use();
+        let (shards, unused): (Vec<_>, Vec<_>) =
+            self.state.groups.keys().filter(|g| **g != GroupId::CONTROL).map(present).partition(|(group, _)| in_use.contains(group));
         let mut desired = assign(&nodes, shards, self.state.replicas_wanted as usize);
+        if !unused.is_empty() {
+            desired.extend(assign(&nodes, unused, self.state.replicas_wanted as usize));
+        }
         let replicas = match usable {
             0..=2 => usable,
             3..=4 => 3,
@@ -301,7 +327,7 @@ impl<'a> Planner<'a> {
             Some((*group, report.load?))
         };
         let loads: BTreeMap<GroupId, u64> = shards.iter().map(of).collect::<Option<_>>()?;
-        (shards.len() + 1 == self.state.groups.len() && loads.values().sum::<u64>() >= LOAD_MIN).then_some(loads)
+        (shards.len() == self.state.layout.slots.shard_count() as usize && loads.values().sum::<u64>() >= LOAD_MIN).then_some(loads)
     }
 
     fn lead(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
@@ -320,9 +346,15 @@ impl<'a> Planner<'a> {
         let waits = |record: &GroupRecord| record.preferred_leader.is_some_and(|n| self.is_active(n) && !self.is_up(n));
         let open =
             |(group, record): &(&GroupId, &GroupRecord)| self.settled.contains(group) && !untouched.contains(group) && !waits(record);
-        // The control group is assigned separately, because it causes almost no load.
-        let (control, shards): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            self.state.groups.iter().filter(open).map(|(g, r)| (*g, electorate(*g, r))).partition(|(g, _)| *g == GroupId::CONTROL);
+        // The control group and shards without slots are assigned separately, because they cause almost no load.
+        let in_use = self.state.layout.groups_in_use();
+        let (control, shards): (BTreeMap<_, _>, BTreeMap<_, _>) = self
+            .state
+            .groups
+            .iter()
+            .filter(open)
+            .map(|(g, r)| (*g, electorate(*g, r)))
+            .partition(|(g, _)| *g == GroupId::CONTROL || !in_use.contains(g));
         let mut leaders = assign_leaders(&nodes, &shards);
         if leaders.iter().all(|(group, node)| shards[group].present == Some(*node))
             && let Some(exchange) = self.loads(&shards).and_then(|loads| exchange_for_load(&nodes, &shards, &loads))
@@ -352,7 +384,7 @@ pub(super) fn joining<'a>(record: &'a GroupRecord, actual: &'a Membership) -> im
 }
 
 /// Chooses an odd number of voters: present voters first, then present learners.
-fn choose_roles(record: &GroupRecord, nodes: &[NodeId]) -> (Vec<NodeId>, Vec<NodeId>) {
+pub(super) fn choose_roles(record: &GroupRecord, nodes: &[NodeId]) -> (Vec<NodeId>, Vec<NodeId>) {
     let mut order = nodes.to_vec();
     let rank = |node: NodeId| {
         let voter = record.voters.iter().any(|m| m.node == node);

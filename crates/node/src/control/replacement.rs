@@ -56,6 +56,7 @@ mod tests {
         record.voters = voters(&[1, 2, 3]);
         record.lost = voters(replaced);
         let report = GroupReport {
+            slots: Default::default(),
             leader: NodeId(leader),
             term: Term(2),
             membership: applied,
@@ -70,7 +71,7 @@ mod tests {
         };
         let nodes = up.iter().map(|node| (NodeId(*node), NodeHealth::Up)).collect();
         let key = |id: &u64| ReplicaKey { group: SHARD, replica: ReplicaId(*id) };
-        let observed = Observed { nodes, groups: [(SHARD, report)].into(), damaged: damaged.iter().map(key).collect() };
+        let observed = Observed { epoch_min: 0, nodes, groups: [(SHARD, report)].into(), damaged: damaged.iter().map(key).collect() };
         is_replaceable(key(&replica), &control, &observed)
     }
 

@@ -1,10 +1,12 @@
 //! Stores the control state as rows: a header, one row for each node and group, and one for all users. A command only
 //! writes the rows that it changes (docs/formats.md, "Control commands and control rows").
 
+use super::layout::Layout;
 use super::state::ControlState;
+use borsh::BorshDeserialize;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{GroupId, NodeId, Timestamp};
+use flotilla_types::{GroupId, NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
@@ -20,10 +22,10 @@ pub enum RowKey {
 /// The format of the rows and of the whole state.
 const FORMAT: u8 = 4;
 
-/// Earlier builds wrote the state without its last field.
-pub(super) fn read_last_time(reader: &mut impl Read) -> io::Result<Timestamp> {
-    let mut rest = Vec::new();
-    if reader.take(8).read_to_end(&mut rest)? == 0 { Ok(Timestamp(0)) } else { borsh::from_slice(&rest) }
+/// Earlier builds wrote the state without its last fields.
+pub(super) fn read_if_present<T: BorshDeserialize + Default>(reader: &mut impl Read) -> io::Result<T> {
+    let mut first = [0];
+    if reader.read(&mut first)? == 0 { Ok(T::default()) } else { T::deserialize_reader(&mut Read::chain(&first[..], reader)) }
 }
 
 impl RowKey {
@@ -64,7 +66,10 @@ impl ControlState {
             RowKey::Header => {
                 let (nodes, groups, users) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
                 let (authorities, join_tokens) = (self.authorities.clone(), self.join_tokens.clone());
-                encode_with_format(FORMAT, &ControlState { nodes, groups, users, authorities, join_tokens, ..*self })
+                encode_with_format(
+                    FORMAT,
+                    &ControlState { nodes, groups, users, authorities, join_tokens, layout: self.layout.clone(), ..*self },
+                )
             }
             RowKey::Node(node) => encode_with_format(FORMAT, self.nodes.get(&node)?),
             RowKey::Group(group) => encode_with_format(FORMAT, self.groups.get(&group)?),
@@ -103,9 +108,14 @@ impl ControlState {
         decode_with_format::<ControlState>(FORMAT, "control state", bytes)?.check_complete()
     }
 
-    pub(super) fn check_complete(self) -> Result<ControlState, DecodeError> {
-        let last = self.groups.last_key_value().map_or(0, |(group, _)| group.0);
-        if self.shards_total == 0 || last != self.shards_total || self.groups.len() != last as usize + 1 {
+    pub(super) fn check_complete(mut self) -> Result<ControlState, DecodeError> {
+        let has_minimum = (1..=SLOT_COUNT).contains(&self.shards_min);
+        if has_minimum && self.layout == Layout::default() {
+            self.layout = Layout::even(self.shards_min);
+        }
+        let sources = self.layout.migrations.iter().map(|record| record.migration.source.group());
+        let has_groups = self.layout.groups_in_use().into_iter().chain(sources).all(|group| self.groups.contains_key(&group));
+        if !has_minimum || !has_groups || !self.layout.slots.is_complete() {
             return Err(DecodeError::Short("control groups"));
         }
         Ok(self)

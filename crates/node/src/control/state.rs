@@ -9,6 +9,7 @@
 
 use super::command::{ControlAnswer, ControlCommand, Refusal};
 use super::group::{GroupRecord, GroupRecovery, Standing};
+use super::layout::Layout;
 use super::row::RowKey;
 use super::upgrade::Upgrade;
 use super::user::{JoinToken, User};
@@ -22,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const MOVE_BYTES_PER_SECOND: u64 = 64 << 20;
 
 /// The replicated state. Invariants, kept by [`ControlState::apply`]:
-/// - groups 0 to `shards_total` always exist, each with at least one voter;
+/// - each group has a voter, and each slot a shard;
 /// - the desired members of a group have different nodes and different ids;
 /// - all assigned replica ids are below `next_replica`, and none is assigned twice;
 /// - members have different names;
@@ -30,8 +31,8 @@ pub const MOVE_BYTES_PER_SECOND: u64 = 64 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ControlState {
     pub cluster: ClusterId,
-    /// Never changes.
-    pub shards_total: u32,
+    /// The number of shards at the start, and the minimum.
+    pub shards_min: u32,
     /// The desired replicas of each shard if there are enough nodes.
     pub replicas_wanted: u32,
     /// The highest format that nodes may propose and send. Every member supports it.
@@ -53,8 +54,10 @@ pub struct ControlState {
     /// The oldest first.
     pub join_tokens: Vec<JoinToken>,
     /// The restore point of the last complete backup; 0 if there is none.
-    #[borsh(deserialize_with = "super::row::read_last_time")]
+    #[borsh(deserialize_with = "super::row::read_if_present")]
     pub last_backup: Timestamp,
+    #[borsh(deserialize_with = "super::row::read_if_present")]
+    pub layout: Layout,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -134,7 +137,8 @@ impl ControlState {
         };
         ControlState {
             cluster,
-            shards_total: shards,
+            shards_min: shards,
+            layout: Layout::even(shards),
             replicas_wanted: replicas,
             format_level,
             upgrade: None,
@@ -177,6 +181,16 @@ impl ControlState {
                 Ok(ControlAnswer::BackupNoted)
             }
             ControlCommand::SetMoveRate { bytes_per_second } => Ok(self.apply_move_rate(*bytes_per_second, &mut rows)),
+            ControlCommand::StartMigration(plan) => self.apply_start_migration(plan, &mut rows),
+            ControlCommand::AdvanceMigration { number, from, expected_epochs } => {
+                Ok(self.apply_advance_migration(*number, *from, *expected_epochs, &mut rows))
+            }
+            ControlCommand::DropShard { shard } => Ok(self.apply_drop_shard(*shard, &mut rows)),
+            ControlCommand::RequestShards { total } => {
+                self.layout.shards_requested = *total;
+                rows.push(RowKey::Header);
+                Ok(ControlAnswer::LayoutChanged)
+            }
             ControlCommand::Recover(recovery) => self.apply_recovery(recovery, &mut rows),
             ControlCommand::AddAuthority { authority, is_successor } => Ok(self.apply_add_authority(authority, *is_successor, &mut rows)),
             ControlCommand::RetireAuthority => Ok(self.apply_retire_authority(&mut rows)),
@@ -204,7 +218,7 @@ impl ControlState {
         match row {
             RowKey::Header | RowKey::Users => {}
             RowKey::Node(node) => self.nodes.get_mut(&node).expect("a changed node exists").epoch = self.epoch,
-            RowKey::Group(group) => self.groups.get_mut(&group).expect("a changed group exists").epoch = self.epoch,
+            RowKey::Group(group) => _ = self.groups.entry(group).and_modify(|record| record.epoch = self.epoch),
         }
     }
 
@@ -289,7 +303,7 @@ impl ControlState {
         Ok(ControlAnswer::NodeUpdated { node })
     }
 
-    fn apply_set_group(
+    pub(super) fn apply_set_group(
         &mut self,
         group: GroupId,
         expected_epoch: u64,
@@ -434,10 +448,10 @@ impl ControlState {
     }
 
     pub fn standing(&self, key: ReplicaKey) -> Standing {
-        let Some(record) = self.groups.get(&key.group) else { return Standing::Unknown };
-        match record.role_of(key.replica) {
+        let record = self.groups.get(&key.group);
+        match record.and_then(|record| record.role_of(key.replica)) {
             Some(role) => Standing::Wanted(role),
-            None if record.going().any(|m| m.replica == key.replica) => Standing::Leaving,
+            None if record.is_some_and(|record| record.going().any(|m| m.replica == key.replica)) => Standing::Leaving,
             None if key.replica.0 < self.next_replica => Standing::Removed,
             None => Standing::Unknown,
         }

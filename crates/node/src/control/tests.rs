@@ -57,6 +57,7 @@ fn move_to_abandoned_node_is_reversed() {
     let present = Membership::of_voters(state.groups[&GroupId(1)].voters.iter().copied());
     state.apply(&set(&state.clone(), 1, &[1, 2, 4], &[]));
     let report = GroupReport {
+        slots: Default::default(),
         leader: NodeId(1),
         term: Term(2),
         membership: present,
@@ -93,6 +94,7 @@ fn grow(nodes: u64, damaged: u32) -> (usize, usize) {
     observed.nodes.extend((1..=nodes).map(|node| (NodeId(node), NodeHealth::Up)));
     for _ in 0..200 {
         let report = |group: &GroupId| GroupReport {
+            slots: Default::default(),
             leader: NodeId(1),
             term: Term(2),
             membership: actual[group].clone(),

@@ -72,6 +72,8 @@ impl Attempt {
             Reply::Shard(ShardReply::Committed { succeeded }) => participant.answer = Answer::Committed { succeeded },
             Reply::Shard(ShardReply::Absent { .. }) => participant.answer = Answer::Absent,
             Reply::Transaction(recorded) => (participant.answer, participant.recorded) = (Answer::Absent, Some(recorded)),
+            // A shard stays until it has forgotten all transactions.
+            _ if !was_preparing && cx.control.is_dropped(participant.group) => participant.answer = Answer::Absent,
             _ if is_silence && was_preparing && cx.config.has_fault(PlantedFault::AbortOnSilence) => participant.answer = Answer::Absent,
             _ if is_silence && was_preparing && cx.config.has_fault(PlantedFault::ResendPrepare) => participant.contact = Contact::Unsent,
             _ if is_silence || !was_preparing => participant.contact = Contact::Paused,

@@ -85,6 +85,23 @@ impl Client {
         }
     }
 
+    /// Divides the transaction again if keys have moved to other shards.
+    pub(super) fn regroup(mut self, cx: &Context) -> Client {
+        if self.groups.iter().zip(&self.parts).all(|(group, part)| part.transaction.keys().all(|key| cx.group_of(key) == *group)) {
+            return self;
+        }
+        let [otherwise, then] = [false, true].map(|succeeded| {
+            let mut branches: Vec<_> = self.parts.iter().map(|part| part.transaction.branch(succeeded).iter()).collect();
+            self.order[usize::from(succeeded)].iter().filter_map(|at| branches[*at].next().cloned()).collect()
+        });
+        let checks = self.parts.iter_mut().flat_map(|part| std::mem::take(&mut part.transaction.checks)).collect();
+        let mut client =
+            Client::new(self.waiter, Transaction { checks, then, otherwise, request_id: self.parts[0].transaction.request_id }, cx);
+        // The order of the checks has changed.
+        client.parts.iter_mut().for_each(|part| part.fingerprint = self.parts[0].fingerprint);
+        Client { is_contended: self.is_contended, may_be_repeated: self.may_be_repeated, pauses: self.pauses, ..client }
+    }
+
     /// Gives each part more space than one of them needed, so that few tries are enough.
     pub(super) fn grow(&mut self, needed: usize) -> Result<(), Failure> {
         let share = (Transaction::RESULT_BYTES_MAX / self.parts.iter().map(readers).sum::<usize>().max(1)).max(SHARE_BYTES_MIN);

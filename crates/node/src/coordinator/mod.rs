@@ -60,7 +60,7 @@ struct Parked {
 }
 
 fn send(task: u64, participant: usize, request: Request, expires: Instant, turn: &mut Turn) {
-    turn.follow_ups.push(FollowUp::Send { waiter: Waiter { to: ReplyTo::Coordinator { task, participant }, expires }, request });
+    turn.follow_ups.push(FollowUp::Send { waiter: Waiter { to: ReplyTo::Task { task, participant }, expires }, request });
 }
 
 impl Coordinator {
@@ -136,7 +136,10 @@ impl Coordinator {
             self.advance(task, attempt, cx, turn);
         } else if let Some(client) = self.runs.remove(&task) {
             match reply {
-                Reply::Shard(ShardReply::NeedsSpace(_)) => self.retry_or_fail(client, Some(reply), cx, turn),
+                Reply::Shard(ShardReply::NeedsSpace(_)) | Reply::Failed(Failure { reason: FailureReason::Moved(_), .. }) => {
+                    self.retry_or_fail(client, Some(reply), cx, turn)
+                }
+                Reply::Failed(failure) if client.may_be_repeated => client.fail(failure, turn),
                 reply => turn.answer(client.waiter.to, reply),
             }
         } else if let Some(mut read) = self.reads.remove(&task) {
@@ -189,6 +192,10 @@ impl Coordinator {
                     client.is_contended = true;
                     self.start(client, cx, turn);
                 }
+                FailureReason::Moved(_) => {
+                    client.reservation = None;
+                    self.parked.push(Parked { client, not_before: cx.now.instant, failure });
+                }
                 FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Timeout => {
                     let not_before = cx.now.instant + RETRY_PAUSE * (1 << client.pauses.min(3));
                     (client.pauses, client.reservation) = (client.pauses + 1, None);
@@ -206,7 +213,7 @@ impl Coordinator {
         for parked in std::mem::take(&mut self.parked) {
             match parked {
                 Parked { client, failure, .. } if client.waiter.expires <= now + RETRY_PAUSE => client.fail(failure, turn),
-                Parked { client, not_before, .. } if not_before <= now => self.start_or_park(client, has_route, cx, turn),
+                Parked { client, not_before, .. } if not_before <= now => self.start_or_park(client.regroup(cx), has_route, cx, turn),
                 parked => self.parked.push(parked),
             }
         }

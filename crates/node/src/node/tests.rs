@@ -5,8 +5,10 @@ use crate::control::JoinToken;
 use crate::event::Ticket;
 use crate::fixtures::{SHARD, START, add_nodes, at, control, members};
 use crate::protocol::access::TokenHash;
+use crate::protocol::admin::{AdminAction, AdminRequest};
 use crate::protocol::message::{DegradedReason, Forward};
 use crate::protocol::request::Failure;
+use crate::protocol::request::FailureReason;
 use crate::protocol::scan::{PageFill, ScanRequest};
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::{StoreWorker, run_read};
@@ -81,7 +83,7 @@ impl Alone {
                 let (reply, _) = run_read(self.worker.store(), &read);
                 match read.to {
                     ReplyTo::Local(ticket) => replies.push((ticket, reply)),
-                    ReplyTo::Coordinator { .. } => unreachable!("it sends no gets"),
+                    ReplyTo::Task { .. } => unreachable!("it sends no gets"),
                     ReplyTo::Peer { id, .. } => messages.push(PeerMessage::Reply { id, reply, leader: None }),
                 }
             }
@@ -134,7 +136,14 @@ fn each_forwarded_request_is_answered() {
     let write = Request::Write(Mutation::put(key.clone(), "v"));
     for request in [get(), Request::GetStale { key }, write, Request::Scan(page), Request::ClusterStatus, drain("unknown")] {
         let mut alone = Alone::start();
-        let forward = Forward { id: 7, expires_in_ms: 1_000, term: None, may_relay: false, request: request.clone() };
+        let forward = Forward {
+            group: flotilla_types::GroupId(1),
+            id: 7,
+            expires_in_ms: 1_000,
+            term: None,
+            may_relay: false,
+            request: request.clone(),
+        };
         alone.node.handle(Event::Messages { from: NodeId(2), messages: vec![PeerMessage::Forward(forward)] }, alone.now);
         let answers = [alone.run().1, alone.tick().1].concat();
         let is_answer = |message: &&PeerMessage| matches!(message, PeerMessage::Reply { id: 7, .. });

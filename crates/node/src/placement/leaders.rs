@@ -37,7 +37,7 @@ pub fn assign_leaders(nodes: &BTreeMap<NodeId, u32>, groups: &BTreeMap<GroupId, 
 }
 
 /// Leaders are exchanged if the busiest node has more than this percentage of the mean load.
-const BUSY_PERCENT: u64 = 130;
+pub(crate) const BUSY_PERCENT: u64 = 130;
 /// An exchange must reduce the load of the busiest node by this percentage.
 const GAIN_PERCENT: u64 = 10;
 

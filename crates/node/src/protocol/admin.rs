@@ -1,6 +1,7 @@
 //! Requests of operators and their results.
 
 use super::access::{Authority, Rights, TokenHash};
+use crate::status::MigrationStatus;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{ShardId, Timestamp};
@@ -86,6 +87,19 @@ pub enum AdminAction {
     /// Record that a backup is complete.
     NoteBackup {
         point: Timestamp,
+    },
+    /// Let a new shard begin at this slot; `None`: in the middle. To see the progress, repeat the request with the chosen slot.
+    Split {
+        shard: u32,
+        slot: Option<u16>,
+    },
+    /// Move the smaller one of two neighbors into the other.
+    Merge {
+        shards: [u32; 2],
+    },
+    /// Keep at least this many shards.
+    SplitAll {
+        total: u32,
     },
 }
 
@@ -173,6 +187,16 @@ pub struct LeaderTask {
 pub struct RebalancingTask {
     pub paused: bool,
     pub bytes_per_second: u64,
+}
+
+/// The progress of a split or a merge.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReshardTask {
+    pub shards_total: u32,
+    /// The number of shards afterwards.
+    pub shards_planned: u32,
+    /// Those of the request that have not ended.
+    pub migrations: Vec<MigrationStatus>,
 }
 
 /// The plan and the progress of a recovery (docs/api.md, "POST /v1/cluster/recover").

@@ -9,7 +9,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_consensus::{Message, MessageKind, ReadConfirm, ReadConfirmed};
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Term, Timestamp};
+use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Slots, Term, Timestamp};
 
 #[derive(Clone, Debug)]
 pub enum PeerMessage {
@@ -143,7 +143,9 @@ pub struct Forward {
     pub id: u64,
     /// After this time the sender ignores the reply.
     pub expires_in_ms: u32,
-    /// The term of the sender's voter in the key's group, if it has one. It confirms the leader of that term for this read.
+    /// During a migration, the receiver may expect the key in another group.
+    pub group: GroupId,
+    /// The term of the sender's voter in the group, if it has one. It confirms the leader of that term for this read.
     pub term: Option<Term>,
     /// The sender cannot reach the leader, so the receiver may relay the request.
     pub may_relay: bool,
@@ -157,7 +159,7 @@ pub struct ScanForward {
     pub number: u64,
     /// After this time the sender ignores the response.
     pub expires_in_ms: u32,
-    pub groups: Vec<GroupId>,
+    pub groups: Vec<(GroupId, Slots)>,
     pub request: ScanRequest,
 }
 
@@ -284,6 +286,7 @@ impl PeerMessage {
                 out.put_u8(2);
                 out.put_u64_le(forward.id);
                 out.put_u32_le(forward.expires_in_ms);
+                out.put_u32_le(forward.group.0);
                 out.put_u64_le(forward.term.map_or(0, |term| term.0));
                 out.write_bool(forward.may_relay);
                 forward.request.encode(out);
@@ -350,6 +353,7 @@ impl PeerMessage {
             2 => PeerMessage::Forward(Forward {
                 id: r.u64("forward id")?,
                 expires_in_ms: r.u32("forward expiry")?,
+                group: GroupId(r.u32("forward group")?),
                 term: Some(Term(r.u64("forward term")?)).filter(|term| term.0 != 0),
                 may_relay: r.bool("relay")?,
                 request: Request::decode(r)?,

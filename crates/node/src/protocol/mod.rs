@@ -3,6 +3,7 @@
 pub mod access;
 pub mod admin;
 pub mod message;
+pub mod migration;
 pub mod report;
 pub mod request;
 pub mod restore;

@@ -5,12 +5,12 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey, Term, Timestamp};
+use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey, Slots, Term, Timestamp};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-const FORMAT: u8 = 8;
+const FORMAT: u8 = 9;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Report {
@@ -74,6 +74,55 @@ pub struct GroupReport {
     /// The snapshot that the leader is sending.
     pub sending: Option<Sending>,
     pub is_restoring: bool,
+    pub slots: SlotReport,
+}
+
+/// What the control leader needs for splits and merges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct SlotReport {
+    /// The last migration in which the shard has done all its part; 0 during one.
+    pub finished: u64,
+    /// The last migration whose slots are released.
+    pub released: u64,
+    /// Bytes that the shard has received, or has yet to delete.
+    pub foreign_bytes: u64,
+    /// Of the copy under this leader.
+    pub bytes_per_second: u64,
+    pub has_transactions: bool,
+    pub is_disk_full: bool,
+    /// Only for shards above the size limit.
+    pub by_size: Option<Median>,
+    pub by_load: Option<Median>,
+}
+
+/// The slot that has the middle of a shard's bytes or requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Median {
+    pub slot: u16,
+    /// The share of all earlier slots.
+    pub percent_below: u8,
+    pub percent: u8,
+}
+
+impl Median {
+    /// A split must leave each shard at least this share.
+    const PERCENT_MIN: u8 = 10;
+
+    pub fn of(weights: &BTreeMap<u16, u64>) -> Option<Median> {
+        let (total, mut sum) = (weights.values().sum::<u64>(), 0);
+        let (slot, weight) = weights.iter().find(|(_, weight)| {
+            sum += **weight;
+            2 * sum > total
+        })?;
+        Some(Median { slot: *slot, percent_below: (100 * (sum - weight) / total) as u8, percent: (100 * weight / total) as u8 })
+    }
+
+    /// The slots that the most even split moves, and the share of the smaller part.
+    pub fn split(self, slots: Slots) -> Option<(Slots, u8)> {
+        let above = 100u8.saturating_sub(self.percent_below).saturating_sub(self.percent);
+        let (share, start) = (self.percent_below, self.slot).max((above, self.slot.saturating_add(1)));
+        (share >= Median::PERCENT_MIN && slots.start < start && start < slots.end).then_some((Slots { start, ..slots }, share))
+    }
 }
 
 /// Progress of a snapshot transfer.

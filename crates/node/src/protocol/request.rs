@@ -2,6 +2,7 @@
 
 use super::access::TokenHash;
 use super::admin::{AdminReply, AdminRequest};
+use super::migration::{MigrationStep, PageEnd};
 use super::scan::{ScanPage, ScanRequest};
 use super::transaction::{Prepare, ShardRead, ShardReply, Step};
 use super::watch::{KeyChange, Watched};
@@ -201,6 +202,8 @@ pub enum FailureReason {
     Locked,
     /// A restore has closed the shard.
     Restoring,
+    /// The shard does not own a slot. Has the number of its last migration whose slots are released.
+    Moved(u64),
 }
 
 impl Failure {
@@ -212,6 +215,13 @@ impl Failure {
     pub(crate) fn no_leader(group: GroupId) -> Failure {
         let detail = format!("no leader of {group} could be reached in time: a majority of its replicas may be down or cut off");
         Failure::not_applied(FailureReason::NoQuorum, detail)
+    }
+
+    pub fn moved(released: u64) -> Failure {
+        Failure::not_applied(
+            FailureReason::Moved(released),
+            "the keys are moving to another shard: try again, or see `flotilla cluster status`",
+        )
     }
 
     pub fn restoring() -> Failure {
@@ -278,8 +288,17 @@ impl Request {
         matches!(self.shard_read(), Some(ShardRead::Watch(_)))
     }
 
-    pub(crate) fn is_restore(&self) -> bool {
+    pub(crate) fn migration_step(&self) -> Option<&MigrationStep> {
+        match self {
+            Request::Step(_, step) if let Step::Migrate(step) = &**step => Some(step),
+            _ => None,
+        }
+    }
+
+    /// Whether it belongs to a restore or a copy, which can wait for space.
+    pub(crate) fn copies_rows(&self) -> bool {
         matches!(self, Request::Step(_, step) if matches!(**step, Step::Restore(_)))
+            || matches!(self.migration_step(), Some(MigrationStep::Load(page)) if matches!(page.end, PageEnd::Copied(..)))
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
@@ -295,7 +314,7 @@ impl Request {
 
     /// Whether it may need more disk space than it frees.
     pub(crate) fn needs_room(&self) -> bool {
-        self.is_restore() || self.has_mutation(|mutation| !matches!(mutation.change, Change::Delete | Change::Expire))
+        self.copies_rows() || self.has_mutation(|mutation| !matches!(mutation.change, Change::Delete | Change::Expire))
     }
 
     /// Whether its effect depends on the time.
@@ -374,6 +393,7 @@ impl Reply {
             Reply::Shard(ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. }) => {
                 vote.then.iter().chain(&vote.otherwise).map(OperationResult::bytes).sum()
             }
+            Reply::Shard(ShardReply::Page(page)) => page.bytes(),
             Reply::Shard(ShardReply::Listed(page)) => page.keys.iter().map(KeyChange::bytes).sum(),
             Reply::Shard(ShardReply::Watched(shards)) => shards.iter().map(Watched::bytes).sum(),
             _ => 0,

@@ -48,6 +48,9 @@ pub struct ShardState {
     pub oldest: Position,
     pub keys: u64,
     pub has_locks: bool,
+    pub is_migrating: bool,
+    /// Whether `keys` may include foreign rows.
+    pub is_uncounted: bool,
     pub restore: Option<RestoreState>,
 }
 

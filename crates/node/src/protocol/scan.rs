@@ -3,7 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{GroupId, Key, KeyRange, NodeId, Timestamp, Version};
+use flotilla_types::{GroupId, Key, KeyRange, NodeId, Slots, Timestamp, Version};
 
 /// Bytes that an item takes besides its key and value.
 pub const ITEM_BYTES: usize = 32;
@@ -19,8 +19,8 @@ pub enum PageFill {
     Whole,
     /// Each node returns its share, so that little is read in vain. The page ends where the first share ends.
     Shares,
-    /// Only this shard fills the page.
-    Shard(GroupId),
+    /// Like `Whole`, but only with keys of these slots.
+    Slots(Slots),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

@@ -1,10 +1,11 @@
 //! Requests to one shard as a whole, and their replies: steps of transactions, and reads of several keys (decision 25).
 
+use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
 use super::watch::{KeyChange, ListPage, ListRequest, WatchRequest, Watched};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Key, NodeId, OperationResult, Transaction};
+use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
 
 /// One attempt to commit a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -38,6 +39,7 @@ pub enum Step {
     /// Deletes the rows of committed transactions.
     Forget(Vec<TransactionId>),
     Restore(RestoreStep),
+    Migrate(MigrationStep),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -63,14 +65,18 @@ pub enum ShardRead {
         part: Part,
         known: Option<u128>,
     },
-    /// The number of keys.
-    Count,
+    /// The number of keys, if the shard has exactly these slots.
+    Count(Slots),
     /// Gives the position of a scan a number below 2^[`CURSOR_BITS`]. It lasts for a while, and only with this leader.
-    SaveCursor(Key),
+    SaveCursor(Slots, Key),
     LoadCursor(u64),
-    State,
+    /// Fails unless the shard has these slots.
+    State(Slots),
     List(ListRequest),
     Watch(WatchRequest),
+    Page(PageRequest),
+    /// The sizes of some rows after this key.
+    Sizes(Option<Key>),
 }
 
 /// With the 14 bits of a slot, a cursor still fits into a JavaScript number.
@@ -95,13 +101,16 @@ pub enum ShardReply {
     NeedsSpace(u64),
     Count(u64),
     Cursor(u64),
-    Position(Option<Key>),
+    Position(Option<(Slots, Key)>),
     State(Box<ShardState>),
     Listed(ListPage),
     /// In the order of the request.
     Watched(Vec<Watched>),
     /// The state after a step of a restore.
     Restored(Option<RestoreState>),
+    Page(Box<Page>),
+    /// The slot and the bytes of each row, and the last key if more follow.
+    Sizes(Vec<(u16, u32)>, Option<Key>),
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.
@@ -116,13 +125,16 @@ impl Step {
     pub fn transaction(&self) -> Option<&Transaction> {
         match self {
             Step::Run(part) | Step::Prepare(Prepare { part, .. }) => Some(&part.transaction),
-            Step::Resolve(..) | Step::Forget(_) | Step::Restore(_) => None,
+            Step::Resolve(..) | Step::Forget(_) | Step::Restore(_) | Step::Migrate(_) => None,
         }
     }
 
     pub fn bytes(&self) -> usize {
         if let Step::Restore(RestoreStep::Load { changes, .. }) = self {
             return changes.iter().map(KeyChange::bytes).sum();
+        }
+        if let Step::Migrate(MigrationStep::Load(page)) = self {
+            return page.bytes();
         }
         let ids = if let Step::Forget(ids) = self { ids.len() } else { 1 };
         ids * size_of::<TransactionId>() + self.transaction().map_or(0, Transaction::memory_bytes)
@@ -139,8 +151,9 @@ impl ShardReply {
             }
             ShardReply::Listed(page) => page.keys.iter_mut().map(|key| &mut key.value).collect(),
             ShardReply::Watched(shards) => {
-                let changes =
-                    shards.iter_mut().filter_map(|shard| if let Watched::Changes { changes, .. } = shard { Some(changes) } else { None });
+                let changes = shards.iter_mut().filter_map(|shard| {
+                    if let Watched::Changes { changes, .. } | Watched::Moved { changes, .. } = shard { Some(changes) } else { None }
+                });
                 changes.flatten().map(|(_, change)| &mut change.value).collect()
             }
             _ => Vec::new(),

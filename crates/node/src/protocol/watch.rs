@@ -1,11 +1,12 @@
 //! Changes of keys, and the requests that read them (decision 27).
 
+use super::migration::Departure;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Key, KeyRange, Timestamp, Version};
+use flotilla_types::{GroupId, Key, KeyRange, Slots, Timestamp, Version};
 
 /// A point in the changes of a shard, the same on all replicas: twice the shard's version counter. An odd position belongs to an
-/// expired key that the next change overwrites.
+/// expired key that the next change overwrites. The positions of a slot also rise when it moves to another shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Position(pub u64);
 
@@ -43,7 +44,7 @@ pub struct Filter {
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct WatchRequest {
     pub filter: Filter,
-    pub positions: Vec<(GroupId, Position)>,
+    pub positions: Vec<(GroupId, Slots, Position)>,
     /// The last change may exceed it.
     pub bytes_max: u32,
     /// How long it waits if there is no change.
@@ -55,6 +56,8 @@ pub struct WatchRequest {
 pub enum Watched {
     /// All matching changes up to `end`.
     Changes { changes: Vec<(Position, KeyChange)>, end: Position, has_more: bool, leads: bool },
+    /// All matching changes until some of the slots left the shard.
+    Moved { changes: Vec<(Position, KeyChange)>, departure: Departure },
     /// The leader's history begins after the position.
     Expired,
     /// The node has no replica whose history has the position.
@@ -64,6 +67,7 @@ pub enum Watched {
 /// Asks for the next keys of a shard, including expired ones that are not deleted yet.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ListRequest {
+    pub slots: Slots,
     pub filter: Filter,
     /// The first page waits for prepared transactions, whose clients may have their answers.
     pub after: Option<Key>,
@@ -76,7 +80,31 @@ pub struct ListRequest {
 pub struct ListPage {
     pub keys: Vec<KeyChange>,
     pub position: Position,
-    pub has_more: bool,
+    /// It can be beyond the last key, if rows of other slots were skipped.
+    pub listed: Listed,
+}
+
+/// How far the keys of a shard are listed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Listed {
+    #[default]
+    None,
+    Through(Key),
+    All,
+}
+
+impl Listed {
+    pub fn contains(&self, key: &Key) -> bool {
+        match self {
+            Listed::None => false,
+            Listed::Through(last) => key <= last,
+            Listed::All => true,
+        }
+    }
+
+    pub fn cursor(&self) -> Option<Key> {
+        if let Listed::Through(key) = self { Some(key.clone()) } else { None }
+    }
 }
 
 impl Position {
@@ -123,6 +151,10 @@ impl Filter {
 
 impl Watched {
     pub fn bytes(&self) -> usize {
-        16 + if let Watched::Changes { changes, .. } = self { changes.iter().map(|(_, change)| change.bytes()).sum() } else { 0 }
+        16 + if let Watched::Changes { changes, .. } | Watched::Moved { changes, .. } = self {
+            changes.iter().map(|(_, change)| change.bytes()).sum()
+        } else {
+            0
+        }
     }
 }

@@ -169,6 +169,7 @@ impl Router {
                 self.cut_off.entry(group).or_insert(CutOff { has_relay: false, next_try }).next_try = next_try;
                 self.forward(relay, group, waiter, request, local, cx, turn);
             }
+            None if cx.control.is_dropped(group) => turn.moved(waiter, request, 0),
             None => self.park(group, waiter, request, Instant::ZERO),
         }
     }
@@ -184,7 +185,7 @@ impl Router {
         let term = local(group).and_then(|replica| replica.voter_term);
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
         let may_relay = !matches!(waiter.to, ReplyTo::Peer { .. }) && self.cut_off.contains_key(&group);
-        let forward = Forward { id, expires_in_ms, term, may_relay, request: request.clone() };
+        let forward = Forward { id, expires_in_ms, group, term, may_relay, request: request.clone() };
         self.next_expiry = self.next_expiry.min(waiter.expires);
         self.forwarded.insert(id, Box::new(Forwarded { waiter, node, group, request }));
         turn.send(node, PeerMessage::Forward(forward));
@@ -192,8 +193,7 @@ impl Router {
 
     /// Another node believes that this one leads a shard, or asks it to relay a request to the leader.
     pub(crate) fn handle_forward(&mut self, from: NodeId, forward: Forward, local: Local, cx: &Context, turn: &mut Turn) {
-        let Forward { id, expires_in_ms, term, may_relay, request } = forward;
-        let group = group_of(&request, cx);
+        let Forward { id, expires_in_ms, group, term, may_relay, request } = forward;
         let expires = cx.now.instant + Duration::from_millis(u64::from(expires_in_ms));
         let waiter = Waiter { to: ReplyTo::Peer { node: from, id }, expires };
         let replica = local(group).unwrap_or_default();
@@ -234,10 +234,11 @@ impl Router {
                 let successor = local(group).filter(|replica| replica.is_initialized).and_then(|replica| replica.leader);
                 let is_found = successor.is_some_and(|node| node != from && (node == cx.me || cx.peers.is_linked(node)));
                 match waiter.to {
-                    ReplyTo::Local(_) | ReplyTo::Coordinator { .. } if is_found => self.route(waiter, request, local, cx, turn),
+                    ReplyTo::Local(_) | ReplyTo::Task { .. } if is_found => self.route(waiter, request, local, cx, turn),
                     _ => self.park_or_refuse(group, waiter, request, not_before, turn),
                 }
             }
+            Reply::Failed(Failure { reason: FailureReason::Moved(released), .. }) => turn.moved(waiter, request, released),
             Reply::Failed(Failure { reason: FailureReason::ShuttingDown, outcome: Outcome::NotApplied, .. })
                 if !matches!(waiter.to, ReplyTo::Peer { .. }) =>
             {
@@ -258,7 +259,7 @@ impl Router {
     /// Handles a request that was certainly not applied. A relayed request waits at the node that it came from.
     fn park_or_refuse(&mut self, group: GroupId, waiter: Waiter, request: Request, not_before: Instant, turn: &mut Turn) {
         match waiter.to {
-            ReplyTo::Local(_) | ReplyTo::Coordinator { .. } => self.park(group, waiter, request, not_before),
+            ReplyTo::Local(_) | ReplyTo::Task { .. } => self.park(group, waiter, request, not_before),
             to => turn.refuse(to, FailureReason::NotLeader, NOT_LEADER),
         }
     }
@@ -267,7 +268,7 @@ impl Router {
     pub(crate) fn route_again(&mut self, group: GroupId, waiter: Waiter, request: Request, local: Local, cx: &Context, turn: &mut Turn) {
         match waiter.to {
             // The new leader is known by the end of the turn.
-            ReplyTo::Local(_) | ReplyTo::Coordinator { .. } => self.park(group, waiter, request, Instant::ZERO),
+            ReplyTo::Local(_) | ReplyTo::Task { .. } => self.park(group, waiter, request, Instant::ZERO),
             ReplyTo::Peer { node, id } => self.refuse_as_not_leader(node, id, group, local, cx, turn),
         }
     }
@@ -276,9 +277,10 @@ impl Router {
     fn retry_parked(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         for (group, parked) in std::mem::take(&mut self.parked) {
             let leads_here = local(group).is_some_and(|replica| replica.is_leader);
-            let is_known = leads_here || self.linked_leader_of(group, local, cx).is_some();
+            let is_known = leads_here || cx.control.is_dropped(group) || self.linked_leader_of(group, local, cx).is_some();
             for Parked { waiter, request, not_before } in parked {
-                if not_before <= cx.now.instant && (is_known || self.relay_for(group, Some(&request), local, cx).is_some()) {
+                let has_moved = group_of(&request, cx) != group;
+                if not_before <= cx.now.instant && (is_known || has_moved || self.relay_for(group, Some(&request), local, cx).is_some()) {
                     self.route(waiter, request, local, cx, turn);
                 } else {
                     self.park(group, waiter, request, not_before);
@@ -340,9 +342,8 @@ impl Router {
             return;
         }
         // A coordinator or a watch can ask the next leader instead.
-        let is_in_vain = |sent: &Forwarded| {
-            (matches!(sent.waiter.to, ReplyTo::Coordinator { .. }) || sent.request.is_watch()) && !cx.is_reachable(sent.node)
-        };
+        let is_in_vain =
+            |sent: &Forwarded| (matches!(sent.waiter.to, ReplyTo::Task { .. }) || sent.request.is_watch()) && !cx.is_reachable(sent.node);
         for (_, late) in self.forwarded.extract_if(.., |_, forwarded| is_over(&forwarded.waiter) || is_in_vain(forwarded)) {
             let detail = "the shard's leader did not answer in time";
             let failure = match late.request.may_change_something() {

@@ -12,12 +12,11 @@
 
 use super::{Router, merge};
 use crate::effect::Waiter;
-use crate::keyspace;
 use crate::protocol::message::{PeerMessage, ScanForward};
-use crate::protocol::request::{Failure, FailureReason, Reply};
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
 use crate::turn::{Context, FollowUp, Local, PartId, ScanPartRequest, Turn};
-use flotilla_types::{GroupId, Instant, NodeId, ShardId};
+use flotilla_types::{GroupId, Instant, NodeId, Slots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Pages that the clients of one node can read at once. Further requests wait.
@@ -44,8 +43,8 @@ pub(super) struct Scans {
 struct Scan {
     waiter: Waiter,
     request: ScanRequest,
-    /// The number of shards in its range.
-    group_count: usize,
+    /// What each shard owned at the start. If one has lost slots since, the scan starts over.
+    slots: BTreeMap<GroupId, Slots>,
     /// Shards that must be asked for, and the earliest time for that.
     open: BTreeMap<GroupId, Instant>,
     /// The number of parts in progress.
@@ -76,10 +75,14 @@ impl Scans {
         }
     }
 
+    fn remove(&mut self, number: u64) -> Option<Scan> {
+        self.asked.retain(|_, asked| asked.scan != number);
+        self.running.remove(&number)
+    }
+
     /// Drops a scan, and answers it.
     fn finish(&mut self, number: u64, reply: impl FnOnce(Vec<ScanChunk>, &ScanRequest) -> Reply, turn: &mut Turn) {
-        let Some(scan) = self.running.remove(&number) else { return };
-        self.asked.retain(|_, asked| asked.scan != number);
+        let Some(scan) = self.remove(number) else { return };
         turn.answer(scan.waiter.to, reply(scan.chunks, &scan.request));
     }
 }
@@ -104,15 +107,12 @@ impl Router {
     }
 
     fn start_scan(&mut self, waiter: Waiter, request: ScanRequest, local: Local, cx: &Context, turn: &mut Turn) {
-        let shards_total = cx.control.shards_total;
-        let groups: Vec<GroupId> = match (request.fill, request.range.slot()) {
-            (PageFill::Shard(group), _) => vec![group],
-            (_, Some(slot)) => vec![keyspace::shard_of_slot(slot, shards_total).group()],
-            (_, None) => (0..shards_total).map(|shard| ShardId(shard).group()).collect(),
-        };
-        let open: BTreeMap<GroupId, Instant> = groups.into_iter().map(|group| (group, Instant::ZERO)).collect();
+        let wanted = if let PageFill::Slots(slots) = request.fill { slots } else { Slots::ALL };
+        let wanted = wanted.intersection(request.range.slot().map_or(Slots::ALL, Slots::only)).unwrap_or_default();
+        let slots: BTreeMap<GroupId, Slots> = cx.slots.parts_of(wanted).map(|(shard, slots)| (shard.group(), slots)).collect();
+        let open = slots.keys().map(|group| (*group, Instant::ZERO)).collect();
         let number = turn.next_number();
-        let scan = Scan { waiter, request, group_count: open.len(), open, parts: 0, chunks: Vec::new() };
+        let scan = Scan { waiter, request, slots, open, parts: 0, chunks: Vec::new() };
         self.scans.running.insert(number, scan);
         self.ask_for_parts(number, local, cx, turn);
     }
@@ -136,6 +136,7 @@ impl Router {
             scan.parts += 1;
             let (request, expires) = (scan.share(groups.len()), scan.waiter.expires);
             self.scans.asked.insert(part, Asked { scan: number, node, groups: groups.clone() });
+            let groups = groups.into_iter().map(|group| (group, scan.slots[&group])).collect();
             if node == cx.me {
                 let part = ScanPartRequest { id: (node, part), groups, request, expires };
                 turn.follow_ups.push(FollowUp::ServeScan(part));
@@ -195,6 +196,12 @@ impl Router {
         let Some(Asked { scan, groups, .. }) = self.scans.asked.remove(&number) else { return };
         let part = match answer {
             Ok(part) => part,
+            Err(Failure { reason: FailureReason::Moved(released), .. }) => {
+                if let Some(Scan { waiter, request, .. }) = self.scans.remove(scan) {
+                    turn.moved(waiter, Request::Scan(request), released);
+                }
+                return;
+            }
             Err(failure) => {
                 self.scans.finish(scan, |_, _| Reply::Failed(failure), turn);
                 return self.start_waiting_scans(local, cx, turn);
@@ -269,7 +276,7 @@ impl Scan {
             return self.request.clone();
         }
         let share = |whole: u32, least: u64| {
-            let even = u64::from(whole) * count as u64 / self.group_count.max(1) as u64;
+            let even = u64::from(whole) * count as u64 / self.slots.len().max(1) as u64;
             (even + even / SHARE_SLACK).max(least).min(u64::from(whole)) as u32
         };
         ScanRequest {

@@ -4,7 +4,7 @@ use super::*;
 use crate::effect::Effects;
 use crate::event::Ticket;
 use crate::fixtures::{SHARD, at, context, members};
-use crate::keyspace;
+use crate::keyspace::SlotMap;
 use crate::protocol::scan::{PageFill, ScanPart, ScanRequest};
 use crate::turn::{LocalReplica, ScanPartRequest};
 use flotilla_types::{Key, KeyRange, Mutation, Term};
@@ -170,7 +170,7 @@ const SECOND: GroupId = GroupId(SHARD.group.0 + 1);
 /// A cluster with two shards. This node leads the first one.
 fn with_two_shards(second: Option<LocalReplica>) -> TestRouter {
     let mut test = TestRouter::new(Some(LEADER));
-    test.cx.control.shards_total = 2;
+    test.cx.slots = SlotMap::even(2).into();
     test.replicas.extend(second.map(|replica| (SECOND, replica)));
     test
 }
@@ -178,7 +178,7 @@ fn with_two_shards(second: Option<LocalReplica>) -> TestRouter {
 /// Keys of one of two shards.
 fn range_in(group: GroupId) -> KeyRange {
     let mut tags = (b'a'..=b'z').map(|tag| KeyRange::of_prefix(&[b'{', tag, b'}']));
-    let is_there = |range: &KeyRange| keyspace::shard_of_slot(range.slot().expect("one tag"), 2).group() == group;
+    let is_there = |range: &KeyRange| SlotMap::even(2).find(range.slot().expect("one tag")).0.group() == group;
     tags.find(is_there).expect("some tag maps to it")
 }
 
@@ -189,7 +189,8 @@ fn scan(test: &mut TestRouter, ticket: u64, range: KeyRange, refused: Option<Gro
     let mut replies = test.call(seconds, |router, local, cx, turn| router.scan(waiter, request, local, cx, turn)).replies;
     while let Some(follow_up) = test.turn.follow_ups.pop() {
         let FollowUp::ServeScan(ScanPartRequest { id, groups, .. }) = follow_up else { continue };
-        let refused = groups.into_iter().filter(|group| Some(*group) == refused).map(|group| (group, None)).collect();
+        let refused =
+            groups.into_iter().map(|(group, _)| group).filter(|group| Some(*group) == refused).map(|group| (group, None)).collect();
         let part = ScanPart { refused, ..ScanPart::default() };
         let effects = test.call(seconds, |router, local, cx, turn| router.handle_scan_served(id, Ok(part), local, cx, turn));
         replies.extend(effects.replies);

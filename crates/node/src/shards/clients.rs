@@ -4,7 +4,7 @@ use crate::effect::Waiter;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::state_machine::MutationBatch;
 use crate::turn::Turn;
-use flotilla_types::{GroupId, Instant, KeyRange, LogIndex, Term};
+use flotilla_types::{GroupId, Instant, KeyRange, LogIndex, Slots, Term};
 use std::collections::VecDeque;
 
 /// Why a request was refused that waited for a leadership check.
@@ -18,6 +18,7 @@ pub(super) enum Waiting {
     Scan {
         part: u64,
         range: KeyRange,
+        slots: Slots,
         expires: Instant,
     },
 }

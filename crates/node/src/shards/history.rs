@@ -1,7 +1,9 @@
 //! The recent changes of one replica, in memory.
 
+use crate::protocol::migration::Departure;
 use crate::protocol::watch::{Filter, Position, Watched};
 use crate::state_machine::changes::ChangeRun;
+use flotilla_types::{Slot, Slots};
 use std::collections::VecDeque;
 
 /// Invariant: `runs` has all changes after `start`, up to `end`.
@@ -10,6 +12,7 @@ pub(super) struct History {
     pub(super) start: Position,
     pub(super) end: Position,
     runs: VecDeque<ChangeRun>,
+    departures: VecDeque<Departure>,
 }
 
 /// What a request may still use.
@@ -21,10 +24,11 @@ pub(super) struct Budget {
 
 impl History {
     pub(super) fn starting_at(start: Position) -> History {
-        History { start, end: start, runs: VecDeque::new() }
+        History { start, end: start, ..History::default() }
     }
 
-    pub(super) fn extend(&mut self, runs: Vec<ChangeRun>, end: Position) {
+    pub(super) fn extend(&mut self, runs: Vec<ChangeRun>, departures: Vec<Departure>, end: Position) {
+        self.departures.extend(departures);
         self.runs.extend(runs);
         self.end = end;
     }
@@ -33,29 +37,42 @@ impl History {
         while let Some(run) = self.runs.pop_front_if(|run| run.last <= position) {
             self.start = run.last;
         }
+        self.departures.retain(|departure| departure.position > self.start);
         if self.runs.capacity() > 4 * self.runs.len() + 64 {
             self.runs.shrink_to_fit();
         }
     }
 
-    pub(super) fn read(&self, after: Position, filter: &Filter, leads: bool, budget: &mut Budget) -> Watched {
+    pub(super) fn read(&self, slots: Slots, after: Position, filter: &Filter, leads: bool, budget: &mut Budget) -> Watched {
         if !(self.start..=self.end).contains(&after) {
             return if leads && after < self.start { Watched::Expired } else { Watched::Behind };
         }
         let (mut changes, mut end) = (Vec::new(), after);
-        for run in self.runs.range(self.runs.partition_point(|run| run.last <= after)..) {
+        let departure = self.departure(slots, after);
+        'runs: for run in self.runs.range(self.runs.partition_point(|run| run.last <= after)..) {
             for recorded in run.changes().filter(|recorded| recorded.position > after) {
+                if departure.is_some_and(|departure| departure.position < recorded.position) {
+                    break 'runs;
+                }
                 if budget.bytes == 0 || budget.changes == 0 {
                     return Watched::Changes { changes, end, has_more: true, leads };
                 }
                 (end, budget.changes) = (recorded.position, budget.changes - 1);
-                if filter.matches(recorded.key) {
+                if filter.matches(recorded.key) && slots.contains(Slot::of(recorded.key)) {
                     let change = run.expand(&recorded, filter.keys_only);
                     budget.bytes = budget.bytes.saturating_sub(change.bytes());
                     changes.push((end, change));
                 }
             }
         }
-        Watched::Changes { changes, end: self.end, has_more: false, leads }
+        match departure {
+            Some(departure) => Watched::Moved { changes, departure },
+            None => Watched::Changes { changes, end: self.end, has_more: false, leads },
+        }
+    }
+
+    /// The first time after a position that any of the slots left.
+    fn departure(&self, slots: Slots, after: Position) -> Option<Departure> {
+        self.departures.iter().copied().find(|departure| departure.position > after && departure.slots.intersection(slots).is_some())
     }
 }

@@ -4,6 +4,7 @@
 
 use super::clients::{NOT_CONFIRMED, Waiting};
 use super::locks::Holder;
+use super::ownership::{HOLD_TIME, SWITCH_TIME_MAX};
 use super::replica::Replica;
 use super::scan::ScanParts;
 use crate::effect::{ReadJob, StoreJob};
@@ -74,7 +75,7 @@ fn range_of(waiting: &Waiting) -> Option<KeyRange> {
     match waiting {
         Waiting::Scan { range, .. } => Some(range.clone()),
         Waiting::Request(_, request) => match request.shard_read()? {
-            ShardRead::Count => Some(KeyRange::default()),
+            ShardRead::Count(_) => Some(KeyRange::default()),
             ShardRead::List(ListRequest { filter, after: None, .. }) => Some(filter.range()),
             _ => None,
         },
@@ -85,7 +86,7 @@ fn range_of(waiting: &Waiting) -> Option<KeyRange> {
 fn is_read_of_client(waiting: &Waiting) -> bool {
     let Waiting::Request(_, request) = waiting else { return true };
     !request.is_write()
-        && !matches!(request.shard_read(), Some(ShardRead::State | ShardRead::List(ListRequest { is_for_restore: true, .. })))
+        && !matches!(request.shard_read(), Some(ShardRead::State(_) | ShardRead::List(ListRequest { is_for_restore: true, .. })))
 }
 
 /// Why a request cannot run now.
@@ -94,6 +95,8 @@ enum Obstacle<'a> {
     UnknownLocks,
     Holder(&'a Holder),
     Queue,
+    /// A slot is about to change its owner.
+    Hold,
 }
 
 enum Verdict {
@@ -113,6 +116,7 @@ impl Obstacle<'_> {
             Obstacle::Holder(Holder { participants, .. }) => {
                 format!("a key is locked by a transaction on the shards {participants:?}: try again")
             }
+            Obstacle::Hold => return Failure::moved(0),
             Obstacle::Queue => "other requests wait for the same keys: try again".to_owned(),
         };
         Failure::not_applied(FailureReason::Locked, detail)
@@ -127,7 +131,9 @@ impl Replica {
             return self.run(waiting, scans, cx, turn);
         }
         // A refusal must reach the client's node before that reports an unknown outcome.
-        let mut entry = Entry { number, until: now + (waiting.expires() - now) * 9 / 10, waiting, blocker: None };
+        let is_release = matches!(&waiting, Waiting::Request(_, request) if self.released_by(request).is_some());
+        let mut entry =
+            Entry { number, until: now + if is_release { HOLD_TIME } else { (waiting.expires() - now) * 9 / 10 }, waiting, blocker: None };
         match self.judge(&mut entry, cx) {
             Verdict::Wait if self.lock_queue.len() < WAITING_MAX && self.lock_queue.bytes < WAITING_BYTES_MAX => {
                 self.lock_queue.push(entry)
@@ -155,7 +161,7 @@ impl Replica {
             matches!(waiting, Waiting::Request(_, request) if request.prepare().is_some_and(|prepare| !prepare.may_wait));
         let may_wait = match obstacle {
             _ if !self.is_leader() => return Verdict::Route,
-            Obstacle::UnknownLocks => true,
+            Obstacle::UnknownLocks | Obstacle::Hold => true,
             Obstacle::Holder(holder) => holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt),
             Obstacle::Queue => !is_first_attempt,
         };
@@ -182,6 +188,10 @@ impl Replica {
 
     fn find_obstacle(&self, waiting: &Waiting, number: u64, blocker: &mut Option<Key>, cx: &Context) -> Option<Obstacle<'_>> {
         let holder = match waiting {
+            _ if self.is_held(waiting, cx) => return Some(Obstacle::Hold),
+            Waiting::Request(_, request) if let Some(slots) = self.released_by(request) => {
+                self.locks.holder_in_slots(slots).filter(|_| !cx.config.has_fault(PlantedFault::ReleaseIgnoresLocks))
+            }
             // A get is confirmed and up to date, so it can go before any transaction that is not prepared here.
             Waiting::Request(_, Request::Get { key }) => {
                 self.locks.holder(key).filter(|holder| holder.is_prepared && !cx.config.has_fault(PlantedFault::ReadIgnoresLock))
@@ -213,7 +223,12 @@ impl Replica {
         if self.is_restoring() && is_read_of_client(&waiting) {
             return self.end_wait(waiting, Verdict::Refuse(Failure::restoring()), scans, cx, turn);
         }
+        let released = self.ownership.released;
         let (waiter, request) = match waiting {
+            Waiting::Scan { part, slots, .. } if !self.ownership.covers(slots) => {
+                return scans.finish(part, Err((Failure::moved(released), None)), turn);
+            }
+            Waiting::Request(waiter, request) if !self.has_slots_of(&request, cx) => return turn.moved(waiter, request, released),
             Waiting::Scan { part, .. } => return scans.note_ready(part, self),
             Waiting::Request(waiter, request) => (waiter, request),
         };
@@ -224,11 +239,12 @@ impl Replica {
                 turn.effects.reads.push(ReadJob { to, replica, filing: self.filing, key, clock: self.expiry.clock, lag_ms: None })
             }
             Request::ReadShard(_, read) => match &*read {
-                ShardRead::Part { .. } | ShardRead::List(_) => {
+                ShardRead::Part { .. } | ShardRead::List(_) | ShardRead::Sizes(_) => {
                     turn.effects.store.push(StoreJob::ReadPart { to, replica, read, now: cx.time() })
                 }
-                ShardRead::State => turn.answer(to, Reply::Shard(ShardReply::State(self.state()))),
-                _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.keys))),
+                ShardRead::Page(request) => self.read_page(to, request, cx, turn),
+                ShardRead::State(_) => turn.answer(to, Reply::Shard(ShardReply::State(self.state()))),
+                _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_keys()))),
             },
             Request::Step(_, ref step) => {
                 match &**step {
@@ -236,6 +252,7 @@ impl Replica {
                         return turn.refuse(to, FailureReason::Overloaded, "the shard has too many open transactions: try again shortly");
                     }
                     Step::Prepare(prepare) => _ = self.locks.lock(prepare, cx.now.instant),
+                    Step::Migrate(_) if self.released_by(&request).is_some() => self.hold.until = cx.now.instant + SWITCH_TIME_MAX,
                     Step::Resolve(id, Some(_)) => self.locks.note_decided(*id),
                     _ => {}
                 }

@@ -7,7 +7,7 @@ use crate::protocol::message::PeerMessage;
 use crate::protocol::transaction::{Prepare, TransactionId};
 use crate::state_machine::open_transactions::OpenTransaction;
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{GroupId, Instant, Key, KeyRange};
+use flotilla_types::{GroupId, Instant, Key, KeyRange, Slots};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
@@ -59,6 +59,10 @@ impl Locks {
         let start = Key::new(range.start.clone()).map_or(Bound::Unbounded, Bound::Included);
         let (key, id) = self.keys.range((start, Bound::Unbounded)).find(|(key, _)| key.as_bytes() >= &range.start[..])?;
         range.contains(key.as_bytes()).then(|| &*self.holders[id])
+    }
+
+    pub(super) fn holder_in_slots(&self, slots: Slots) -> Option<&Holder> {
+        self.keys.iter().find(|(key, _)| slots.has_key(key)).map(|(_, id)| &*self.holders[id])
     }
 
     pub(super) fn holder_count(&self) -> usize {

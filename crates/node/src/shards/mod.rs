@@ -14,6 +14,7 @@
 //! | `log_queue`, `apply_queue` | work for the log and apply threads |
 //! | `snapshot_sender`, `snapshot_receiver` | snapshots for replicas that lack purged entries |
 //! | `membership`, `leadership` | the desired members and leaders of each group |
+//! | `migration`, `ownership`, `weights` | splits and merges: the steps, the requests meanwhile, the borders |
 //! | `damage`, `divergence`, `scrub`, `recovery` | damaged replicas and their replacement |
 //! | `expiry`, `lag` | expired keys; the age of stale reads |
 //! | `report` | what other nodes and the status document show of the replicas here |
@@ -32,6 +33,8 @@ mod lock_queue;
 mod locks;
 mod log_queue;
 mod membership;
+mod migration;
+mod ownership;
 mod raft;
 mod rate_limit;
 mod reads;
@@ -48,6 +51,7 @@ mod start;
 #[cfg(test)]
 mod tests;
 mod watch;
+mod weights;
 mod write_batch;
 mod writes;
 
@@ -56,7 +60,8 @@ use crate::control::{ControlCommand, Standing};
 use crate::effect::{Notice, StoreJob};
 use crate::event::StoreEvent;
 use crate::protocol::message::PeerMessage;
-use crate::state_machine::{MutationBatch, ReplicaState, Scanned};
+use crate::protocol::migration::Ownership;
+use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState, Scanned};
 use crate::turn::{Context, ScanPartRequest, Turn};
 use apply_queue::ApplyQueue;
 use bytes::Bytes;
@@ -67,6 +72,7 @@ use flotilla_consensus::{Group, GroupConfig, ReadConfirm, ReadConfirmed, Restore
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, PlantedFault, ReplicaId, ReplicaKey, Rng, Term};
 use log_queue::LogQueue;
+use migration::Migrator;
 use reads::Reads;
 use recovery::Recoveries;
 use replica::Replica;
@@ -82,6 +88,9 @@ use write_batch::WriteBatch;
 
 /// A replica without a leader for this long asks whether it was removed: 10 election timeouts.
 const ORPHAN_AFTER: Duration = Duration::from_secs(12);
+
+/// By then, the other nodes know a new shard too.
+const FOUNDING_TIME: Duration = Duration::from_millis(150);
 
 /// The replicas on this node, and their work for the log and apply threads.
 pub(crate) struct Shards {
@@ -105,6 +114,7 @@ pub(crate) struct Shards {
     scans: ScanParts,
     cursors: Cursors,
     watches: Watches,
+    migrators: BTreeMap<GroupId, Migrator>,
     transfers: Transfers,
     scrubs: Scrubs,
     recoveries: Recoveries,
@@ -196,6 +206,7 @@ impl Shards {
         self.begin_and_end_scrubs(cx, turn);
         self.ask_about_orphans(cx, turn);
         self.begin_recoveries(cx, turn);
+        self.begin_migrations(cx, turn);
     }
 
     /// Handles the result of a job of the apply thread.
@@ -318,21 +329,30 @@ impl Shards {
         }
     }
 
-    /// Creates an empty replica, which waits for its first snapshot.
+    /// Creates an empty replica. It waits for its first snapshot, unless it is one of the first of a new shard.
     fn create_replica(&mut self, key: ReplicaKey, cx: &Context, turn: &mut Turn) {
-        let state = ReplicaState::new(Membership::default());
+        let state = match cx.control.layout.founders_with(key) {
+            Some(founders) => {
+                ReplicaState { applied: GENESIS_START, ownership: Ownership::of_new_shard(), ..ReplicaState::new(founders.clone()) }
+            }
+            None => ReplicaState::new(Membership::default()),
+        };
         self.log.push(boot::created(key, &state));
         let config = GroupConfig { replica: key.replica, ..cx.config.group.clone() };
         let restored = Restored {
             hard_state: Default::default(),
-            membership: Default::default(),
-            applied: LogIndex(0),
+            membership: state.membership.clone(),
+            applied: state.applied.0,
             start: state.applied,
             entries: Vec::new(),
         };
         let group = Group::new(config, restored, self.rng.fork()).expect("an empty replica is consistent");
         let mut replica = Replica::new(key, group, cx.now.instant);
         replica.synced_wait = self.log.next_job();
+        replica.load(&state, cx.now.instant);
+        if replica.is_initialized() && cx.control.groups[&key.group].preferred_leader == Some(cx.me) {
+            replica.campaign_at = Some(cx.now.instant + FOUNDING_TIME);
+        }
         self.replicas.insert(replica);
         turn.effects.store.push(StoreJob::Create { replica: key, state: Box::new(state) });
     }

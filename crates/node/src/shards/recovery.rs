@@ -121,7 +121,7 @@ impl Shards {
             self.dismiss(from, turn);
         }
         self.recoveries.running.insert(to.group, Running { to, from, term });
-        let job = RecoveryJob { to, node: cx.me, from, entries, control, now: cx.now.wall };
+        let job = RecoveryJob { to, node: cx.me, from, entries, control, now: cx.now.wall, assignment: cx.control.assignment(to.group) };
         turn.effects.store.push(StoreJob::Recover(Box::new(job)));
     }
 

@@ -6,10 +6,13 @@ use super::history::History;
 use super::lag::Freshness;
 use super::lock_queue::LockQueue;
 use super::locks::Locks;
+use super::ownership::Hold;
 use super::scan::ScanParts;
 use super::scrub::Scrub;
 use super::snapshot_receiver::{Incoming, Install};
+use super::weights::Weights;
 use crate::control::HeldReplica;
+use crate::protocol::migration::{Ownership, Phase};
 use crate::protocol::restore::{RestoreState, ShardState};
 use crate::protocol::watch::Position;
 use crate::state_machine::ReplicaState;
@@ -90,6 +93,9 @@ pub(super) struct Replica {
     pub(super) lock_queue: LockQueue,
     pub(super) history: History,
     pub(super) restore: Option<RestoreState>,
+    pub(super) ownership: Ownership,
+    pub(super) hold: Hold,
+    pub(super) weights: Weights,
     /// Where its current rows are.
     pub(super) filing: Filing,
     /// The next generation of rows that a snapshot may fill.
@@ -155,6 +161,9 @@ impl Replica {
             lock_queue: LockQueue::default(),
             history: History::default(),
             restore: None,
+            ownership: Ownership::default(),
+            hold: Hold::default(),
+            weights: Weights::default(),
             filing: Filing { under: key, generation: 1 },
             next_generation: 2,
             applying: VecDeque::new(),
@@ -189,7 +198,7 @@ impl Replica {
         (self.applied, self.applied_term) = state.applied;
         (self.keys, self.bytes, self.expiry.clock) = (state.keys, state.bytes, state.clock);
         (self.history, self.restore) = (History::starting_at(Position::of(state.version)), state.restore);
-        self.locks = Locks::default();
+        (self.locks, self.ownership, self.weights) = (Locks::default(), state.ownership.clone(), Weights::default());
         state.transactions.iter().for_each(|(id, open)| self.locks.update(id, Some(open), None, now));
     }
 
@@ -226,7 +235,12 @@ impl Replica {
 
     pub(super) fn state(&self) -> Box<ShardState> {
         let (position, oldest, has_locks) = (self.history.end, self.history.start, self.locks.holder_count() > 0);
-        Box::new(ShardState { position, oldest, keys: self.keys, has_locks, restore: self.restore })
+        let (is_migrating, is_uncounted) = (self.ownership.phase != Phase::Idle, self.ownership.is_uncounted);
+        Box::new(ShardState { position, oldest, keys: self.own_keys(), has_locks, is_migrating, is_uncounted, restore: self.restore })
+    }
+
+    pub(super) fn own_keys(&self) -> u64 {
+        self.keys.saturating_sub(self.ownership.foreign_keys())
     }
 
     pub(super) fn accepts_writes(&self) -> bool {

@@ -3,6 +3,7 @@
 use super::Shards;
 use super::replica::Replica;
 use crate::peers::SILENCE_MAX;
+use crate::protocol::migration::Ownership;
 use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
 use crate::stats::NodeStats;
 use crate::turn::Context;
@@ -28,6 +29,7 @@ pub struct GroupView {
     pub prepared: usize,
     /// Committed transactions whose rows are not deleted yet.
     pub committed: usize,
+    pub ownership: Ownership,
 }
 
 impl Shards {
@@ -42,6 +44,7 @@ impl Shards {
             applied: replica.applied,
             commit: replica.group.commit(),
             filing: replica.filing,
+            ownership: replica.ownership.clone(),
             prepared: replica.locks.holder_count(),
             committed: replica.locks.committed_count(),
             membership: replica.group.membership().clone(),
@@ -84,6 +87,7 @@ impl Shards {
             lagging: lagging_replicas(replica, cx),
             sending: self.transfers.sending(replica.key.group, cx.now.instant),
             is_restoring: replica.is_restoring(),
+            slots: self.slot_report(replica, cx),
         }
     }
 
@@ -101,6 +105,7 @@ impl Shards {
                 load: None,
                 scrub: if replica.is_leader() { self.scrub_report(replica) } else { ScrubReport::default() },
                 lagging: Vec::new(),
+                slots: self.slot_report(replica, cx),
                 is_restoring: replica.is_restoring(),
                 sending: self.transfers.sending(replica.key.group, cx.now.instant),
             };

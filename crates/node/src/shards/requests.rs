@@ -55,8 +55,15 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(&group) else {
             return turn.refuse(waiter.to, FailureReason::NotLeader, "the shard's replica left this node");
         };
+        if let Some(key) = request.keys().next().filter(|_| !matches!(request, Request::GetStale { .. })) {
+            let load = if request.is_write() { Load::WRITE } else { 1 };
+            self.transfers.note_served(cx.now.instant);
+            replica.load.add(load);
+            replica.weights.note_request(key, load);
+        }
         match request {
             Request::GetStale { .. } if replica.is_restoring() => turn.answer(waiter.to, Reply::Failed(Failure::restoring())),
+            Request::GetStale { ref key } if !replica.ownership.owns(key) => turn.moved(waiter, request, replica.ownership.released),
             Request::GetStale { key } if replica.may_serve_stale() => {
                 let (lag_ms, clock) = (Some(lag_ms(replica, &key, cx)), replica.expiry.clock);
                 turn.effects.reads.push(ReadJob { to: waiter.to, replica: replica.key, filing: replica.filing, key, clock, lag_ms });
@@ -64,15 +71,18 @@ impl Shards {
             Request::GetStale { .. } => {
                 turn.refuse(waiter.to, FailureReason::NoQuorum, "the shard's replica on this node is being replaced: try another node");
             }
-            Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(key) = &**read => {
-                let cursor = self.cursors.save(group, key.clone(), turn.next_number());
+            Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(slots, key) = &**read => {
+                let cursor = self.cursors.save(group, (*slots, key.clone()), turn.next_number());
                 turn.answer(waiter.to, Reply::Shard(ShardReply::Cursor(cursor)));
             }
             Request::ReadShard(_, ref read) if let ShardRead::LoadCursor(cursor) = **read => {
                 turn.answer(waiter.to, Reply::Shard(ShardReply::Position(self.cursors.load(group, cursor))));
             }
             Request::ReadShard(_, ref read) if let ShardRead::Watch(watch) = &**read => self.watches.add(waiter.to, watch.clone(), turn),
-            Request::ReadShard(_, ref read) if cx.config.has_fault(PlantedFault::StartNotConfirmed) && **read == ShardRead::State => {
+            Request::ReadShard(_, ref read)
+                if cx.config.has_fault(PlantedFault::StartNotConfirmed)
+                    && matches!(**read, ShardRead::State(slots) if replica.ownership.covers(slots)) =>
+            {
                 turn.answer(waiter.to, Reply::Shard(ShardReply::State(replica.state())));
             }
             Request::Get { .. } | Request::ReadShard(..) => {
@@ -85,14 +95,14 @@ impl Shards {
                     // leadership check is needed.
                     return replica.read_at(replica.group.commit(), read, &mut self.scans, cx, turn);
                 }
-                self.transfers.note_served(cx.now.instant);
-                replica.load.add(1);
+
                 replica.clients.add_read(read);
                 self.reads.note_waiting(group);
             }
             Request::Write(_) | Request::Step(..) => {
-                self.transfers.note_served(cx.now.instant);
-                replica.load.add(Load::WRITE);
+                if replica.released_by(&request).is_some() {
+                    replica.hold.extend(cx.now.instant);
+                }
                 match refusal {
                     Some((reason, detail)) => {
                         turn.stats.refused += u64::from(matches!(reason, FailureReason::DiskFull | FailureReason::Overloaded));
@@ -129,7 +139,7 @@ impl Shards {
             return Some((FailureReason::Damaged, detail));
         }
         // Steps that end transactions release locks and memory.
-        if request.keys().next().is_none() && !request.is_restore() {
+        if request.keys().next().is_none() && !request.copies_rows() {
             return None;
         }
         if request.needs_time() && cx.time() == Timestamp(0) {

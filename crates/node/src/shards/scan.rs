@@ -12,7 +12,7 @@ use crate::protocol::scan::{ScanChunk, ScanPart, ScanRequest};
 use crate::state_machine::{ScanJob, Scanned, SharedView};
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_storage::store::layout::Filing;
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey};
+use flotilla_types::{GroupId, Instant, NodeId, PlantedFault, ReplicaKey, Slots};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The parts in progress.
@@ -29,10 +29,11 @@ struct Part {
     id: PartId,
     request: ScanRequest,
     expires: Instant,
+    slots: BTreeMap<GroupId, Slots>,
     waiting: BTreeSet<GroupId>,
     ready: Vec<(ReplicaKey, Filing)>,
     views_missing: usize,
-    viewed: Vec<(ReplicaKey, Filing, SharedView)>,
+    viewed: Vec<(ReplicaKey, Filing, Slots, SharedView)>,
     refused: Vec<GroupId>,
 }
 
@@ -44,6 +45,10 @@ impl ScanParts {
             id,
             request,
             expires,
+            slots: groups
+                .iter()
+                .map(|(group, slots)| (*group, if cx.config.has_fault(PlantedFault::ScanShowsForeignRows) { Slots::ALL } else { *slots }))
+                .collect(),
             waiting: BTreeSet::new(),
             ready: Vec::new(),
             views_missing: 0,
@@ -51,11 +56,11 @@ impl ScanParts {
             refused: Vec::new(),
         };
         let is_leaving = cx.is_shutting_down && id.0 != cx.me;
-        for group in groups {
+        for (group, slots) in groups {
             match replicas.get_mut(&group).filter(|replica| !is_leaving && replica.may_serve_scans()) {
                 Some(replica) => {
                     if part.waiting.insert(group) {
-                        replica.clients.add_read(Waiting::Scan { part: number, range: part.request.range.clone(), expires });
+                        replica.clients.add_read(Waiting::Scan { part: number, range: part.request.range.clone(), slots, expires });
                         reads.note_waiting(group);
                     }
                 }
@@ -79,7 +84,7 @@ impl ScanParts {
     pub(super) fn handle_viewed(&mut self, number: u64, shards: Vec<(ReplicaKey, Filing)>, view: &SharedView) {
         let Some(part) = self.parts.get_mut(&number) else { return };
         part.views_missing -= 1;
-        part.viewed.extend(shards.into_iter().map(|(replica, filing)| (replica, filing, view.clone())));
+        part.viewed.extend(shards.into_iter().map(|(replica, filing)| (replica, filing, part.slots[&replica.group], view.clone())));
         self.changed.insert(number);
     }
 

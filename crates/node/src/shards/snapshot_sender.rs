@@ -86,6 +86,18 @@ impl Transfers {
         self.served_at = now;
     }
 
+    /// Migrations share the rate limit of snapshots.
+    pub(super) fn allowance(&self, cx: &Context) -> u64 {
+        if cx.control.move_bytes_per_second == 0 { u64::MAX } else { self.rate_limit.allowance() }
+    }
+
+    /// Changes of copied rows cannot wait for the limit, and must not use it up forever.
+    pub(super) fn spend(&mut self, bytes: u64) {
+        if self.rate_limit.allowance() > 0 {
+            self.rate_limit.spend(bytes);
+        }
+    }
+
     /// The oldest index of a group's snapshots in flight. The receiver needs all later entries of the log.
     pub(super) fn oldest_index(&self, group: GroupId) -> Option<LogIndex> {
         self.outgoing.values().filter(|o| o.source.group == group).filter_map(|o| o.position.as_ref().map(|(index, _)| *index)).min()

@@ -40,6 +40,7 @@ impl Shards {
             scans: ScanParts::default(),
             cursors: Default::default(),
             watches: Default::default(),
+            migrators: BTreeMap::new(),
             scrubs: Scrubs::new(cx.now.instant),
             recoveries: Recoveries::default(),
             damaged: Damaged::default(),

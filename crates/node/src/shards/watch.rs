@@ -9,10 +9,11 @@ use crate::effect::ReplyTo;
 use crate::protocol::request::{FailureReason, Reply};
 use crate::protocol::transaction::ShardReply;
 use crate::protocol::watch::{Position, WatchRequest, Watched};
+use crate::state_machine::GroupApplied;
 use crate::state_machine::changes::ChangeRun;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Instant, PlantedFault};
+use flotilla_types::{GroupId, Instant, PlantedFault, Slots};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -67,12 +68,15 @@ impl Watches {
         self.due.push_back((to, request));
     }
 
-    /// Adds applied changes to the history of a replica. `None`: some are missing.
-    pub(super) fn record(&mut self, group: GroupId, runs: Option<Vec<ChangeRun>>, end: Position, replicas: &mut Replicas, cx: &Context) {
+    /// Adds applied changes to the history of a replica.
+    pub(super) fn record(&mut self, applied: &mut GroupApplied, replicas: &mut Replicas, cx: &Context) {
+        let (group, runs, end) = (applied.replica.group, applied.changes.take(), applied.position);
         match &runs {
             _ if self.waiting.is_empty() || replicas[&group].leader_seen != Some(cx.me) => {}
-            Some(runs) => runs.iter().flat_map(ChangeRun::changes).for_each(|change| self.wake_key(group, change.key, replicas)),
-            None => self.wake_shard(group, replicas),
+            Some(runs) if applied.departures.is_empty() => {
+                runs.iter().flat_map(ChangeRun::changes).for_each(|change| self.wake_key(group, change.key, replicas))
+            }
+            _ => self.wake_shard(group, replicas),
         }
         let Some(replica) = replicas.get_mut(&group) else { return };
         let Some(runs) = runs else { return replica.history = History::starting_at(end) };
@@ -82,7 +86,7 @@ impl Watches {
             self.history_bytes += bytes;
             self.new_bytes += bytes;
         }
-        replica.history.extend(runs, end);
+        replica.history.extend(runs, std::mem::take(&mut applied.departures), end);
     }
 
     fn wake_key(&mut self, group: GroupId, key: &[u8], replicas: &Replicas) {
@@ -128,11 +132,11 @@ impl Watches {
             self.paced_until < now + TURN_ANSWERS_MAX * ANSWER_INTERVAL && bytes < TURN_BYTES_MAX && changes < TURN_CHANGES_MAX
         }) {
             let mut budget = Budget { bytes: request.bytes_max as usize, changes: TURN_CHANGES_MAX };
-            let read = |(group, after): &(GroupId, Position)| {
+            let read = |(group, slots, after): &(GroupId, Slots, Position)| {
                 let Some(replica) = replicas.get(group).filter(|replica| !replica.diverged) else { return Watched::Behind };
                 let is_planted = cx.config.has_fault(PlantedFault::HistoryClaimsMore);
                 let after = if is_planted { replica.history.start.max(*after) } else { *after };
-                replica.history.read(after, &request.filter, replica.leader_seen == Some(cx.me), &mut budget)
+                replica.history.read(*slots, after, &request.filter, replica.leader_seen == Some(cx.me), &mut budget)
             };
             let shards: Vec<Watched> = request.positions.iter().map(read).collect();
             changes += TURN_CHANGES_MAX - budget.changes + REQUEST_CHANGES;
@@ -161,11 +165,11 @@ impl Watches {
 
 impl Waiting {
     fn has_shard(&self, group: GroupId) -> bool {
-        self.request.positions.iter().any(|(own, _)| *own == group)
+        self.request.positions.iter().any(|(own, ..)| *own == group)
     }
 
     fn wake(mut self, replicas: &Replicas) -> (ReplyTo, WatchRequest) {
-        for (group, position) in &mut self.request.positions {
+        for (group, _, position) in &mut self.request.positions {
             *position = replicas.get(group).map_or(*position, |replica| replica.history.end);
         }
         (self.to, WatchRequest { wait_ms: 0, ..self.request })

@@ -92,7 +92,8 @@ impl Shards {
         }
         assert!(index >= replica.applied, "{key} was applied backwards, from {} to {index}", replica.applied);
         replica.restore = applied.restore;
-        self.watches.record(group, applied.changes.take(), applied.position, &mut self.replicas, cx);
+        let has_new_slots = replica.set_ownership(std::mem::take(&mut applied.ownership), turn);
+        self.watches.record(&mut applied, &mut self.replicas, cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let has_new_locks = !applied.transactions.is_empty() || replica.applied_term != term;
         for (id, open) in &applied.transactions {
@@ -111,7 +112,7 @@ impl Shards {
             replica.clients.handle_results(index, term, results, turn);
         }
         replica.clients.settle_superseded((term, index.next()), false, turn);
-        if has_new_locks {
+        if has_new_locks || has_new_slots {
             replica.admit_waiting(&mut self.scans, cx, turn);
         }
         if replica.has_work() {

@@ -14,6 +14,7 @@ use super::draft::Creations;
 use super::expiry::ExpirySweep;
 use super::idempotency::IdempotencyTable;
 use super::open_transactions::TransactionChange;
+use super::pages::sizes;
 use super::rows::RowWriter;
 use super::scan::list;
 use super::scrub::{self, Scrub, ScrubMark};
@@ -21,6 +22,7 @@ use super::snapshot::Incoming;
 use super::state::{CHECKPOINT_EVERY, ReplicaState};
 use super::work::Work;
 use crate::control::{ControlAnswer, ControlState};
+use crate::protocol::migration::{Departure, Ownership};
 use crate::protocol::request::Reply;
 use crate::protocol::restore::RestoreState;
 use crate::protocol::transaction::{ShardRead, ShardReply};
@@ -29,7 +31,7 @@ use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::wire::DecodeError;
-use flotilla_types::{Entry, EntryKind, GroupId, LogIndex, Membership, ReplicaKey, Term, Timestamp, Version};
+use flotilla_types::{Entry, EntryKind, GroupId, LogIndex, Membership, PlantedFault, ReplicaKey, Term, Timestamp, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -80,6 +82,8 @@ pub struct GroupApplied {
     pub changes: Option<Vec<ChangeRun>>,
     pub position: Position,
     pub restore: Option<RestoreState>,
+    pub ownership: Ownership,
+    pub departures: Vec<Departure>,
     /// The control state, if this job changed it.
     pub control: Option<Arc<ControlState>>,
     /// The results of control commands, if they were requested.
@@ -149,6 +153,13 @@ pub struct StateMachineFaults {
     pub retry_ignores_record: bool,
     pub blocks_not_checked: bool,
     pub write_during_restore: bool,
+    pub planted: Option<PlantedFault>,
+}
+
+impl StateMachineFaults {
+    pub(super) fn has(self, fault: PlantedFault) -> bool {
+        PlantedFault::ENABLED && self.planted == Some(fault)
+    }
 }
 
 /// Applies entries to the store. Has the state of every replica on this node.
@@ -186,12 +197,12 @@ pub(super) struct Live {
 }
 
 /// The parts of the state that an entry may change. They are restored if the entry cannot be applied.
-#[derive(Clone, Copy)]
 struct Counters {
     version: Version,
     clock: Timestamp,
     restore: Option<RestoreState>,
     hash: u64,
+    ownership: Ownership,
     keys: u64,
     bytes: u64,
 }
@@ -302,17 +313,21 @@ impl<S: StateStore> Applier<S> {
     }
 
     /// Reads several keys between two jobs. `None` if the replica has stopped or left.
-    pub fn read_part(&mut self, replica: ReplicaKey, read: &ShardRead, now: Timestamp) -> Option<Result<ShardReply, StoreError>> {
+    pub fn read_part(&mut self, replica: ReplicaKey, read: &ShardRead, now: Timestamp) -> Option<Result<Reply, StoreError>> {
         let live = self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
-        match read {
+        let reply = match read {
             ShardRead::Part { part, known } => {
-                Some(Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults).read_part(live, part, *known, now))
+                Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults).read_part(live, part, *known, now)
             }
+            // With a position after the release, a watch would never notice it.
+            ShardRead::List(request) if !live.state.ownership.covers(request.slots) => return Some(Ok(live.moved())),
             ShardRead::List(request) => {
-                Some(self.store.view().and_then(|view| list(&view, replica, &live.state, request)).map(ShardReply::Listed))
+                self.store.view().and_then(|view| list(&view, replica, &live.state, request)).map(ShardReply::Listed)
             }
-            _ => None,
-        }
+            ShardRead::Sizes(after) => self.store.view().and_then(|view| sizes(&view, replica, &live.state, after.as_ref())),
+            _ => return None,
+        };
+        Some(reply.map(Reply::Shard))
     }
 
     /// Written directly after the rows of its group, because a scrub mark may end the batch.
@@ -347,6 +362,8 @@ impl<S: StateStore> Applier<S> {
             changes: None,
             position: Position(0),
             restore: None,
+            ownership: Ownership::default(),
+            departures: Vec::new(),
             control: None,
             control_answers: Vec::new(),
             checkpoint: None,
@@ -429,7 +446,7 @@ impl<S: StateStore> Applier<S> {
             }
         }
         *seen_twice |= work.seen_twice;
-        result.transactions = work.transactions;
+        (result.transactions, result.departures, result.ownership) = (work.transactions, work.departures, live.state.ownership.clone());
         (result.changes, result.position, result.restore) =
             (work.writer.changes.take(), Position::of(live.state.version), live.state.restore);
         result.applied = live.state.applied;
@@ -453,12 +470,12 @@ fn chain_entry(hash: u64, index: LogIndex, term: Term) -> u64 {
 impl Live {
     fn counters(&self) -> Counters {
         let ReplicaState { version, clock, hash, keys, bytes, restore, .. } = self.state;
-        Counters { version, clock, hash, keys, bytes, restore }
+        Counters { version, clock, hash, keys, bytes, restore, ownership: self.state.ownership.clone() }
     }
 
     fn restore(&mut self, counters: Counters) {
-        let Counters { version, clock, hash, keys, bytes, restore } = counters;
-        self.state = ReplicaState { version, clock, hash, keys, bytes, restore, ..self.state.clone() };
+        let Counters { version, clock, hash, keys, bytes, restore, ownership } = counters;
+        self.state = ReplicaState { version, clock, hash, keys, bytes, restore, ownership, ..self.state.clone() };
     }
 
     pub(super) fn reserve_versions(&mut self, count: usize) {

@@ -43,6 +43,13 @@ pub struct ExpiredKeys {
     pub next: Option<Timestamp>,
 }
 
+impl ExpirySweep {
+    /// The search skips foreign rows, so it starts over when the slots change.
+    pub(super) fn restart(&mut self) {
+        *self = ExpirySweep { soonest_written: Some(Timestamp(0)), ..ExpirySweep::default() };
+    }
+}
+
 impl KeyHead {
     pub(super) fn is_expired(&self, clock: Timestamp) -> bool {
         self.deadline.is_some_and(|deadline| deadline <= clock)
@@ -132,7 +139,9 @@ impl Live {
                 return Ok(ControlFlow::Break(()));
             }
             bytes += place.1.as_bytes().len() + value_bytes;
-            found.insert(place);
+            if self.state.ownership.owns(&place.1) {
+                found.insert(place);
+            }
             Ok(ControlFlow::Continue(()))
         })?;
         let next = behind.as_ref().map(|(deadline, _)| *deadline);

@@ -7,29 +7,33 @@
 //! A result is kept for at least [`RETENTION_MS`] of the shard's clock. Each later entry deletes a limited number of old
 //! results. A full table refuses new ids: if it dropped a result early, a repeated request would be applied twice.
 
-use super::apply::Live;
-use super::rows::RowWriter;
+use super::apply::{EntryError, Live, StopReason};
 use super::work::Work;
 use crate::protocol::request::Reply;
+use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::wire::{DecodeError, Reader};
-use flotilla_types::{Mutation, MutationResult, ReplicaKey, RequestId, Timestamp, TransactionResult, WriteRefusal};
-use std::collections::{BTreeMap, BTreeSet};
+use flotilla_types::wire::{DecodeError, Reader, Write};
+use flotilla_types::{
+    Mutation, MutationResult, OperationResult, ReplicaKey, RequestId, Slot, Slots, Timestamp, Transaction, TransactionResult, WriteRefusal,
+};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// The minimum time for which a result is kept.
 pub const RETENTION_MS: u64 = 15 * 60 * 1000;
-/// The most results per shard. They take about 5 MiB of memory per replica, and 3 MiB in the store.
-pub const RECORDS_MAX: usize = 1 << 15;
+/// The most results per shard. They take about 40 MiB of memory per replica, and 24 MiB in the store.
+pub const RECORDS_MAX: usize = 1 << 18;
 /// The most bytes in the results of one transaction in one shard.
 pub(super) const RESULT_BYTES_MAX: usize = 64 << 10;
 /// The table is full when the results of transactions have this many bytes. Those that are already prepared still add theirs.
-const TABLE_BYTES_MAX: usize = 8 << 20;
+const TABLE_BYTES_MAX: usize = 32 << 20;
 /// Begins the result of a transaction. No result of a mutation begins with it.
-const TRANSACTION: u8 = 0;
+const TRANSACTION: u8 = 0xFF;
+/// The same without slots, from earlier builds.
+const WHOLE_TRANSACTION: u8 = 0;
 /// The most results deleted before an entry is applied. One entry can add as many.
 const SWEPT_PER_ENTRY: usize = super::entry::ENTRY_KEYS_MAX;
 
@@ -45,19 +49,61 @@ pub(super) struct IdempotencyTable {
 pub(super) struct Record {
     /// A hash of the request.
     fingerprint: u128,
+    at: Timestamp,
     answer: Recorded,
 }
 
 #[derive(Debug)]
 pub(super) enum Recorded {
-    Mutation(MutationResult),
-    /// Encoded, so that its values keep no larger buffers alive.
+    /// With the slot of its key, which earlier builds did not store.
+    Mutation(MutationResult, Option<u16>),
+    /// Encoded [`Results`], so that their values keep no larger buffers alive.
     Transaction(Box<[u8]>),
 }
 
+/// The results of a transaction by slot, because a repeated request may find its keys in other shards.
+#[derive(BorshSerialize, BorshDeserialize)]
+struct Results {
+    succeeded: bool,
+    /// Also has the slots of checks, and of the branch that did not run. `None` stands for all slots.
+    by_slot: BTreeMap<Option<u16>, VecDeque<OperationResult>>,
+}
+
+impl Results {
+    fn encode(&self) -> Recorded {
+        Recorded::Transaction(borsh::to_vec(self).expect("lengths are below 4 GiB")[..].into())
+    }
+
+    fn decode(bytes: &[u8]) -> Results {
+        borsh::from_slice(bytes).expect("it was encoded here")
+    }
+
+    /// `None` if some have been forgotten.
+    fn select(mut self, part: &Transaction) -> Option<TransactionResult> {
+        let operations = part.branch(self.succeeded);
+        let results = match self.by_slot.remove(&None) {
+            Some(all) => (all.len() == operations.len()).then(|| all.into()),
+            None => operations.iter().map(|operation| self.by_slot.get_mut(&Some(operation.key().slot().0))?.pop_front()).collect(),
+        };
+        Some(TransactionResult { succeeded: self.succeeded, results: results? })
+    }
+}
+
 impl Recorded {
-    pub(super) fn of_transaction(result: &TransactionResult) -> Recorded {
-        Recorded::Transaction(borsh::to_vec(result).expect("lengths are below 4 GiB")[..].into())
+    pub(super) fn of_transaction(part: &Transaction, result: &TransactionResult) -> Recorded {
+        let mut by_slot: BTreeMap<_, _> = part.keys().map(|key| (Some(key.slot().0), VecDeque::new())).collect();
+        for (operation, result) in part.branch(result.succeeded).iter().zip(&result.results) {
+            by_slot.entry(Some(operation.key().slot().0)).or_default().push_back(result.clone());
+        }
+        Results { succeeded: result.succeeded, by_slot }.encode()
+    }
+
+    fn concerns(&self, slots: Slots) -> bool {
+        let is_inside = |slot: &Option<u16>| slot.is_none_or(|slot| slots.contains(Slot(slot)));
+        match self {
+            Recorded::Mutation(_, slot) => is_inside(slot),
+            Recorded::Transaction(bytes) => Results::decode(bytes).by_slot.keys().any(is_inside),
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -67,9 +113,13 @@ impl Recorded {
 
 impl Live {
     /// The first reply to the same request, or a refusal; `None` if the request may run.
-    pub(super) fn first_reply(&self, id: RequestId, fingerprint: u128) -> Option<Reply> {
+    pub(super) fn first_reply(&self, id: RequestId, fingerprint: u128, part: Option<&Transaction>) -> Option<Reply> {
         // The same request would have waited for the locks of the prepared one.
-        if self.state.transactions.has_request_id(id) { refused(WriteRefusal::IdReused) } else { self.idempotency.answer(id, fingerprint) }
+        if self.state.transactions.has_request_id(id) {
+            refused(WriteRefusal::IdReused)
+        } else {
+            self.idempotency.answer(id, fingerprint, part)
+        }
     }
 }
 
@@ -82,26 +132,50 @@ impl IdempotencyTable {
         let prefix = layout::data_row(replica, generation, RowKind::Idempotency, &[]);
         let mut table = IdempotencyTable::default();
         view.try_scan(&prefix, &layout::prefix_end(&prefix), &mut |key, value| {
-            let (id, at, record) = read_row(&key[GENERATION_PREFIX_BYTES..], value)?;
-            table.insert(id, at, record);
+            let (id, record) = read_row(&key[GENERATION_PREFIX_BYTES..], value)?;
+            table.insert(id, record);
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(table)
     }
 
-    fn insert(&mut self, id: RequestId, at: Timestamp, record: Record) {
+    fn insert(&mut self, id: RequestId, record: Record) {
         self.bytes += record.answer.bytes();
+        self.order.insert((record.at, id));
         self.records.insert(id, record);
-        self.order.insert((at, id));
+    }
+
+    fn remove(&mut self, id: RequestId) -> Option<Record> {
+        let record = self.records.remove(&id)?;
+        self.bytes -= record.answer.bytes();
+        self.order.remove(&(record.at, id));
+        Some(record)
+    }
+
+    /// The rows for some slots from a time on, and the time of the rest. A page ends between two times: new ids are in no order.
+    pub(super) fn export(&self, slots: Slots, from: Timestamp, bytes_max: usize) -> (Vec<(RequestId, Bytes)>, Option<Timestamp>) {
+        let (mut rows, mut bytes, mut last) = (Vec::new(), 0, from);
+        for (at, id) in self.order.range((from, RequestId(0))..) {
+            if std::mem::replace(&mut last, *at) != *at && bytes >= bytes_max {
+                return (rows, Some(*at));
+            }
+            let record = &self.records[id];
+            bytes += size_of::<Record>() + record.answer.bytes();
+            rows.extend(record.answer.concerns(slots).then(|| (*id, encode(record))));
+        }
+        (rows, None)
     }
 
     /// `None` if the id is new and the table has room.
-    fn answer(&self, id: RequestId, fingerprint: u128) -> Option<Reply> {
+    fn answer(&self, id: RequestId, fingerprint: u128, part: Option<&Transaction>) -> Option<Reply> {
         match self.records.get(&id) {
-            Some(record) if record.fingerprint == fingerprint => Some(match &record.answer {
-                Recorded::Mutation(result) => Reply::Written(*result),
-                Recorded::Transaction(bytes) => Reply::Transaction(borsh::from_slice(bytes).expect("it was encoded here")),
-            }),
+            Some(record) if record.fingerprint == fingerprint => match &record.answer {
+                Recorded::Mutation(result, _) => Some(Reply::Written(*result)),
+                Recorded::Transaction(bytes) => part
+                    .and_then(|part| Results::decode(bytes).select(part))
+                    .map(Reply::Transaction)
+                    .or_else(|| refused(WriteRefusal::IdReused)),
+            },
             Some(_) => refused(WriteRefusal::IdReused),
             None if self.records.len() >= RECORDS_MAX || self.bytes >= TABLE_BYTES_MAX => refused(WriteRefusal::TableFull),
             None => None,
@@ -114,8 +188,7 @@ impl IdempotencyTable {
         if clock.0.saturating_sub(at.0) < RETENTION_MS {
             return None;
         }
-        self.order.pop_first();
-        self.bytes -= self.records.remove(&id).map_or(0, |record| record.answer.bytes());
+        self.remove(id);
         Some(id)
     }
 }
@@ -129,9 +202,36 @@ pub(super) fn fingerprint(mutation: &Mutation) -> u128 {
 
 impl<S: StateStore> Work<'_, S> {
     pub(super) fn record(&mut self, live: &mut Live, id: RequestId, fingerprint: u128, answer: Recorded) {
-        let (at, record) = (live.state.clock, Record { fingerprint, answer });
-        live.state.hash = put_row(self.writer, &live.prefix, id, at, &record, live.state.hash);
-        live.idempotency.insert(id, at, record);
+        self.put_record(live, id, Record { fingerprint, at: live.state.clock, answer });
+    }
+
+    /// Adds a row from [`IdempotencyTable::export`].
+    pub(super) fn import_record(&mut self, live: &mut Live, id: RequestId, row: Bytes) -> Result<(), EntryError> {
+        let record =
+            decode(row).map_err(|source| EntryError::Stop(StopReason::UnknownEntry { index: live.state.applied.0.next(), source }))?;
+        // The source's clock may be ahead. Later exports must find every new record at or after their last time.
+        live.state.clock = live.state.clock.max(record.at);
+        self.put_record(live, id, record);
+        Ok(())
+    }
+
+    fn put_record(&mut self, live: &mut Live, id: RequestId, mut record: Record) {
+        if let Some(known) = live.idempotency.remove(id) {
+            self.seen_twice = true;
+            match (&known.answer, &record.answer) {
+                // The transaction has keys in both shards of a migration.
+                (Recorded::Transaction(old), Recorded::Transaction(new)) if known.fingerprint == record.fingerprint => {
+                    let mut results = Results::decode(old);
+                    results.by_slot.append(&mut Results::decode(new).by_slot);
+                    (record.at, record.answer) = (record.at.max(known.at), results.encode());
+                }
+                _ if known.at > record.at => record = known,
+                _ => {}
+            }
+        }
+        live.state.hash =
+            self.writer.put_row(&live.prefix, RowKind::Idempotency, &id.0.to_be_bytes(), (&encode(&record), &[]), live.state.hash);
+        live.idempotency.insert(id, record);
         // This job may have deleted the row of an earlier result with this id.
         self.seen_twice |= self.has_swept;
         self.has_recorded = true;
@@ -150,49 +250,49 @@ impl<S: StateStore> Work<'_, S> {
     }
 }
 
-fn put_row(
-    writer: &mut RowWriter,
-    prefix: &[u8; GENERATION_PREFIX_BYTES],
-    id: RequestId,
-    at: Timestamp,
-    record: &Record,
-    hash: u64,
-) -> u64 {
+fn encode(record: &Record) -> Bytes {
     let mut value = BytesMut::with_capacity(48);
     value.put_u128_le(record.fingerprint);
-    value.put_u64_le(at.0);
+    value.put_u64_le(record.at.0);
     match &record.answer {
-        Recorded::Mutation(result) => result.encode(&mut value),
+        Recorded::Mutation(result, slot) => {
+            result.encode(&mut value);
+            slot.iter().for_each(|slot| value.write_value(slot));
+        }
         Recorded::Transaction(bytes) => {
             value.put_u8(TRANSACTION);
             value.put_slice(bytes);
         }
     }
-    writer.put_row(prefix, RowKind::Idempotency, &id.0.to_be_bytes(), (&value, &[]), hash)
+    value.freeze()
 }
 
 pub(super) fn verify_row(relative_key: &[u8], row: &[u8]) -> Result<(), StoreError> {
     read_row(relative_key, row).map(drop)
 }
 
-pub(super) fn read_row(relative_key: &[u8], row: &[u8]) -> Result<(RequestId, Timestamp, Record), StoreError> {
+pub(super) fn read_row(relative_key: &[u8], row: &[u8]) -> Result<(RequestId, Record), StoreError> {
     let body = layout::verify(relative_key, row)?;
     let damaged = |what: String| StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()));
     let id = <[u8; 16]>::try_from(&relative_key[1..]).map_err(|_| damaged("has no request id for a key".to_owned()))?;
-    let (at, record) = decode(Bytes::copy_from_slice(body)).map_err(|error| damaged(error.to_string()))?;
-    Ok((RequestId(u128::from_be_bytes(id)), at, record))
+    let record = decode(Bytes::copy_from_slice(body)).map_err(|error| damaged(error.to_string()))?;
+    Ok((RequestId(u128::from_be_bytes(id)), record))
 }
 
-fn decode(body: Bytes) -> Result<(Timestamp, Record), DecodeError> {
+fn decode(body: Bytes) -> Result<Record, DecodeError> {
     let mut reader = Reader::new(body);
     let fingerprint = reader.u128("fingerprint")?;
     let at = Timestamp(reader.u64("time of the request")?);
-    let answer = match reader.skip_if(TRANSACTION) {
-        true => Recorded::of_transaction(&reader.value("result")?),
-        false => Recorded::Mutation(MutationResult::decode(&mut reader)?),
+    let answer = if reader.skip_if(TRANSACTION) {
+        reader.value::<Results>("results")?.encode()
+    } else if reader.skip_if(WHOLE_TRANSACTION) {
+        let TransactionResult { succeeded, results } = reader.value("result")?;
+        Results { succeeded, by_slot: BTreeMap::from([(None, results.into())]) }.encode()
+    } else {
+        Recorded::Mutation(MutationResult::decode(&mut reader)?, (reader.remaining() > 0).then(|| reader.u16("slot")).transpose()?)
     };
     reader.finish()?;
-    Ok((at, Record { fingerprint, answer }))
+    Ok(Record { fingerprint, at, answer })
 }
 
 #[cfg(test)]
@@ -204,7 +304,8 @@ mod tests {
     fn filled(count: usize) -> IdempotencyTable {
         let mut table = IdempotencyTable::default();
         (0..count).for_each(|n| {
-            table.insert(RequestId(n as u128), Timestamp(n as u64), Record { fingerprint: 7, answer: Recorded::Mutation(DONE) })
+            table
+                .insert(RequestId(n as u128), Record { at: Timestamp(n as u64), fingerprint: 7, answer: Recorded::Mutation(DONE, Some(0)) })
         });
         table
     }
@@ -213,12 +314,12 @@ mod tests {
     fn full_table_refuses_new_ids_and_keeps_results() {
         let mut table = filled(RECORDS_MAX);
         let new = RequestId(u128::MAX);
-        assert_eq!(table.answer(new, 7), refused(WriteRefusal::TableFull));
-        assert_eq!(table.answer(RequestId(0), 7), Some(Reply::Written(DONE)));
-        assert_eq!(table.answer(RequestId(0), 8), refused(WriteRefusal::IdReused));
+        assert_eq!(table.answer(new, 7, None), refused(WriteRefusal::TableFull));
+        assert_eq!(table.answer(RequestId(0), 7, None), Some(Reply::Written(DONE)));
+        assert_eq!(table.answer(RequestId(0), 8, None), refused(WriteRefusal::IdReused));
         assert_eq!(table.pop_expired(Timestamp(RETENTION_MS - 1)), None);
         assert_eq!(table.pop_expired(Timestamp(RETENTION_MS)), Some(RequestId(0)));
         assert_eq!(table.pop_expired(Timestamp(RETENTION_MS)), None);
-        assert_eq!(table.answer(new, 7), None);
+        assert_eq!(table.answer(new, 7, None), None);
     }
 }

@@ -14,7 +14,9 @@ mod float;
 pub(crate) mod fuzzing;
 pub mod generation;
 mod idempotency;
+mod migration;
 pub mod open_transactions;
+mod pages;
 pub mod read;
 mod recovery;
 mod restore;
@@ -32,6 +34,8 @@ pub use entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations}
 pub use expiry::ExpiredKeys;
 pub use generation::InstallError;
 pub use idempotency::{RECORDS_MAX, RETENTION_MS};
+pub use migration::Assignment;
+pub use pages::PageJob;
 pub use read::ReadError;
 pub(crate) use recovery::REPLICA_MARGIN_BITS;
 pub use recovery::{NextControlState, RecoveryJob, VERSION_MARGIN};

@@ -7,7 +7,7 @@ use crate::protocol::transaction::{Prepare, TransactionId};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_storage::store::layout::{self, CHUNK_BYTES, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{GroupId, Key, NodeId, ReplicaKey, RequestId, Transaction};
+use flotilla_types::{GroupId, Key, NodeId, ReplicaKey, RequestId, Slots, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -73,6 +73,10 @@ impl OpenTransactions {
 
     pub(super) fn has_locks(&self) -> bool {
         !self.locked.is_empty()
+    }
+
+    pub(super) fn has_locks_in(&self, slots: Slots) -> bool {
+        self.locked.iter().any(|key| slots.has_key(key))
     }
 
     pub(super) fn is_locked(&self, key: &Key) -> bool {

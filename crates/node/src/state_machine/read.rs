@@ -2,11 +2,13 @@
 //!
 //! Reads of several rows use a view of the store. So they never mix the chunks of two values, and never see part of a batch.
 //!
-//! The caller passes the current generation. During the read, a snapshot may replace that generation, or the replica may be
-//! removed, and then rows are missing. So a caller that finds no key must check [`is_in_force`].
+//! The caller passes the current generation. During the read, a snapshot may replace that generation, the replica may be removed,
+//! or the key may move. Then rows are missing. So a caller that finds no key must check [`is_in_force`].
 
 use super::generation::decode_state;
 use super::rows::{KeyHead, chunk_rest};
+use super::state::ReplicaState;
+use crate::protocol::migration::Phase;
 use bytes::{Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
@@ -20,7 +22,7 @@ pub enum ReadError {
 
 /// `None` if the key does not exist at the stored clock of the shard.
 pub fn get<S: StateStore>(store: &S, replica: ReplicaKey, filing: Filing, key: &Key) -> Result<Option<(Version, Bytes)>, ReadError> {
-    let clock = clock_of(|key| store.get(key), replica, filing.generation)?.unwrap_or_default();
+    let clock = state_of(|key| store.get(key), replica, filing.generation)?.map_or(Timestamp(0), |state| state.clock);
     Ok(get_at(store, filing, key, clock)?.map(|(head, value)| (head.version, value)))
 }
 
@@ -39,25 +41,28 @@ pub fn get_at<S: StateStore>(store: &S, filing: Filing, key: &Key, clock: Timest
     }
 }
 
-/// Whether a generation is current. If it is current after a read, the read has seen all of its rows.
-pub fn is_in_force<S: StateStore>(store: &S, replica: ReplicaKey, generation: u32) -> Result<bool, ReadError> {
-    Ok(clock_of(|key| store.get(key), replica, generation)?.is_some())
+/// Whether a read that ended before this call can have missed no row of the key.
+pub fn is_in_force<S: StateStore>(store: &S, replica: ReplicaKey, generation: u32, key: &Key) -> Result<bool, ReadError> {
+    let has_rows = |ReplicaState { ownership, .. }| {
+        ownership.owns(key) || matches!(ownership.phase, Phase::Released(migration, _) if migration.slots.has_key(key))
+    };
+    Ok(state_of(|key| store.get(key), replica, generation)?.is_some_and(has_rows))
 }
 
 /// The shard's clock if the generation is current in this view. Then the view contains all of its rows.
 pub(super) fn clock_in_force(view: &dyn StoreView, replica: ReplicaKey, generation: u32) -> Result<Option<Timestamp>, StoreError> {
-    clock_of(|key| view.get(key), replica, generation)
+    Ok(state_of(|key| view.get(key), replica, generation)?.map(|state| state.clock))
 }
 
-fn clock_of(
+fn state_of(
     get: impl FnOnce(&[u8]) -> Result<Option<Bytes>, StoreError>,
     replica: ReplicaKey,
     generation: u32,
-) -> Result<Option<Timestamp>, StoreError> {
+) -> Result<Option<ReplicaState>, StoreError> {
     let key = layout::state_key(replica);
     let Some(row) = get(&key)? else { return Ok(None) };
     let state = decode_state(&key, &row).map_err(StoreError::Damaged)?;
-    Ok((state.generation == generation).then_some(state.clock))
+    Ok((state.generation == generation).then_some(state))
 }
 
 fn decode(row_key: &[u8], row: Option<Bytes>) -> Result<Option<(KeyHead, Bytes)>, StoreError> {

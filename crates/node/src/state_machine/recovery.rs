@@ -5,11 +5,13 @@
 
 use super::apply::{Applier, ApplyError, GroupApply, Live, StopReason};
 use super::generation;
+use super::migration::Assignment;
 use super::state::{GENESIS_START, ReplicaState};
 use crate::control::{ControlAnswer, ControlCommand, ControlState};
+use crate::protocol::watch::Position;
 use bytes::Bytes;
 use flotilla_storage::store::{StateStore, layout};
-use flotilla_types::{Entry, Member, Membership, NodeId, ReplicaKey, Timestamp, Version};
+use flotilla_types::{Entry, Member, Membership, NodeId, ReplicaId, ReplicaKey, Timestamp, Version};
 use std::sync::Arc;
 
 /// Added to the version counter of a recovered shard, because the lost nodes may have used higher versions. At a million
@@ -29,6 +31,8 @@ pub struct RecoveryJob {
     /// The rest of the old replica's log, without membership changes. Part of it may be applied already.
     pub entries: Vec<Entry>,
     pub now: Timestamp,
+    /// `None` if no shard was ever split.
+    pub assignment: Option<Assignment>,
     /// Only for the control group.
     pub control: Option<NextControlState>,
 }
@@ -59,7 +63,7 @@ impl<S: StateStore> Applier<S> {
     }
 
     fn recover_replica(&mut self, from: ReplicaKey, job: RecoveryJob) -> Result<Result<ReplicaState, String>, ApplyError> {
-        let RecoveryJob { to, node, mut entries, control, .. } = job;
+        let RecoveryJob { to, node, mut entries, control, now, assignment, .. } = job;
         loop {
             // If the replica stopped, its memory may be ahead of its rows.
             self.writer.batch.truncate(0);
@@ -75,6 +79,11 @@ impl<S: StateStore> Applier<S> {
         }
         let Live { state, prefix, idempotency, .. } = self.replicas.remove(&from).expect("its entries were just applied");
         let mut state = ReplicaState { filed_under: Some(state.filing(from).under.replica), ..first_state(state, to, node) };
+        assign(&mut state, to, assignment, now);
+        // A later control state may lack some groups.
+        for key in state.control.iter().flat_map(|control| control.row_keys()) {
+            state.hash = self.writer.delete_row(&prefix, layout::RowKind::Control, &key.encode(), state.hash);
+        }
         if let Some(control) = control {
             let was = state.control.take();
             match after_recovery(was, control) {
@@ -102,11 +111,11 @@ impl<S: StateStore> Applier<S> {
     }
 
     fn recover_empty(&mut self, job: RecoveryJob) -> Result<Result<ReplicaState, String>, ApplyError> {
-        let RecoveryJob { to, node, control, now, .. } = job;
+        let RecoveryJob { to, node, control, now, assignment, .. } = job;
         let blank = ReplicaState { applied: GENESIS_START, ..ReplicaState::new(Membership::default()) };
         let mut state = first_state(blank, to, node);
-        // The versions of a restored shard begin at the time in microseconds.
-        state.version.0 += now.0.saturating_mul(1_000).min(VERSION_FLOOR_MAX / 4 * 3);
+        state.version.0 += versions_until(now);
+        assign(&mut state, to, assignment, now);
         if let Some(control) = control {
             match after_recovery(None, control) {
                 Ok(control) => state.control = Some(Arc::new(control)),
@@ -119,13 +128,27 @@ impl<S: StateStore> Applier<S> {
     }
 }
 
+/// An empty replica does not know the highest version of its shard, but its id counts the recoveries.
+fn version_floor(replica: ReplicaId) -> u64 {
+    (replica.0 >> REPLICA_MARGIN_BITS).saturating_mul(VERSION_MARGIN).min(VERSION_FLOOR_MAX)
+}
+
+/// The versions of a restored shard begin at the time in microseconds.
+fn versions_until(now: Timestamp) -> u64 {
+    now.0.saturating_mul(1_000).min(VERSION_FLOOR_MAX / 4 * 3)
+}
+
+fn assign(state: &mut ReplicaState, to: ReplicaKey, assignment: Option<Assignment>, now: Timestamp) {
+    let Some(assignment) = assignment else { return };
+    // The replica may be from before it took over the versions of another shard.
+    state.version.0 = state.version.0.max(version_floor(to.replica) + versions_until(now));
+    state.ownership = std::mem::take(&mut state.ownership).after_recovery(assignment, Position::of(state.version));
+}
+
 fn first_state(state: ReplicaState, to: ReplicaKey, node: NodeId) -> ReplicaState {
-    // An empty replica does not know the highest version of its shard, but its id counts the recoveries.
-    let recoveries = to.replica.0 >> REPLICA_MARGIN_BITS;
-    let floor = recoveries.saturating_mul(VERSION_MARGIN).min(VERSION_FLOOR_MAX);
     ReplicaState {
         membership: Membership::of_voters([Member { replica: to.replica, node }]),
-        version: Version((state.version.0 + VERSION_MARGIN).max(floor)),
+        version: Version((state.version.0 + VERSION_MARGIN).max(version_floor(to.replica))),
         ..state
     }
 }

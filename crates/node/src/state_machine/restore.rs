@@ -1,13 +1,11 @@
 //! Applies the steps of a restore, and keeps clients out meanwhile.
 
 use super::apply::{EntryError, Live};
-use super::change::Stored;
-use super::rows::KeyHead;
 use super::work::Work;
-use super::write::Write;
+use crate::protocol::migration::Phase;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::restore::{RestoreState, RestoreStep};
-use crate::protocol::watch::{KeyChange, Position};
+use crate::protocol::watch::Position;
 use flotilla_storage::store::StateStore;
 use flotilla_types::RequestId;
 
@@ -17,17 +15,13 @@ const RETRY_WINDOW_MS: u64 = 15 * 60 * 1_000;
 impl<S: StateStore> Work<'_, S> {
     pub(super) fn apply_restore(&mut self, live: &mut Live, step: RestoreStep) -> Result<(), EntryError> {
         let closed = live.state.restore.filter(|state| state.is_closed());
-        let is_free = closed.is_none() && live.state.keys == 0 && !live.state.transactions.has_locks();
+        let is_free =
+            closed.is_none() && live.state.keys == 0 && !live.state.transactions.has_locks() && live.state.ownership.phase == Phase::Idle;
         live.state.restore = match step {
             RestoreStep::Start { expected, state } if is_free && expected == Position::of(live.state.version) => Some(state),
             RestoreStep::Cancel { expected } if closed == Some(expected) && expected.block == 0 => None,
             RestoreStep::Load { expected, block, changes } if closed == Some(expected) || self.faults.blocks_not_checked => {
-                self.writer.changes.has_gap = true;
-                for KeyChange { kind, key, version, deadline, value } in changes {
-                    let before = self.find(live, &key)?.map(|stored| stored.head);
-                    let after = (!kind.removes()).then(|| Stored { head: KeyHead::of_value(version, &value, deadline), value });
-                    self.write(live, Write { key, before, after, version, clock: live.state.clock, keeps_value: false })?;
-                }
+                changes.into_iter().try_for_each(|change| self.write_copy(live, change))?;
                 Some(RestoreState { block, ..expected })
             }
             RestoreStep::Finish { expected, point, version } if closed == Some(expected) => {

@@ -7,11 +7,11 @@ use super::rows::KeyHead;
 use super::state::ReplicaState;
 use crate::protocol::request::{Failure, FailureReason};
 use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
-use crate::protocol::watch::{ChangeKind, KeyChange, ListPage, ListRequest, Position};
+use crate::protocol::watch::{ChangeKind, KeyChange, ListPage, ListRequest, Listed, Position};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StoreError, StoreView};
-use flotilla_types::{GroupId, Key, KeyRange, ReplicaKey, Timestamp};
+use flotilla_types::{GroupId, Key, KeyRange, ReplicaKey, Slot, Slots, Timestamp};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::ops::ControlFlow;
@@ -21,7 +21,8 @@ use std::sync::Arc;
 const READ_AHEAD_ROWS_MIN: usize = 8;
 /// The most bytes to read ahead in a shard, except for a single longer row.
 const READ_AHEAD_BYTES: usize = 256 << 10;
-const LIST_ROWS_MAX: usize = 1_000;
+/// Looking at a row costs as much as reading this many bytes.
+const ROW_BYTES: usize = 64;
 /// The offset of the key in the store's key of a key row.
 const KEY_AT: usize = GENERATION_PREFIX_BYTES + 1;
 
@@ -41,7 +42,7 @@ pub struct ScanJob {
     /// Returned with the result.
     pub part: u64,
     /// The replicas, and their rows at a moment without locks in the range.
-    pub shards: Vec<(ReplicaKey, Filing, SharedView)>,
+    pub shards: Vec<(ReplicaKey, Filing, Slots, SharedView)>,
     pub request: ScanRequest,
 }
 
@@ -64,11 +65,11 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
     let bytes_ahead = (request.bytes_max as usize / job.shards.len().max(1)).min(READ_AHEAD_BYTES);
     let mut gone = Vec::new();
     let mut sources: Vec<Source> = Vec::new();
-    for (replica, filing, SharedView(view)) in &job.shards {
+    for (replica, filing, slots, SharedView(view)) in &job.shards {
         *at = Some(*replica);
         // Check in the same view: rows of an old generation may be partly deleted.
         match clock_in_force(&**view, *replica, filing.generation)? {
-            Some(clock) => sources.push(Source::new(&**view, *replica, *filing, clock, &request.range)),
+            Some(clock) => sources.push(Source { clock, slots: *slots, ..Source::new(&**view, *replica, *filing, &request.range) }),
             None => gone.push(replica.group),
         }
     }
@@ -110,37 +111,44 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
 
 /// A page of a watch's list. `state` is that of the view.
 pub(super) fn list(view: &dyn StoreView, replica: ReplicaKey, state: &ReplicaState, request: &ListRequest) -> Result<ListPage, StoreError> {
-    let (range, bytes_max) = (request.filter.range(), request.bytes_max as usize);
-    let range = request.after.as_ref().map_or(range.clone(), |key| range.intersection(&range.behind(key.as_bytes())));
-    let (mut source, mut keys, mut bytes) = (Source::new(view, replica, state.filing(replica), Timestamp(0), &range), Vec::new(), 0);
-    if !range.is_empty() {
-        source.read_ahead(false, (LIST_ROWS_MAX, bytes_max))?;
-    }
-    while let Some(Row { key, head, inline }) = source.ahead.pop_front_if(|_| bytes <= bytes_max) {
-        let value = match (request.filter.keys_only, head.chunks) {
-            (true, _) => Bytes::new(),
-            (false, 0) => inline,
-            (false, _) => read_chunks(view, source.filing, &key, head)?,
-        };
-        bytes += value.len();
-        keys.push(KeyChange { kind: ChangeKind::Create, key, version: head.version, deadline: head.deadline, value });
-    }
-    Ok(ListPage { keys, position: Position::of(state.version), has_more: !source.ahead.is_empty() || source.from < source.to })
+    let (filter, mut keys) = (&request.filter, Vec::new());
+    let rows = Source::new(view, replica, state.filing(replica), &range_after(filter.range(), request.after.as_ref()));
+    let listed = rows.walk(
+        request.bytes_max as usize,
+        |slot| request.slots.contains(slot),
+        |Row { key, head, inline }| {
+            let value = match (filter.keys_only, head.chunks) {
+                (true, _) => Bytes::new(),
+                (false, 0) => inline,
+                (false, _) => read_chunks(view, rows.filing, &key, head)?,
+            };
+            let bytes = if head.chunks > 0 { value.len() } else { 0 };
+            keys.push(KeyChange { kind: ChangeKind::Create, key, version: head.version, deadline: head.deadline, value });
+            Ok(bytes)
+        },
+    )?;
+    Ok(ListPage { keys, position: Position::of(state.version), listed })
 }
 
-struct Row {
-    key: Key,
-    head: KeyHead,
+pub(super) fn range_after(range: KeyRange, after: Option<&Key>) -> KeyRange {
+    after.map(|key| range.intersection(&range.behind(key.as_bytes()))).unwrap_or(range)
+}
+
+pub(super) struct Row {
+    pub(super) key: Key,
+    pub(super) head: KeyHead,
     inline: Bytes,
 }
 
 /// The unread rows of one shard.
-struct Source<'a> {
+pub(super) struct Source<'a> {
     view: &'a dyn StoreView,
     replica: ReplicaKey,
     filing: Filing,
     /// The shard's clock. Keys that have expired by then are skipped.
     clock: Timestamp,
+    /// Rows of other slots are skipped.
+    slots: Slots,
     /// The unread range, as keys of the store.
     from: Vec<u8>,
     to: Vec<u8>,
@@ -154,18 +162,40 @@ impl Row {
 }
 
 impl<'a> Source<'a> {
-    fn new(view: &'a dyn StoreView, replica: ReplicaKey, filing: Filing, clock: Timestamp, range: &KeyRange) -> Source<'a> {
+    pub(super) fn new(view: &'a dyn StoreView, replica: ReplicaKey, filing: Filing, range: &KeyRange) -> Source<'a> {
         let row = |rest: &[u8]| layout::data_row(filing.under, filing.generation, RowKind::Key, rest);
         let to = range.end.as_ref().map_or_else(|| layout::prefix_end(&row(&[])), |end| row(end));
-        Source { view, replica, filing, clock, from: row(&range.start), to, ahead: VecDeque::new() }
+        Source { view, replica, filing, clock: Timestamp(0), slots: Slots::ALL, from: row(&range.start), to, ahead: VecDeque::new() }
+    }
+
+    /// Visits the rows of some slots until the budget is used. Skipped rows count too. `visit` returns the cost beyond the row itself.
+    pub(super) fn walk(
+        &self,
+        mut budget: usize,
+        wants: impl Fn(Slot) -> bool,
+        mut visit: impl FnMut(Row) -> Result<usize, StoreError>,
+    ) -> Result<Listed, StoreError> {
+        let mut listed = Listed::All;
+        if self.from < self.to {
+            self.view.try_scan(&self.from, &self.to, &mut |row_key, row| {
+                let cost = if wants(Slot::of(&row_key[KEY_AT..])) { visit(read_row(row_key, row)?)? } else { 0 };
+                budget = budget.saturating_sub(ROW_BYTES + row_key.len() + row.len() + cost);
+                if budget > 0 {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                listed = Listed::Through(read_row(row_key, row)?.key);
+                Ok(ControlFlow::Break(()))
+            })?;
+        }
+        Ok(listed)
     }
 
     /// Reads up to `rows_max` rows and `bytes_max` bytes ahead.
     fn read_ahead(&mut self, reverse: bool, (rows_max, bytes_max): (usize, usize)) -> Result<(), StoreError> {
-        let (view, ahead, clock) = (self.view, &mut self.ahead, self.clock);
+        let (view, ahead, clock, slots) = (self.view, &mut self.ahead, self.clock, self.slots);
         let (mut failed, mut bytes, mut last) = (None, 0, None);
         let mut visit = |row_key: &[u8], row: &[u8]| match read_row(row_key, row) {
-            Ok(found) if found.head.is_expired(clock) => ControlFlow::Continue(()),
+            Ok(found) if found.head.is_expired(clock) || !slots.has_key(&found.key) => ControlFlow::Continue(()),
             Ok(found) => {
                 bytes += row_key.len() + row.len();
                 ahead.push_back(found);

@@ -4,6 +4,7 @@
 
 use super::open_transactions::OpenTransactions;
 use crate::control::ControlState;
+use crate::protocol::migration::Ownership;
 use crate::protocol::restore::RestoreState;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::Filing;
@@ -18,6 +19,8 @@ pub const GENESIS_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 pub const CHECKPOINT_EVERY: u64 = 256;
 
 const FORMAT: u8 = 3;
+/// Of a shard that has taken part in a migration.
+const FORMAT_WITH_SLOTS: u8 = 4;
 
 /// Invariants: `generation` <= `generation_highest`. All replicas with the same applied index have the same state, except for
 /// `generation`, `generation_highest` and `filed_under`.
@@ -42,11 +45,12 @@ pub struct ReplicaState {
     pub hash: u64,
     /// The last multiple of [`CHECKPOINT_EVERY`], with the digest there.
     pub checkpoint: Option<(LogIndex, u64)>,
-    /// The number of keys.
+    /// The number of keys, including foreign ones.
     pub keys: u64,
     /// The bytes in keys and values.
     pub bytes: u64,
     pub restore: Option<RestoreState>,
+    pub ownership: Ownership,
     /// Only in the control group, after the first snapshot. Stored in separate rows.
     pub control: Option<Arc<ControlState>>,
     /// Stored in separate rows.
@@ -69,6 +73,7 @@ impl ReplicaState {
             keys: 0,
             bytes: 0,
             restore: None,
+            ownership: Ownership::default(),
             control: None,
             transactions: OpenTransactions::default(),
         }
@@ -88,7 +93,8 @@ impl ReplicaState {
     }
 
     pub fn encode_into(&self, out: &mut BytesMut) {
-        out.put_u8(FORMAT);
+        let has_slots = self.ownership.slots.is_some();
+        out.put_u8(if has_slots { FORMAT_WITH_SLOTS } else { FORMAT });
         out.put_u32_le(self.generation);
         out.put_u32_le(self.generation_highest);
         let (index, hash) = self.checkpoint.unwrap_or_default();
@@ -98,6 +104,9 @@ impl ReplicaState {
             out.put_u64_le(number);
         }
         self.membership.encode(out);
+        if has_slots {
+            out.write_value(&self.ownership);
+        }
         self.restore.iter().for_each(|restore| out.write_value(restore));
     }
 
@@ -119,10 +128,11 @@ impl ReplicaState {
     pub fn decode(bytes: Bytes) -> Result<ReplicaState, DecodeError> {
         let mut reader = Reader::new(bytes);
         let r = &mut reader;
-        match r.u8("state format")? {
-            FORMAT => {}
+        let has_slots = match r.u8("state format")? {
+            FORMAT => false,
+            FORMAT_WITH_SLOTS => true,
             other => return Err(DecodeError::Format("replica state", other)),
-        }
+        };
         let state = ReplicaState {
             generation: r.u32("generation")?,
             generation_highest: r.u32("highest generation")?,
@@ -135,6 +145,7 @@ impl ReplicaState {
             bytes: r.u64("bytes")?,
             filed_under: Some(ReplicaId(r.u64("replica id of the rows")?)).filter(|replica| replica.0 != 0),
             membership: Membership::decode(r)?,
+            ownership: if has_slots { r.value("slots")? } else { Ownership::default() },
             restore: (r.remaining() > 0).then(|| r.value("restore")).transpose()?,
             control: None,
             transactions: OpenTransactions::default(),

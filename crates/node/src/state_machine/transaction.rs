@@ -42,6 +42,7 @@ impl<S: StateStore> Work<'_, S> {
             }
             Step::Resolve(id, decision) => self.resolve(live, id, decision).map(Reply::Shard),
             Step::Restore(step) => self.apply_restore(live, step).map(|()| Reply::Shard(ShardReply::Restored(live.state.restore))),
+            Step::Migrate(step) => self.apply_migration(live, step).map(|()| Reply::Absent),
             Step::Forget(ids) => {
                 for id in ids {
                     if let Some(OpenTransaction::Committed { .. }) = live.state.transactions.get(id).as_deref() {
@@ -55,13 +56,20 @@ impl<S: StateStore> Work<'_, S> {
 
     /// The reply to a part that must not run: a refusal, or the result of its first run.
     fn early_reply(&self, live: &Live, part: &Part) -> Option<Reply> {
+        if !part.transaction.keys().all(|key| self.owns(live, key)) {
+            return Some(live.moved());
+        }
         if let Some(refusal) = self.refusal_by_restore(live, part.transaction.request_id) {
             return Some(refusal);
         }
         if part.transaction.keys().any(|key| live.state.transactions.is_locked(key)) {
             return Some(locked());
         }
-        live.first_reply(part.transaction.request_id.filter(|_| !self.faults.retry_ignores_record)?, part.fingerprint)
+        live.first_reply(
+            part.transaction.request_id.filter(|_| !self.faults.retry_ignores_record)?,
+            part.fingerprint,
+            Some(&part.transaction),
+        )
     }
 
     fn run(&mut self, live: &mut Live, part: &Part, answers_wanted: bool) -> Result<Reply, EntryError> {
@@ -131,7 +139,7 @@ impl<S: StateStore> Work<'_, S> {
     fn commit(&mut self, live: &mut Live, part: &Part, succeeded: bool, draft: Draft) -> Result<TransactionResult, EntryError> {
         let result = TransactionResult { succeeded, results: self.write_draft(live, draft)? };
         if let Some(id) = part.transaction.request_id {
-            self.record(live, id, part.fingerprint, Recorded::of_transaction(&result));
+            self.record(live, id, part.fingerprint, Recorded::of_transaction(&part.transaction, &result));
         }
         Ok(result)
     }

@@ -8,9 +8,11 @@ use super::open_transactions::TransactionChange;
 use super::rows::RowWriter;
 use super::transaction::locked;
 use crate::control::{ControlAnswer, ControlCommand};
+use crate::protocol::migration::Departure;
 use crate::protocol::request::Reply;
 use bytes::Bytes;
 use flotilla_storage::store::StateStore;
+use flotilla_storage::store::layout::RowKind;
 use flotilla_types::{Change, Key, LogIndex, Mutation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +25,7 @@ pub(super) struct Work<'a, S> {
     /// Of the whole job, since its last write to the store.
     pub(super) written_bytes: &'a mut u64,
     pub(super) transactions: Vec<TransactionChange>,
+    pub(super) departures: Vec<Departure>,
     pub(super) row_key: &'a mut Vec<u8>,
     pub(super) faults: StateMachineFaults,
     /// Whether a key was written twice, so that the batch may contain a row twice.
@@ -41,13 +44,14 @@ impl<'a, S: StateStore> Work<'a, S> {
         written_bytes: &'a mut u64,
         faults: StateMachineFaults,
     ) -> Self {
-        let (overlay, transactions) = Default::default();
+        let (overlay, transactions, departures) = Default::default();
         Work {
             store,
             writer,
             overlay,
             written_bytes,
             transactions,
+            departures,
             row_key,
             faults,
             seen_twice: false,
@@ -64,8 +68,10 @@ impl<'a, S: StateStore> Work<'a, S> {
         };
         let applied = Arc::make_mut(control).apply(&command);
         for row in &applied.rows {
-            let value = control.encode_row(*row).expect("a row that a command changed exists");
-            live.state.hash = self.writer.put_control(&live.prefix, &row.encode(), &value, live.state.hash);
+            live.state.hash = match control.encode_row(*row) {
+                Some(value) => self.writer.put_control(&live.prefix, &row.encode(), &value, live.state.hash),
+                None => self.writer.delete_row(&live.prefix, RowKind::Control, &row.encode(), live.state.hash),
+            };
             // Several commands of a job may change the same row.
             self.seen_twice = true;
         }
@@ -98,6 +104,9 @@ impl<'a, S: StateStore> Work<'a, S> {
 
     /// Applies a mutation with a request id only once.
     fn apply_mutation(&mut self, live: &mut Live, mut mutation: Mutation) -> Result<Reply, EntryError> {
+        if !self.owns(live, &mutation.key) {
+            return Ok(live.moved());
+        }
         if let Some(refusal) = self.refusal_by_restore(live, mutation.request_id) {
             return Ok(refusal);
         }
@@ -106,12 +115,12 @@ impl<'a, S: StateStore> Work<'a, S> {
             return Ok(locked());
         }
         let Some(id) = mutation.request_id.take() else { return self.apply_change(live, mutation).map(Reply::Written) };
-        let fingerprint = fingerprint(&mutation);
-        if let Some(first) = live.first_reply(id, fingerprint) {
+        let (fingerprint, slot) = (fingerprint(&mutation), mutation.key.slot());
+        if let Some(first) = live.first_reply(id, fingerprint, None) {
             return Ok(first);
         }
         let result = self.apply_change(live, mutation)?;
-        self.record(live, id, fingerprint, Recorded::Mutation(result));
+        self.record(live, id, fingerprint, Recorded::Mutation(result, Some(slot.0)));
         Ok(Reply::Written(result))
     }
 }

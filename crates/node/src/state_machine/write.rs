@@ -7,7 +7,8 @@ use super::change::{Effect, Stored, evaluate};
 use super::read::read_chunks;
 use super::rows::KeyHead;
 use super::work::Work;
-use crate::protocol::watch::Position;
+use crate::protocol::migration::Size;
+use crate::protocol::watch::{KeyChange, Position};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{Change, Condition, Key, Mutation, MutationResult, Timestamp, Version};
@@ -61,7 +62,18 @@ impl<S: StateStore> Work<'_, S> {
         // Each change has its own position, even if a transaction has reserved its version earlier.
         live.reserve_versions(1);
         self.writer.changes.note_write(&write, Position::of(live.state.version));
-        let Write { key, before, after, .. } = write;
+        self.write_rows(live, write.key, write.before, write.after)
+    }
+
+    /// Writes a key with its own version. Watches do not see it.
+    pub(super) fn write_copy(&mut self, live: &mut Live, change: KeyChange) -> Result<(), EntryError> {
+        let KeyChange { kind, key, version, deadline, value } = change;
+        let before = self.find(live, &key)?.map(|stored| stored.head);
+        let after = (!kind.removes()).then(|| Stored { head: KeyHead::of_value(version, &value, deadline), value });
+        self.write_rows(live, key, before, after)
+    }
+
+    fn write_rows(&mut self, live: &mut Live, key: Key, before: Option<KeyHead>, after: Option<Stored>) -> Result<(), EntryError> {
         live.state.hash = match (&after, before) {
             (Some(Stored { head, value }), _) => self.writer.put_key(&live.prefix, &key, *head, value, before, live.state.hash),
             (None, Some(head)) => self.writer.delete_key(&live.prefix, &key, head, live.state.hash),
@@ -75,6 +87,7 @@ impl<S: StateStore> Work<'_, S> {
         let ((old_keys, old_bytes), (keys, bytes)) = (size_of(&key, before), size_of(&key, head));
         live.state.keys = count_down(live.state.keys, old_keys)? + keys;
         live.state.bytes = count_down(live.state.bytes, old_bytes)? + bytes;
+        live.state.ownership.count(&key, Size { keys: keys as i64 - old_keys as i64, bytes: bytes as i64 - old_bytes as i64 });
         *self.written_bytes += bytes;
         self.seen_twice |= self.overlay.insert(key, after).is_some();
         Ok(())

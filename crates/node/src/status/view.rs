@@ -1,13 +1,12 @@
 //! Builds the status document, and the evidence of the cluster's health, from the parts of the node.
 
 use super::{
-    ClusterStatus, ControlStatus, GroupView, LastScrubStatus, Location, MoveStatus, NodeStatus, RebalancingStatus, ReplicaStatus,
-    ScrubProgress, ScrubStatus, ShardStatus, UpgradeStatus,
+    ClusterStatus, ControlStatus, GroupView, HotSlot, LastScrubStatus, Location, MigrationStatus, MoveStatus, NodeStatus,
+    RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus, UpgradeStatus,
 };
 use crate::cluster::{Cluster, Led};
 use crate::cluster_health::{Evidence, GroupEvidence, Health, JOIN_TIME, NodeEvidence, SUSPECT_TIME, TRANSITION_TIME, assess};
-use crate::control::{MOVE_BYTES_PER_SECOND, Move, NodeRecord, NodeState, Observed, Rebalancing, moves};
-use crate::keyspace;
+use crate::control::{MOVE_BYTES_PER_SECOND, Move, NodeRecord, NodeState, Observed, Rebalancing, Resharding, Stage, moves};
 use crate::protocol::access::{Rights, TokenHash};
 use crate::protocol::report::{GroupReport, Report, ScrubResult, Sending};
 use crate::protocol::request::Failure;
@@ -15,7 +14,7 @@ use crate::router::Router;
 use crate::shards::Shards;
 use crate::state_machine::REPLICA_MARGIN_BITS;
 use crate::turn::Context;
-use flotilla_types::{GroupId, Key, Membership, NodeId, ReplicaId, Role, ShardId, Slot, Timestamp};
+use flotilla_types::{GroupId, Key, Membership, NodeId, ReplicaId, Role, ShardId, Slots, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster and this node, as of the last event of the node.
@@ -108,7 +107,7 @@ impl View<'_> {
     /// The shard of a key, and the nodes that have it.
     pub fn locate(&self, key: &Key) -> Location {
         let control = &self.cx.control;
-        let shard = keyspace::shard_of(key, control.shards_total);
+        let shard = self.cx.slots.shard_of(key);
         let group = shard.group();
         let replica = self.shards.views().find(|view| view.group == group && view.applied.0 > 0);
         let nodes: Vec<NodeId> = match replica {
@@ -151,7 +150,14 @@ impl View<'_> {
         // The reports of a node that only others reach do not arrive here, but it continues to lead.
         let is_reached =
             |node: NodeId| nodes.values().any(|other| other.unreachable_for.is_none() && other.links.get(&node) == Some(&None));
-        let groups = cx.control.groups.keys().map(|group| {
+        // A new shard matters once it may open.
+        let mut in_use = cx.control.layout.groups_in_use();
+        for record in
+            cx.control.layout.migrations.iter().filter(|record| record.stage == Stage::Planned && !record.founders.voters.is_empty())
+        {
+            in_use.remove(&record.migration.target.group());
+        }
+        let groups = in_use.iter().map(|group| {
             let led = led.get(group);
             let mut evidence = self.group_evidence(*group, led);
             if led.is_some_and(|led| is_reached(led.report.leader)) {
@@ -213,7 +219,9 @@ impl View<'_> {
             }
         }
         let name = |node: NodeId| control.name_of(node);
-        let shards: Vec<GroupId> = control.groups.keys().copied().filter(|group| *group != GroupId::CONTROL).collect();
+        let shards: Vec<GroupId> = control.layout.slots.iter().map(|(shard, _)| shard.group()).collect();
+        let (resharding, rules) = (Resharding::new(control, &observed), self.cx.config.shard_rules);
+        let hot_slots = resharding.hot_slots(rules.unwrap_or_default()).into_iter();
         let mut nodes: Vec<NodeStatus> =
             control.members().map(|(id, record)| self.node_status(id, record, &shards, &observed, &evidence)).collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
@@ -224,7 +232,16 @@ impl View<'_> {
         ClusterStatus {
             cluster_id: control.cluster,
             replicas_wanted: control.replicas_wanted,
-            shards_total: control.shards_total,
+            shards_total: control.layout.slots.shard_count(),
+            shards_planned: if rules.is_some() && control.rebalancing == Rebalancing::On {
+                resharding.shards_planned()
+            } else {
+                control.layout.planned_slots().shard_count()
+            },
+            migrations: control.layout.migrations.iter().map(|record| MigrationStatus::of(record, control, &observed)).collect(),
+            hot_slots: hot_slots
+                .map(|(shard, rule, median)| HotSlot { slot: median.slot, shard, by: rule.as_str().into(), percent: median.percent })
+                .collect(),
             upgrade: UpgradeStatus::of(control, self.cx.time()),
             rotating_ca: control.authorities.len() > 1,
             control: ControlStatus {
@@ -232,7 +249,7 @@ impl View<'_> {
                 voters: control_voters.into_iter().map(name).collect(),
             },
             nodes,
-            shards: shards.iter().filter_map(|group| self.shard_status(group.shard()?, &observed)).collect(),
+            shards: control.layout.slots.iter().filter_map(|(shard, slots)| self.shard_status(shard, slots, &observed)).collect(),
             moves: moves(control, &observed).into_iter().map(|moving| self.move_status(&moving, &observed)).collect(),
             rebalancing: RebalancingStatus {
                 paused: control.rebalancing == Rebalancing::Paused,
@@ -286,11 +303,11 @@ impl View<'_> {
         }
     }
 
-    fn shard_status(&self, id: ShardId, observed: &Observed) -> Option<ShardStatus> {
+    fn shard_status(&self, id: ShardId, slots: Slots, observed: &Observed) -> Option<ShardStatus> {
         let control = &self.cx.control;
         let group = id.group();
         let report = observed.groups.get(&group);
-        let (Slot(first), Slot(last)) = keyspace::slots_of(id, control.shards_total);
+        let (bytes, load) = report.map_or((0, None), |report| (report.bytes, report.load));
         let replicas = match report {
             Some(report) => replicas_of(&report.membership, &|node| control.name_of(node)),
             None => control
@@ -302,7 +319,7 @@ impl View<'_> {
         };
         let leader = self.reported_leader(group, observed).map(|node| control.name_of(node));
         let term = report.map_or(0, |report| report.term.0);
-        Some(ShardStatus { id, slots: [first, last], leader, term, replicas, scrub: report.map(scrub_status) })
+        Some(ShardStatus { id, slots: slots.bounds(), bytes, load, leader, term, replicas, scrub: report.map(scrub_status) })
     }
 
     fn move_status(&self, moving: &Move, observed: &Observed) -> MoveStatus {

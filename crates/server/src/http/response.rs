@@ -170,7 +170,7 @@ impl Response {
 pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
     let code = match reason {
         // Only nodes use `NotLeader`. A client should retry, as without a quorum.
-        FailureReason::NoQuorum | FailureReason::NotLeader => ErrorCode::NoQuorum,
+        FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) => ErrorCode::NoQuorum,
         FailureReason::Timeout => ErrorCode::Timeout,
         FailureReason::Overloaded => ErrorCode::Overloaded,
         FailureReason::DiskFull => ErrorCode::DiskFull,

@@ -325,7 +325,7 @@ impl Links {
             }
             // The node asks again, or asks another node.
             PeerMessage::Scan(scan) => {
-                let refused = scan.groups.iter().map(|group| (*group, None)).collect();
+                let refused = scan.groups.iter().map(|(group, _)| (*group, None)).collect();
                 PeerMessage::ScanPart { number: scan.number, answer: Ok(ScanPart { refused, ..ScanPart::default() }) }
             }
             PeerMessage::SnapshotChunk { group, transfer, number, .. } => {

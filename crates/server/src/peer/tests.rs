@@ -116,7 +116,7 @@ fn value(id: u64, length: usize) -> PeerMessage {
 
 fn forward(id: u64) -> PeerMessage {
     let request = Request::Get { key: Key::new("k").expect("a key") };
-    PeerMessage::Forward(Forward { id, expires_in_ms: 1000, term: None, may_relay: false, request })
+    PeerMessage::Forward(Forward { group: flotilla_types::GroupId(1), id, expires_in_ms: 1000, term: None, may_relay: false, request })
 }
 
 fn chunk(number: u32) -> PeerMessage {

@@ -8,7 +8,6 @@ use crate::metrics::resident_bytes;
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, ServerCall, Value};
 use flotilla_node::control::NodeState;
-use flotilla_node::keyspace::slots_of;
 use flotilla_types::{NodeId, SLOT_COUNT, ShardId};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
@@ -111,9 +110,8 @@ fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
 
 /// The state is `ok` while any shard has a leader. Otherwise, clients would refuse to use the shards that still serve.
 fn cluster_info(server: &RedisServer) -> Value {
-    let (total, nodes) = (server.shards_total(), primaries(server).len());
-    let led = (0..total).map(ShardId).filter(|shard| leader_of(*shard, server).is_some());
-    let served: u32 = led.map(|shard| slots_of(shard, total)).map(|(first, last)| u32::from(last.0 - first.0) + 1).sum();
+    let nodes = primaries(server).len();
+    let served: u32 = server.slots().iter().filter(|(shard, _)| leader_of(*shard, server).is_some()).map(|(_, slots)| slots.width()).sum();
     let known = nodes + lines_of_unreachable(server).len();
     let (state, failed) = (if served > 0 { "ok" } else { "fail" }, SLOT_COUNT - served);
     Value::Text(lines(&format!(
@@ -128,13 +126,13 @@ fn leader_of(shard: ShardId, server: &RedisServer) -> Option<NodeId> {
 
 /// Clients refuse a map with gaps. So this node takes the shards whose leader is unknown, or has no Redis listener.
 fn primaries(server: &RedisServer) -> Vec<Primary> {
-    let (me, total) = (server.node.with_node(|node| node.id()), server.shards_total());
+    let me = server.node.with_node(|node| node.id());
     let mut primaries = BTreeMap::from([(me, Primary::new(me, me, &server.advertised))]);
-    for shard in (0..total).map(ShardId) {
+    for (shard, slots) in server.slots().iter() {
         let with_address = |id| server.node.with_node(|node| Some((id, node.control().nodes.get(&id)?.profile.resp.clone()?)));
         let (id, address) = leader_of(shard, server).and_then(with_address).unwrap_or((me, String::new()));
         let ranges = &mut primaries.entry(id).or_insert_with(|| Primary::new(id, me, &address)).ranges;
-        let [first, last] = <[_; 2]>::from(slots_of(shard, total)).map(|slot| i64::from(slot.0));
+        let [first, last] = slots.bounds().map(i64::from);
         let first = ranges.pop_if(|[_, end]| *end + 1 == first).map_or(first, |[start, _]| start);
         ranges.push([first, last]);
     }

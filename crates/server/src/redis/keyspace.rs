@@ -1,16 +1,15 @@
 //! Commands for all keys. They see each shard at its own moment.
 //!
 //! `SCAN` reads one shard after the other, each in key order. Its cursor has the first slot of the shard, and a number for which the
-//! shard's leader knows the last key. Without that key, the shard is read again. So keys may repeat, but none is missed.
+//! shard's leader knows the last slot and key. Without them, these slots are read again. So keys may repeat, but none is missed.
 
 use super::pipeline::request_of;
 use super::{RedisServer, unexpected};
 use flotilla_api::redis::{KeyspaceCall, Pattern, Value};
-use flotilla_node::keyspace::{shard_of, shard_of_slot, slots_of};
 use flotilla_node::protocol::scan::{ITEM_BYTES, PageFill, ScanRequest};
 use flotilla_node::protocol::transaction::{CURSOR_BITS, ShardRead, ShardReply};
-use flotilla_node::{Reply, Request};
-use flotilla_types::{Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot};
+use flotilla_node::{Failure, Reply, Request};
+use flotilla_types::{Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot, Slots};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +26,8 @@ const KEYS_BYTES_MAX: usize = 64 << 20;
 const MATCHED_BYTES_MAX: usize = 8 << 10;
 /// Shards that are counted in parallel.
 const COUNTS_MAX: usize = 256;
+const MOVED_PAUSE: Duration = Duration::from_millis(20);
+const MOVED_TRIES: u32 = 100;
 
 /// The keys of a range, page by page.
 struct Pages<'a> {
@@ -36,8 +37,8 @@ struct Pages<'a> {
 }
 
 impl Pages<'_> {
-    fn new(server: &RedisServer, shard: Option<ShardId>, range: KeyRange) -> Pages<'_> {
-        Pages { server, fill: shard.map_or(PageFill::Shares, |shard| PageFill::Shard(shard.group())), rest: Some(range) }
+    fn new(server: &RedisServer, slots: Option<Slots>, range: KeyRange) -> Pages<'_> {
+        Pages { server, fill: slots.map_or(PageFill::Shares, PageFill::Slots), rest: Some(range) }
     }
 
     async fn next(&mut self, count: u64) -> Result<Option<Vec<Key>>, Value> {
@@ -61,9 +62,9 @@ pub(super) async fn run(call: KeyspaceCall, server: &RedisServer) -> Result<Valu
         KeyspaceCall::RandomKey => random_key(server).await,
         KeyspaceCall::Count => Ok(Value::Integer(counts(server).await?.iter().sum::<u64>() as i64)),
         KeyspaceCall::CountInSlot(slot) => {
-            let (mut pages, mut count) = (Pages::new(server, Some(shard_of_slot(slot, server.shards_total())), KeyRange::default()), 0);
+            let (mut pages, mut count) = (Pages::new(server, Some(Slots::only(slot)), KeyRange::default()), 0);
             while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
-                count += keys.iter().filter(|key| key.slot() == slot).count();
+                count += keys.len();
             }
             Ok(Value::Integer(count as i64))
         }
@@ -112,26 +113,26 @@ async fn keys(pattern: &Pattern, server: &RedisServer) -> Result<Value, Value> {
 
 /// Returns the next cursor.
 async fn scan(cursor: u64, pattern: &Pattern, mut count: u64, found: &mut Vec<Value>, server: &RedisServer) -> Result<u64, Value> {
-    let (total, range) = (server.shards_total(), pattern.range());
-    let (slot, number) = (cursor >> CURSOR_BITS, cursor & ((1 << CURSOR_BITS) - 1));
-    if slot >= SLOT_COUNT.into() {
-        return Ok(0);
-    }
-    let (first, only) = (shard_of_slot(Slot(slot as u16), total), range.slot().map(|slot| shard_of_slot(slot, total)));
+    let (range, slot, mut number) = (pattern.range(), cursor >> CURSOR_BITS, cursor & ((1 << CURSOR_BITS) - 1));
+    let rest = Slots { start: slot.min(SLOT_COUNT.into()) as u16, ..Slots::ALL };
+    let mut open = rest.intersection(range.slot().map_or(Slots::ALL, Slots::only)).unwrap_or_default();
     let (mut permit, mut bytes) = (server.node.0.admission.admit().map_err(|failure| server.failure_reply(failure))?, 0);
-    for shard in (first.0..total).map(ShardId).filter(|shard| only.is_none_or(|only| only == *shard)) {
-        let start = u64::from(slots_of(shard, total).0.0) << CURSOR_BITS;
+    while !open.is_empty() {
+        let start = u64::from(open.start) << CURSOR_BITS;
         if count == 0 {
             return Ok(start);
         }
-        let mut pages = Pages::new(server, Some(shard), range.clone());
-        if shard == first
-            && number != 0
-            && let Reply::Shard(ShardReply::Position(Some(last))) = read_shard(shard, ShardRead::LoadCursor(number), server).await?
+        let (shard, owned) = server.slots().find(Slot(open.start));
+        let (mut slots, mut unread) = (Slots { end: owned.end.min(open.end), ..open }, range.clone());
+        if number != 0
+            && let Reply::Shard(ShardReply::Position(Some((saved, last)))) =
+                read_shard(shard, ShardRead::LoadCursor(std::mem::take(&mut number)), server).await?
+            && saved.start == open.start
         {
             // The cursor may be from another pattern, even from another user.
-            pages.rest = Some(range.intersection(&range.behind(last.as_bytes())));
+            (slots, unread) = (saved, range.intersection(&range.behind(last.as_bytes())));
         }
+        let mut pages = Pages::new(server, Some(slots), unread);
         while let Some(keys) = pages.next(count).await? {
             let page_bytes = keys.iter().map(|key| ITEM_BYTES + key.as_bytes().len()).sum();
             permit.grow(page_bytes).map_err(|failure| server.failure_reply(failure))?;
@@ -140,19 +141,31 @@ async fn scan(cursor: u64, pattern: &Pattern, mut count: u64, found: &mut Vec<Va
             add_matches(&keys, pattern, found).await;
             if count == 0 && pages.rest.is_some() {
                 let last = keys.last().and_then(|key| Key::new(key.as_bytes().to_vec()).ok()).ok_or_else(unexpected)?;
-                let saved = read_shard(shard, ShardRead::SaveCursor(last), server).await?;
+                let saved = read_shard(shard, ShardRead::SaveCursor(slots, last), server).await?;
                 return if let Reply::Shard(ShardReply::Cursor(number)) = saved { Ok(start | number) } else { Err(unexpected()) };
             }
         }
+        open.start = slots.end;
     }
     Ok(0)
 }
 
 /// The number of keys in each shard.
 async fn counts(server: &RedisServer) -> Result<Vec<u64>, Value> {
-    let (shards, mut counts): (Vec<ShardId>, _) = ((0..server.shards_total()).map(ShardId).collect(), Vec::new());
+    let moved = server.failure_reply(Failure::moved(0));
+    for _ in 0..MOVED_TRIES {
+        match count_once(server).await {
+            Err(error) if error == moved => tokio::time::sleep(MOVED_PAUSE).await,
+            result => return result,
+        }
+    }
+    Err(moved)
+}
+
+async fn count_once(server: &RedisServer) -> Result<Vec<u64>, Value> {
+    let (shards, mut counts): (Vec<_>, _) = (server.slots().iter().collect(), Vec::new());
     for shards in shards.chunks(COUNTS_MAX) {
-        for reply in shards.iter().map(|shard| read_shard(*shard, ShardRead::Count, server)).collect::<Vec<_>>() {
+        for reply in shards.iter().map(|(shard, slots)| read_shard(*shard, ShardRead::Count(*slots), server)).collect::<Vec<_>>() {
             let Reply::Shard(ShardReply::Count(count)) = reply.await? else { return Err(unexpected()) };
             counts.push(count);
         }
@@ -176,9 +189,9 @@ async fn random_key(server: &RedisServer) -> Result<Value, Value> {
     let mut rest = server.rng.borrow_mut().below(counts.iter().sum::<u64>().max(1));
     let chosen = counts.iter().position(|count| rest.checked_sub(*count).map(|left| rest = left).is_none());
     // The keys of that shard may have expired.
-    for shard in [chosen.map(|shard| ShardId(shard as u32)), None] {
+    for slots in [chosen.and_then(|at| Some(server.slots().iter().nth(at)?.1)), None] {
         if let Some(key) =
-            Pages::new(server, shard, KeyRange::default()).next(rest % PAGE_KEYS_MAX + 1).await?.and_then(|mut keys| keys.pop())
+            Pages::new(server, slots, KeyRange::default()).next(rest % PAGE_KEYS_MAX + 1).await?.and_then(|mut keys| keys.pop())
         {
             return Ok(Value::Bulk(key.to_bytes()));
         }
@@ -191,7 +204,7 @@ async fn flush(server: &RedisServer) -> Result<Value, Value> {
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
         let mut deletes = BTreeMap::<ShardId, Vec<Operation>>::new();
         for key in keys {
-            deletes.entry(shard_of(&key, server.shards_total())).or_default().push(Operation::Write(Mutation::new(key, Change::Delete)));
+            deletes.entry(server.slots().shard_of(&key)).or_default().push(Operation::Write(Mutation::new(key, Change::Delete)));
         }
         for reply in deletes.into_values().map(|operations| server.request(request_of(operations))).collect::<Vec<_>>() {
             reply.await?;

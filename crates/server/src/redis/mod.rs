@@ -28,6 +28,7 @@ use crate::metrics::increment;
 use crate::unread_replies::{SMALL_BYTES_MAX, UnreadReplies, too_many_unread};
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
+use flotilla_node::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{OperationResult, Outcome, Rng, Transaction, TransactionResult};
 use std::cell::{Cell, RefCell};
@@ -35,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
@@ -168,8 +170,8 @@ impl RedisServer {
         }
     }
 
-    fn shards_total(&self) -> u32 {
-        self.node.with_node(|node| node.control().shards_total)
+    fn slots(&self) -> Arc<SlotMap> {
+        self.node.with_node(|node| Arc::clone(node.slots()))
     }
 
     /// Passes a request to the node at once, not when the future is polled. A failure becomes an error reply.
@@ -208,7 +210,7 @@ impl RedisServer {
         increment(&self.options.redis.failures);
         let code = match reason {
             _ if outcome == Outcome::Unknown => "ERR outcome unknown:",
-            FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::ShuttingDown => "CLUSTERDOWN",
+            FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) | FailureReason::ShuttingDown => "CLUSTERDOWN",
             FailureReason::Overloaded | FailureReason::Locked | FailureReason::Timeout => "TRYAGAIN",
             FailureReason::Restoring => "LOADING",
             FailureReason::DiskFull => "MISCONF",

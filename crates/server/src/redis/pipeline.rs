@@ -6,10 +6,11 @@
 use super::{RedisServer, result_of};
 use flotilla_api::redis::{Call, Plan, Protocol, Shape, Value};
 use flotilla_node::Request;
-use flotilla_node::keyspace::shard_of;
+use flotilla_node::keyspace::SlotMap;
 use flotilla_types::{Change, Key, Operation, OperationResult, ShardId, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Instant;
 
 const OPERATIONS_MAX: usize = 1_000;
@@ -24,6 +25,8 @@ const READ_BYTES: usize = 8 << 20;
 pub(super) struct Pipeline<'a> {
     server: &'a RedisServer,
     commands: Vec<(ShardId, Plan)>,
+    /// As of the first command. If it changed in between, two commands with the same key could run in parallel.
+    slots: Arc<SlotMap>,
     size: Size,
     reads_max: usize,
 }
@@ -44,16 +47,19 @@ type Place = (usize, Range<usize>, Shape);
 
 impl<'a> Pipeline<'a> {
     pub(super) fn new(server: &'a RedisServer) -> Pipeline<'a> {
-        Pipeline { server, commands: Vec::new(), size: Size::default(), reads_max: READS_FIRST }
+        Pipeline { server, commands: Vec::new(), slots: server.slots(), size: Size::default(), reads_max: READS_FIRST }
     }
 
     /// Returns a call that must run alone, after the earlier ones.
     pub(super) fn add(&mut self, call: Call) -> Option<Call> {
         let Call::Keys(plan) = call else { return Some(call) };
-        let (operations, total) = (&plan.operations, self.server.shards_total());
-        let (shard, bytes) = (shard_of(operations[0].key(), total), operations.iter().map(Operation::data_bytes).sum::<usize>());
+        if self.commands.is_empty() {
+            self.slots = self.server.slots();
+        }
+        let operations = &plan.operations;
+        let (shard, bytes) = (self.slots.shard_of(operations[0].key()), operations.iter().map(Operation::data_bytes).sum::<usize>());
         let gets = operations.iter().filter(|operation| operation.is_get()).count();
-        if bytes > BYTES_MAX || gets > 1 || operations[1..].iter().any(|operation| shard_of(operation.key(), total) != shard) {
+        if bytes > BYTES_MAX || gets > 1 || operations[1..].iter().any(|operation| self.slots.shard_of(operation.key()) != shard) {
             return Some(Call::Keys(plan));
         }
         let of_shard = &mut self.size.gets[shard.0 as usize % 32];

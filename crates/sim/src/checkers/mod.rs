@@ -74,6 +74,14 @@ pub fn checker_of(fault: PlantedFault) -> &'static str {
         | PlantedFault::VersionNotRaised => crate::feeds::BACKUP,
         PlantedFault::RowsNotInSnapshot => replica_agreement::PROPERTY,
         PlantedFault::UnorderedWaits => crate::tellers::LOCKS,
+        PlantedFault::OpenWithoutRelease | PlantedFault::OpenWithFewerVoters => crate::splits::SLOTS,
+        PlantedFault::VersionNotCopied
+        | PlantedFault::OldRowsKept
+        | PlantedFault::SlotsNotChecked
+        | PlantedFault::ReleaseIgnoresLocks
+        | PlantedFault::WatchSkipsToTarget => crate::feeds::WATCH,
+        PlantedFault::ScanShowsForeignRows => "answers",
+        PlantedFault::ResultsNotCopied => exactly_once::PROPERTY,
         PlantedFault::RemovedKeyAccepted => "keys",
         PlantedFault::RowLost | PlantedFault::RowChanged => "scrub",
     }

@@ -8,12 +8,12 @@ use crate::checkers::serializability::balance;
 use crate::history::Moment;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
-use crate::world::World;
-use flotilla_feed::{Backup, Block, End, FeedError, Gateway, Restore, Sequel};
+use crate::world::{SimEvent, World};
+use flotilla_feed::{Backup, Block, End, FeedError, Gateway, Place, Restore, Sequel};
 use flotilla_node::keyspace::shard_of;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::{Reply, Request};
-use flotilla_types::{Key, Mutation, ShardId, Timestamp};
+use flotilla_types::{Key, Mutation, Timestamp};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,8 +22,8 @@ const RESTORE_FAULT_TIME: Duration = Duration::from_secs(8);
 
 pub(super) async fn back_up(port: Rc<Port>, longest: Rc<RefCell<Vec<Block>>>) -> Result<(), String> {
     while !port.is_ending.get() || longest.borrow().is_empty() {
-        if let Some((blocks, end)) = take(&port).await? {
-            check(&keys_of(&blocks)?, &end, &port.truth.borrow())?;
+        if let Some((blocks, end, places)) = take(&port).await? {
+            check(&keys_of(&blocks)?, &end, &places, &port.truth.borrow())?;
             if blocks.len() > longest.borrow().len() {
                 longest.replace(blocks);
             }
@@ -34,7 +34,7 @@ pub(super) async fn back_up(port: Rc<Port>, longest: Rc<RefCell<Vec<Block>>>) ->
 }
 
 /// `None` if the histories were too short.
-async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End)>, String> {
+async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End, Vec<Place>)>, String> {
     let (mut blocks, mut from) = (Vec::new(), None);
     loop {
         port.reconnect().await;
@@ -43,12 +43,12 @@ async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End)>, String> {
             loop {
                 match blocks.push_mut(backup.next_block().await?).sequel.clone() {
                     Sequel::More { id, .. } => from = Some(id),
-                    Sequel::End(end) => return Ok(end),
+                    Sequel::End(end) => return Ok((end, backup.places().to_vec())),
                 }
             }
         };
         match port.interrupt(100 << port.below(7), copy).await {
-            Some(Ok(end)) => return Ok(Some((blocks, end))),
+            Some(Ok((end, places))) => return Ok(Some((blocks, end, places))),
             Some(Err(FeedError::Failed(_))) => return Ok(None),
             Some(Err(error)) => return Err(error.to_string()),
             None => {}
@@ -65,11 +65,11 @@ fn keys_of(blocks: &[Block]) -> Result<Keys, String> {
     Ok(keys)
 }
 
-fn check(keys: &Keys, end: &End, truth: &Truth) -> Result<(), String> {
-    let shards = || (0..).map(ShardId).zip(end.positions.iter().copied());
-    compare(keys, &shards().flat_map(|(shard, position)| truth.keys_at(shard, position)).collect())?;
-    let included = shards().filter_map(|(shard, end)| Some(truth.after(shard, Position(0)).rfind(|(at, ..)| *at <= end)?.2)).max();
-    let excluded = shards().filter_map(|(shard, end)| Some(truth.after(shard, end).next()?.2)).min();
+fn check(keys: &Keys, end: &End, places: &[Place], truth: &Truth) -> Result<(), String> {
+    let shards = || places.iter().map(|place| (place.slots, place.position));
+    compare(keys, &shards().flat_map(|(slots, position)| truth.keys_at(slots, position)).collect())?;
+    let included = shards().filter_map(|(slots, end)| Some(truth.after(slots, Position(0)).rfind(|(at, ..)| *at <= end)?.2)).max();
+    let excluded = shards().filter_map(|(slots, end)| Some(truth.after(slots, end).next()?.2)).min();
     if excluded.is_some_and(|excluded| Some(excluded) < included || excluded < Moment(end.point.0 * 1_000_000)) {
         return Err(format!("the backup of {:?} has a change of {included:?}, but not one of {excluded:?}", end.point));
     }
@@ -104,7 +104,7 @@ async fn restore(port: Rc<Port>, blocks: Vec<Block>) -> Result<(), String> {
             Some(Err(error)) => return Err(error.to_string()),
         }
     }
-    let (copy, new_end) = loop {
+    let (copy, new_end, _) = loop {
         if let Some(backup) = take(&port).await? {
             break backup;
         }
@@ -132,11 +132,14 @@ async fn expect_closed(port: &Port) -> Result<(), FeedError> {
 impl World {
     pub(super) fn restore_elsewhere(&mut self) -> Result<(), Violation> {
         let (seed, blocks) = (self.rng.faults.next_u64(), self.feeds.backup.take());
-        let mut scenario = Scenario::draw(seed, self.scenario.plant, Some(Family::Feeds));
+        let mut scenario = Scenario::draw(seed, self.scenario.plant, Some(self.scenario.family));
         (scenario.workload.clients, scenario.tellers, scenario.fault_time) = (0, 0, RESTORE_FAULT_TIME);
         (scenario.workload.value_bytes_max, scenario.fault_interval) =
             (self.scenario.workload.value_bytes_max, scenario.fault_interval / 2);
         let mut world = World::new(seed, scenario, Lines::Dropped);
+        if self.scenario.family == Family::Split {
+            world.schedule(Duration::from_millis(700), SimEvent::Reshard);
+        }
         world.spawn(BACKUP, |port| restore(port, blocks));
         world.run_until(Moment(0) + RESTORE_FAULT_TIME);
         world.heal();

@@ -9,12 +9,14 @@ use crate::history::Moment;
 use crate::network::HostNumber;
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_feed::{Block, Gateway, Pending};
+use flotilla_node::keyspace::SlotMap;
 use flotilla_node::protocol::request::Failure;
 use flotilla_node::{Event, FailureReason, Reply, Request, Ticket};
 use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, Rng, ShardId, Timestamp};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use truth::Truth;
@@ -57,7 +59,8 @@ struct Port {
     /// Steps of a restore that may arrive again.
     steps: RefCell<Vec<Request>>,
     hosts: u64,
-    shards: u32,
+    slots: RefCell<Arc<SlotMap>>,
+    dropped: RefCell<Vec<ShardId>>,
     page_bytes: u32,
     plant: Option<PlantedFault>,
 }
@@ -118,15 +121,19 @@ impl Gateway for Port {
     }
 
     fn route_of(&self, group: GroupId) -> Option<NodeId> {
-        self.routes.borrow()[group.shard()?.0 as usize]
+        *self.routes.borrow().get(group.shard()?.0 as usize)?
     }
 
     fn cluster(&self) -> ClusterId {
         ClusterId(1)
     }
 
-    fn shards_total(&self) -> u32 {
-        self.shards
+    fn slots(&self) -> Arc<SlotMap> {
+        self.slots.borrow().clone()
+    }
+
+    fn is_dropped(&self, shard: ShardId) -> bool {
+        self.dropped.borrow().contains(&shard)
     }
 
     fn page_bytes(&self) -> u32 {
@@ -146,12 +153,26 @@ impl World {
     }
 
     fn spawn<F: Future<Output = Result<(), String>> + 'static>(&mut self, property: &'static str, task: impl FnOnce(Rc<Port>) -> F) {
-        let (now, timer, host, routes, outbox, steps) = Default::default();
+        let (now, timer, host, routes, outbox, steps, dropped) = Default::default();
         let (truth, is_ending, mut rng) = (Rc::clone(&self.feeds.truth), Rc::clone(&self.feeds.is_ending), self.rng.clients.fork());
-        let (hosts, shards, page_bytes, plant) =
-            (self.hosts.len() as u64, self.scenario.shards, 1 << rng.between(8, 13), self.scenario.plant);
-        let port =
-            Rc::new(Port { truth, is_ending, rng: rng.into(), now, timer, host, routes, outbox, steps, hosts, shards, page_bytes, plant });
+        let (hosts, slots, page_bytes, plant) =
+            (self.hosts.len() as u64, Arc::new(SlotMap::even(self.scenario.shards)).into(), 1 << rng.between(8, 13), self.scenario.plant);
+        let port = Rc::new(Port {
+            truth,
+            is_ending,
+            rng: rng.into(),
+            now,
+            timer,
+            host,
+            routes,
+            outbox,
+            steps,
+            hosts,
+            slots,
+            dropped,
+            page_bytes,
+            plant,
+        });
         self.schedule(Duration::from_millis(1_500), SimEvent::Poll(self.feeds.tasks.len()));
         self.feeds.tasks.push(Some(Task { property, future: Box::pin(task(Rc::clone(&port))), port, due: Moment(0) }));
     }
@@ -159,8 +180,13 @@ impl World {
     pub(crate) fn poll_task(&mut self, number: usize) {
         let Some(mut task) = self.feeds.tasks[number].take() else { return };
         let (port, host) = (Rc::clone(&task.port), task.port.host.get());
-        let running = self.hosts[host].running();
-        port.routes.replace((0..port.shards).map(|shard| running.as_ref()?.node.route_of(ShardId(shard).group())).collect());
+        port.routes.take();
+        if let Some(node) = self.hosts[host].running().map(|running| &running.node) {
+            let shards = (0..node.control().layout.next_shard).map(ShardId);
+            port.routes.replace(shards.clone().map(|shard| node.route_of(shard.group())).collect());
+            port.dropped.replace(shards.filter(|shard| node.control().is_dropped(shard.group())).collect());
+            port.slots.replace(Arc::clone(node.slots()));
+        }
         port.now.set(self.now);
         if let Poll::Ready(result) = task.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return result.unwrap_or_else(|detail| self.fail(task.property, detail));

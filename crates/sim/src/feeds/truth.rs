@@ -6,7 +6,7 @@ use crate::verdict::views;
 use crate::world::World;
 use flotilla_node::protocol::watch::{ChangeKind, KeyChange, Position};
 use flotilla_node::state_machine::{GroupApplied, read};
-use flotilla_types::{Key, ReplicaKey, ShardId, Timestamp};
+use flotilla_types::{Key, ReplicaKey, Slot, Slots, Timestamp};
 use std::collections::BTreeMap;
 
 /// Each as a list would have it.
@@ -15,8 +15,9 @@ pub(super) type Keys = BTreeMap<Key, KeyChange>;
 #[derive(Default)]
 pub(crate) struct Truth {
     /// Each with the time when it was first applied.
-    changes: BTreeMap<(ShardId, Position), (KeyChange, Moment)>,
-    positions: BTreeMap<ShardId, BTreeMap<Key, Vec<Position>>>,
+    changes: BTreeMap<(Position, u16), (KeyChange, Moment)>,
+    /// By slot. The positions of a slot rise, whichever shard has it.
+    positions: BTreeMap<u16, BTreeMap<Key, Vec<Position>>>,
 }
 
 /// # Errors
@@ -42,26 +43,30 @@ pub(super) fn compare(found: &Keys, expected: &Keys) -> Result<(), String> {
 
 impl Truth {
     /// The changes after a position.
-    pub(super) fn after(&self, shard: ShardId, position: Position) -> impl DoubleEndedIterator<Item = (Position, &KeyChange, Moment)> {
-        self.changes
-            .range((shard, Position(position.0 + 1))..(shard, Position(u64::MAX)))
-            .map(|((_, at), (change, time))| (*at, change, *time))
+    pub(super) fn after(&self, slots: Slots, position: Position) -> impl DoubleEndedIterator<Item = (Position, &KeyChange, Moment)> {
+        self.between(slots, position, Position(u64::MAX - 1))
     }
 
-    pub(super) fn end(&self, shard: ShardId) -> Position {
-        self.after(shard, Position(0)).next_back().map_or(Position(0), |(at, ..)| at)
+    pub(super) fn between(
+        &self,
+        slots: Slots,
+        after: Position,
+        last: Position,
+    ) -> impl DoubleEndedIterator<Item = (Position, &KeyChange, Moment)> {
+        let all = self.changes.range((Position(after.0 + 1), 0)..(Position(last.max(after).0 + 1), 0));
+        all.filter(move |((_, slot), _)| slots.contains(Slot(*slot))).map(|((at, _), (change, time))| (*at, change, *time))
     }
 
-    pub(super) fn keys_at(&self, shard: ShardId, position: Position) -> impl Iterator<Item = (Key, KeyChange)> {
-        self.positions.get(&shard).into_iter().flatten().filter_map(move |(key, positions)| {
-            let (last, _) = &self.changes[&(shard, *positions.iter().rfind(|at| **at <= position)?)];
+    pub(super) fn keys_at(&self, slots: Slots, position: Position) -> impl Iterator<Item = (Key, KeyChange)> {
+        self.positions.range(slots.start..slots.end).flat_map(|(_, keys)| keys).filter_map(move |(key, positions)| {
+            let (last, _) = &self.changes[&(*positions.iter().rfind(|at| **at <= position)?, key.slot().0)];
             (!last.kind.removes()).then(|| (key.clone(), KeyChange { kind: ChangeKind::Create, ..last.clone() }))
         })
     }
 
-    fn add(&mut self, shard: ShardId, position: Position, change: &KeyChange, now: Moment) -> bool {
-        let (first, _) = self.changes.entry((shard, position)).or_insert_with(|| {
-            let positions = self.positions.entry(shard).or_default().entry(change.key.clone()).or_default();
+    fn add(&mut self, position: Position, change: &KeyChange, now: Moment) -> bool {
+        let (first, _) = self.changes.entry((position, change.key.slot().0)).or_insert_with(|| {
+            let positions = self.positions.entry(change.key.slot().0).or_default().entry(change.key.clone()).or_default();
             positions.insert(positions.partition_point(|at| *at < position), position);
             (change.clone(), now)
         });
@@ -73,10 +78,13 @@ impl Truth {
 
 impl World {
     pub(crate) fn observe_changes(&mut self, applied: &GroupApplied) {
-        let Some(shard) = applied.replica.group.shard().filter(|_| !self.feeds.tasks.is_empty()) else { return };
+        if self.feeds.tasks.is_empty() {
+            return;
+        }
+        self.observe_slots(applied);
         for run in applied.changes.iter().flatten() {
             for change in run.changes().filter(|change| change.position <= applied.position) {
-                if !self.feeds.truth.borrow_mut().add(shard, change.position, &run.expand(&change, false), self.now) {
+                if !self.feeds.truth.borrow_mut().add(change.position, &run.expand(&change, false), self.now) {
                     self.fail(super::WATCH, format!("{} has an unexpected change at {:?}", applied.replica, change.position));
                 }
             }
@@ -84,10 +92,13 @@ impl World {
     }
 
     pub(super) fn check_truth(&self) -> Result<(), String> {
+        let map = self.slot_map();
         for (host, view) in views(self) {
-            let (Some(shard), store) = (view.group.shard(), &self.hosts[host].store) else { continue };
+            let (Some(slots), store) = (view.group.shard().and_then(|shard| map.slots_of(shard)), &self.hosts[host].store) else {
+                continue;
+            };
             let state = read_state(store, ReplicaKey { group: view.group, replica: view.replica })?.ok_or("a replica has no state")?;
-            let expected: Keys = self.feeds.truth.borrow().keys_at(shard, Position::of(state.version)).collect();
+            let expected: Keys = self.feeds.truth.borrow().keys_at(slots, Position::of(state.version)).collect();
             let row = |key: &Key| {
                 let (head, value) = read::get_at(store, view.filing, key, Timestamp(0)).ok()??;
                 Some((

@@ -5,9 +5,8 @@ use super::truth::{Keys, Truth, apply, compare};
 use crate::bank;
 use crate::history::KeyNumber;
 use crate::workload::Workload;
-use flotilla_feed::{FeedError, Listed, Place, Watch, WatchEvent};
-use flotilla_node::protocol::watch::{Filter, KeyChange, Position};
-use flotilla_types::ShardId;
+use flotilla_feed::{FeedError, Place, Watch, WatchEvent};
+use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -48,17 +47,18 @@ pub(super) async fn watch(port: Rc<Port>) -> Result<(), String> {
 
 impl Client {
     async fn follow(&mut self, port: &Rc<Port>) -> Result<(), String> {
-        let end_of = |shard| if self.id.is_none() { port.truth.borrow().end(ShardId(shard)) } else { Position(0) };
-        let applied: Vec<Position> = (0..port.shards).map(end_of).collect();
+        let (is_new, began) = (self.id.is_none(), port.now.get());
         let opened = match self.has_list {
             true => Ok(Watch::with_list(port.clone(), self.filter.clone(), self.id.as_deref())),
             false => Watch::of_changes(port.clone(), self.filter.clone(), self.id.as_deref(), Duration::from_secs(2)).await,
         };
         let Ok(mut watch) = opened.inspect_err(|error| _ = self.id.take_if(|_| *error == FeedError::Expired)) else { return Ok(()) };
         while let Ok(event) = watch.next().await {
-            if let Some(place) =
-                watch.places().iter().find(|place| place.listed != Listed::None && place.position < applied[place.shard.0 as usize])
-            {
+            if let Some(place) = watch.places().iter().find(|place| {
+                place.listed != Listed::None
+                    && is_new
+                    && port.truth.borrow().after(place.slots, place.position).next().is_some_and(|(.., applied)| applied < began)
+            }) {
                 return Err(format!("a watch starts at {place:?}, before changes that were applied earlier"));
             }
             self.handle(&event, &watch, &port.truth.borrow())?;
@@ -78,9 +78,13 @@ impl Client {
             self.keys = if self.has_list { Keys::new() } else { self.expected_keys(truth) };
             return Ok(());
         }
-        let passed: Vec<&KeyChange> =
-            before.iter().zip(&self.places).flat_map(|(old, new)| self.changes(old, new.position, truth)).collect();
-        let has_listed = before.iter().zip(&self.places).any(|(old, new)| old.listed != new.listed);
+        let pairs = || {
+            before
+                .iter()
+                .flat_map(|old| self.places.iter().filter(|new| new.slots.intersection(old.slots).is_some()).map(move |new| (old, new)))
+        };
+        let passed: Vec<&KeyChange> = pairs().flat_map(|(old, new)| self.changes(old, new, truth)).collect();
+        let has_listed = pairs().any(|(old, new)| old.listed != new.listed);
         match event {
             WatchEvent::Change(change) if passed == [change] => apply(&mut self.keys, change),
             // A key of the list, or one after its end. `check_keys` finds a wrong one.
@@ -90,8 +94,10 @@ impl Client {
         }
     }
 
-    fn changes<'a>(&self, from: &Place, to: Position, truth: &'a Truth) -> impl Iterator<Item = &'a KeyChange> {
-        let changes = truth.after(from.shard, from.position).take_while(move |(at, ..)| *at <= to && from.listed != Listed::None);
+    fn changes<'a>(&self, from: &Place, to: &Place, truth: &'a Truth) -> impl Iterator<Item = &'a KeyChange> {
+        let changes = truth
+            .between(from.slots.intersection(to.slots).unwrap_or_default(), from.position, to.position)
+            .take_while(|_| from.listed != Listed::None);
         changes
             .map(|(_, change, _)| change)
             .filter(|change| self.filter.matches(change.key.as_bytes()) && from.listed.contains(&change.key))
@@ -99,7 +105,7 @@ impl Client {
 
     fn expected_keys(&self, truth: &Truth) -> Keys {
         let listed =
-            self.places.iter().flat_map(|place| truth.keys_at(place.shard, place.position).filter(|(key, _)| place.listed.contains(key)));
+            self.places.iter().flat_map(|place| truth.keys_at(place.slots, place.position).filter(|(key, _)| place.listed.contains(key)));
         listed.filter(|(key, _)| self.filter.matches(key.as_bytes())).collect()
     }
 
@@ -108,6 +114,7 @@ impl Client {
     }
 
     fn is_current(&self, truth: &Truth) -> bool {
-        self.id.is_some() && self.places.iter().all(|place| place.listed == Listed::All && place.position >= truth.end(place.shard))
+        self.id.is_some()
+            && self.places.iter().all(|place| place.listed == Listed::All && truth.after(place.slots, place.position).next().is_none())
     }
 }

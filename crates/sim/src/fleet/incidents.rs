@@ -114,7 +114,9 @@ impl Fleet {
         let replace_after = self.limits.replace_after;
         // Nodes use these limits while groups are small (see `cluster`).
         self.limits = match incident {
-            Incident::Growth => PlanLimits { motions_max: 128, motions_per_node_max: 128, commands_max: 256, replace_after },
+            Incident::Growth => {
+                PlanLimits { splits_first: false, motions_max: 128, motions_per_node_max: 128, commands_max: 256, replace_after }
+            }
             _ => PlanLimits { replace_after, ..PlanLimits::default() },
         };
         let (began, moved, plans) = (self.now, self.replicas_created, self.plans);
@@ -227,7 +229,7 @@ impl Fleet {
 
     /// The number of replicas per node, rounded down.
     fn share(&self, nodes: u64) -> u64 {
-        u64::from(self.state.shards_total) * nodes.min(3) / nodes
+        u64::from(self.state.layout.slots.shard_count()) * nodes.min(3) / nodes
     }
 
     fn pick_nodes(&mut self, count: u64) -> Vec<NodeId> {

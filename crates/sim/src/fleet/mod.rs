@@ -306,7 +306,7 @@ impl Fleet {
         for (node, (replicas, _)) in self.loads() {
             zones.entry(&self.state.nodes[&node].profile.zone).or_default().push(replicas);
         }
-        let shards = self.state.shards_total as usize;
+        let shards = self.state.layout.slots.shard_count() as usize;
         let (mut replicas, mut spread) = (shards * zones.len().min(3), 0);
         loop {
             let nodes: usize = zones.values().map(Vec::len).sum();

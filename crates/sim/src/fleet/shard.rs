@@ -64,6 +64,7 @@ impl Shard {
 
     pub(super) fn report(&self, leader: NodeId, record_epoch: u64) -> GroupReport {
         GroupReport {
+            slots: Default::default(),
             leader,
             term: self.term,
             membership: self.membership.clone(),

@@ -11,6 +11,7 @@ use crate::workload::Workload;
 use crate::world::{Load, SimEvent, World};
 use bytes::Bytes;
 use flotilla_node::Reply;
+use flotilla_node::control::ShardRules;
 use flotilla_node::keyspace::shard_of;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest, AdminStatus};
 use flotilla_node::state_machine::{VERSION_MARGIN, read};
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 const HOSTS: usize = 5;
 const SEEDS: u64 = 2;
+const MIGRATION_SEEDS: u64 = 60;
 
 /// The keys of each group on each machine.
 type Rows = BTreeMap<(GroupId, HostNumber), BTreeMap<u32, (Version, Bytes)>>;
@@ -90,6 +92,56 @@ impl Test {
     }
 }
 
+fn recover_with_power_cuts(test: &mut Test) {
+    let mut rounds = 0;
+    loop {
+        rounds += 1;
+        assert!(rounds < 30, "the recovery does not finish");
+        let host = test.survivors[test.rng.below(2) as usize];
+        let Some((_, now)) = test.recover(host, None) else {
+            test.run(Duration::from_secs(1));
+            continue;
+        };
+        let is_empty = |what: &str| now[what].as_array().is_some_and(Vec::is_empty);
+        if is_empty("lost") && is_empty("under_way") {
+            break;
+        }
+        // At the same index, the new replicas can have other data than the old ones.
+        test.world.hashes = Default::default();
+        if !is_empty("lost") {
+            test.recover(host, now["plan"].as_str());
+        }
+        let soon = Duration::from_micros(test.rng.below(400_000));
+        test.world.run_until(test.world.now + soon);
+        test.world.hashes = Default::default();
+        if test.rng.chance(2, 3) {
+            test.cut_power();
+        }
+        test.run(Duration::from_secs(8));
+        test.world.hashes = Default::default();
+    }
+}
+
+fn replace_lost_machines(test: &mut Test, hosts: Vec<HostNumber>) {
+    // The lost machines return one by one. Their nodes learn that they were removed, and their data directories are emptied.
+    for victim in hosts {
+        test.world.hosts[victim].removal_requested = Some(test.world.now);
+        test.world.schedule(Duration::from_millis(1), SimEvent::Start(victim, test.world.hosts[victim].incarnation));
+        let began = test.world.now;
+        while !test.world.hosts[victim].replaces {
+            test.run(Duration::from_millis(100));
+            assert!(test.world.now.since(began) < Duration::from_secs(20), "n{} does not learn of its removal", victim + 1);
+        }
+        test.run(Duration::from_secs(5));
+    }
+    test.world.heal();
+    test.world.wait_until_converged();
+    test.check();
+    test.world.final_load();
+    test.world.wait_until_converged();
+    test.check();
+}
+
 fn recover_lost_quorum(seed: u64) {
     let mut rng = Rng::new(seed);
     let mut hosts: Vec<HostNumber> = (0..HOSTS).collect();
@@ -121,34 +173,7 @@ fn recover_lost_quorum(seed: u64) {
     test.run(Duration::from_secs(1));
     assert_eq!(test.rows(), before, "a plan changes nothing");
 
-    let mut rounds = 0;
-    loop {
-        rounds += 1;
-        assert!(rounds < 30, "the recovery does not finish");
-        let host = test.survivors[test.rng.below(2) as usize];
-        let Some((_, now)) = test.recover(host, None) else {
-            test.run(Duration::from_secs(1));
-            continue;
-        };
-        let is_empty = |what: &str| now[what].as_array().is_some_and(Vec::is_empty);
-        if is_empty("lost") && is_empty("under_way") {
-            break;
-        }
-        // At the same index, the new replicas can have other data than the old ones.
-        test.world.hashes = Default::default();
-        if !is_empty("lost") {
-            test.recover(host, now["plan"].as_str());
-        }
-        let soon = Duration::from_micros(test.rng.below(400_000));
-        test.world.run_until(test.world.now + soon);
-        test.world.hashes = Default::default();
-        if test.rng.chance(2, 3) {
-            test.cut_power();
-        }
-        test.run(Duration::from_secs(8));
-        test.world.hashes = Default::default();
-    }
-
+    recover_with_power_cuts(&mut test);
     let after = test.rows();
     let names: Vec<String> = test.world.hosts.iter().map(|host| host.name.clone()).collect();
     let mut compared = 0;
@@ -179,23 +204,7 @@ fn recover_lost_quorum(seed: u64) {
     }
     assert!(compared > 0, "seed {seed}: no group had keys");
 
-    // The lost machines return one by one. Their nodes learn that they were removed, and their data directories are emptied.
-    for victim in hosts {
-        test.world.hosts[victim].removal_requested = Some(test.world.now);
-        test.world.schedule(Duration::from_millis(1), SimEvent::Start(victim, test.world.hosts[victim].incarnation));
-        let began = test.world.now;
-        while !test.world.hosts[victim].replaces {
-            test.run(Duration::from_millis(100));
-            assert!(test.world.now.since(began) < Duration::from_secs(20), "n{} does not learn of its removal", victim + 1);
-        }
-        test.run(Duration::from_secs(5));
-    }
-    test.world.heal();
-    test.world.wait_until_converged();
-    test.check();
-    test.world.final_load();
-    test.world.wait_until_converged();
-    test.check();
+    replace_lost_machines(&mut test, hosts);
     let leads = |group: GroupId| views(&test.world).iter().any(|(_, view)| view.group == group && view.membership.voters.len() >= 3);
     assert!((0..=6).all(|group| leads(GroupId(group))), "each group has three voters again");
 }
@@ -204,5 +213,32 @@ fn recover_lost_quorum(seed: u64) {
 fn groups_continue_after_recovery_of_lost_quorum() {
     for seed in 0..SEEDS {
         recover_lost_quorum(seed);
+    }
+}
+
+/// The remaining machines are cut off first, so their replicas are from any step of earlier migrations.
+#[test]
+fn each_slot_has_one_owner_after_recovery_during_migrations() {
+    for seed in 0..MIGRATION_SEEDS {
+        let (mut rng, mut scenario) = (Rng::new(seed), scenario(seed));
+        (scenario.family, scenario.shards, scenario.node.snapshot_chunk_bytes) = (Family::Split, 2, 256);
+        scenario.node.shard_rules = Some(ShardRules { calm_time: Duration::from_secs(2), ..ShardRules::default() });
+        let mut hosts: Vec<HostNumber> = (0..HOSTS).collect();
+        let survivors: Vec<HostNumber> = (0..2).map(|_| hosts.remove(rng.below(hosts.len() as u64) as usize)).collect();
+        let mut test = Test { world: World::new(seed, scenario, Lines::Dropped), rng, survivors: survivors.clone() };
+        println!("seed {seed}");
+        test.world.schedule(Duration::from_secs(8), SimEvent::Reshard);
+        test.run(Duration::from_secs(12));
+        for host in &survivors {
+            test.world.kill(*host, true);
+            let time = Duration::from_millis(test.rng.below(3_000));
+            test.run(time);
+        }
+        hosts.iter().for_each(|victim| test.world.kill(*victim, true));
+        (test.world.load, test.world.healed) = (Load::Nothing, true);
+        survivors.iter().for_each(|host| test.world.schedule(Duration::ZERO, SimEvent::Start(*host, test.world.hosts[*host].incarnation)));
+        test.run(Duration::from_secs(10));
+        recover_with_power_cuts(&mut test);
+        replace_lost_machines(&mut test, hosts);
     }
 }

@@ -6,6 +6,7 @@
 //!
 //! Requests are decided one at a time: two that are safe alone may not be safe together.
 
+mod resharding;
 pub(super) mod review;
 mod users;
 
@@ -60,8 +61,8 @@ impl OperatorRequests {
             let refused = review.check_revocation(&request.action).filter(|_| client != self.proposer);
             match refused.map_or_else(|| review.decide(&request.action), Decision::Answer) {
                 Decision::Answer(answer) => self.answer_first(answer, turn),
-                Decision::Propose(_, plan) if request.dry_run => {
-                    let answer = review.describe_dry_run(&request.action, plan);
+                Decision::Propose(command, plan) if request.dry_run => {
+                    let answer = review.describe_dry_run(&request.action, &command, plan);
                     self.answer_first(answer, turn);
                 }
                 Decision::Propose(command, _) => {

@@ -40,7 +40,7 @@ pub(super) fn json(status: AdminStatus, body: &impl Serialize) -> AdminReply {
 pub(in crate::cluster) struct Review<'a> {
     pub(super) cx: &'a Context,
     reports: &'a Reports,
-    observed: Observed,
+    pub(super) observed: Observed,
 }
 
 impl<'a> Review<'a> {
@@ -59,6 +59,9 @@ impl<'a> Review<'a> {
                 Ok(Decision::Answer(reply(AdminStatus::Done, "{}")))
             }
             AdminAction::NoteBackup { point } => Ok(Decision::Propose(ControlCommand::NoteBackup { point: *point }, Vec::new())),
+            AdminAction::Split { shard, slot } => self.decide_split(ShardId(*shard), *slot),
+            AdminAction::Merge { shards } => self.decide_merge(shards.map(ShardId)),
+            AdminAction::SplitAll { total } => self.decide_total(*total),
             AdminAction::FinishUpgrade { is_held } => self.decide_upgrade(*is_held),
             AdminAction::CreateUser { name, rights, credentials } => self.decide_create_user(name, rights, *credentials),
             AdminAction::RotateToken { name, credentials, is_urgent } => self.decide_rotate_token(name, *credentials, *is_urgent),
@@ -326,10 +329,9 @@ impl<'a> Review<'a> {
     fn choose_leader(&self, shard: u32, to: Option<&str>) -> Result<(GroupId, NodeId), Refused> {
         let control = &self.cx.control;
         let shard = ShardId(shard);
+        self.find_shard(shard)?;
         let group = shard.group();
-        let unknown =
-            || reply(AdminStatus::UnknownShard, format!("unknown shard {}: the cluster has {} shards", shard.0, control.shards_total));
-        let record = control.groups.get(&group).filter(|_| shard.0 < control.shards_total).ok_or_else(unknown)?;
+        let record = &control.groups[&group];
         let leader = self.observed.groups.get(&group).map(|report| report.leader);
         let is_up = |node: NodeId| self.down_for(node).is_none();
         let may_lead = |node: NodeId| is_up(node) && control.nodes.get(&node).is_some_and(|record| record.state == NodeState::Active);
@@ -385,7 +387,7 @@ impl<'a> Review<'a> {
     }
 
     /// Describes what a request would do.
-    pub(super) fn describe_dry_run(&self, action: &AdminAction, changes: Vec<Change>) -> AdminReply {
+    pub(super) fn describe_dry_run(&self, action: &AdminAction, command: &ControlCommand, changes: Vec<Change>) -> AdminReply {
         let names = |nodes: &[NodeId]| nodes.iter().map(|node| self.cx.control.name_of(*node)).collect::<Vec<_>>();
         let planned = |change: Change| PlannedChange {
             shard: change.group.shard(),
@@ -410,6 +412,7 @@ impl<'a> Review<'a> {
             AdminAction::CreateUser { name, .. } | AdminAction::RotateToken { name, .. } | AdminAction::DeleteUser { name } => {
                 Ok(json(AdminStatus::Done, &serde_json::json!({"name": name})))
             }
+            AdminAction::Split { .. } | AdminAction::Merge { .. } | AdminAction::SplitAll { .. } => Ok(self.preview_resharding(command)),
             // Their routes have no dry run.
             AdminAction::CreateJoinToken { .. } | AdminAction::AddAuthority { .. } | AdminAction::RetireAuthority => Ok(nothing()),
             AdminAction::FinishUpgrade { .. } | AdminAction::NoteBackup { .. } | AdminAction::Recover { .. } => Ok(nothing()),
@@ -473,7 +476,7 @@ mod tests {
             let shard = cx.control.groups[&SHARD.group].clone();
             let led_by = |leader| GroupRecord { voters: members(&[1, 2]), preferred_leader: Some(NodeId(leader)), ..shard.clone() };
             cx.control.groups.extend([(GroupId(1), led_by(1)), (GroupId(2), led_by(2))]);
-            cx.control.shards_total = 2;
+            cx.control.layout = crate::control::Layout::even(2);
             let reports = Reports::new(cx.now.instant);
             let observed = Observed { nodes: [(NodeId(2), NodeHealth::Up)].into(), ..Observed::default() };
             let review = Review { cx: &cx, reports: &reports, observed };

@@ -188,7 +188,7 @@ impl RecoveryPlan {
         let mut known = BTreeSet::new();
         if is_control_lost {
             let is_lost = |group: GroupId| self.lost.iter().any(|lost| lost.group == group);
-            for replica in replicas().filter(|replica| !is_lost(replica.key.group)) {
+            for replica in replicas().filter(|replica| !is_lost(replica.key.group) && control.groups.contains_key(&replica.key.group)) {
                 let members = replica.membership.members().into_iter();
                 known.extend(members.map(|(id, node)| (replica.key.group, id, node)));
             }

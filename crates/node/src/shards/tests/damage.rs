@@ -234,8 +234,15 @@ fn rows_of_recovered_replica_are_not_deleted_with_its_source() {
     batch.push(&Mutation::put(Key::new("k").expect("short"), "the last replica has it"));
     let entry = Entry { index: LogIndex(2), term: Term(1), kind: EntryKind::Normal, data: batch.finish(Timestamp(1)) };
     worker.run(StoreJob::Apply(vec![GroupApply { replica: SHARD, entries: vec![entry], memberships: vec![], answers_wanted: false }]));
-    let recovery =
-        RecoveryJob { to: RECOVERED, node: NodeId(1), from: Some(SHARD), entries: vec![], control: None, now: Default::default() };
+    let recovery = RecoveryJob {
+        assignment: None,
+        to: RECOVERED,
+        node: NodeId(1),
+        from: Some(SHARD),
+        entries: vec![],
+        control: None,
+        now: Default::default(),
+    };
     worker.run(StoreJob::Recover(Box::new(recovery)));
 
     let lost = |start| RecoveredReplica { start, is_lost: true, ..RecoveredReplica::default() };

@@ -118,7 +118,7 @@ fn writes_in_progress_are_limited_over_all_shards() {
     let mut config = NodeConfig { unapplied_bytes_max: 20_000, ..NodeConfig::default() };
     (config.group.uncommitted_bytes_max, config.group.message_bytes_max) = (10_000, 5_000);
     let mut test = TestShards::following(config, SHARDS);
-    test.cx.control.shards_total = SHARDS;
+    test.cx.slots = crate::keyspace::SlotMap::even(SHARDS).into();
     for group in (0..SHARDS).map(|other| GroupId(SHARD.group.0 + other)) {
         test.elect(group);
     }

@@ -1,0 +1,83 @@
+//! Decides on requests to split and merge shards.
+
+use super::review::{Decision, Refused, Review, json, refusal, reply};
+use crate::control::{ControlCommand, ControlState, MigrationRecord, Rebalancing, Resharding, Rule};
+use crate::protocol::admin::{AdminReply, AdminStatus, ReshardTask};
+use crate::status::MigrationStatus;
+use flotilla_types::{SLOT_COUNT, ShardId, Slot, Slots};
+
+impl Review<'_> {
+    pub(super) fn find_shard(&self, shard: ShardId) -> Result<Slots, Refused> {
+        let unknown = || reply(AdminStatus::UnknownShard, format!("unknown shard {}: see `flotilla cluster shards`", shard.0));
+        self.cx.control.layout.slots.slots_of(shard).ok_or_else(unknown)
+    }
+
+    pub(super) fn decide_split(&self, shard: ShardId, slot: Option<u16>) -> Result<Decision, Refused> {
+        let (control, owned) = (&self.cx.control, self.find_shard(shard)?);
+        let task = self.task(control, |MigrationRecord { migration, founders, .. }| {
+            migration.source == shard && !founders.voters.is_empty() && slot.is_none_or(|slot| slot == migration.slots.start)
+        });
+        let is_border = |slot: u16| (owned.end..Slots::ALL.end).contains(&slot) && control.layout.slots.find(Slot(slot)).1.start == slot;
+        if !task.migrations.is_empty() || slot.is_some_and(is_border) {
+            return Ok(progress(&task, task.migrations.is_empty()));
+        }
+        let start = slot.unwrap_or(owned.start.midpoint(owned.end));
+        if start <= owned.start || start >= owned.end {
+            return Err(refusal(format!(
+                "shard {} has the slots {owned}: a new shard must begin at one of them, except the first",
+                shard.0
+            )));
+        }
+        let plan = Resharding::new(control, &self.observed).plan_split(shard, Slots { start, ..owned }, Rule::Operator).map_err(refusal)?;
+        Ok(Decision::Propose(ControlCommand::StartMigration(plan), Vec::new()))
+    }
+
+    pub(super) fn decide_merge(&self, shards: [ShardId; 2]) -> Result<Decision, Refused> {
+        let control = &self.cx.control;
+        let task = self.task(control, |MigrationRecord { migration, founders, .. }| {
+            founders.voters.is_empty() && shards.contains(&migration.source) && shards.contains(&migration.target)
+        });
+        let in_use = control.layout.groups_in_use();
+        let has_merged = |shard: &ShardId| shard.0 < control.layout.next_shard && !in_use.contains(&shard.group());
+        shards.iter().filter(|shard| !has_merged(shard)).try_for_each(|shard| self.find_shard(*shard).map(drop))?;
+        if !task.migrations.is_empty() || shards.iter().any(has_merged) {
+            return Ok(progress(&task, task.migrations.is_empty()));
+        }
+        let plan = Resharding::new(control, &self.observed).plan_merge(shards, Rule::Operator).map_err(refusal)?;
+        Ok(Decision::Propose(ControlCommand::StartMigration(plan), Vec::new()))
+    }
+
+    pub(super) fn decide_total(&self, total: u32) -> Result<Decision, Refused> {
+        let control = &self.cx.control;
+        if total > SLOT_COUNT {
+            return Err(refusal(format!("a cluster can have at most {SLOT_COUNT} shards")));
+        }
+        if control.rebalancing == Rebalancing::Paused {
+            return Err(refusal("rebalancing is paused: run `flotilla cluster rebalance resume` first"));
+        }
+        if total != control.layout.shards_requested {
+            return Ok(Decision::Propose(ControlCommand::RequestShards { total }, Vec::new()));
+        }
+        let task = self.task(control, |record| record.rule == Rule::Nodes);
+        Ok(progress(&task, task.migrations.is_empty() && task.shards_total >= task.shards_planned))
+    }
+
+    pub(super) fn preview_resharding(&self, command: &ControlCommand) -> AdminReply {
+        let mut control = self.cx.control.clone();
+        control.apply(command);
+        json(AdminStatus::Done, &self.task(&control, |record| record.migration.number > self.cx.control.epoch))
+    }
+
+    fn task(&self, control: &ControlState, belongs: impl Fn(&MigrationRecord) -> bool) -> ReshardTask {
+        let records = control.layout.migrations.iter().filter(|record| belongs(record));
+        ReshardTask {
+            shards_total: control.layout.slots.shard_count(),
+            shards_planned: Resharding::new(control, &self.observed).shards_planned(),
+            migrations: records.map(|record| MigrationStatus::of(record, control, &self.observed)).collect(),
+        }
+    }
+}
+
+fn progress(task: &ReshardTask, is_done: bool) -> Decision {
+    Decision::Answer(json(if is_done { AdminStatus::Done } else { AdminStatus::InProgress }, task))
+}

@@ -1,0 +1,185 @@
+//! The slots of each shard and the migrations in progress, and the commands that change them.
+
+use super::command::{ControlAnswer, Refusal};
+use super::group::GroupRecord;
+use super::row::RowKey;
+use super::state::ControlState;
+use crate::keyspace::SlotMap;
+use crate::protocol::migration::Migration;
+use crate::state_machine::Assignment;
+use borsh::{BorshDeserialize, BorshSerialize};
+use flotilla_types::{GroupId, Membership, NodeId, ReplicaKey, ShardId, Slots};
+use std::collections::BTreeSet;
+
+/// Invariant: a shard is in at most one migration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Layout {
+    /// It follows the shards: a target serves its slots before they are assigned to it here.
+    pub slots: SlotMap,
+    pub migrations: Vec<MigrationRecord>,
+    /// Ids are not reused.
+    pub next_shard: u32,
+    /// By `cluster split --total`.
+    pub shards_requested: u32,
+    /// The number of past migrations, in the order of [`Rule::ALL`].
+    pub ended: [u64; 5],
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct MigrationRecord {
+    pub migration: Migration,
+    pub rule: Rule,
+    pub stage: Stage,
+    /// The first configuration of a new shard. Empty for a merge.
+    pub founders: Membership,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Stage {
+    /// The shards wait until the nodes know the migration, so that a recovery of the control group cannot lose it.
+    Planned,
+    Copying,
+    /// The slots are assigned to the target. The source deletes their rows.
+    Cleaning,
+}
+
+/// The cause of a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub enum Rule {
+    Nodes,
+    Size,
+    Load,
+    Merge,
+    Operator,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct MigrationPlan {
+    pub source: ShardId,
+    pub slots: Slots,
+    pub target: Target,
+    pub rule: Rule,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Target {
+    New { voters: Vec<NodeId>, learners: Vec<NodeId>, leader: NodeId },
+    Neighbor(ShardId),
+}
+
+impl Rule {
+    pub const ALL: [Rule; 5] = [Rule::Nodes, Rule::Size, Rule::Load, Rule::Merge, Rule::Operator];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Rule::Nodes => "nodes",
+            Rule::Size => "size",
+            Rule::Load => "load",
+            Rule::Merge => "merge",
+            Rule::Operator => "operator",
+        }
+    }
+}
+
+impl Layout {
+    pub fn even(shards: u32) -> Layout {
+        Layout { slots: SlotMap::even(shards), next_shard: shards, ..Layout::default() }
+    }
+
+    pub fn migration_of(&self, shard: ShardId) -> Option<&MigrationRecord> {
+        self.migrations.iter().find(|record| record.migration.source == shard || record.migration.target == shard)
+    }
+
+    /// The slots after all migrations in progress.
+    pub fn planned_slots(&self) -> SlotMap {
+        let mut slots = self.slots.clone();
+        self.migrations.iter().for_each(|record| slots.assign(record.migration.slots, record.migration.target));
+        slots
+    }
+
+    /// All groups except the shards that have merged into others.
+    pub fn groups_in_use(&self) -> BTreeSet<GroupId> {
+        let targets = self.migrations.iter().map(|record| record.migration.target);
+        self.slots.iter().map(|(shard, _)| shard).chain(targets).map(ShardId::group).chain([GroupId::CONTROL]).collect()
+    }
+
+    /// The first configuration of a new shard, if the replica is in it.
+    pub(crate) fn founders_with(&self, key: ReplicaKey) -> Option<&Membership> {
+        Some(&self.migration_of(key.group.shard()?)?.founders).filter(|founders| founders.contains(key.replica))
+    }
+}
+
+impl ControlState {
+    /// Whether the group was removed after a merge.
+    pub fn is_dropped(&self, group: GroupId) -> bool {
+        group.0 <= self.layout.next_shard && !self.groups.contains_key(&group)
+    }
+
+    pub(crate) fn assignment(&self, group: GroupId) -> Option<Assignment> {
+        let shard = group.shard().filter(|_| self.layout.next_shard > self.shards_min)?;
+        let migration = self.layout.migration_of(shard).filter(|record| record.stage != Stage::Cleaning).map(|record| record.migration);
+        Some(Assignment { shard, slots: self.layout.slots.slots_of(shard).unwrap_or_default(), epoch: self.epoch, migration })
+    }
+
+    /// The slots of a shard that is neither in a migration nor in a recovery.
+    pub(super) fn free_slots(&self, shard: ShardId) -> Option<Slots> {
+        self.layout.slots.slots_of(shard).filter(|_| self.layout.migration_of(shard).is_none() && self.recovery_of(shard.group()).is_none())
+    }
+
+    /// A plan that no longer fits has no effect.
+    pub(super) fn apply_start_migration(&mut self, plan: &MigrationPlan, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
+        let MigrationPlan { source, slots, rule, .. } = *plan;
+        let Some(owned) = self.free_slots(source).filter(|owned| owned.end == slots.end && !slots.is_empty()) else {
+            return Ok(ControlAnswer::Unchanged);
+        };
+        let may_merge = owned == slots && self.layout.planned_slots().shard_count() > self.shards_min;
+        let (target, founders) = match &plan.target {
+            Target::Neighbor(target) if may_merge && self.free_slots(*target).is_some_and(|other| other.adjoins(slots)) => {
+                (*target, Membership::default())
+            }
+            Target::New { voters, learners, leader } if owned.start < slots.start => {
+                let (shard, group) = (ShardId(self.layout.next_shard), ShardId(self.layout.next_shard).group());
+                self.groups.insert(group, GroupRecord::default());
+                self.apply_set_group(group, 0, voters, learners, Some(*leader), rows).inspect_err(|_| _ = self.groups.remove(&group))?;
+                self.layout.next_shard += 1;
+                (shard, Membership::of_voters(self.groups[&group].voters.iter().copied()))
+            }
+            _ => return Ok(ControlAnswer::Unchanged),
+        };
+        let migration = Migration { number: self.epoch + 1, source, target, slots };
+        self.layout.migrations.push(MigrationRecord { migration, rule, stage: Stage::Planned, founders });
+        rows.push(RowKey::Header);
+        Ok(ControlAnswer::LayoutChanged)
+    }
+
+    pub(super) fn epochs_of(&self, migration: Migration) -> [u64; 2] {
+        [migration.source, migration.target].map(|shard| self.groups[&shard.group()].epoch)
+    }
+
+    pub(super) fn apply_advance_migration(&mut self, number: u64, from: Stage, epochs: [u64; 2], rows: &mut Vec<RowKey>) -> ControlAnswer {
+        let fits =
+            |record: &MigrationRecord| (record.migration.number, record.stage, self.epochs_of(record.migration)) == (number, from, epochs);
+        let Some(at) = self.layout.migrations.iter().position(fits) else { return ControlAnswer::Unchanged };
+        let Layout { slots, migrations, ended, .. } = &mut self.layout;
+        match from {
+            Stage::Planned => migrations[at].stage = Stage::Copying,
+            Stage::Copying => {
+                migrations[at].stage = Stage::Cleaning;
+                slots.assign(migrations[at].migration.slots, migrations[at].migration.target);
+            }
+            Stage::Cleaning => ended[migrations.remove(at).rule as usize] += 1,
+        }
+        rows.push(RowKey::Header);
+        ControlAnswer::LayoutChanged
+    }
+
+    pub(super) fn apply_drop_shard(&mut self, shard: ShardId, rows: &mut Vec<RowKey>) -> ControlAnswer {
+        let is_unused =
+            shard.0 < self.layout.next_shard && self.layout.slots.slots_of(shard).is_none() && self.layout.migration_of(shard).is_none();
+        if !is_unused || self.groups.remove(&shard.group()).is_none() {
+            return ControlAnswer::Unchanged;
+        }
+        rows.push(RowKey::Group(shard.group()));
+        ControlAnswer::LayoutChanged
+    }
+}

@@ -1,0 +1,309 @@
+//! Decides when shards split and merge (docs/sharding.md), and takes migrations from one stage to the next.
+
+use super::command::ControlCommand;
+use super::group::GroupRecord;
+use super::layout::{MigrationPlan, MigrationRecord, Rule, Stage, Target};
+use super::planner::{LOAD_MIN, NodeHealth, Observed, choose_roles};
+use super::reconcile::is_settled;
+use super::state::{ControlState, NodeState, Rebalancing};
+use crate::keyspace::SlotMap;
+use crate::placement::leaders::BUSY_PERCENT;
+use crate::placement::{NodeWeight, assign};
+use crate::protocol::migration::Migration;
+use crate::protocol::report::{GroupReport, Median};
+use flotilla_types::{GroupId, Instant, NodeId, SLOT_COUNT, ShardId, Slots};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const SHARDS_PER_NODE_MIN: u32 = 2;
+/// The size limit grows with the data, so that a node has about twice this many replicas at most.
+const FULL_SHARDS_PER_NODE: u64 = 500;
+/// Migrations of smaller shards need not take turns.
+const SMALL_BYTES: u64 = 1 << 20;
+const MIGRATIONS_MAX: usize = 64;
+/// A slot with this share of a shard is hot, if the shard is too busy or too large.
+const HOT_PERCENT: u8 = 50;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardRules {
+    pub bytes_max: u64,
+    /// With more shards per node, small ones merge.
+    pub per_node_max: u32,
+    /// How long a node must be too busy before a shard splits.
+    pub busy_time: Duration,
+    /// How long two shards must be small before they merge, and how long the empty one stays for watches.
+    pub calm_time: Duration,
+}
+
+impl Default for ShardRules {
+    fn default() -> ShardRules {
+        ShardRules { bytes_max: 1 << 30, per_node_max: 8, busy_time: Duration::from_secs(60), calm_time: Duration::from_secs(3600) }
+    }
+}
+
+/// Since when each wish has lasted. A new control leader waits again.
+#[derive(Debug, Default)]
+pub struct Resharder {
+    since: BTreeMap<(Rule, ShardId), Instant>,
+}
+
+/// What a rule wants for a shard.
+#[derive(Clone, Copy)]
+enum Wish {
+    Split(Slots),
+    Merge(ShardId),
+    Drop,
+}
+
+/// The rules, as pure functions of the control state and the latest reports.
+pub struct Resharding<'a> {
+    state: &'a ControlState,
+    observed: &'a Observed,
+    /// After the migrations in progress.
+    slots: SlotMap,
+    /// Those that can take replicas now.
+    nodes: BTreeMap<NodeId, NodeWeight>,
+}
+
+impl Resharder {
+    /// The commands to propose now.
+    pub fn plan(&mut self, state: &ControlState, observed: &Observed, rules: Option<ShardRules>, now: Instant) -> Vec<ControlCommand> {
+        let view = Resharding::new(state, observed);
+        let mut commands: Vec<_> = state.layout.migrations.iter().filter_map(|record| view.advance(record)).collect();
+        let (before, mut planned) = (std::mem::take(&mut self.since), None);
+        let Some(rules) = rules.filter(|_| state.rebalancing == Rebalancing::On) else { return commands };
+        for (rule, shard, wish) in view.wishes(rules) {
+            let since = *self.since.entry((rule, shard)).or_insert(before.get(&(rule, shard)).copied().unwrap_or(now));
+            let wait = match rule {
+                Rule::Load => rules.busy_time,
+                Rule::Merge => rules.calm_time,
+                _ => Duration::ZERO,
+            };
+            if now - since < wait || state.layout.migration_of(shard).is_some() {
+                continue;
+            }
+            let planned = planned.get_or_insert_with(|| state.clone());
+            if planned.layout.migrations.len() < MIGRATIONS_MAX
+                && let Some(command) = Resharding::new(planned, observed).grant(rule, shard, wish, rules)
+            {
+                planned.apply(&command);
+                commands.push(command);
+                self.since.remove(&(rule, shard));
+            }
+        }
+        commands
+    }
+}
+
+impl<'a> Resharding<'a> {
+    pub fn new(state: &'a ControlState, observed: &'a Observed) -> Resharding<'a> {
+        let usable = state.members().filter(|(node, record)| {
+            record.state == NodeState::Active && record.profile.weight > 0 && observed.nodes.get(node) == Some(&NodeHealth::Up)
+        });
+        let nodes =
+            usable.map(|(node, record)| (node, NodeWeight { zone: record.profile.zone.clone(), weight: record.profile.weight })).collect();
+        Resharding { state, observed, slots: state.layout.planned_slots(), nodes }
+    }
+
+    /// The report of a leader that is up, and is not from before a recovery.
+    pub(crate) fn report(&self, shard: ShardId) -> Option<&'a GroupReport> {
+        let (record, report) = (self.state.groups.get(&shard.group())?, self.observed.groups.get(&shard.group())?);
+        (record.recovery.is_none()
+            && report.record_epoch == record.epoch
+            && self.observed.nodes.get(&report.leader) == Some(&NodeHealth::Up))
+        .then_some(report)
+    }
+
+    fn advance(&self, record: &MigrationRecord) -> Option<ControlCommand> {
+        let Migration { number, source, target, .. } = record.migration;
+        let is_due = match record.stage {
+            Stage::Planned => self.observed.epoch_min >= number && self.report(target).is_some(),
+            Stage::Copying => self.report(target)?.slots.finished >= number,
+            Stage::Cleaning => self.report(source)?.slots.finished >= number,
+        };
+        is_due.then(|| ControlCommand::AdvanceMigration {
+            number,
+            from: record.stage,
+            expected_epochs: self.state.epochs_of(record.migration),
+        })
+    }
+
+    // ---- rules ----
+
+    fn wishes(&self, rules: ShardRules) -> Vec<(Rule, ShardId, Wish)> {
+        let (bytes_max, mean_load) = (self.bytes_max(rules), self.loads().0);
+        let mut wishes: Vec<_> = self.wide_shards().into_iter().map(|(shard, moved)| (Rule::Nodes, shard, Wish::Split(moved))).collect();
+        for (shard, slots) in self.slots.iter() {
+            let large = self.report(shard).filter(|report| report.bytes > bytes_max);
+            wishes.extend(
+                large.and_then(|report| report.slots.by_size?.split(slots)).map(|(moved, _)| (Rule::Size, shard, Wish::Split(moved))),
+            );
+        }
+        wishes.extend(self.split_for_load().map(|(shard, moved)| (Rule::Load, shard, Wish::Split(moved))));
+        let are_small = |pair: &[ShardId; 2]| {
+            let [low, high] = pair.map(|shard| self.observed.groups.get(&shard.group()));
+            Some(
+                low?.bytes + high?.bytes <= bytes_max / 2
+                    && low?.load.unwrap_or(0) + high?.load.unwrap_or(0) <= mean_load.max(LOAD_MIN) / 2,
+            )
+        };
+        if self.is_crowded(rules) {
+            let pairs = self.slots.iter().zip(self.slots.iter().skip(1)).map(|(low, high)| [low.0, high.0]);
+            wishes.extend(pairs.filter(|pair| are_small(pair) == Some(true)).map(|[low, high]| (Rule::Merge, low, Wish::Merge(high))));
+        }
+        let in_use = self.state.layout.groups_in_use();
+        let unused = self.state.groups.keys().filter(|group| !in_use.contains(group)).filter_map(|group| group.shard());
+        wishes.extend(unused.map(|shard| (Rule::Merge, shard, Wish::Drop)));
+        wishes
+    }
+
+    fn is_crowded(&self, rules: ShardRules) -> bool {
+        self.slots.shard_count() > self.shards_needed().max(rules.per_node_max * self.state.members().count() as u32)
+    }
+
+    fn shards_needed(&self) -> u32 {
+        // While each node has each shard, more shards would only make the batches smaller.
+        let nodes = Some(self.nodes.len() as u32).filter(|nodes| *nodes > self.state.replicas_wanted).unwrap_or(0);
+        (SHARDS_PER_NODE_MIN * nodes).max(self.state.shards_min).max(self.state.layout.shards_requested).min(SLOT_COUNT)
+    }
+
+    /// How many shards these slots should be. The number of all shards doubles, so that they stay equally wide.
+    fn parts_of(&self, slots: Slots) -> u32 {
+        let shards = self.state.shards_min * self.shards_needed().div_ceil(self.state.shards_min).next_power_of_two();
+        // A shard may have one slot more than others, and a border that another rule has chosen.
+        if shards == self.state.shards_min { 1 } else { ((slots.width() * shards + SLOT_COUNT / 4) / SLOT_COUNT).clamp(1, slots.width()) }
+    }
+
+    /// The number of shards when none is too wide any more.
+    pub fn shards_planned(&self) -> u32 {
+        self.slots.iter().map(|(_, slots)| self.parts_of(slots)).sum::<u32>().max(self.shards_needed())
+    }
+
+    /// Each with the slots that a new shard should take.
+    pub(super) fn wide_shards(&self) -> Vec<(ShardId, Slots)> {
+        let last_part =
+            |(shard, slots): (ShardId, Slots), parts| (shard, Slots { start: slots.end - (slots.width() / parts) as u16, ..slots });
+        let mut wide: Vec<_> =
+            self.slots.iter().filter(|(_, slots)| self.parts_of(*slots) > 1).map(|one| last_part(one, self.parts_of(one.1))).collect();
+        if wide.is_empty() && self.slots.shard_count() < self.shards_needed() {
+            wide.extend(self.slots.iter().max_by_key(|(_, slots)| slots.width()).map(|widest| last_part(widest, 2)));
+        }
+        wide
+    }
+
+    fn bytes_max(&self, rules: ShardRules) -> u64 {
+        let mut bytes = BTreeMap::<NodeId, u64>::new();
+        for report in self.observed.groups.values() {
+            report.membership.voters.values().for_each(|node| *bytes.entry(*node).or_default() += report.bytes);
+        }
+        rules.bytes_max.max(bytes.into_values().max().unwrap_or(0) / FULL_SHARDS_PER_NODE)
+    }
+
+    /// The mean load of the nodes that lead shards, and the busiest one if it has too much for its weight.
+    fn loads(&self) -> (u64, Option<NodeId>) {
+        let mut loads = BTreeMap::<NodeId, u64>::new();
+        for report in self.slots.iter().filter_map(|(shard, _)| self.report(shard)) {
+            *loads.entry(report.leader).or_default() += report.load.unwrap_or(0);
+        }
+        let weight = |node: &NodeId| self.state.nodes.get(node).map_or(1, |record| u64::from(record.profile.weight.max(1)));
+        let (total, weights) = (loads.values().sum::<u64>(), loads.keys().map(weight).sum::<u64>());
+        let busiest = loads.iter().map(|(node, load)| (100 * load * weights / weight(node) / total.max(1), *node)).max();
+        (
+            total / loads.len().max(1) as u64,
+            busiest.filter(|(percent, _)| *percent > BUSY_PERCENT && total >= LOAD_MIN).map(|(_, node)| node),
+        )
+    }
+
+    /// An exchange of leaders comes first: it makes their loads unknown, which ends the wish.
+    fn split_for_load(&self) -> Option<(ShardId, Slots)> {
+        let (mean, busiest) = self.loads();
+        let shards: Option<Vec<_>> = self.slots.iter().map(|(shard, slots)| Some((self.report(shard)?.load?, shard, slots))).collect();
+        let led = shards?.into_iter().filter(|(_, shard, _)| self.report(*shard).map(|report| report.leader) == busiest);
+        // Of equally busy shards, the same one must be chosen each time.
+        let load_max = led.clone().max()?.0;
+        let (load, shard, slots) = led.into_iter().find(|(load, ..)| 4 * load >= 3 * load_max)?;
+        let (moved, percent) = self.report(shard)?.slots.by_load?.split(slots)?;
+        (load * u64::from(percent) >= 10 * mean).then_some((shard, moved))
+    }
+
+    /// Slots that have most of a shard that is too busy or too large.
+    pub fn hot_slots(&self, rules: ShardRules) -> Vec<(ShardId, Rule, Median)> {
+        let (bytes_max, mean, mut hot) = (self.bytes_max(rules), self.loads().0, Vec::new());
+        for (shard, report) in self.slots.iter().filter_map(|(shard, _)| Some((shard, self.report(shard)?))) {
+            hot.extend(report.slots.by_size.filter(|_| report.bytes > bytes_max).map(|median| (shard, Rule::Size, median)));
+            hot.extend(
+                report.slots.by_load.filter(|_| report.load >= Some(LOAD_MIN.max(mean / 2))).map(|median| (shard, Rule::Load, median)),
+            );
+        }
+        hot.retain(|(.., median)| median.percent >= HOT_PERCENT);
+        hot
+    }
+
+    // ---- plans ----
+
+    fn grant(&self, rule: Rule, shard: ShardId, wish: Wish, rules: ShardRules) -> Option<ControlCommand> {
+        let report = self.report(shard)?;
+        // A node sends one large shard at a time.
+        let shares_leader =
+            |record: &MigrationRecord| self.report(record.migration.source).is_some_and(|other| other.leader == report.leader);
+        let plan = match wish {
+            Wish::Drop => {
+                return (report.slots.finished > 0 && !report.slots.has_transactions).then_some(ControlCommand::DropShard { shard });
+            }
+            _ if report.bytes > SMALL_BYTES && self.state.layout.migrations.iter().any(shares_leader) => None,
+            Wish::Split(slots) => self.plan_split(shard, slots, rule).ok(),
+            Wish::Merge(other) => self.plan_merge([shard, other], rule).ok().filter(|_| self.is_crowded(rules)),
+        };
+        plan.map(ControlCommand::StartMigration)
+    }
+
+    /// The slots and the report of a shard that can begin a migration, or why it cannot.
+    pub(super) fn check_ready(&self, shard: ShardId) -> Result<(Slots, &'a GroupReport), String> {
+        let wait = |reason: &str| format!("shard {} {reason}: try again later, and see `flotilla cluster status`", shard.0);
+        let slots = self.state.free_slots(shard).ok_or_else(|| wait("is in a split, a merge or a recovery"))?;
+        let (record, report) = (&self.state.groups[&shard.group()], self.report(shard).ok_or_else(|| wait("has no leader that reports"))?);
+        let has_all = record.wanted().count() == self.nodes.len().min(self.state.replicas_wanted as usize)
+            && record.wanted().all(|member| self.nodes.contains_key(&member.node));
+        if !has_all || !is_settled(record, &report.membership) {
+            return Err(wait("has replicas that are down or moving"));
+        }
+        if self.observed.groups.values().any(|report| report.is_restoring) {
+            return Err(wait("waits for a restore"));
+        }
+        Ok((slots, report))
+    }
+
+    pub(crate) fn plan_split(&self, source: ShardId, slots: Slots, rule: Rule) -> Result<MigrationPlan, String> {
+        let (_, report) = self.check_ready(source)?;
+        let records = self.slots.iter().map(|(shard, _)| (shard.group(), &self.state.groups[&shard.group()]));
+        let present = records.clone().map(|(group, record)| (group, record.wanted().map(|member| member.node).collect()));
+        let new: GroupId = ShardId(self.state.layout.next_shard).group();
+        let placed = assign(&self.nodes, present.chain([(new, Vec::new())]), self.state.replicas_wanted as usize);
+        // With two nodes, one has all voters, so that the other one may fail.
+        let (voters, learners) =
+            choose_roles(&GroupRecord { preferred_leader: Some(report.leader), ..GroupRecord::default() }, &placed[&new]);
+        let led = |node: &NodeId| {
+            (
+                rule == Rule::Load && *node == report.leader,
+                records.clone().filter(|(_, record)| record.preferred_leader == Some(*node)).count(),
+            )
+        };
+        let leader = voters.iter().copied().min_by_key(led).expect("the source has a voter on a usable node");
+        Ok(MigrationPlan { source, slots, target: Target::New { voters, learners, leader }, rule })
+    }
+
+    pub(crate) fn plan_merge(&self, [a, b]: [ShardId; 2], rule: Rule) -> Result<MigrationPlan, String> {
+        let ((of_a, report_a), (of_b, report_b)) = (self.check_ready(a)?, self.check_ready(b)?);
+        if !of_a.adjoins(of_b) {
+            return Err(format!("only neighbors can merge, but shard {} has the slots {of_a}, and shard {} has {of_b}", a.0, b.0));
+        }
+        if self.slots.shard_count() <= self.shards_needed() || self.parts_of(of_a.with(of_b)) > 1 {
+            return Err(format!(
+                "the result would be split again: the nodes, --shards or `cluster split --total` require {} similar shards",
+                self.shards_needed()
+            ));
+        }
+        let (source, slots, target) = if (report_a.bytes, b) < (report_b.bytes, a) { (a, of_a, b) } else { (b, of_b, a) };
+        Ok(MigrationPlan { source, slots, target: Target::Neighbor(target), rule })
+    }
+}

@@ -1,0 +1,189 @@
+//! A migration moves slots from one shard, the source, to another, the target (decision 28).
+//!
+//! ```text
+//! source:  Idle -Begin-> Sending -Release-> Released -Clean-> Cleaning -Load..-> Idle
+//! target:  Idle -Begin-> Receiving -Load..-> Idle
+//! ```
+
+use super::restore::RestoreState;
+use super::watch::{KeyChange, Listed, Position};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use flotilla_types::{Key, RequestId, ShardId, Slots, Timestamp};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Migration {
+    /// The epoch of the control state that planned it.
+    pub number: u64,
+    pub source: ShardId,
+    pub target: ShardId,
+    /// The source's last slots, or all of them.
+    pub slots: Slots,
+}
+
+/// The part of a shard's state that says which slots it serves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Ownership {
+    /// `None` until its first migration: all nodes agree on its slots, so it need not check them.
+    pub slots: Option<Slots>,
+    /// Migrations up to this number cannot begin any more.
+    pub number: u64,
+    /// The last migration whose source is known to have released the slots.
+    pub released: u64,
+    /// Counts the steps. A page fits only the state that it was read for.
+    pub serial: u64,
+    pub phase: Phase,
+    /// The rows outside of `slots`. While sending: the growth of the moving slots since the start.
+    pub foreign: Size,
+    /// After a recovery, `foreign` is unknown until the shard is clean.
+    pub is_uncounted: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Phase {
+    /// The shard has no foreign rows.
+    #[default]
+    Idle,
+    Sending(Migration),
+    /// Since this position, the moving rows do not change.
+    Released(Migration, Position),
+    Receiving(Migration, Copied),
+    /// Foreign rows up to this key are deleted.
+    Cleaning(Option<Key>),
+}
+
+/// Keys, and the bytes of these and their values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Size {
+    pub keys: i64,
+    pub bytes: i64,
+}
+
+/// The target has the listed keys as of the source's position, or newer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Copied {
+    pub listed: Listed,
+    pub position: Position,
+    /// It has all earlier results of idempotent requests.
+    pub results_from: Timestamp,
+}
+
+/// Repeated and late steps have no effect.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum MigrationStep {
+    Begin {
+        migration: Migration,
+        is_source: bool,
+        owned: Slots,
+    },
+    Release {
+        number: u64,
+        /// The size of the slots when the source began.
+        size: Size,
+        /// The target's position. The release gets a later one, so watches can take theirs along.
+        position: Position,
+    },
+    /// The control group has assigned the slots to the target.
+    Clean {
+        number: u64,
+    },
+    Load(Box<Page>),
+}
+
+/// Asks for the page that follows a state: at the source while receiving, at the shard itself while cleaning.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct PageRequest {
+    pub serial: u64,
+    pub phase: Phase,
+    /// For rows that are not listed yet.
+    pub bytes_max: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Page {
+    pub serial: u64,
+    pub changes: Vec<KeyChange>,
+    /// Rows of the table of idempotent requests.
+    pub results: Vec<(RequestId, Bytes)>,
+    pub end: PageEnd,
+}
+
+/// The state after a page.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum PageEnd {
+    Copied(Copied, Pace),
+    /// The source has released the slots, and nothing is missing.
+    Open {
+        position: Position,
+        clock: Timestamp,
+        restore: Option<RestoreState>,
+        is_recovered: bool,
+    },
+    /// The source's history lacks changes. The target deletes its rows and begins again.
+    Restart,
+    /// `None`: no foreign rows are left.
+    Cleaned(Option<Key>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum Pace {
+    /// Rows are missing.
+    Steady,
+    /// Changes pile up, or clients wait.
+    Urgent,
+    /// The target has all rows exactly as of its position, so it can ask for the release.
+    Current { growth: Size, voters: u32 },
+}
+
+/// Slots have left a shard. Their later changes are in the target's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Departure {
+    pub position: Position,
+    pub slots: Slots,
+    pub target: ShardId,
+}
+
+impl Ownership {
+    /// Of a shard that a split creates.
+    pub fn of_new_shard() -> Ownership {
+        Ownership { slots: Some(Slots::NONE), ..Ownership::default() }
+    }
+
+    pub fn owns(&self, key: &Key) -> bool {
+        self.slots.is_none_or(|slots| slots.has_key(key))
+    }
+
+    pub fn covers(&self, slots: Slots) -> bool {
+        self.slots.is_none_or(|own| own.covers(slots))
+    }
+
+    /// The migration whose slots the shard is about to lose or to get.
+    pub fn pending(&self) -> Option<Migration> {
+        match self.phase {
+            Phase::Sending(migration) | Phase::Receiving(migration, _) => Some(migration),
+            _ => None,
+        }
+    }
+
+    pub fn foreign_keys(&self) -> u64 {
+        if matches!(self.phase, Phase::Sending(_)) { 0 } else { self.foreign.keys.max(0).unsigned_abs() }
+    }
+}
+
+impl Size {
+    #[must_use]
+    pub fn plus(self, other: Size) -> Size {
+        Size { keys: self.keys.wrapping_add(other.keys), bytes: self.bytes.wrapping_add(other.bytes) }
+    }
+
+    #[must_use]
+    pub fn minus(self, other: Size) -> Size {
+        Size { keys: self.keys.wrapping_sub(other.keys), bytes: self.bytes.wrapping_sub(other.bytes) }
+    }
+}
+
+impl Page {
+    pub fn bytes(&self) -> usize {
+        self.changes.iter().map(KeyChange::bytes).chain(self.results.iter().map(|(_, row)| size_of::<RequestId>() + 4 + row.len())).sum()
+    }
+}

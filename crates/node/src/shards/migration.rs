@@ -1,0 +1,174 @@
+//! Drives the migrations of the shards that this node leads (decision 28).
+//!
+//! A leader sends one request at a time, to its own shard or to the source. The state of the shard and the control state show the
+//! next one, so a new leader just continues, and any request may fail.
+
+use super::Shards;
+use super::ownership::SWITCH_TIME_MAX;
+use super::replica::Replica;
+use crate::control::Stage;
+use crate::effect::{ReplyTo, Waiter};
+use crate::protocol::migration::{MigrationStep, Pace, PageEnd, PageRequest, Phase};
+use crate::protocol::report::SlotReport;
+use crate::protocol::request::{Reply, Request};
+use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::turn::{Context, FollowUp, Turn};
+use flotilla_types::{GroupId, Instant, PlantedFault, ReplicaKey};
+use std::sync::Arc;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(30);
+/// Between two tries to release. Each can delay writes.
+const RELEASE_PAUSE: Duration = Duration::from_secs(2);
+/// After each page, the shard rests as long as the page took, but not longer than this.
+const REST_MAX: Duration = Duration::from_millis(20);
+
+/// What a leader remembers between two requests.
+#[derive(Debug, Default)]
+pub(super) struct Migrator {
+    /// The request in flight, or the last one.
+    task: u64,
+    /// Also the deadline of the request in flight.
+    pub(super) next_at: Instant,
+    /// When the last page was requested.
+    asked_at: Instant,
+    /// Of the last page, with the serial that the shard has after it.
+    pace: Option<(u64, Pace)>,
+    release_asked_at: Option<Instant>,
+    since: Instant,
+    copied_bytes: u64,
+}
+
+fn step(group: GroupId, step: MigrationStep) -> Request {
+    Request::Step(group, Arc::new(Step::Migrate(step)))
+}
+
+impl Migrator {
+    fn send(&mut self, request: Request, cx: &Context, turn: &mut Turn) {
+        (self.task, self.next_at) = (turn.next_number(), cx.now.instant + TIMEOUT);
+        let waiter = Waiter { to: ReplyTo::Task { task: self.task, participant: 0 }, expires: self.next_at };
+        turn.follow_ups.push(FollowUp::Send { waiter, request });
+    }
+
+    /// The release, if the last page has left the target up to date.
+    fn release(&mut self, replica: &mut Replica, cx: &Context) -> Option<Request> {
+        let (own, now) = (&replica.ownership, cx.now.instant);
+        let (Phase::Receiving(migration, _), (serial, Pace::Current { growth, voters })) = (&own.phase, self.pace?) else { return None };
+        let has_voters =
+            replica.group.membership().voters.len() >= voters as usize || cx.config.has_fault(PlantedFault::OpenWithFewerVoters);
+        if serial != own.serial || !has_voters || self.release_asked_at.is_some_and(|at| now - at < RELEASE_PAUSE) {
+            return None;
+        }
+        (self.pace, self.release_asked_at, replica.hold.until) = (Some((serial, Pace::Urgent)), Some(now), now + SWITCH_TIME_MAX);
+        let release = MigrationStep::Release { number: migration.number, size: own.foreign.minus(growth), position: replica.history.end };
+        Some(step(migration.source.group(), release))
+    }
+}
+
+/// `copy_bytes` is what the rate limit allows.
+fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Request> {
+    let (group, own, layout) = (replica.key.group, &replica.ownership, &cx.control.layout);
+    let shard = group.shard().filter(|_| replica.is_leader() && !replica.is_restoring() && !cx.is_shutting_down)?;
+    let page = |group, bytes: u64| {
+        let bytes_max = bytes.min(2 * cx.config.snapshot_chunk_bytes as u64) as u32;
+        Request::ReadShard(group, Arc::new(ShardRead::Page(PageRequest { serial: own.serial, phase: own.phase.clone(), bytes_max })))
+    };
+    match (&own.phase, layout.migration_of(shard)) {
+        (Phase::Idle, Some(record)) => (record.stage == Stage::Copying && own.number < record.migration.number).then(|| {
+            let (migration, owned) = (record.migration, layout.slots.slots_of(shard).unwrap_or_default());
+            step(group, MigrationStep::Begin { migration, is_source: migration.source == shard, owned })
+        }),
+        (Phase::Idle, None) => {
+            let is_large =
+                cx.config.shard_rules.is_some_and(|rules| replica.bytes > rules.bytes_max) && replica.weights.is_outdated(replica.bytes);
+            is_large.then(|| Request::ReadShard(group, Arc::new(ShardRead::Sizes(replica.weights.cursor.clone()))))
+        }
+        (Phase::Receiving(migration, _), _) => Some(page(migration.source.group(), copy_bytes)),
+        (Phase::Released(migration, _), Some(record)) if (record.migration, record.stage) == (*migration, Stage::Cleaning) => {
+            Some(step(group, MigrationStep::Clean { number: migration.number }))
+        }
+        (Phase::Cleaning(_), _) => Some(page(group, u64::MAX)),
+        (Phase::Sending(_) | Phase::Released(..), _) => None,
+    }
+}
+
+impl Shards {
+    /// Creates this node's replicas of new shards, and looks for shards with a step to take.
+    pub(super) fn begin_migrations(&mut self, cx: &Context, turn: &mut Turn) {
+        for record in &cx.control.layout.migrations {
+            let group = record.migration.target.group();
+            let Some(replica) = record.founders.replica_on(cx.me).filter(|_| !self.replicas.contains_key(&group)) else { continue };
+            let key = ReplicaKey { group, replica };
+            if cx.control.is_wanted(key) && !self.tombstones.contains(&key) {
+                self.ensure_replica(key, cx.me, cx, turn);
+            }
+        }
+        for (group, _) in self.replicas.iter().filter(|(_, replica)| next_request(replica, 0, cx).is_some()) {
+            self.migrators.entry(*group).or_insert_with(|| Migrator { since: cx.now.instant, ..Migrator::default() });
+        }
+    }
+
+    /// When [`Shards::advance_migrations`] is due.
+    pub(crate) fn next_migration_step(&self) -> Option<Instant> {
+        self.migrators.values().map(|migrator| migrator.next_at).min()
+    }
+
+    pub(crate) fn advance_migrations(&mut self, cx: &Context, turn: &mut Turn) {
+        self.migrators.retain(|group, migrator| {
+            let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.is_leader()) else { return false };
+            if cx.now.instant < migrator.next_at {
+                return true;
+            }
+            (migrator.pace, migrator.asked_at) = (None, cx.now.instant);
+            next_request(replica, self.transfers.allowance(cx), cx).map(|request| migrator.send(request, cx, turn)).is_some()
+        });
+    }
+
+    /// Returns the reply if it is for another task.
+    pub(crate) fn handle_migration_reply(&mut self, task: u64, reply: Reply, cx: &Context, turn: &mut Turn) -> Option<Reply> {
+        let Some((group, migrator)) = self.migrators.iter_mut().find(|(_, migrator)| migrator.task == task) else { return Some(reply) };
+        let (replica, now) = (self.replicas.get_mut(group)?, cx.now.instant);
+        migrator.next_at = now
+            + match migrator.pace {
+                Some((_, Pace::Urgent)) => Duration::ZERO,
+                Some((_, Pace::Current { .. })) => RETRY_PAUSE,
+                Some(_) if self.transfers.allowance(cx) == 0 => RETRY_PAUSE,
+                _ => (now - migrator.asked_at).min(REST_MAX),
+            };
+        match reply {
+            Reply::Failed(_) => migrator.next_at = now + RETRY_PAUSE,
+            Reply::Shard(ShardReply::Sizes(rows, cursor)) => replica.weights.add_sizes(rows, cursor, replica.bytes),
+            Reply::Shard(ShardReply::Page(page)) => {
+                if let PageEnd::Copied(_, pace) = page.end {
+                    let bytes = page.changes.iter().map(|change| (change.key.as_bytes().len() + change.value.len()) as u64).sum::<u64>();
+                    self.transfers.spend(bytes);
+                    turn.stats.migrated_bytes += bytes;
+                    (migrator.pace, migrator.copied_bytes) = (Some((page.serial + 1, pace)), migrator.copied_bytes + bytes);
+                }
+                migrator.send(step(*group, MigrationStep::Load(page)), cx, turn);
+            }
+            _ if let Some(release) = migrator.release(replica, cx) => migrator.send(release, cx, turn),
+            _ if let Some(asked) = migrator.release_asked_at.take_if(|_| replica.ownership.phase == Phase::Idle) => {
+                turn.stats.migration_wait_us = (now - asked).as_micros() as u64;
+            }
+            _ => {}
+        }
+        None
+    }
+
+    pub(super) fn slot_report(&self, replica: &Replica, cx: &Context) -> SlotReport {
+        let own = &replica.ownership;
+        let speed = |migrator: &Migrator| (1_000 * migrator.copied_bytes).checked_div((cx.now.instant - migrator.since).as_millis() as u64);
+        SlotReport {
+            finished: if own.phase == Phase::Idle { own.number } else { 0 },
+            released: own.released,
+            foreign_bytes: own.foreign.bytes.max(0).unsigned_abs(),
+            bytes_per_second: self.migrators.get(&replica.key.group).and_then(speed).unwrap_or(0),
+            has_transactions: replica.locks.holder_count() + replica.locks.committed_count() > 0,
+            is_disk_full: self.has_full_disk(),
+            by_size: replica.weights.by_size,
+            by_load: replica.load.get(cx.now.instant).filter(|load| *load > 0).and_then(|_| replica.weights.by_load()),
+        }
+    }
+}

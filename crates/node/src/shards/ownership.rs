@@ -1,0 +1,131 @@
+//! Which requests a replica serves while its slots change, and the pages that it serves to the target of a migration.
+
+use super::clients::Waiting;
+use super::history::Budget;
+use super::replica::Replica;
+use crate::effect::{ReplyTo, StoreJob};
+use crate::protocol::migration::{Copied, Migration, MigrationStep, Ownership, Pace, Page, PageEnd, PageRequest, Phase};
+use crate::protocol::request::{Failure, Reply, Request};
+use crate::protocol::transaction::{ShardRead, ShardReply};
+use crate::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Listed, Watched};
+use crate::state_machine::PageJob;
+use crate::turn::{Context, FollowUp, Turn};
+use flotilla_types::{Instant, PlantedFault, Slots};
+use std::time::Duration;
+
+/// How long writes wait for prepared transactions before a release, or for a target that lags.
+pub(super) const HOLD_TIME: Duration = Duration::from_millis(200);
+/// How long requests wait for a release or an opening that was asked for.
+pub(super) const SWITCH_TIME_MAX: Duration = Duration::from_secs(2);
+/// Changes must leave the history before it drops them, so a page has this many times more space for them than for rows.
+const CHANGES_FACTOR: usize = 8;
+const CHANGES_MAX: usize = 50_000;
+/// After this many pages in a row that did not have space for all changes, writes wait.
+const FULL_PAGES_MAX: u32 = 4;
+
+/// Lets requests for the moving slots wait in the lock queue. It only saves retries: the state machine checks the slots again.
+#[derive(Debug, Default)]
+pub(super) struct Hold {
+    pub(super) until: Instant,
+    full_pages: u32,
+}
+
+impl Hold {
+    pub(super) fn extend(&mut self, now: Instant) {
+        self.until = self.until.max(now + HOLD_TIME);
+    }
+}
+
+impl Replica {
+    /// Returns whether the slots have changed.
+    pub(super) fn set_ownership(&mut self, ownership: Ownership, turn: &mut Turn) -> bool {
+        let before = std::mem::replace(&mut self.ownership, ownership);
+        if before.serial != self.ownership.serial && self.ownership.phase == Phase::Idle {
+            turn.follow_ups.push(FollowUp::ReportSoon);
+        }
+        let has_changed = before.slots != self.ownership.slots;
+        if has_changed {
+            (self.hold, self.weights) = Default::default();
+        }
+        has_changed
+    }
+
+    pub(super) fn has_slots_of(&self, request: &Request, cx: &Context) -> bool {
+        let Some(own) = self.ownership.slots else { return true };
+        match request.shard_read() {
+            Some(ShardRead::Count(slots)) => own == *slots,
+            Some(ShardRead::State(slots) | ShardRead::List(ListRequest { slots, .. })) => own.covers(*slots),
+            _ => request.keys().all(|key| own.has_key(key)) || (request.is_write() && cx.config.has_fault(PlantedFault::SlotsNotChecked)),
+        }
+    }
+
+    pub(super) fn is_held(&self, waiting: &Waiting, cx: &Context) -> bool {
+        let Some(Migration { slots, .. }) = self.ownership.pending().filter(|_| cx.now.instant < self.hold.until) else { return false };
+        let is_source = self.ownership.covers(slots);
+        matches!(waiting, Waiting::Request(_, request) if (request.is_write() || !is_source) && request.keys().any(|key| slots.has_key(key)))
+    }
+
+    /// The slots that the request would release.
+    pub(super) fn released_by(&self, request: &Request) -> Option<Slots> {
+        match (&self.ownership.phase, request.migration_step()?) {
+            (Phase::Sending(migration), MigrationStep::Release { number, .. }) if migration.number == *number => Some(migration.slots),
+            _ => None,
+        }
+    }
+
+    pub(super) fn read_page(&mut self, to: ReplyTo, request: &PageRequest, cx: &Context, turn: &mut Turn) {
+        let (own, PageRequest { serial, phase, bytes_max }) = (&self.ownership, request.clone());
+        let job = match phase {
+            Phase::Cleaning(after) => Some(PageJob::Clean { serial, after, bytes_max }),
+            Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || own.released == migration.number => {
+                self.copy_job(request, migration, copied, cx)
+            }
+            _ => return turn.answer(to, Reply::Failed(Failure::moved(0))),
+        };
+        let restart = || Box::new(Page { serial, changes: Vec::new(), results: Vec::new(), end: PageEnd::Restart });
+        match job {
+            Some(job) => turn.effects.store.push(StoreJob::ReadPage { to, replica: self.key, job: Box::new(job) }),
+            None => turn.answer(to, Reply::Shard(ShardReply::Page(restart()))),
+        }
+    }
+
+    /// `None` if the history lacks changes.
+    fn copy_job(&mut self, request: &PageRequest, migration: Migration, mut copied: Copied, cx: &Context) -> Option<PageJob> {
+        let (page_bytes, is_released) = (cx.config.snapshot_chunk_bytes, self.ownership.released == migration.number);
+        let is_final = is_released && !matches!(self.ownership.phase, Phase::Released(_, at) if copied.position < at);
+        let after = if is_final || copied.listed == Listed::None { self.history.end } else { copied.position };
+        let mut budget = Budget { bytes: CHANGES_FACTOR * page_bytes, changes: CHANGES_MAX };
+        let (changes, position, has_more) = match self.history.read(migration.slots, after, &Filter::default(), true, &mut budget) {
+            Watched::Changes { changes, end, has_more, .. } => (changes, end, has_more),
+            Watched::Moved { changes, departure } => (changes, departure.position, false),
+            Watched::Expired | Watched::Behind => return None,
+        };
+        copied.position = position;
+        let (changes, unlisted): (Vec<_>, Vec<_>) =
+            changes.into_iter().map(|(_, change)| change).partition(|change| copied.listed.contains(&change.key));
+        let is_full = has_more || budget.bytes == 0;
+        if is_full {
+            self.hold.full_pages += 1;
+            if self.hold.full_pages >= FULL_PAGES_MAX {
+                self.hold.extend(cx.now.instant);
+            }
+        } else if self.hold.full_pages > 0 {
+            self.hold = Hold::default();
+        }
+        let pace = match copied.listed {
+            _ if is_full || is_released => Pace::Urgent,
+            Listed::All => Pace::Current { growth: self.ownership.foreign, voters: self.group.membership().voters.len() as u32 },
+            _ => Pace::Steady,
+        };
+        // The list must be faster than new keys arrive, and it skips the rows of other slots.
+        let created: usize = unlisted.iter().filter(|change| change.kind == ChangeKind::Create).map(KeyChange::bytes).sum();
+        let bytes_max = match changes.iter().map(KeyChange::bytes).sum::<usize>() {
+            // Two of the largest values do not fit into a message.
+            bytes if bytes > 2 * CHANGES_FACTOR * page_bytes => 0,
+            _ if is_released => CHANGES_FACTOR * page_bytes,
+            _ => (request.bytes_max as usize + 4 * created).min(2 * CHANGES_FACTOR * page_bytes),
+        };
+        let may_open = !has_more && (is_released || cx.config.has_fault(PlantedFault::OpenWithoutRelease));
+        Some(PageJob::Copy { serial: request.serial, slots: migration.slots, changes, copied, pace, may_open, bytes_max: bytes_max as u32 })
+    }
+}

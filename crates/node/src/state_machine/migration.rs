@@ -1,0 +1,139 @@
+//! Applies the steps of a migration. Only these steps and a recovery change the slots of a shard.
+
+use super::apply::{EntryError, Live};
+use super::draft::Creations;
+use super::work::Work;
+use crate::protocol::migration::{Copied, Departure, Migration, MigrationStep, Ownership, Page, PageEnd, Phase, Size};
+use crate::protocol::request::{Failure, Reply};
+use crate::protocol::restore::RestoreState;
+use crate::protocol::watch::Position;
+use flotilla_storage::store::StateStore;
+use flotilla_types::{Key, PlantedFault, ShardId, Slots};
+
+/// What the control state says about a shard that is recovered.
+#[derive(Clone, Copy, Debug)]
+pub struct Assignment {
+    pub shard: ShardId,
+    pub slots: Slots,
+    pub epoch: u64,
+    /// Its migration, unless the slots are already assigned to the target.
+    pub migration: Option<Migration>,
+}
+
+impl Live {
+    pub(super) fn moved(&self) -> Reply {
+        Reply::Failed(Failure::moved(self.state.ownership.released))
+    }
+
+    /// Continues with other slots, after a position of the other shard.
+    fn set_slots(&mut self, slots: Slots, migration: Migration, after: Position) {
+        (self.state.ownership.slots, self.state.ownership.released) = (Some(slots), migration.number);
+        self.state.version = self.state.version.max(after.version());
+        self.reserve_versions(1);
+        self.expiry.restart();
+        self.creations = Creations::new(self.state.applied.0.next());
+    }
+}
+
+impl<S: StateStore> Work<'_, S> {
+    pub(super) fn owns(&self, live: &Live, key: &Key) -> bool {
+        live.state.ownership.owns(key) || self.faults.has(PlantedFault::SlotsNotChecked)
+    }
+
+    pub(super) fn apply_migration(&mut self, live: &mut Live, step: MigrationStep) -> Result<(), EntryError> {
+        let (is_restoring, own) = (live.state.restore.is_some_and(RestoreState::is_closed), &mut live.state.ownership);
+        live.state.ownership.phase = match (step, own.phase.clone()) {
+            (MigrationStep::Begin { migration, is_source, owned }, Phase::Idle) if migration.number > own.number && !is_restoring => {
+                (own.slots, own.number) = (own.slots.or(Some(owned)), migration.number);
+                if is_source { Phase::Sending(migration) } else { Phase::Receiving(migration, Copied::default()) }
+            }
+            (MigrationStep::Release { number, size, position }, Phase::Sending(migration)) if number == migration.number => {
+                if live.state.transactions.has_locks_in(migration.slots) && !self.faults.has(PlantedFault::ReleaseIgnoresLocks) {
+                    return Ok(());
+                }
+                own.foreign = own.foreign.plus(size);
+                live.set_slots(live.state.ownership.slots.unwrap_or_default().before(migration.slots), migration, position);
+                let position = Position::of(live.state.version);
+                self.departures.push(Departure { position, slots: migration.slots, target: migration.target });
+                Phase::Released(migration, position)
+            }
+            (MigrationStep::Clean { number }, Phase::Released(migration, _)) if number == migration.number => Phase::Cleaning(None),
+            (MigrationStep::Load(page), phase) if page.serial == own.serial => self.load_page(live, *page, phase)?,
+            _ => return Ok(()),
+        };
+        let own = &mut live.state.ownership;
+        own.serial += 1;
+        if own.phase == Phase::Idle {
+            (own.foreign, own.is_uncounted) = Default::default();
+        }
+        Ok(())
+    }
+
+    /// Returns the next phase.
+    fn load_page(&mut self, live: &mut Live, page: Page, phase: Phase) -> Result<Phase, EntryError> {
+        page.changes.into_iter().try_for_each(|change| self.write_copy(live, change))?;
+        page.results.into_iter().try_for_each(|(id, row)| self.import_record(live, id, row))?;
+        Ok(match (page.end, phase) {
+            (PageEnd::Copied(copied, _), Phase::Receiving(migration, _)) => Phase::Receiving(migration, copied),
+            (PageEnd::Open { position, clock, restore, is_recovered }, Phase::Receiving(migration, _)) => {
+                let position = if self.faults.has(PlantedFault::VersionNotCopied) { Position(0) } else { position };
+                live.set_slots(live.state.ownership.slots.unwrap_or_default().with(migration.slots), migration, position);
+                (live.state.clock, live.state.restore) = (live.state.clock.max(clock), live.state.restore.or(restore));
+                // Watches may have seen changes that the source has lost.
+                self.writer.changes.has_gap |= is_recovered;
+                Phase::Idle
+            }
+            (PageEnd::Restart, Phase::Receiving(migration, _)) if self.faults.has(PlantedFault::OldRowsKept) => {
+                Phase::Receiving(migration, Copied::default())
+            }
+            (PageEnd::Restart, Phase::Receiving(migration, _)) => {
+                live.state.ownership.number = migration.number - 1;
+                Phase::Cleaning(None)
+            }
+            (PageEnd::Cleaned(after), Phase::Cleaning(_)) => after.map_or(Phase::Idle, |key| Phase::Cleaning(Some(key))),
+            (_, phase) => phase,
+        })
+    }
+}
+
+impl Ownership {
+    /// The rows of a key have changed.
+    pub(super) fn count(&mut self, key: &Key, growth: Size) {
+        let counts = match self.phase {
+            Phase::Idle => false,
+            Phase::Sending(migration) => migration.slots.has_key(key),
+            _ => !self.owns(key),
+        };
+        if counts {
+            self.foreign = self.foreign.plus(growth);
+        }
+    }
+
+    /// The state of a shard that continues from a replica of any age, at this position.
+    pub(super) fn after_recovery(self, Assignment { shard, slots, epoch, migration }: Assignment, position: Position) -> Ownership {
+        // Pages for the lost states must not fit. A shard takes fewer steps than a recovery skips positions.
+        let kept = Ownership { serial: position.0, ..self };
+        let unclean = Ownership {
+            slots: Some(slots),
+            released: 0,
+            phase: Phase::Cleaning(None),
+            foreign: Size::default(),
+            is_uncounted: true,
+            ..kept
+        };
+        match migration {
+            Some(Migration { number, .. }) if kept.number == number && !matches!(kept.phase, Phase::Sending(_)) => kept,
+            // The release may be among the lost entries.
+            Some(migration @ Migration { number, source, .. }) if source == shard => Ownership {
+                slots: Some(slots.before(migration.slots)),
+                number,
+                released: number,
+                phase: Phase::Released(migration, position),
+                ..unclean
+            },
+            Some(migration) => Ownership { number: migration.number - 1, ..unclean },
+            None if kept.phase == Phase::Idle && kept.slots == Some(slots) => Ownership { number: epoch, ..kept },
+            None => Ownership { number: epoch, ..unclean },
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Splits, merges and hot slots in the status document.
+
+use crate::control::{ControlState, MigrationRecord, NodeHealth, Observed, Stage};
+use crate::protocol::migration::Migration;
+use flotilla_types::ShardId;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MigrationStatus {
+    pub source: ShardId,
+    pub target: ShardId,
+    /// The first and the last slot that moves.
+    pub slots: [u16; 2],
+    /// nodes, size, load, merge or operator.
+    pub rule: Cow<'static, str>,
+    /// planned, copying, switching or cleaning.
+    pub phase: Cow<'static, str>,
+    pub bytes_done: u64,
+    /// An estimate.
+    pub bytes_total: u64,
+    /// Until the copy is complete.
+    pub eta_ms: Option<u64>,
+    /// What it waits for; null if it is making progress.
+    pub waits_for: Option<String>,
+}
+
+/// A slot that no split can relieve.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HotSlot {
+    pub slot: u16,
+    pub shard: ShardId,
+    /// load or size.
+    pub by: Cow<'static, str>,
+    /// Its share of the shard.
+    pub percent: u8,
+}
+
+impl MigrationStatus {
+    pub(crate) fn of(record: &MigrationRecord, control: &ControlState, observed: &Observed) -> MigrationStatus {
+        let Migration { number, source, target, slots } = record.migration;
+        let [from, to] = [source, target]
+            .map(|shard| observed.groups.get(&shard.group()).filter(|report| observed.nodes.get(&report.leader) == Some(&NodeHealth::Up)));
+        let is_released = from.is_some_and(|report| report.slots.released == number);
+        let (holder, report) = if record.stage == Stage::Cleaning { (target, to) } else { (source, from) };
+        let width = control.layout.slots.slots_of(holder).unwrap_or(slots).width();
+        let estimate = report.map_or(0, |report| report.bytes * u64::from(slots.width()) / u64::from(width.max(1)));
+        let (phase, bytes_done) = match record.stage {
+            Stage::Planned => ("planned", 0),
+            Stage::Copying if is_released => ("switching", estimate),
+            Stage::Copying => ("copying", to.map_or(0, |report| report.slots.foreign_bytes)),
+            Stage::Cleaning => ("cleaning", estimate),
+        };
+        let waits_for = match (from, to) {
+            (None, _) => Some(format!("a leader of shard {}", source.0)),
+            _ if record.stage == Stage::Cleaning => None,
+            (_, None) => Some(format!("a leader of shard {}", target.0)),
+            (Some(from), Some(to)) if from.is_restoring || to.is_restoring => Some("the end of a restore".to_owned()),
+            (Some(from), Some(to)) if to.membership.voters.len() < from.membership.voters.len() => {
+                Some(format!("more voters of shard {}", target.0))
+            }
+            (_, Some(to)) => to.slots.is_disk_full.then(|| format!("disk space on {}", control.name_of(to.leader))),
+        };
+        let eta_ms = to.and_then(|report| (1_000 * estimate.saturating_sub(bytes_done)).checked_div(report.slots.bytes_per_second));
+        MigrationStatus {
+            source,
+            target,
+            slots: slots.bounds(),
+            rule: record.rule.as_str().into(),
+            phase: phase.into(),
+            bytes_done,
+            bytes_total: estimate.max(bytes_done),
+            eta_ms,
+            waits_for,
+        }
+    }
+}
