@@ -110,6 +110,9 @@ fn parse_family(text: &str) -> Result<Family, String> {
     Family::ALL.into_iter().find(|family| family.name() == text).ok_or_else(|| format!("unknown family: expected one of {}", names()))
 }
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     catch_panics();

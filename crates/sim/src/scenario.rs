@@ -251,11 +251,11 @@ impl Scenario {
             }
             Family::Split => {
                 (self.tellers, self.shards) = (rng.between(1, 4) as u32, rng.between(1, 2) as u32);
-                (self.fault_interval, self.fault_time) = (ms(rng.between(1_000, 3_500)), ms(30_000));
+                (self.fault_interval, self.fault_time) = (ms(rng.between(800, 3_000)), ms(20_000));
                 self.node.watch_history_bytes = 1 << rng.between(11, 20);
                 let bytes_max = self.workload.value_bytes_max as u64 * rng.between(4, 40) + 2_000;
                 self.node.shard_rules =
-                    Some(ShardRules { bytes_max, per_node_max: 1, calm_time: ms(rng.between(1_000, 8_000)), ..ShardRules::default() });
+                    Some(ShardRules { bytes_max, per_node_max: 1, calm_time: ms(rng.between(1_000, 5_000)), ..ShardRules::default() });
             }
             Family::Transactions => {
                 (self.tellers, self.shards) = (rng.between(4, 12) as u32, rng.between(2, 6) as u32);
@@ -390,7 +390,7 @@ mod tests {
             let scenario = Scenario::draw(seed, None, None);
             assert!(scenario.faults.iter().collect::<BTreeSet<_>>().len() >= 3, "seed {seed}: {:?}", scenario.faults);
             // A seed of `feeds` has two clusters, and less time for each.
-            let seconds_min = if scenario.family == Family::Feeds { 20 } else { 60 };
+            let seconds_min = if matches!(scenario.family, Family::Feeds | Family::Split) { 20 } else { 60 };
             assert!(scenario.fault_time >= Duration::from_secs(seconds_min) && scenario.link.min_us <= scenario.link.max_us);
         }
     }

@@ -21,8 +21,8 @@ impl World {
     pub(crate) fn check_log_queue(&mut self, number: HostNumber) {
         let Scenario { node, workload, tellers, .. } = &self.scenario;
         let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000) + *tellers as usize * 8_000;
-        // A restore writes whole blocks.
-        let entry_bytes_max = entry_bytes_max + if self.scenario.family == Family::Feeds { 256 << 10 } else { 0 };
+        // A restore writes whole blocks, and a migration whole pages.
+        let entry_bytes_max = entry_bytes_max + if matches!(self.scenario.family, Family::Feeds | Family::Split) { 256 << 10 } else { 0 };
         let limit = node.unsynced_bytes_max + entry_bytes_max.max(node.group.message_bytes_max as usize);
         let Some(running) = self.hosts[number].running() else { return };
         let entry_bytes = |record: &LogRecord| match record {

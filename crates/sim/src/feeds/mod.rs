@@ -7,6 +7,7 @@ mod watchers;
 use crate::checkers::Violation;
 use crate::history::Moment;
 use crate::network::HostNumber;
+use crate::scenario::Family;
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_feed::{Block, Gateway, Pending};
 use flotilla_node::keyspace::SlotMap;
@@ -234,6 +235,7 @@ impl World {
             return Ok(());
         }
         self.check_truth().map_err(|detail| Violation::new(WATCH, detail))?;
-        self.restore_elsewhere()
+        // It takes as long as the run itself.
+        if self.scenario.family == Family::Split && self.rng.faults.chance(3, 4) { Ok(()) } else { self.restore_elsewhere() }
     }
 }

@@ -2,6 +2,7 @@
 
 mod dead_leader;
 mod lost_quorum;
+mod migrations;
 mod only_replica;
 mod slow_hosts;
 mod transactions;
