@@ -353,34 +353,24 @@ impl Reader {
         let limit = self.end_of(at).filter(|_| self.ends.is_none() || !self.node.has_fault(PlantedFault::ChangesAfterPoint));
         match watched {
             Watched::Expired => self.ready.push_back((at, Step::Expire)),
-            Watched::Moved { changes, departure } if limit.is_some_and(|limit| limit < departure.position) => {
-                self.handle_watched(
-                    at,
-                    Watched::Changes { changes, end: departure.position, has_more: false, leads: true },
-                    route,
-                    may_wait,
-                );
-            }
-            Watched::Moved { changes, departure } => {
-                let changes = changes.into_iter().filter(|_| !self.node.has_fault(PlantedFault::WatchSkipsToTarget));
-                self.ready.extend(
-                    changes.map(|(position, change)| Step::Change(position, change)).chain([Step::Move(departure)]).map(|step| (at, step)),
-                );
-            }
             Watched::Behind => {
                 self.contacts[at].is_in_doubt = true;
                 self.note_failure(at);
             }
-            Watched::Changes { changes, end, has_more, leads } => {
+            Watched::Changes { mut changes, end, has_more, leads, departure } => {
                 let end = limit.map_or(end, |limit| limit.min(end));
-                if changes.is_empty() {
+                let departure = departure.filter(|departure| departure.position == end);
+                if departure.is_some() && self.node.has_fault(PlantedFault::WatchSkipsToTarget) {
+                    changes.clear();
+                }
+                if changes.is_empty() && departure.is_none() {
                     // The ids of the other shards' changes should have it already.
                     self.places[at].position = end;
                 }
                 let is_planted = self.node.has_fault(PlantedFault::IdAheadOfEvents);
                 let changes = changes.into_iter().take_while(|(position, _)| *position <= end);
                 self.ready.extend(changes.map(|(position, change)| (at, Step::Change(if is_planted { end } else { position }, change))));
-                self.ready.push_back((at, Step::Advance(end)));
+                self.ready.push_back((at, departure.map_or(Step::Advance(end), Step::Move)));
                 if !leads {
                     self.contacts[at].refused_by = Some(route);
                     return self.note_failure(at);

@@ -88,7 +88,7 @@ impl Restore {
         Err(FeedError::NotEmpty(match states.iter().filter_map(|state| state.restore).find(|state| restore.own(Some(*state)).is_none()) {
             Some(other) if other.is_closed() => HAS_OTHER,
             Some(other) if other.backup == backup => HAS_BACKUP,
-            _ if states.iter().all(|state| state.keys == 0) => return Err(FeedError::Failed(Failure::moved(0))),
+            _ if states.iter().all(|state| state.keys == 0) => return Err(FeedError::Failed(Failure::migrating())),
             _ => HAS_KEYS,
         }))
     }

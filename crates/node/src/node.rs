@@ -272,11 +272,10 @@ impl Node {
                     router.route_again(group, waiter, request, &|group| shards.local(group), cx, turn);
                 }
                 FollowUp::Send { waiter, request } => router.route(waiter, request, &|group| shards.local(group), cx, turn),
-                FollowUp::Answered { task, participant, reply } => {
-                    if let Some(reply) = shards.handle_migration_reply(task, reply, cx, turn) {
-                        self.coordinator.handle_reply(task, participant, reply, cx, turn);
-                    }
+                FollowUp::Answered { task, reply, .. } if shards.has_migration_task(task) => {
+                    shards.handle_migration_reply(task, reply, cx, turn)
                 }
+                FollowUp::Answered { task, participant, reply } => self.coordinator.handle_reply(task, participant, reply, cx, turn),
                 FollowUp::Moved { waiter, request, released } => self.handle_moved(waiter, request, released),
                 FollowUp::Finish(id, participants) => self.coordinator.finish(id, participants, cx, turn),
                 FollowUp::LeaderFound(group) => router.handle_leader_found(group, &|group| shards.local(group), cx, turn),

@@ -39,19 +39,7 @@ impl<S: StateStore> StoreWorker<S> {
     /// If the store cannot be read.
     pub fn open(store: S, fault: Option<PlantedFault>) -> Result<(StoreWorker<S>, StoredStates), ApplyError> {
         let fault = fault.filter(|_| PlantedFault::ENABLED);
-        let faults = StateMachineFaults {
-            apply_twice_after_restart: fault == Some(PlantedFault::ApplyTwiceAfterRestart),
-            snapshot_switched_before_durable: fault == Some(PlantedFault::SnapshotSwitchedBeforeDurable),
-            late_prepare: fault == Some(PlantedFault::LatePrepare),
-            key_expires_while_locked: fault == Some(PlantedFault::KeyExpiresWhileLocked),
-            retry_ignores_record: fault == Some(PlantedFault::RetryIgnoresRecord),
-            blocks_not_checked: fault == Some(PlantedFault::BlocksNotChecked),
-            write_during_restore: fault == Some(PlantedFault::WriteDuringRestore),
-            put_keeps_deadline: fault == Some(PlantedFault::PutKeepsDeadline),
-            refused_delete_deletes: fault == Some(PlantedFault::RefusedDeleteDeletes),
-            planted: fault,
-            ..StateMachineFaults::default()
-        };
+        let faults = StateMachineFaults { planted: fault, ..StateMachineFaults::default() };
         let not_in_snapshot = match fault {
             Some(PlantedFault::TableNotInSnapshot) => Some(RowKind::Idempotency),
             Some(PlantedFault::RowsNotInSnapshot) => Some(RowKind::Transaction),

@@ -16,27 +16,14 @@ use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, Simulated
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{
     Change, ClusterId, Condition, Entry, EntryKind, GroupId, Key, LogIndex, Match, Member, Membership, Mutation, MutationResult, NodeId,
-    ReplicaId, ReplicaKey, RequestId, Rng, Term, Timestamp, Ttl, Version, WriteRefusal,
+    PlantedFault, ReplicaId, ReplicaKey, RequestId, Rng, Term, Timestamp, Ttl, Version, WriteRefusal,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const NO_FAULTS: StateMachineFaults = StateMachineFaults {
-    planted: None,
-    apply_twice_after_restart: false,
-    applied_index_apart: false,
-    conditions_ignored: false,
-    snapshot_switched_before_durable: false,
-    late_prepare: false,
-    key_expires_while_locked: false,
-    retry_ignores_record: false,
-    blocks_not_checked: false,
-    write_during_restore: false,
-    put_keeps_deadline: false,
-    refused_delete_deletes: false,
-};
+const NO_FAULTS: StateMachineFaults = StateMachineFaults { planted: None, applied_index_apart: false, conditions_ignored: false };
 const SIZES: [usize; 6] = [0, 5, INLINE_VALUE_BYTES_MAX, INLINE_VALUE_BYTES_MAX + 1, CHUNK_BYTES + 1, 3 * CHUNK_BYTES];
 
 #[derive(Clone, Debug)]
@@ -747,7 +734,9 @@ fn planted_bugs_have_an_effect() {
     };
     let right = run(NO_FAULTS);
     assert_eq!(right, (Version(2), SIZES[2], 1));
-    assert_ne!(run(StateMachineFaults { apply_twice_after_restart: true, ..NO_FAULTS }), right);
+    if PlantedFault::ENABLED {
+        assert_ne!(run(StateMachineFaults { planted: Some(PlantedFault::ApplyTwiceAfterRestart), ..NO_FAULTS }), right);
+    }
     assert_ne!(run(StateMachineFaults { applied_index_apart: true, ..NO_FAULTS }), right);
     assert_ne!(run(StateMachineFaults { conditions_ignored: true, ..NO_FAULTS }), right);
 }

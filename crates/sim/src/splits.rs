@@ -30,6 +30,10 @@ impl World {
         let (at, pause) = (rng.below(shards.len() as u64) as usize, Duration::from_millis(rng.between(100, 700)));
         let (shard, slots) = shards[at];
         let action = match shards.get(at + 1) {
+            // Slow copies meet more faults.
+            _ if rng.chance(1, 10) => {
+                AdminAction::SetRebalancing { paused: None, bytes_per_second: Some(rng.below(2) << rng.between(9, 14)) }
+            }
             Some((next, _)) if rng.below(8) < shards.len() as u64 => AdminAction::Merge { shards: [shard.0, next.0] },
             _ => AdminAction::Split { shard: shard.0, slot: Some(slots.start + rng.below(slots.width().into()) as u16) },
         };

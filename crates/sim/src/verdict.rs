@@ -126,8 +126,9 @@ impl World {
     /// Ends drains and the pause of rebalancing.
     fn undo_operator_requests(&mut self) {
         let Some((control, _)) = desired(self) else { return };
-        if control.rebalancing == Rebalancing::Paused {
-            self.request_as_operator(AdminAction::SetRebalancing { paused: Some(false), bytes_per_second: None });
+        if control.rebalancing == Rebalancing::Paused || (self.scenario.family == Family::Split && control.move_bytes_per_second > 0) {
+            let bytes_per_second = (self.scenario.family == Family::Split).then_some(0);
+            self.request_as_operator(AdminAction::SetRebalancing { paused: Some(false), bytes_per_second });
         }
         let drained = control.members().filter(|(_, record)| matches!(record.state, NodeState::Draining | NodeState::Leaving));
         let names: Vec<String> = drained.map(|(_, record)| record.profile.name.clone()).collect();

@@ -81,6 +81,12 @@ impl Rule {
     }
 }
 
+impl MigrationRecord {
+    pub fn is_split(&self) -> bool {
+        !self.founders.voters.is_empty()
+    }
+}
+
 impl Layout {
     pub fn even(shards: u32) -> Layout {
         Layout { slots: SlotMap::even(shards), next_shard: shards, ..Layout::default() }
@@ -118,7 +124,7 @@ impl ControlState {
     pub(crate) fn assignment(&self, group: GroupId) -> Option<Assignment> {
         let shard = group.shard().filter(|_| self.layout.next_shard > self.shards_min)?;
         let migration = self.layout.migration_of(shard).filter(|record| record.stage != Stage::Cleaning).map(|record| record.migration);
-        Some(Assignment { shard, slots: self.layout.slots.slots_of(shard).unwrap_or_default(), epoch: self.epoch, migration })
+        Some(Assignment { slots: self.layout.slots.slots_of(shard).unwrap_or_default(), epoch: self.epoch, migration })
     }
 
     /// The slots of a shard that is neither in a migration nor in a recovery.

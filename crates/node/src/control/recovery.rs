@@ -11,6 +11,9 @@ use super::state::{ControlState, NodeState};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{GroupId, Member, NodeId, ReplicaId};
 
+/// Lost control states may have created shards.
+const SHARD_MARGIN: u32 = 1_000;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Recovery {
     /// Members that never come back.
@@ -77,6 +80,9 @@ impl ControlState {
         }
         self.next_replica = recovery.next_replica;
         self.epoch = self.epoch.max(recovery.epoch_floor);
+        if recovery.groups.iter().any(|recovered| recovered.group == GroupId::CONTROL) {
+            self.layout.next_shard += SHARD_MARGIN;
+        }
         Ok(ControlAnswer::Recovering)
     }
 

@@ -73,7 +73,7 @@ pub struct Copied {
 pub enum MigrationStep {
     Begin {
         migration: Migration,
-        is_source: bool,
+
         owned: Slots,
     },
     Release {
@@ -132,7 +132,7 @@ pub enum Pace {
     /// Changes pile up, or clients wait.
     Urgent,
     /// The target has all rows exactly as of its position, so it can ask for the release.
-    Current { growth: Size, voters: u32 },
+    CaughtUp { growth: Size, voters: u32 },
 }
 
 /// Slots have left a shard. Their later changes are in the target's history.

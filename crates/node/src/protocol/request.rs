@@ -224,6 +224,11 @@ impl Failure {
         )
     }
 
+    /// Like [`Failure::moved`], without a new owner.
+    pub fn migrating() -> Failure {
+        Failure::moved(0)
+    }
+
     pub fn restoring() -> Failure {
         Failure::not_applied(
             FailureReason::Restoring,

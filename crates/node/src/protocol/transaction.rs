@@ -151,9 +151,8 @@ impl ShardReply {
             }
             ShardReply::Listed(page) => page.keys.iter_mut().map(|key| &mut key.value).collect(),
             ShardReply::Watched(shards) => {
-                let changes = shards.iter_mut().filter_map(|shard| {
-                    if let Watched::Changes { changes, .. } | Watched::Moved { changes, .. } = shard { Some(changes) } else { None }
-                });
+                let changes =
+                    shards.iter_mut().filter_map(|shard| if let Watched::Changes { changes, .. } = shard { Some(changes) } else { None });
                 changes.flatten().map(|(_, change)| &mut change.value).collect()
             }
             _ => Vec::new(),

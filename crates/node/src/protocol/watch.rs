@@ -54,10 +54,9 @@ pub struct WatchRequest {
 /// The answer for one shard.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Watched {
-    /// All matching changes up to `end`.
-    Changes { changes: Vec<(Position, KeyChange)>, end: Position, has_more: bool, leads: bool },
-    /// All matching changes until some of the slots left the shard.
-    Moved { changes: Vec<(Position, KeyChange)>, departure: Departure },
+    /// All matching changes up to `end`. They end early if some of the slots have left the shard.
+    Changes { changes: Vec<(Position, KeyChange)>, end: Position, has_more: bool, leads: bool, departure: Option<Departure> },
+
     /// The leader's history begins after the position.
     Expired,
     /// The node has no replica whose history has the position.
@@ -151,10 +150,6 @@ impl Filter {
 
 impl Watched {
     pub fn bytes(&self) -> usize {
-        16 + if let Watched::Changes { changes, .. } | Watched::Moved { changes, .. } = self {
-            changes.iter().map(|(_, change)| change.bytes()).sum()
-        } else {
-            0
-        }
+        16 + if let Watched::Changes { changes, .. } = self { changes.iter().map(|(_, change)| change.bytes()).sum() } else { 0 }
     }
 }

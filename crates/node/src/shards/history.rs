@@ -48,14 +48,15 @@ impl History {
             return if leads && after < self.start { Watched::Expired } else { Watched::Behind };
         }
         let (mut changes, mut end) = (Vec::new(), after);
-        let departure = self.departure(slots, after);
+        let departure =
+            self.departures.iter().copied().find(|departure| departure.position > after && departure.slots.intersection(slots).is_some());
         'runs: for run in self.runs.range(self.runs.partition_point(|run| run.last <= after)..) {
             for recorded in run.changes().filter(|recorded| recorded.position > after) {
                 if departure.is_some_and(|departure| departure.position < recorded.position) {
                     break 'runs;
                 }
                 if budget.bytes == 0 || budget.changes == 0 {
-                    return Watched::Changes { changes, end, has_more: true, leads };
+                    return Watched::Changes { changes, end, has_more: true, leads, departure: None };
                 }
                 (end, budget.changes) = (recorded.position, budget.changes - 1);
                 if filter.matches(recorded.key) && slots.contains(Slot::of(recorded.key)) {
@@ -65,14 +66,6 @@ impl History {
                 }
             }
         }
-        match departure {
-            Some(departure) => Watched::Moved { changes, departure },
-            None => Watched::Changes { changes, end: self.end, has_more: false, leads },
-        }
-    }
-
-    /// The first time after a position that any of the slots left.
-    fn departure(&self, slots: Slots, after: Position) -> Option<Departure> {
-        self.departures.iter().copied().find(|departure| departure.position > after && departure.slots.intersection(slots).is_some())
+        Watched::Changes { changes, end: departure.map_or(self.end, |departure| departure.position), has_more: false, leads, departure }
     }
 }

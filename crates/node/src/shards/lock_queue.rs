@@ -4,7 +4,7 @@
 
 use super::clients::{NOT_CONFIRMED, Waiting};
 use super::locks::Holder;
-use super::ownership::{HOLD_TIME, SWITCH_TIME_MAX};
+use super::ownership::HOLD_TIME;
 use super::replica::Replica;
 use super::scan::ScanParts;
 use crate::effect::{ReadJob, StoreJob};
@@ -116,7 +116,7 @@ impl Obstacle<'_> {
             Obstacle::Holder(Holder { participants, .. }) => {
                 format!("a key is locked by a transaction on the shards {participants:?}: try again")
             }
-            Obstacle::Hold => return Failure::moved(0),
+            Obstacle::Hold => return Failure::migrating(),
             Obstacle::Queue => "other requests wait for the same keys: try again".to_owned(),
         };
         Failure::not_applied(FailureReason::Locked, detail)
@@ -252,7 +252,7 @@ impl Replica {
                         return turn.refuse(to, FailureReason::Overloaded, "the shard has too many open transactions: try again shortly");
                     }
                     Step::Prepare(prepare) => _ = self.locks.lock(prepare, cx.now.instant),
-                    Step::Migrate(_) if self.released_by(&request).is_some() => self.hold.until = cx.now.instant + SWITCH_TIME_MAX,
+                    Step::Migrate(_) if self.released_by(&request).is_some() => self.hold.begin_switch(cx.now.instant),
                     Step::Resolve(id, Some(_)) => self.locks.note_decided(*id),
                     _ => {}
                 }

@@ -4,7 +4,6 @@
 //! next one, so a new leader just continues, and any request may fail.
 
 use super::Shards;
-use super::ownership::SWITCH_TIME_MAX;
 use super::replica::Replica;
 use crate::control::Stage;
 use crate::effect::{ReplyTo, Waiter};
@@ -30,7 +29,7 @@ pub(super) struct Migrator {
     /// The request in flight, or the last one.
     task: u64,
     /// Also the deadline of the request in flight.
-    pub(super) next_at: Instant,
+    next_at: Instant,
     /// When the last page was requested.
     asked_at: Instant,
     /// Of the last page, with the serial that the shard has after it.
@@ -54,13 +53,14 @@ impl Migrator {
     /// The release, if the last page has left the target up to date.
     fn release(&mut self, replica: &mut Replica, cx: &Context) -> Option<Request> {
         let (own, now) = (&replica.ownership, cx.now.instant);
-        let (Phase::Receiving(migration, _), (serial, Pace::Current { growth, voters })) = (&own.phase, self.pace?) else { return None };
+        let (Phase::Receiving(migration, _), (serial, Pace::CaughtUp { growth, voters })) = (&own.phase, self.pace?) else { return None };
         let has_voters =
             replica.group.membership().voters.len() >= voters as usize || cx.config.has_fault(PlantedFault::OpenWithFewerVoters);
         if serial != own.serial || !has_voters || self.release_asked_at.is_some_and(|at| now - at < RELEASE_PAUSE) {
             return None;
         }
-        (self.pace, self.release_asked_at, replica.hold.until) = (Some((serial, Pace::Urgent)), Some(now), now + SWITCH_TIME_MAX);
+        (self.pace, self.release_asked_at) = (Some((serial, Pace::Urgent)), Some(now));
+        replica.hold.begin_switch(now);
         let release = MigrationStep::Release { number: migration.number, size: own.foreign.minus(growth), position: replica.history.end };
         Some(step(migration.source.group(), release))
     }
@@ -77,12 +77,12 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
     match (&own.phase, layout.migration_of(shard)) {
         (Phase::Idle, Some(record)) => (record.stage == Stage::Copying && own.number < record.migration.number).then(|| {
             let (migration, owned) = (record.migration, layout.slots.slots_of(shard).unwrap_or_default());
-            step(group, MigrationStep::Begin { migration, is_source: migration.source == shard, owned })
+            step(group, MigrationStep::Begin { migration, owned })
         }),
         (Phase::Idle, None) => {
             let is_large =
-                cx.config.shard_rules.is_some_and(|rules| replica.bytes > rules.bytes_max) && replica.weights.is_outdated(replica.bytes);
-            is_large.then(|| Request::ReadShard(group, Arc::new(ShardRead::Sizes(replica.weights.cursor.clone()))))
+                cx.config.shard_rules.is_some_and(|rules| replica.bytes > rules.bytes_max) && replica.slot_stats.is_outdated(replica.bytes);
+            is_large.then(|| Request::ReadShard(group, Arc::new(ShardRead::Sizes(replica.slot_stats.cursor.clone()))))
         }
         (Phase::Receiving(migration, _), _) => Some(page(migration.source.group(), copy_bytes)),
         (Phase::Released(migration, _), Some(record)) if (record.migration, record.stage) == (*migration, Stage::Cleaning) => {
@@ -125,20 +125,23 @@ impl Shards {
         });
     }
 
-    /// Returns the reply if it is for another task.
-    pub(crate) fn handle_migration_reply(&mut self, task: u64, reply: Reply, cx: &Context, turn: &mut Turn) -> Option<Reply> {
-        let Some((group, migrator)) = self.migrators.iter_mut().find(|(_, migrator)| migrator.task == task) else { return Some(reply) };
-        let (replica, now) = (self.replicas.get_mut(group)?, cx.now.instant);
+    pub(crate) fn has_migration_task(&self, task: u64) -> bool {
+        self.migrators.values().any(|migrator| migrator.task == task)
+    }
+
+    pub(crate) fn handle_migration_reply(&mut self, task: u64, reply: Reply, cx: &Context, turn: &mut Turn) {
+        let Some((group, migrator)) = self.migrators.iter_mut().find(|(_, migrator)| migrator.task == task) else { return };
+        let (Some(replica), now) = (self.replicas.get_mut(group), cx.now.instant) else { return };
         migrator.next_at = now
             + match migrator.pace {
                 Some((_, Pace::Urgent)) => Duration::ZERO,
-                Some((_, Pace::Current { .. })) => RETRY_PAUSE,
+                Some((_, Pace::CaughtUp { .. })) => RETRY_PAUSE,
                 Some(_) if self.transfers.allowance(cx) == 0 => RETRY_PAUSE,
                 _ => (now - migrator.asked_at).min(REST_MAX),
             };
         match reply {
             Reply::Failed(_) => migrator.next_at = now + RETRY_PAUSE,
-            Reply::Shard(ShardReply::Sizes(rows, cursor)) => replica.weights.add_sizes(rows, cursor, replica.bytes),
+            Reply::Shard(ShardReply::Sizes(rows, cursor)) => replica.slot_stats.add_sizes(rows, cursor, replica.bytes),
             Reply::Shard(ShardReply::Page(page)) => {
                 if let PageEnd::Copied(_, pace) = page.end {
                     let bytes = page.changes.iter().map(|change| (change.key.as_bytes().len() + change.value.len()) as u64).sum::<u64>();
@@ -148,13 +151,14 @@ impl Shards {
                 }
                 migrator.send(step(*group, MigrationStep::Load(page)), cx, turn);
             }
-            _ if let Some(release) = migrator.release(replica, cx) => migrator.send(release, cx, turn),
-            _ if let Some(asked) = migrator.release_asked_at.take_if(|_| replica.ownership.phase == Phase::Idle) => {
-                turn.stats.migration_wait_us = (now - asked).as_micros() as u64;
+            _ => {
+                if let Some(release) = migrator.release(replica, cx) {
+                    migrator.send(release, cx, turn);
+                } else if let Some(asked) = migrator.release_asked_at.take_if(|_| replica.ownership.phase == Phase::Idle) {
+                    turn.stats.migration_wait_us = (now - asked).as_micros() as u64;
+                }
             }
-            _ => {}
         }
-        None
     }
 
     pub(super) fn slot_report(&self, replica: &Replica, cx: &Context) -> SlotReport {
@@ -167,8 +171,8 @@ impl Shards {
             bytes_per_second: self.migrators.get(&replica.key.group).and_then(speed).unwrap_or(0),
             has_transactions: replica.locks.holder_count() + replica.locks.committed_count() > 0,
             is_disk_full: self.has_full_disk(),
-            by_size: replica.weights.by_size,
-            by_load: replica.load.get(cx.now.instant).filter(|load| *load > 0).and_then(|_| replica.weights.by_load()),
+            by_size: replica.slot_stats.by_size,
+            by_load: replica.load.get(cx.now.instant).filter(|load| *load > 0).and_then(|_| replica.slot_stats.by_load()),
         }
     }
 }

@@ -14,7 +14,7 @@
 //! | `log_queue`, `apply_queue` | work for the log and apply threads |
 //! | `snapshot_sender`, `snapshot_receiver` | snapshots for replicas that lack purged entries |
 //! | `membership`, `leadership` | the desired members and leaders of each group |
-//! | `migration`, `ownership`, `weights` | splits and merges: the steps, the requests meanwhile, the borders |
+//! | `migration`, `ownership`, `slot_stats` | splits and merges: the steps, the requests meanwhile, the borders |
 //! | `damage`, `divergence`, `scrub`, `recovery` | damaged replicas and their replacement |
 //! | `expiry`, `lag` | expired keys; the age of stale reads |
 //! | `report` | what other nodes and the status document show of the replicas here |
@@ -45,13 +45,13 @@ mod report;
 mod requests;
 mod scan;
 mod scrub;
+mod slot_stats;
 mod snapshot_receiver;
 mod snapshot_sender;
 mod start;
 #[cfg(test)]
 mod tests;
 mod watch;
-mod weights;
 mod write_batch;
 mod writes;
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// How long writes wait for prepared transactions before a release, or for a target that lags.
 pub(super) const HOLD_TIME: Duration = Duration::from_millis(200);
 /// How long requests wait for a release or an opening that was asked for.
-pub(super) const SWITCH_TIME_MAX: Duration = Duration::from_secs(2);
+const SWITCH_TIME_MAX: Duration = Duration::from_secs(2);
 /// Changes must leave the history before it drops them, so a page has this many times more space for them than for rows.
 const CHANGES_FACTOR: usize = 8;
 const CHANGES_MAX: usize = 50_000;
@@ -26,13 +26,28 @@ const FULL_PAGES_MAX: u32 = 4;
 /// Lets requests for the moving slots wait in the lock queue. It only saves retries: the state machine checks the slots again.
 #[derive(Debug, Default)]
 pub(super) struct Hold {
-    pub(super) until: Instant,
+    until: Instant,
     full_pages: u32,
 }
 
 impl Hold {
     pub(super) fn extend(&mut self, now: Instant) {
         self.until = self.until.max(now + HOLD_TIME);
+    }
+
+    pub(super) fn begin_switch(&mut self, now: Instant) {
+        self.until = now + SWITCH_TIME_MAX;
+    }
+
+    fn note_page(&mut self, is_full: bool, now: Instant) {
+        if is_full {
+            self.full_pages += 1;
+        } else if self.full_pages > 0 {
+            *self = Hold::default();
+        }
+        if self.full_pages >= FULL_PAGES_MAX {
+            self.extend(now);
+        }
     }
 }
 
@@ -45,7 +60,7 @@ impl Replica {
         }
         let has_changed = before.slots != self.ownership.slots;
         if has_changed {
-            (self.hold, self.weights) = Default::default();
+            (self.hold, self.slot_stats) = Default::default();
         }
         has_changed
     }
@@ -80,7 +95,7 @@ impl Replica {
             Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || own.released == migration.number => {
                 self.copy_job(request, migration, copied, cx)
             }
-            _ => return turn.answer(to, Reply::Failed(Failure::moved(0))),
+            _ => return turn.answer(to, Reply::Failed(Failure::migrating())),
         };
         let restart = || Box::new(Page { serial, changes: Vec::new(), results: Vec::new(), end: PageEnd::Restart });
         match job {
@@ -97,24 +112,17 @@ impl Replica {
         let mut budget = Budget { bytes: CHANGES_FACTOR * page_bytes, changes: CHANGES_MAX };
         let (changes, position, has_more) = match self.history.read(migration.slots, after, &Filter::default(), true, &mut budget) {
             Watched::Changes { changes, end, has_more, .. } => (changes, end, has_more),
-            Watched::Moved { changes, departure } => (changes, departure.position, false),
+
             Watched::Expired | Watched::Behind => return None,
         };
         copied.position = position;
         let (changes, unlisted): (Vec<_>, Vec<_>) =
             changes.into_iter().map(|(_, change)| change).partition(|change| copied.listed.contains(&change.key));
         let is_full = has_more || budget.bytes == 0;
-        if is_full {
-            self.hold.full_pages += 1;
-            if self.hold.full_pages >= FULL_PAGES_MAX {
-                self.hold.extend(cx.now.instant);
-            }
-        } else if self.hold.full_pages > 0 {
-            self.hold = Hold::default();
-        }
+        self.hold.note_page(is_full, cx.now.instant);
         let pace = match copied.listed {
             _ if is_full || is_released => Pace::Urgent,
-            Listed::All => Pace::Current { growth: self.ownership.foreign, voters: self.group.membership().voters.len() as u32 },
+            Listed::All => Pace::CaughtUp { growth: self.ownership.foreign, voters: self.group.membership().voters.len() as u32 },
             _ => Pace::Steady,
         };
         // The list must be faster than new keys arrive, and it skips the rows of other slots.

@@ -9,8 +9,8 @@ use super::locks::Locks;
 use super::ownership::Hold;
 use super::scan::ScanParts;
 use super::scrub::Scrub;
+use super::slot_stats::SlotStats;
 use super::snapshot_receiver::{Incoming, Install};
-use super::weights::Weights;
 use crate::control::HeldReplica;
 use crate::protocol::migration::{Ownership, Phase};
 use crate::protocol::restore::{RestoreState, ShardState};
@@ -95,7 +95,7 @@ pub(super) struct Replica {
     pub(super) restore: Option<RestoreState>,
     pub(super) ownership: Ownership,
     pub(super) hold: Hold,
-    pub(super) weights: Weights,
+    pub(super) slot_stats: SlotStats,
     /// Where its current rows are.
     pub(super) filing: Filing,
     /// The next generation of rows that a snapshot may fill.
@@ -163,7 +163,7 @@ impl Replica {
             restore: None,
             ownership: Ownership::default(),
             hold: Hold::default(),
-            weights: Weights::default(),
+            slot_stats: SlotStats::default(),
             filing: Filing { under: key, generation: 1 },
             next_generation: 2,
             applying: VecDeque::new(),
@@ -198,7 +198,7 @@ impl Replica {
         (self.applied, self.applied_term) = state.applied;
         (self.keys, self.bytes, self.expiry.clock) = (state.keys, state.bytes, state.clock);
         (self.history, self.restore) = (History::starting_at(Position::of(state.version)), state.restore);
-        (self.locks, self.ownership, self.weights) = (Locks::default(), state.ownership.clone(), Weights::default());
+        (self.locks, self.ownership, self.slot_stats) = (Locks::default(), state.ownership.clone(), SlotStats::default());
         state.transactions.iter().for_each(|(id, open)| self.locks.update(id, Some(open), None, now));
     }
 

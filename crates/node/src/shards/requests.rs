@@ -59,7 +59,7 @@ impl Shards {
             let load = if request.is_write() { Load::WRITE } else { 1 };
             self.transfers.note_served(cx.now.instant);
             replica.load.add(load);
-            replica.weights.note_request(key, load);
+            replica.slot_stats.note_request(key, load);
         }
         match request {
             Request::GetStale { .. } if replica.is_restoring() => turn.answer(waiter.to, Reply::Failed(Failure::restoring())),

@@ -141,7 +141,7 @@ impl Watches {
             let shards: Vec<Watched> = request.positions.iter().map(read).collect();
             changes += TURN_CHANGES_MAX - budget.changes + REQUEST_CHANGES;
             let is_quiet = |shard: &Watched| {
-                matches!(shard, Watched::Changes { changes, has_more: false, leads: true, .. }
+                matches!(shard, Watched::Changes { changes, has_more: false, leads: true, departure: None, .. }
                     if changes.is_empty() || cx.config.has_fault(PlantedFault::WaitWithoutCheck))
             };
             if request.wait_ms > 0 && shards.iter().all(is_quiet) {

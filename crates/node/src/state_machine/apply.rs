@@ -133,26 +133,13 @@ pub enum ApplyError {
     FailedBefore,
 }
 
-/// Planted bugs, which the simulation must find. All are false in production.
+/// Planted bugs, which tests and the simulation must find.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateMachineFaults {
-    /// After a restart, the last entry is applied again.
-    pub apply_twice_after_restart: bool,
     /// The applied index is written in a separate batch after the data.
     pub applied_index_apart: bool,
-    /// The store switches to the rows of a snapshot before they are durable.
-    pub snapshot_switched_before_durable: bool,
     /// Mutations are applied even if their condition fails.
     pub conditions_ignored: bool,
-    /// A put keeps the deadline of the previous value.
-    pub put_keeps_deadline: bool,
-    /// A delete whose condition fails deletes the key anyway.
-    pub refused_delete_deletes: bool,
-    pub late_prepare: bool,
-    pub key_expires_while_locked: bool,
-    pub retry_ignores_record: bool,
-    pub blocks_not_checked: bool,
-    pub write_during_restore: bool,
     pub planted: Option<PlantedFault>,
 }
 
@@ -240,7 +227,7 @@ impl<S: StateStore> Applier<S> {
     /// Loads the state of every replica. Replicas with damaged rows are in [`Applier::damaged`] instead.
     pub fn open(store: S, faults: StateMachineFaults) -> Result<(Applier<S>, BTreeMap<ReplicaKey, ReplicaState>), ApplyError> {
         let super::generation::Found { mut replicas, mut idempotency, dead, damaged } = super::generation::read_states(&store)?;
-        if faults.apply_twice_after_restart {
+        if faults.has(PlantedFault::ApplyTwiceAfterRestart) {
             for state in replicas.values_mut() {
                 state.applied.0 = LogIndex(state.applied.0.0.saturating_sub(1));
             }

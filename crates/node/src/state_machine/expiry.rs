@@ -12,7 +12,7 @@ use super::rows::KeyHead;
 use super::work::Work;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{Key, ReplicaKey, Timestamp};
+use flotilla_types::{Key, PlantedFault, ReplicaKey, Timestamp};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -98,7 +98,7 @@ impl<S: StateStore> Applier<S> {
         let Some(live) = self.replicas.get_mut(&replica).filter(|live| live.stopped.is_none()) else {
             return Ok(Ok(ExpiredKeys::default()));
         };
-        let ignores_locks = self.faults.key_expires_while_locked;
+        let ignores_locks = self.faults.has(PlantedFault::KeyExpiresWhileLocked);
         let next = match live.go_through_index(&self.store, clock) {
             Ok(next) => next,
             Err(StoreError::Damaged(detail)) => {

@@ -13,7 +13,7 @@ use crate::control::{ControlState, RowKey};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView, WriteBatch};
-use flotilla_types::{GroupId, ReplicaKey};
+use flotilla_types::{GroupId, PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -273,7 +273,7 @@ impl<S: StateStore> Applier<S> {
         writer.batch.delete(Bytes::copy_from_slice(&layout::dead_key(replica, generation)));
         put_dead(&mut writer, old.under, old.generation);
         self.write(writer.batch)?;
-        if !self.faults.snapshot_switched_before_durable {
+        if !self.faults.has(PlantedFault::SnapshotSwitchedBeforeDurable) {
             self.store.persist().inspect_err(|_| self.failed = true)?;
         }
         self.dead.remove(&(replica, generation));

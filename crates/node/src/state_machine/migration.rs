@@ -8,12 +8,11 @@ use crate::protocol::request::{Failure, Reply};
 use crate::protocol::restore::RestoreState;
 use crate::protocol::watch::Position;
 use flotilla_storage::store::StateStore;
-use flotilla_types::{Key, PlantedFault, ShardId, Slots};
+use flotilla_types::{Key, PlantedFault, Slots};
 
 /// What the control state says about a shard that is recovered.
 #[derive(Clone, Copy, Debug)]
 pub struct Assignment {
-    pub shard: ShardId,
     pub slots: Slots,
     pub epoch: u64,
     /// Its migration, unless the slots are already assigned to the target.
@@ -43,9 +42,9 @@ impl<S: StateStore> Work<'_, S> {
     pub(super) fn apply_migration(&mut self, live: &mut Live, step: MigrationStep) -> Result<(), EntryError> {
         let (is_restoring, own) = (live.state.restore.is_some_and(RestoreState::is_closed), &mut live.state.ownership);
         live.state.ownership.phase = match (step, own.phase.clone()) {
-            (MigrationStep::Begin { migration, is_source, owned }, Phase::Idle) if migration.number > own.number && !is_restoring => {
+            (MigrationStep::Begin { migration, owned }, Phase::Idle) if migration.number > own.number && !is_restoring => {
                 (own.slots, own.number) = (own.slots.or(Some(owned)), migration.number);
-                if is_source { Phase::Sending(migration) } else { Phase::Receiving(migration, Copied::default()) }
+                if owned.covers(migration.slots) { Phase::Sending(migration) } else { Phase::Receiving(migration, Copied::default()) }
             }
             (MigrationStep::Release { number, size, position }, Phase::Sending(migration)) if number == migration.number => {
                 if live.state.transactions.has_locks_in(migration.slots) && !self.faults.has(PlantedFault::ReleaseIgnoresLocks) {
@@ -110,7 +109,7 @@ impl Ownership {
     }
 
     /// The state of a shard that continues from a replica of any age, at this position.
-    pub(super) fn after_recovery(self, Assignment { shard, slots, epoch, migration }: Assignment, position: Position) -> Ownership {
+    pub(super) fn after_recovery(self, Assignment { slots, epoch, migration }: Assignment, position: Position) -> Ownership {
         // Pages for the lost states must not fit. A shard takes fewer steps than a recovery skips positions.
         let kept = Ownership { serial: position.0, ..self };
         let unclean = Ownership {
@@ -124,7 +123,7 @@ impl Ownership {
         match migration {
             Some(Migration { number, .. }) if kept.number == number && !matches!(kept.phase, Phase::Sending(_)) => kept,
             // The release may be among the lost entries.
-            Some(migration @ Migration { number, source, .. }) if source == shard => Ownership {
+            Some(migration @ Migration { number, .. }) if slots.covers(migration.slots) => Ownership {
                 slots: Some(slots.before(migration.slots)),
                 number,
                 released: number,

@@ -7,7 +7,7 @@ use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::restore::{RestoreState, RestoreStep};
 use crate::protocol::watch::Position;
 use flotilla_storage::store::StateStore;
-use flotilla_types::RequestId;
+use flotilla_types::{PlantedFault, RequestId};
 
 /// A backup has no results of idempotent requests. Until they would be forgotten, a retry could take effect twice.
 const RETRY_WINDOW_MS: u64 = 15 * 60 * 1_000;
@@ -20,7 +20,9 @@ impl<S: StateStore> Work<'_, S> {
         live.state.restore = match step {
             RestoreStep::Start { expected, state } if is_free && expected == Position::of(live.state.version) => Some(state),
             RestoreStep::Cancel { expected } if closed == Some(expected) && expected.block == 0 => None,
-            RestoreStep::Load { expected, block, changes } if closed == Some(expected) || self.faults.blocks_not_checked => {
+            RestoreStep::Load { expected, block, changes }
+                if closed == Some(expected) || self.faults.has(PlantedFault::BlocksNotChecked) =>
+            {
                 changes.into_iter().try_for_each(|change| self.write_copy(live, change))?;
                 Some(RestoreState { block, ..expected })
             }
@@ -38,7 +40,7 @@ impl<S: StateStore> Work<'_, S> {
 
     /// The reply to a write that a restore forbids.
     pub(super) fn refusal_by_restore(&self, live: &Live, id: Option<RequestId>) -> Option<Reply> {
-        let Some(point) = live.state.restore.filter(|_| !self.faults.write_during_restore)?.point else {
+        let Some(point) = live.state.restore.filter(|_| !self.faults.has(PlantedFault::WriteDuringRestore))?.point else {
             return Some(Reply::Failed(Failure::restoring()));
         };
         let seconds = id.and(point.0.saturating_add(RETRY_WINDOW_MS).checked_sub(live.state.clock.0))?.div_ceil(1_000);

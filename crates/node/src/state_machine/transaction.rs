@@ -11,7 +11,7 @@ use super::work::Work;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::transaction::{Decision, Part, Prepare, ShardReply, Step, TransactionId, Vote};
 use flotilla_storage::store::StateStore;
-use flotilla_types::{OperationResult, TransactionResult};
+use flotilla_types::{OperationResult, PlantedFault, TransactionResult};
 
 /// Leaders do not propose writes of locked keys. If one does, it costs a retry, not data.
 pub(super) fn locked() -> Reply {
@@ -66,7 +66,7 @@ impl<S: StateStore> Work<'_, S> {
             return Some(locked());
         }
         live.first_reply(
-            part.transaction.request_id.filter(|_| !self.faults.retry_ignores_record)?,
+            part.transaction.request_id.filter(|_| !self.faults.has(PlantedFault::RetryIgnoresRecord))?,
             part.fingerprint,
             Some(&part.transaction),
         )
@@ -92,7 +92,7 @@ impl<S: StateStore> Work<'_, S> {
     fn prepare(&mut self, live: &mut Live, prepare: Prepare, answers_wanted: bool) -> Result<Reply, EntryError> {
         let (id, part) = (prepare.id, &prepare.part);
         let floor = live.state.transactions.floor(id.coordinator);
-        if id.number <= floor && !self.faults.late_prepare {
+        if id.number <= floor && !self.faults.has(PlantedFault::LatePrepare) {
             return Ok(Reply::Shard(ShardReply::Absent { floor }));
         }
         if let Some(reply) = self.early_reply(live, part) {

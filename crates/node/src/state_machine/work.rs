@@ -13,7 +13,7 @@ use crate::protocol::request::Reply;
 use bytes::Bytes;
 use flotilla_storage::store::StateStore;
 use flotilla_storage::store::layout::RowKind;
-use flotilla_types::{Change, Key, LogIndex, Mutation};
+use flotilla_types::{Change, Key, LogIndex, Mutation, PlantedFault};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -110,7 +110,8 @@ impl<'a, S: StateStore> Work<'a, S> {
         if let Some(refusal) = self.refusal_by_restore(live, mutation.request_id) {
             return Ok(refusal);
         }
-        if live.state.transactions.is_locked(&mutation.key) && !(self.faults.key_expires_while_locked && mutation.change == Change::Expire)
+        if live.state.transactions.is_locked(&mutation.key)
+            && !(self.faults.has(PlantedFault::KeyExpiresWhileLocked) && mutation.change == Change::Expire)
         {
             return Ok(locked());
         }

@@ -11,7 +11,7 @@ use crate::protocol::migration::Size;
 use crate::protocol::watch::{KeyChange, Position};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{Change, Condition, Key, Mutation, MutationResult, Timestamp, Version};
+use flotilla_types::{Change, Condition, Key, Mutation, MutationResult, PlantedFault, Timestamp, Version};
 
 /// The effect of a mutation. Version and clock are those of its evaluation: a transaction writes later.
 pub(super) struct Write {
@@ -46,8 +46,10 @@ impl<S: StateStore> Work<'_, S> {
         let (result, mut effect) = evaluate(&mutation, before.as_ref(), clock, version);
         let before = before.map(|stored| stored.head);
         match &mut effect {
-            Effect::Keep if self.faults.refused_delete_deletes && mutation.change == Change::Delete => effect = Effect::Set(None),
-            Effect::Set(Some(Stored { head, .. })) if self.faults.put_keeps_deadline => {
+            Effect::Keep if self.faults.has(PlantedFault::RefusedDeleteDeletes) && mutation.change == Change::Delete => {
+                effect = Effect::Set(None)
+            }
+            Effect::Set(Some(Stored { head, .. })) if self.faults.has(PlantedFault::PutKeepsDeadline) => {
                 head.deadline = before.and_then(|head| head.deadline).filter(|kept| *kept > clock).or(head.deadline);
             }
             _ => {}

@@ -152,9 +152,7 @@ impl View<'_> {
             |node: NodeId| nodes.values().any(|other| other.unreachable_for.is_none() && other.links.get(&node) == Some(&None));
         // A new shard matters once it may open.
         let mut in_use = cx.control.layout.groups_in_use();
-        for record in
-            cx.control.layout.migrations.iter().filter(|record| record.stage == Stage::Planned && !record.founders.voters.is_empty())
-        {
+        for record in cx.control.layout.migrations.iter().filter(|record| record.stage == Stage::Planned && record.is_split()) {
             in_use.remove(&record.migration.target.group());
         }
         let groups = in_use.iter().map(|group| {

@@ -4,11 +4,11 @@
 //! shard's leader knows the last slot and key. Without them, these slots are read again. So keys may repeat, but none is missed.
 
 use super::pipeline::request_of;
-use super::{RedisServer, unexpected};
+use super::{RedisServer, TIMEOUT_DEFAULT, unexpected};
 use flotilla_api::redis::{KeyspaceCall, Pattern, Value};
 use flotilla_node::protocol::scan::{ITEM_BYTES, PageFill, ScanRequest};
 use flotilla_node::protocol::transaction::{CURSOR_BITS, ShardRead, ShardReply};
-use flotilla_node::{Failure, Reply, Request};
+use flotilla_node::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot, Slots};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -152,22 +152,31 @@ async fn scan(cursor: u64, pattern: &Pattern, mut count: u64, found: &mut Vec<Va
 
 /// The number of keys in each shard.
 async fn counts(server: &RedisServer) -> Result<Vec<u64>, Value> {
-    let moved = server.failure_reply(Failure::moved(0));
-    for _ in 0..MOVED_TRIES {
+    let mut tries = 0;
+    loop {
         match count_once(server).await {
-            Err(error) if error == moved => tokio::time::sleep(MOVED_PAUSE).await,
-            result => return result,
+            Err(Reply::Failed(Failure { reason: FailureReason::Moved(_), .. })) if tries < MOVED_TRIES => {
+                tokio::time::sleep(MOVED_PAUSE).await
+            }
+            Err(Reply::Failed(failure)) => return Err(server.failure_reply(failure)),
+            result => return result.map_err(|_| unexpected()),
         }
+        tries += 1;
     }
-    Err(moved)
 }
 
-async fn count_once(server: &RedisServer) -> Result<Vec<u64>, Value> {
+async fn count_once(server: &RedisServer) -> Result<Vec<u64>, Reply> {
+    let _permit = server.node.0.admission.admit().map_err(Reply::Failed)?;
     let (shards, mut counts): (Vec<_>, _) = (server.slots().iter().collect(), Vec::new());
+    let ask = |(shard, slots): &(ShardId, Slots)| {
+        server.node.request(Request::ReadShard(shard.group(), Arc::new(ShardRead::Count(*slots))), None, TIMEOUT_DEFAULT)
+    };
     for shards in shards.chunks(COUNTS_MAX) {
-        for reply in shards.iter().map(|(shard, slots)| read_shard(*shard, ShardRead::Count(*slots), server)).collect::<Vec<_>>() {
-            let Reply::Shard(ShardReply::Count(count)) = reply.await? else { return Err(unexpected()) };
-            counts.push(count);
+        for reply in shards.iter().map(ask).collect::<Vec<_>>() {
+            match reply.await {
+                Reply::Shard(ShardReply::Count(count)) => counts.push(count),
+                other => return Err(other),
+            }
         }
     }
     Ok(counts)

@@ -81,7 +81,7 @@ pub fn checker_of(fault: PlantedFault) -> &'static str {
         | PlantedFault::ReleaseIgnoresLocks
         | PlantedFault::WatchSkipsToTarget => crate::feeds::WATCH,
         PlantedFault::ScanShowsForeignRows => "answers",
-        PlantedFault::ResultsNotCopied => exactly_once::PROPERTY,
+        PlantedFault::ResultsNotCopied => serializability::PROPERTY,
         PlantedFault::RemovedKeyAccepted => "keys",
         PlantedFault::RowLost | PlantedFault::RowChanged => "scrub",
     }

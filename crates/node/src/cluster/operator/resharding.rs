@@ -14,8 +14,8 @@ impl Review<'_> {
 
     pub(super) fn decide_split(&self, shard: ShardId, slot: Option<u16>) -> Result<Decision, Refused> {
         let (control, owned) = (&self.cx.control, self.find_shard(shard)?);
-        let task = self.task(control, |MigrationRecord { migration, founders, .. }| {
-            migration.source == shard && !founders.voters.is_empty() && slot.is_none_or(|slot| slot == migration.slots.start)
+        let task = self.task(control, |record @ MigrationRecord { migration, .. }| {
+            migration.source == shard && record.is_split() && slot.is_none_or(|slot| slot == migration.slots.start)
         });
         let is_border = |slot: u16| (owned.end..Slots::ALL.end).contains(&slot) && control.layout.slots.find(Slot(slot)).1.start == slot;
         if !task.migrations.is_empty() || slot.is_some_and(is_border) {
@@ -34,8 +34,8 @@ impl Review<'_> {
 
     pub(super) fn decide_merge(&self, shards: [ShardId; 2]) -> Result<Decision, Refused> {
         let control = &self.cx.control;
-        let task = self.task(control, |MigrationRecord { migration, founders, .. }| {
-            founders.voters.is_empty() && shards.contains(&migration.source) && shards.contains(&migration.target)
+        let task = self.task(control, |record @ MigrationRecord { migration, .. }| {
+            !record.is_split() && shards.contains(&migration.source) && shards.contains(&migration.target)
         });
         let in_use = control.layout.groups_in_use();
         let has_merged = |shard: &ShardId| shard.0 < control.layout.next_shard && !in_use.contains(&shard.group());

@@ -9,7 +9,7 @@ const LOAD_PER_SAMPLE: u64 = 31;
 const SAMPLES: usize = 512;
 
 #[derive(Debug, Default)]
-pub(super) struct Weights {
+pub(super) struct SlotStats {
     /// The slots of some recent requests.
     samples: VecDeque<u16>,
     unsampled: u64,
@@ -21,7 +21,7 @@ pub(super) struct Weights {
     pub(super) cursor: Option<Key>,
 }
 
-impl Weights {
+impl SlotStats {
     pub(super) fn note_request(&mut self, key: &Key, load: u64) {
         self.unsampled += load;
         if self.unsampled >= LOAD_PER_SAMPLE {
