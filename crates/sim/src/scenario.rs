@@ -252,7 +252,8 @@ impl Scenario {
             Family::Split => {
                 (self.tellers, self.shards) = (rng.between(1, 4) as u32, rng.between(1, 2) as u32);
                 (self.fault_interval, self.fault_time) = (ms(rng.between(800, 3_000)), ms(20_000));
-                self.node.watch_history_bytes = 1 << rng.between(11, 20);
+                self.node.watch_history_bytes = 1 << if rng.chance(1, 3) { rng.between(7, 10) } else { rng.between(12, 20) };
+                self.node.snapshot_chunk_bytes = self.node.snapshot_chunk_bytes.min(self.workload.value_bytes_max << rng.below(6));
                 let bytes_max = self.workload.value_bytes_max as u64 * rng.between(4, 40) + 2_000;
                 self.node.shard_rules =
                     Some(ShardRules { bytes_max, per_node_max: 1, calm_time: ms(rng.between(1_000, 5_000)), ..ShardRules::default() });

@@ -43,7 +43,11 @@ pub struct RecoveredGroup {
 
 impl ControlState {
     pub(super) fn apply_recovery(&mut self, recovery: &Recovery, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
-        self.check_recovery(recovery)?;
+        // The last entries of a recovered control group may have dropped shards that the plan still has.
+        let mut recovery = recovery.clone();
+        recovery.known.retain(|(group, _)| !self.is_dropped(*group));
+        recovery.groups.retain(|recovered| !self.is_dropped(recovered.group));
+        self.check_recovery(&recovery)?;
         for node in &recovery.removed {
             let record = self.nodes.get_mut(node).expect("checked");
             if record.state != NodeState::Removed {

@@ -239,6 +239,7 @@ fn each_slot_has_one_owner_after_recovery_during_migrations() {
         survivors.iter().for_each(|host| test.world.schedule(Duration::ZERO, SimEvent::Start(*host, test.world.hosts[*host].incarnation)));
         test.run(Duration::from_secs(10));
         recover_with_power_cuts(&mut test);
+        hosts.iter().for_each(|victim| test.world.empty_data_dir(*victim));
         replace_lost_machines(&mut test, hosts);
     }
 }
