@@ -24,6 +24,7 @@ fn first_seed(fault: PlantedFault) -> u64 {
         PlantedFault::ReadAnsweredByEarlierRound => 11,
         PlantedFault::SnapshotSwitchedBeforeDurable => 18,
         PlantedFault::DeleteEarly => 8,
+        PlantedFault::OldRowsKept => 16,
         PlantedFault::DeleteBeforeAnswer => 7,
         _ => 0,
     }

@@ -4,13 +4,14 @@ use super::clients::Waiting;
 use super::history::Budget;
 use super::replica::Replica;
 use crate::effect::{ReplyTo, StoreJob};
+use crate::keyspace::shard_of;
 use crate::protocol::migration::{Copied, Migration, MigrationStep, Ownership, Pace, Page, PageEnd, PageRequest, Phase};
 use crate::protocol::request::{Failure, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Listed, Watched};
 use crate::state_machine::PageJob;
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{Instant, PlantedFault, Slots};
+use flotilla_types::{Instant, Key, PlantedFault, Slots};
 use std::time::Duration;
 
 /// How long writes wait for prepared transactions before a release, or for a target that lags.
@@ -72,6 +73,11 @@ impl Replica {
             Some(ShardRead::State(slots) | ShardRead::List(ListRequest { slots, .. })) => own.covers(*slots),
             _ => request.keys().all(|key| own.has_key(key)) || (request.is_write() && cx.config.has_fault(PlantedFault::SlotsNotChecked)),
         }
+    }
+
+    /// A follower may lag behind the first migration of its shard. Then its state has no slots yet.
+    pub(super) fn has_stale(&self, key: &Key, cx: &Context) -> bool {
+        self.ownership.slots.map_or_else(|| shard_of(key, cx.control.shards_min).group() == self.key.group, |slots| slots.has_key(key))
     }
 
     pub(super) fn is_held(&self, waiting: &Waiting, cx: &Context) -> bool {
