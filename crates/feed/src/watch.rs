@@ -3,6 +3,7 @@
 use crate::bookmark::Place;
 use crate::reader::{Item, PAUSE, Reader};
 use crate::{FeedError, Gateway};
+use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
 use flotilla_types::{Instant, ShardId, Slots};
 use std::rc::Rc;
@@ -18,6 +19,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 pub struct Watch {
     reader: Reader,
     has_list: bool,
+    has_expired: bool,
     first: Option<WatchEvent>,
     /// The time of the last event, and the sum of its positions.
     sent: (Instant, u64),
@@ -43,7 +45,7 @@ impl Watch {
         let mut reader = Reader::new(node, filter, page_bytes);
         let first =
             if id.is_some_and(|id| reader.resume(id)) { WatchEvent::Progress { unavailable: Vec::new() } } else { WatchEvent::Reset };
-        Watch { reader, has_list: true, first: Some(first), sent: Default::default(), unavailable: Vec::new() }
+        Watch { reader, has_list: true, has_expired: false, first: Some(first), sent: Default::default(), unavailable: Vec::new() }
     }
 
     /// Has the changes after `id`, or after this call.
@@ -55,27 +57,39 @@ impl Watch {
         if watch.first.replace(WatchEvent::Progress { unavailable: Vec::new() }) == Some(WatchEvent::Reset) && id.is_some() {
             return Err(FeedError::Expired);
         }
-        let node = Rc::clone(&watch.reader.node);
-        let deadline = node.now() + id.map_or(timeout, |_| RESUME_TIME_MAX);
-        let states = loop {
-            let states = node.states(watch.reader.shards(), deadline.saturating_since(node.now())).await;
-            if id.is_some() || node.now() + PAUSE >= deadline || !states.iter().any(|state| state.as_ref().is_err_and(FeedError::is_moved))
-            {
-                break states;
-            }
-            node.sleep_until(node.now() + PAUSE).await;
-            watch.reader.list_again(Slots::ALL);
-        };
-        for (place, state) in watch.reader.places.iter_mut().zip(states) {
-            if id.is_none() {
-                (place.position, place.listed) = (state?.position, Listed::All);
-            } else if place.listed != Listed::None
-                && (node.is_dropped(place.shard) || state.is_ok_and(|state| !(state.oldest..=state.position).contains(&place.position)))
-            {
-                return Err(FeedError::Expired);
-            }
+        if id.is_some() {
+            watch.check_places().await?;
+        } else {
+            watch.start_now(timeout).await?;
         }
         Ok(watch)
+    }
+
+    async fn start_now(&mut self, timeout: Duration) -> Result<(), FeedError> {
+        let node = Rc::clone(&self.reader.node);
+        let deadline = node.now() + timeout;
+        let states: Vec<_> = loop {
+            match node.states(self.reader.shards(), deadline.saturating_since(node.now())).await.into_iter().collect::<Result<_, _>>() {
+                Err(error) if error.is_moved() && node.now() + PAUSE < deadline => node.sleep_until(node.now() + PAUSE).await,
+                result => break result?,
+            }
+            self.reader.list_again(Slots::ALL);
+        };
+        self.reader.places.iter_mut().zip(states).for_each(|(place, state)| (place.position, place.listed) = (state.position, Listed::All));
+        Ok(())
+    }
+
+    /// A client must learn at the start that its id has expired. Otherwise, it would reconnect forever.
+    async fn check_places(&self) -> Result<(), FeedError> {
+        let node = &self.reader.node;
+        let states = node.states(self.reader.shards().map(|(shard, _)| (shard, Slots::NONE)), RESUME_TIME_MAX).await;
+        let has_expired = |(place, state): (&Place, Result<ShardState, _>)| {
+            // The target of a migration reaches the position when it opens.
+            let is_outside =
+                state.is_ok_and(|state| place.position < state.oldest || (place.position > state.position && !state.is_migrating));
+            place.listed != Listed::None && (is_outside || node.is_dropped(place.shard))
+        };
+        if self.places().iter().zip(states).any(has_expired) { Err(FeedError::Expired) } else { Ok(()) }
     }
 
     pub fn id(&self) -> Vec<u8> {
@@ -113,11 +127,16 @@ impl Watch {
     pub fn try_next(&mut self) -> Result<Option<WatchEvent>, FeedError> {
         let event = match self.first.take() {
             Some(event) => event,
+            None if self.has_expired => return Err(FeedError::Expired),
             None => match self.reader.take() {
                 None => return Ok(None),
                 Some(Item::Change(change)) => WatchEvent::Change(change),
                 Some(Item::Synced) => WatchEvent::Synced,
-                Some(Item::Expired(_)) if !self.has_list => return Err(FeedError::Expired),
+                // The client's last id may be valid in a shard that the slots have left. It needs the one that has expired.
+                Some(Item::Expired(_)) if !self.has_list => {
+                    self.has_expired = true;
+                    WatchEvent::Progress { unavailable: Vec::new() }
+                }
                 Some(Item::Expired(_)) => {
                     self.reader.list_again(Slots::ALL);
                     WatchEvent::Reset

@@ -123,8 +123,8 @@ impl World {
         }
     }
 
-    /// Ends drains and the pause of rebalancing.
-    fn undo_operator_requests(&mut self) {
+    /// Ends drains, and the pause and the limit of rebalancing.
+    pub(crate) fn undo_operator_requests(&mut self) {
         let Some((control, _)) = desired(self) else { return };
         if control.rebalancing == Rebalancing::Paused || (self.scenario.family == Family::Split && control.move_bytes_per_second > 0) {
             let bytes_per_second = (self.scenario.family == Family::Split).then_some(0);

@@ -41,7 +41,7 @@ impl Slots {
     }
 
     pub fn covers(self, other: Slots) -> bool {
-        self.start <= other.start && other.end <= self.end
+        other.is_empty() || (self.start <= other.start && other.end <= self.end)
     }
 
     pub fn intersection(self, other: Slots) -> Option<Slots> {

@@ -225,6 +225,10 @@ impl World {
             if self.now > deadline {
                 self.fail(task.property, "a client does not reach the final state without faults");
             }
+            // A quorum may need a snapshot, which the rate limit holds back.
+            if self.scenario.family == Family::Split {
+                self.undo_operator_requests();
+            }
             self.run_until(self.now + Duration::from_millis(100));
         }
     }

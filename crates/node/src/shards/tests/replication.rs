@@ -193,3 +193,11 @@ fn restarted_node_has_caught_up_once_it_applied_what_was_committed() {
     test.shard().applied = commits.groups[0].commit;
     assert!(test.shards.has_caught_up(&test.cx));
 }
+
+#[test]
+fn follower_before_its_first_migration_refuses_stale_reads_of_new_slots() {
+    let mut test = TestShards::following(NodeConfig::default(), 1);
+    test.cx.control.shards_min = 4;
+    test.serve(1, SHARD.group, Request::GetStale { key: Key::new("k").expect("short") }, 9);
+    assert!(test.turn.effects.reads.is_empty());
+}
