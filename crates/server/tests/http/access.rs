@@ -187,7 +187,7 @@ fn only_admins_change_the_cluster() {
     with_server(secured(), |server| async move {
         let all_keys = user(&server, 1, Rights { read: vec!["".into()], write: vec!["".into()], is_admin: false });
         let posts = "cluster/join-tokens cluster/rebalance cluster/recover cluster/authority cluster/upgrade cluster/nodes/n/drain \
-                     shards/0/leader users users/u/rotate";
+                     shards/0/leader shards/0/split shards/0/merge cluster/split users users/u/rotate";
         let others = [("DELETE", "users/u"), ("DELETE", "cluster/nodes/n"), ("GET", "cluster/join-tokens")];
         for (method, path) in posts.split(' ').map(|path| ("POST", path)).chain(others) {
             for (header, status) in [("X: 1", 401), (&all_keys, 403)] {

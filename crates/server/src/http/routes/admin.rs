@@ -1,5 +1,5 @@
-//! The routes of operators: drain and remove nodes, move leaders, rebalance, recover, rotate the certificate
-//! authority, finish an upgrade.
+//! The routes of operators: drain and remove nodes, move leaders, split and merge shards, rebalance, recover,
+//! rotate the certificate authority, finish an upgrade.
 
 use super::unexpected;
 use crate::http::backend::Backend;
@@ -11,6 +11,7 @@ use flotilla_node::protocol::admin::{AdminAction, AdminReply, AdminRequest, Admi
 use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::Outcome;
 use hyper::StatusCode;
+use std::str::FromStr;
 
 /// `DELETE /v1/cluster/nodes/{name}`
 pub(super) async fn remove_node<B: Backend>(request: &HttpRequest<'_, B>, name: &str) -> Result<Response, Problem> {
@@ -31,11 +32,24 @@ pub(super) async fn drain_node<B: Backend>(request: &HttpRequest<'_, B>, name: &
 
 /// `POST /v1/shards/{id}/leader`
 pub(super) async fn move_leader<B: Backend>(request: &HttpRequest<'_, B>, id: &str) -> Result<Response, Problem> {
-    let digits = id.strip_prefix('s').unwrap_or(id);
-    let shard = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
-    let absent = || Problem::new(ErrorCode::ShardAbsent, format!("invalid shard {id:?}: expected its number"));
     let to = request.query.text("to")?.map(str::to_owned);
-    run(request, AdminAction::MoveLeader { shard: shard.ok_or_else(absent)?, to }).await
+    run(request, AdminAction::MoveLeader { shard: parse_shard(id)?, to }).await
+}
+
+/// `POST /v1/shards/{id}/split`
+pub(super) async fn split_shard<B: Backend>(request: &HttpRequest<'_, B>, id: &str) -> Result<Response, Problem> {
+    let slot = request.query.text("slot")?.map(|slot| parse_number("slot", slot)).transpose()?;
+    run(request, AdminAction::Split { shard: parse_shard(id)?, slot }).await
+}
+
+/// `POST /v1/shards/{id}/merge`
+pub(super) async fn merge_shards<B: Backend>(request: &HttpRequest<'_, B>, id: &str) -> Result<Response, Problem> {
+    run(request, AdminAction::Merge { shards: [parse_shard(id)?, parse_shard(required(request, "with")?)?] }).await
+}
+
+/// `POST /v1/cluster/split`
+pub(super) async fn split_all<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+    run(request, AdminAction::SplitAll { total: parse_number("total", required(request, "total")?)? }).await
 }
 
 /// `POST /v1/cluster/rebalance`
@@ -63,6 +77,20 @@ pub(super) async fn rotate_authority<B: Backend>(request: &HttpRequest<'_, B>) -
 /// `POST /v1/cluster/upgrade`
 pub(super) async fn finish_upgrade<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     run(request, AdminAction::FinishUpgrade { is_held: is_set(request, "hold")? }).await
+}
+
+fn parse_shard(id: &str) -> Result<u32, Problem> {
+    let digits = id.strip_prefix('s').unwrap_or(id);
+    let shard = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
+    shard.ok_or_else(|| Problem::new(ErrorCode::ShardAbsent, format!("invalid shard {id:?}: expected its number")))
+}
+
+fn parse_number<T: FromStr>(parameter: &str, text: &str) -> Result<T, Problem> {
+    text.parse().map_err(|_| Problem::new(ErrorCode::BadParameter, format!("invalid {parameter} {text:?}: not a number, or too large")))
+}
+
+fn required<'a, B: Backend>(request: &'a HttpRequest<'_, B>, parameter: &str) -> Result<&'a str, Problem> {
+    request.query.text(parameter)?.ok_or_else(|| Problem::new(ErrorCode::BadParameter, format!("the parameter {parameter} is missing")))
 }
 
 fn is_set<B: Backend>(request: &HttpRequest<'_, B>, parameter: &str) -> Result<bool, Problem> {
