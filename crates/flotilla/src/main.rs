@@ -7,7 +7,7 @@
 mod commands;
 
 use clap::{CommandFactory, FromArgMatches, Parser};
-use commands::{Command, CommandError, planned};
+use commands::{Command, CommandError};
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -24,15 +24,9 @@ struct Flotilla {
 fn main() -> ExitCode {
     #[cfg(target_feature = "crt-static")]
     static_binary::use_own_name_lookup();
-    let parsed = Flotilla::command().try_get_matches().and_then(|matches| Ok((Flotilla::from_arg_matches(&matches)?, matches)));
-    let result = match parsed {
-        Ok((Flotilla { command }, matches)) => command.run(&matches),
-        Err(error) => match planned::message(&error) {
-            Some(message) => Err(CommandError::Usage(message)),
-            None => error.exit(),
-        },
-    };
-    let error = match result {
+    let matches = Flotilla::command().get_matches();
+    let Flotilla { command } = Flotilla::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let error = match command.run(&matches) {
         Ok(code) => return code,
         Err(error) => error,
     };

@@ -14,7 +14,6 @@ mod get;
 mod help;
 mod import;
 mod incr;
-pub(crate) mod planned;
 mod put;
 mod restore;
 mod resume;

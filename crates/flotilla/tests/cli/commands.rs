@@ -90,7 +90,7 @@ fn commands_work_on_demo_cluster() {
     // On a slow machine, a replica may be silent for a moment.
     wait_for("status that tolerates a lost node", || {
         let (code, status, _) = flotilla(&["cluster", "status", "--endpoint", &all]);
-        assert!(code == 0 && status.contains("ok: 3 nodes, 64 shards: "), "{status}");
+        assert!(code == 0 && status.contains("ok: 3 nodes, 6 shards: "), "{status}");
         status.contains("can lose any 1 node").then_some(())
     });
     let nodes: Value = serde_json::from_str(&flotilla(&["cluster", "nodes", "--json", "--endpoint", &all]).1).expect("JSON");

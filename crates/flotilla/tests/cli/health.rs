@@ -18,7 +18,7 @@ impl Cluster {
 fn status_counts_killed_and_frozen_nodes_as_lost() {
     let mut cluster = Cluster::start_with(3, &[]);
     let health = cluster.wait_for_health(|health| health.can_lose_nodes == 1);
-    assert_eq!(health.to_string(), "ok: 3 nodes, 64 shards: can lose any 1 node");
+    assert_eq!(health.to_string(), "ok: 3 nodes, 6 shards: can lose any 1 node");
     cluster.command(&["rebalance", "pause"]);
     assert!(cluster.command(&["status"]).contains("rebalancing is paused"));
     cluster.command(&["rebalance", "resume"]);
@@ -35,8 +35,8 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
     cluster.nodes[1..].iter().for_each(|(_, process)| process.signal(libc::SIGSTOP));
     let health = cluster.status().health;
     assert_eq!(health.can_lose_nodes, 0, "{health}");
-    cluster.wait_for_health(|health| health.level == HealthLevel::Down && health.summary.contains("64 of 64 shards do not serve"));
-    let log = cluster.wait_for_log("ERROR flotilla_node: 65 replicas on this node (control, s0, s1, s2, s3, ...) have no leader");
+    cluster.wait_for_health(|health| health.level == HealthLevel::Down && health.summary.contains("6 of 6 shards do not serve"));
+    let log = cluster.wait_for_log("ERROR flotilla_node: 7 replicas on this node (control, s0, s1, s2, s3, ...) have no leader");
     cluster.nodes[1..].iter().for_each(|(_, process)| process.signal(libc::SIGCONT));
     cluster.wait_for_log("all replicas on this node have a leader again");
     assert_eq!(log.matches("have no leader").count(), 1, "one line for all shards: {log}");
@@ -45,7 +45,7 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
 
 #[test]
 fn status_reports_missing_replicas_of_removed_node() {
-    let mut cluster = Cluster::start_with(4, &[]);
+    let mut cluster = Cluster::start_with(4, &["--shards", "64"]);
     cluster.nodes[3].1.kill();
     let endpoint = cluster.nodes[0].0.endpoint().to_string();
     // The command is refused until the node is down.

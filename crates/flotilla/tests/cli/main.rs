@@ -9,6 +9,7 @@ mod doctor;
 mod health;
 mod logs;
 mod operate;
+mod sharding;
 mod shrink;
 mod start_up;
 mod timeouts;

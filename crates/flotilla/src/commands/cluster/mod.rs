@@ -5,6 +5,8 @@ mod finish_upgrade;
 mod join_token;
 mod leader;
 mod locate;
+mod merge;
+mod migrations;
 mod nodes;
 mod rebalance;
 mod recover;
@@ -12,6 +14,7 @@ mod remove;
 mod replace;
 mod rotate_ca;
 mod shards;
+mod split;
 pub(super) mod status;
 mod table;
 mod task;
@@ -32,7 +35,7 @@ enum ClusterCommand {
     Status(status::StatusArgs),
     /// List the nodes.
     Nodes(ShowArgs),
-    /// List the shards with their leaders and replicas.
+    /// List the shards with their slots, size, load, leaders and replicas.
     Shards(ShowArgs),
     /// Show the shard and the nodes of a key.
     Locate(locate::LocateArgs),
@@ -48,6 +51,14 @@ enum ClusterCommand {
     /// Move a shard's leadership to another node.
     #[command(after_help = "Example: flotilla cluster leader 7 --to n2")]
     Leader(leader::LeaderArgs),
+    /// Split a shard, or all of them. Shards also split automatically.
+    #[command(after_help = "Examples:
+  flotilla cluster split 7
+  flotilla cluster split --total 48    # before a large import or restore")]
+    Split(split::SplitArgs),
+    /// Merge two shards with adjacent slots. The smaller one moves into the other.
+    #[command(after_help = "Example: flotilla cluster merge 7 8")]
+    Merge(merge::MergeArgs),
     /// Pause, resume or limit rebalancing.
     #[command(subcommand)]
     Rebalance(rebalance::RebalanceCommand),
@@ -88,6 +99,8 @@ impl ClusterArgs {
             ClusterCommand::Drain(args) => args.run().await?,
             ClusterCommand::Replace(args) => args.run().await?,
             ClusterCommand::Leader(args) => args.run().await?,
+            ClusterCommand::Split(args) => args.run().await?,
+            ClusterCommand::Merge(args) => args.run().await?,
             ClusterCommand::Rebalance(command) => command.run().await?,
             ClusterCommand::JoinToken(args) => args.run().await?,
             ClusterCommand::Ca { target } => print(&target.client().get("/ca.pem").await?)?,

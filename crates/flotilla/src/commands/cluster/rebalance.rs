@@ -11,7 +11,7 @@ use flotilla_types::ByteSize;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum RebalanceCommand {
-    /// Stop rebalancing. Missing replicas are still replaced.
+    /// Stop rebalancing, and automatic splits and merges. Missing replicas are still replaced.
     Pause(TaskArgs),
     /// Start rebalancing again.
     Resume(TaskArgs),

@@ -1,9 +1,10 @@
 //! `flotilla cluster shards`: lists the shards.
 
-use super::table::{header, table};
+use super::table::{cell, header, table};
 use super::{ShowArgs, print_json};
 use crate::commands::{CommandError, print};
 use flotilla_node::status::{ClusterStatus, ReplicaStatus, ShardStatus};
+use indicatif::HumanBytes;
 
 pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {
     let status = args.target.cluster_status().await?;
@@ -19,9 +20,10 @@ pub(super) fn shard_table(status: &ClusterStatus) -> String {
         let [first, last] = shard.slots;
         let replicas: Vec<String> = shard.replicas.iter().map(replica).collect();
         let leader = shard.leader.clone().unwrap_or_else(|| "none".to_owned());
-        vec![shard.id.to_string(), format!("{first}-{last}"), leader, shard.term.to_string(), replicas.join(", ")]
+        let (bytes, load) = (HumanBytes(shard.bytes).to_string(), cell(shard.load));
+        vec![shard.id.to_string(), format!("{first}-{last}"), bytes, load, leader, shard.term.to_string(), replicas.join(", ")]
     };
-    let header = header(["SHARD", "SLOTS", "LEADER", "TERM", "REPLICAS"]);
+    let header = header(["SHARD", "SLOTS", "DATA", "LOAD", "LEADER", "TERM", "REPLICAS"]);
     let rows: Vec<Vec<String>> = std::iter::once(header).chain(status.shards.iter().map(row)).collect();
     table(&rows)
 }

@@ -1,12 +1,13 @@
-//! `flotilla cluster status`: shows the health, the nodes and the moves in progress.
+//! `flotilla cluster status`: shows the health, the nodes, and the moves and migrations in progress.
 
+use super::migrations::migration_table;
 use super::nodes::node_table;
-use super::table::{cell, header, table};
+use super::table::{cell, short_table};
 use super::{ShowArgs, print_json};
 use crate::commands::{CommandError, print};
 use anyhow::Context;
 use clap::Args;
-use flotilla_node::status::{ClusterStatus, MoveStatus, UpgradeStatus};
+use flotilla_node::status::{ClusterStatus, HotSlot, MoveStatus, UpgradeStatus};
 use flotilla_server::is_loopback;
 use flotilla_types::ByteSize;
 use indicatif::{HumanBytes, HumanDuration};
@@ -14,7 +15,6 @@ use std::io::IsTerminal;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-const MOVES_SHOWN_MAX: usize = 10;
 /// Moves the cursor to the top left corner and clears the rest (ECMA-48: CUP, ED).
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
@@ -82,8 +82,15 @@ fn text(status: &ClusterStatus) -> String {
         let rate = ByteSize(status.rebalancing.bytes_per_second);
         lines.push(format!("each node sends moving replicas at {rate}/s: change it with `flotilla cluster rebalance limit`"));
     }
-    let moves = if status.moves.is_empty() { String::new() } else { format!("\n{}", move_table(status)) };
-    format!("{}\n\n{}{moves}", lines.join("\n"), node_table(status))
+    if status.shards_planned > status.shards_total {
+        lines.push(format!("shards are splitting: {} now, {} planned", status.shards_total, status.shards_planned));
+    }
+    lines.extend(status.hot_slots.iter().map(|HotSlot { slot, shard, by, percent }| {
+        format!("hot slot {slot} has {percent}% of the {by} of {shard} and cannot be split: use more keys or hash tags")
+    }));
+    let mut parts = vec![lines.join("\n") + "\n", node_table(status), move_table(status), migration_table(&status.migrations)];
+    parts.retain(|part| !part.is_empty());
+    parts.join("\n")
 }
 
 fn upgrade_line(upgrade: &UpgradeStatus) -> String {
@@ -113,12 +120,7 @@ fn move_table(status: &ClusterStatus) -> String {
     };
     let mut moves: Vec<&MoveStatus> = status.moves.iter().collect();
     moves.sort_by_key(|m| std::cmp::Reverse(m.bytes_done));
-    let mut rows = vec![header(["MOVE", "FROM", "TO", "PHASE", "SENT", "OF", "LEFT"])];
-    rows.extend(moves.iter().take(MOVES_SHOWN_MAX).map(|m| row(m)));
-    if let Some(more) = moves.len().checked_sub(MOVES_SHOWN_MAX).filter(|more| *more > 0) {
-        rows.push(vec![format!("and {more} more")]);
-    }
-    table(&rows)
+    short_table(["MOVE", "FROM", "TO", "PHASE", "SENT", "OF", "LEFT"], moves.into_iter().map(row))
 }
 
 #[cfg(test)]
@@ -132,8 +134,10 @@ mod tests {
             r#"{"cluster_id":"c1","replicas_wanted":3,"shards_total":1,"control":{"leader":"n1","voters":["n1"]},
             "nodes":[{"name":"n1","id":"1","http":"127.0.0.1:7070","peer":"127.0.0.1:7071","resp":null,"zone":"a","plain_links":true,"state":"up","replicas":1,"leaders":1,"bytes":2048},
                      {"name":"n2","id":"2","http":"127.0.0.1:7072","peer":null,"resp":null,"zone":"b","plain_links":true,"state":"up","replicas":1,"leaders":0,"bytes":0}],
-            "shards":[{"id":0,"slots":[0,16383],"leader":null,"term":4,"replicas":[{"node":"n1","role":"voter"},{"node":"n2","role":"learner"}]}],
+            "shards":[{"id":0,"slots":[0,16383],"bytes":512,"load":70,"leader":null,"term":4,"replicas":[{"node":"n1","role":"voter"},{"node":"n2","role":"learner"}]}],
             "moves":[{"shard":0,"from":null,"to":"n2","phase":"catching-up","bytes_done":512,"bytes_total":2048,"eta_ms":3000}],
+            "migrations":[{"source":0,"target":1,"slots":[8192,16383],"rule":"size","phase":"copying","bytes_done":1,"bytes_total":2,"waits_for":"a leader"}],
+            "hot_slots":[{"slot":9,"shard":0,"by":"load","percent":80}],
             "upgrade":{"earlier_release_until_ms":null,"waits_for":["n2"]},
             "rebalancing":{"paused":true,"bytes_per_second":1048576,"throttled":true},
             "health":{"level":"degraded","can_lose_nodes":0,"summary":"2 nodes, 1 shard: cannot lose another node","problems":["n2 does not answer"],
@@ -151,6 +155,11 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("n1    up     127.0.0.1:7070  127.0.0.1:7071  a     1         1        2KiB"), "{text}");
-        assert_eq!(shard_table(&status), "SHARD  SLOTS    LEADER  TERM  REPLICAS\ns0     0-16383  none    4     n1, n2 (learner)\n");
+        assert!(text.contains("8192-16383  s0    s1  size  waits for a leader  1 B     2 B  -\n"), "{text}");
+        assert!(text.contains("hot slot 9 has 80% of the load of s0"), "{text}");
+        assert_eq!(
+            shard_table(&status),
+            "SHARD  SLOTS    DATA   LOAD  LEADER  TERM  REPLICAS\ns0     0-16383  512 B  70    none    4     n1, n2 (learner)\n"
+        );
     }
 }

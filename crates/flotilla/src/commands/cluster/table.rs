@@ -1,5 +1,7 @@
 //! Text tables.
 
+const SHORT_ROWS_MAX: usize = 10;
+
 /// The first row of every table.
 pub(super) fn header<const N: usize>(names: [&str; N]) -> Vec<String> {
     names.map(str::to_owned).to_vec()
@@ -8,6 +10,14 @@ pub(super) fn header<const N: usize>(names: [&str; N]) -> Vec<String> {
 /// A cell, or `-` without a value.
 pub(super) fn cell(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// The first rows and the number of the others. Without rows, the text is empty.
+pub(super) fn short_table<const N: usize>(names: [&str; N], mut rows: impl ExactSizeIterator<Item = Vec<String>>) -> String {
+    let mut shown = vec![header(names)];
+    shown.extend(rows.by_ref().take(SHORT_ROWS_MAX));
+    shown.extend((rows.len() > 0).then(|| vec![format!("and {} more", rows.len())]));
+    if shown.len() > 1 { table(&shown) } else { String::new() }
 }
 
 /// Aligns the columns.

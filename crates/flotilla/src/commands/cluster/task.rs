@@ -5,7 +5,7 @@
 
 use crate::commands::resume::interruption;
 use crate::commands::{CommandError, Target, print, print_line};
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use clap::Args;
 use flotilla_client::{ClientError, Method, Request, Response};
 use flotilla_node::protocol::admin::{NodeTask, PlannedChange};
@@ -35,17 +35,10 @@ pub(super) struct TaskArgs {
 impl TaskArgs {
     /// Drains or removes a node. `done` completes the sentence that starts with the name of the node.
     pub(super) async fn run_node_task(self, method: Method, path: &str, parameters: &str, done: &str) -> Result<(), CommandError> {
-        let mut progress = Progress::new(!self.json && !self.dry_run);
-        let interruption = interruption()?;
-        let response = tokio::select! {
-            biased;
-            () = interruption.notified() => None,
-            response = self.repeat(method, path, parameters, |response| progress.show(response)) => Some(response?),
-        };
+        let mut progress = Progress::new(self.progress_bar("{bar:40} {pos}/{len} replicas  {msg}"));
+        let response = self.repeat_until_interrupted(method, path, parameters, |response| progress.show(response)).await;
         progress.bar.finish_and_clear();
-        let Some(response) = response else {
-            return Err(anyhow!("interrupted: the cluster continues; run the command again to see the progress").into());
-        };
+        let response = response?.context("interrupted: the cluster continues; run the command again to see the progress")?;
         if self.json {
             return print(&response.body);
         }
@@ -62,6 +55,29 @@ impl TaskArgs {
         })
     }
 
+    /// It is only visible on a terminal.
+    pub(super) fn progress_bar(&self, template: &str) -> ProgressBar {
+        let is_visible = !self.json && !self.dry_run && std::io::stderr().is_terminal();
+        let target = if is_visible { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+        ProgressBar::with_draw_target(Some(0), target).with_style(ProgressStyle::with_template(template).expect("a valid template"))
+    }
+
+    /// Like [`TaskArgs::repeat`], but returns `None` after Ctrl-C.
+    pub(super) async fn repeat_until_interrupted(
+        &self,
+        method: Method,
+        path: &str,
+        parameters: &str,
+        show: impl FnMut(&Response),
+    ) -> Result<Option<Response>, CommandError> {
+        let interruption = interruption()?;
+        tokio::select! {
+            biased;
+            () = interruption.notified() => Ok(None),
+            response = self.repeat(method, path, parameters, show) => Ok(Some(response?)),
+        }
+    }
+
     /// Sends the request once, or until the response is not 202. Calls `show` with each 202.
     pub(super) async fn repeat(
         &self,
@@ -75,7 +91,7 @@ impl TaskArgs {
         let (mut give_up_at, mut was_accepted) = (Instant::now() + self.target.timeout, false);
         loop {
             match self.target.client().send(&request).await {
-                Ok(response) if response.status == 202 && !self.no_wait => {
+                Ok(response) if response.status == 202 && !self.no_wait && !self.dry_run => {
                     was_accepted = true;
                     give_up_at = Instant::now() + SILENCE_TIME_MAX;
                     show(&response);
@@ -117,11 +133,7 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(is_visible: bool) -> Progress {
-        let is_visible = is_visible && std::io::stderr().is_terminal();
-        let target = if is_visible { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-        let style = ProgressStyle::with_template("{bar:40} {pos}/{len} replicas  {msg}").expect("a valid template");
-        let bar = ProgressBar::with_draw_target(Some(0), target).with_style(style);
+    fn new(bar: ProgressBar) -> Progress {
         Progress { bar, start: Instant::now(), replicas_max: 0, warnings: Vec::new() }
     }
 

@@ -58,8 +58,8 @@ impl Facts {
         let best = views.iter().position(|view| view.authoritative).unwrap_or(0);
         let mut status = views.swap_remove(best);
         // Without the leader of the control group, a node knows only the leaders of its own shards.
-        for (index, shard) in status.shards.iter_mut().enumerate().filter(|(_, shard)| shard.leader.is_none()) {
-            shard.leader = views.iter().find_map(|view| view.shards.get(index)?.leader.clone());
+        for shard in status.shards.iter_mut().filter(|shard| shard.leader.is_none()) {
+            shard.leader = views.iter().find_map(|view| view.shards.iter().find(|seen| seen.id == shard.id)?.leader.clone());
         }
         nodes.retain(|name, _| status.node(name).is_some());
         Ok(Facts { status, nodes })
