@@ -18,7 +18,7 @@ const state = {
   here: null, // name of the node that serves this page
   answeredAt: null,
   failures: 0,
-  shard: 0,
+  shard: 0, // id of the selected shard
   traffic: new Map(), // the figures of the last five minutes by node name, with their time
 };
 
@@ -177,7 +177,7 @@ function showCluster() {
   draw("nodes", cluster, drawNodes);
   showTraffic(cluster.nodes.filter((node) => node.state !== "removed"));
   showShards();
-  draw("moves", [cluster.moves, cluster.rebalancing], drawMoves);
+  draw("moves", [cluster.moves, cluster.migrations, cluster.rebalancing], drawMoves);
 }
 
 function showOwnView() {
@@ -285,67 +285,62 @@ function nodeLink(node) {
 // ---------------------------------------------------------------- shards
 
 function showShards() {
-  const { nodes, shards } = state.cluster;
-  state.shard = Math.min(state.shard, shards.length - 1);
-  byId("shard-number").max = shards.length - 1;
+  const { nodes, shards, migrations, hot_slots: hotSlots } = state.cluster;
+  const ids = shards.map((shard) => shard.id);
+  if (!ids.includes(state.shard)) state.shard = ids[0];
+  draw("shard-number", ids, () => ids.map((id) => make("option", { value: id }, shardName(id))));
   const leaders = shards.map((shard) => shard.leader);
   const names = nodes.map((node) => node.name);
-  draw("ring", [names, leaders], drawRing);
-  draw("legend", [names, leaders], drawLegend);
-  draw("matrix", [nodes.map((node) => [node.name, node.state]), shards.map((shard) => [shard.leader, shard.replicas])], drawMatrix);
+  const ranges = [...shards, ...migrations].map((each) => each.slots);
+  draw("slots", [names, leaders, ids, ranges, hotSlots.map((hot) => hot.slot)], drawSlots);
+  draw("hot-slots", hotSlots, () => hotSlots.map(hotSlotItem));
+  draw("legend", [names, leaders, migrations.length], drawLegend);
+  draw("matrix", [nodes.map((node) => [node.name, node.state]), shards.map((shard) => [shard.id, shard.leader, shard.replicas])], drawMatrix);
   showShard();
 }
 
-function drawLegend([names, leaders]) {
+function drawLegend([names, leaders, migrations]) {
   const led = (name) => leaders.filter((leader) => leader === name).length;
   const item = (color, text) => make("li", null, make("span", { class: `swatch ${color}` }), ` ${text}`);
   const items = names.filter(led).map((name) => item(colorOf(name), `${name} leads ${led(name)}`));
-  return led(null) > 0 ? [...items, item("leaderless", `no leader: ${led(null)}`)] : items;
+  if (led(null) > 0) items.push(item("leaderless", `no leader: ${led(null)}`));
+  if (migrations > 0) items.push(item("migrating", `${count(migrations, "migration")} to another shard`));
+  return items;
 }
 
-function drawRing() {
-  const { shards } = state.cluster;
-  const ring = makeSvg("svg", { viewBox: "-136 -114 272 228", role: "group", "aria-label": "The slots as a ring of shards" });
-  ring.append(...shards.map(sector), ...[0, 1, 2, 3].map(slotLabel));
-  ring.append(
-    makeSvg("text", { class: "large", y: 2 }, String(shards.length)),
-    makeSvg("text", { y: 18 }, `shards, ${SLOTS} slots`));
-  return [ring];
+function drawSlots() {
+  const { shards, migrations, hot_slots: hotSlots } = state.cluster;
+  return [
+    ...shards.map((shard) => atSlots(shard.slots, segment(shard))),
+    ...migrations.map((migration) => atSlots(migration.slots, make("span", { class: "migrating", title: migrationName(migration) }))),
+    ...hotSlots.map(({ slot }) => atSlots([slot, slot], make("span", { class: "hot", "aria-hidden": "true" }, "▼"))),
+  ];
 }
 
-/** A point on a circle. `part` is the angle from 0 to 1, clockwise from the top. */
-function onCircle(part, radius) {
-  const angle = 2 * Math.PI * (part - 0.25);
-  return `${(radius * Math.cos(angle)).toFixed(2)} ${(radius * Math.sin(angle)).toFixed(2)}`;
+/** Positions an element in the bar of all slots. */
+function atSlots([first, last], element) {
+  element.style.left = `${(100 * first) / SLOTS}%`;
+  element.style.width = `${(100 * (last + 1 - first)) / SLOTS}%`;
+  return element;
 }
 
-function sector(shard) {
-  // SVG does not draw an arc that ends at its start.
-  const [from, to] = [shard.slots[0] / SLOTS, Math.min((shard.slots[1] + 1) / SLOTS, shard.slots[0] / SLOTS + 0.9999)];
-  const long = to - from > 0.5 ? 1 : 0;
-  const path = `M ${onCircle(from, 96)} A 96 96 0 ${long} 1 ${onCircle(to, 96)} L ${onCircle(to, 62)} A 62 62 0 ${long} 0 ${onCircle(from, 62)} Z`;
-  return makeSvg("path", {
-    d: path,
+function segment(shard) {
+  return make("div", {
     class: shard.leader === null ? "leaderless" : colorOf(shard.leader),
     role: "button",
     tabindex: -1,
     "data-name": shard.id,
     "data-shard": shard.id,
     "aria-label": `shard ${shard.id}, ${shard.leader === null ? "no leader" : `led by ${shard.leader}`}`,
-  });
+  }, make("span", null, shardName(shard.id)));
 }
 
-function slotLabel(quarter) {
-  const [x, y] = onCircle(quarter / 4, 107).split(" ");
-  const anchor = ["middle", "start", "middle", "end"][quarter];
-  return makeSvg("text", { class: "slot", x: quarter % 2 ? 0.96 * x : x, y, "text-anchor": anchor }, String((quarter * SLOTS) / 4));
-}
+const hotSlotItem = ({ slot, shard, by, percent }) =>
+  make("li", null, `▼ Hot slot ${slot} has ${percent}% of the ${by} of ${shardName(shard)} and cannot be split. Use more keys or hash tags.`);
 
 function drawMatrix() {
   const { nodes, shards } = state.cluster;
-  const every = 4;
-  const heads = shards.filter((shard) => shard.id % every === 0);
-  const head = heads.map((shard) => make("th", { scope: "colgroup", colspan: Math.min(every, shards.length - shard.id) }, shardName(shard.id)));
+  const head = shards.map((shard) => make("th", { scope: "col" }, shardName(shard.id)));
   const row = (node) => make("tr", { class: node.state },
     make("th", { scope: "row" }, node.name, node.state === "up" ? null : ` ${STATE_MARKS[node.state] ?? "?"} ${node.state}`),
     ...shards.map((shard) => matrixCell(node, shard)));
@@ -363,21 +358,20 @@ function matrixCell(node, shard) {
 }
 
 function selectShard(id) {
-  const last = state.cluster.shards.length - 1;
-  state.shard = Math.max(0, Math.min(id, last));
+  state.shard = id;
   showShard();
 }
 
-/** Shows the selected shard, and marks it in the ring and the table. */
+/** Shows the selected shard, and marks it in the bar and the table. */
 function showShard() {
-  const shard = state.cluster.shards[state.shard];
+  const shard = state.cluster.shards.find(({ id }) => id === state.shard);
   if (!shard) return;
   for (const element of document.querySelectorAll("[data-shard]")) {
     const isChosen = Number(element.dataset.shard) === shard.id;
     element.classList.toggle("chosen", isChosen);
     if (element.hasAttribute("tabindex")) element.setAttribute("tabindex", isChosen ? 0 : -1);
   }
-  if (document.activeElement !== byId("shard-number")) byId("shard-number").value = shard.id;
+  byId("shard-number").value = shard.id;
   draw("shard", [shard, state.cluster.nodes.map((node) => node.state)], drawShard);
 }
 
@@ -387,6 +381,8 @@ function drawShard([shard]) {
     `${node}: ${node === shard.leader ? "leader" : role}${stateOf(node) === "up" ? "" : `, ${stateOf(node)}`}`;
   const rows = [
     ["slots", `${shard.slots[0]} to ${shard.slots[1]}`],
+    ["data", formatBytes(shard.bytes)],
+    ["load", known(shard.load, (load) => `${formatRate(load)} requests/s; a write counts as four`)],
     ["leader", shard.leader === null ? "none: it does not serve requests" : `${shard.leader}, term ${shard.term}`],
     ["replicas", make("ul", null, ...shard.replicas.map((each) => make("li", null, replica(each))))],
     ["scrub", formatScrub(shard.scrub)],
@@ -413,44 +409,54 @@ function listenToShards() {
   const idOf = (event) => event.target.closest("[data-shard]")?.dataset.shard;
   for (const name of ["pointerover", "focusin", "click"]) {
     const choose = (event) => idOf(event) !== undefined && selectShard(Number(idOf(event)));
-    byId("ring").addEventListener(name, choose);
+    byId("slots").addEventListener(name, choose);
     if (name !== "focusin") byId("matrix").addEventListener(name, choose);
   }
-  byId("ring").addEventListener("keydown", moveSelection);
-  byId("shard-number").addEventListener("input", (event) => state.cluster && selectShard(event.target.valueAsNumber || 0));
+  byId("slots").addEventListener("keydown", moveSelection);
+  byId("shard-number").addEventListener("input", (event) => selectShard(Number(event.target.value)));
 }
 
 function moveSelection(event) {
   const step = { ArrowRight: 1, ArrowDown: 1, ArrowLeft: -1, ArrowUp: -1 }[event.key];
   if (step === undefined || !state.cluster) return;
   event.preventDefault();
-  const { length } = state.cluster.shards;
-  selectShard((state.shard + step + length) % length);
-  byId("ring").querySelector(`[data-shard="${state.shard}"]`)?.focus();
+  const ids = state.cluster.shards.map((shard) => shard.id);
+  selectShard(ids.at((ids.indexOf(state.shard) + step) % ids.length));
+  byId("slots").querySelector(`[data-shard="${state.shard}"]`)?.focus();
 }
 
 // ---------------------------------------------------------------- moves
 
-function drawMoves([moves, rebalancing]) {
+function drawMoves([moves, migrations, rebalancing]) {
   const notes = [
     rebalancing.paused ? "Rebalancing is paused. To resume it: flotilla cluster rebalance resume" : null,
     rebalancing.throttled
       ? `Each node sends moving replicas at ${formatBytes(rebalancing.bytes_per_second)}/s. To change it: flotilla cluster rebalance limit`
       : null,
   ];
+  const items = [...migrations.map(migrationItem), ...moves.map(moveItem)];
   const none = state.cluster.authoritative ? "None." : "None known to this node.";
   return [
     ...notes.filter(Boolean).map((note) => make("p", { class: "warn" }, note)),
-    moves.length === 0 ? make("p", { class: "muted" }, none) : make("ul", { class: "moves" }, ...moves.map(moveItem)),
+    items.length === 0 ? make("p", { class: "muted" }, none) : make("ul", { class: "moves" }, ...items),
   ];
 }
 
 function moveItem(move) {
   const way = [move.from ? `from ${move.from}` : null, move.to ? `to ${move.to}` : null].filter(Boolean).join(" ");
-  const words = `${shardName(move.shard)} ${way}: ${move.phase}`;
-  const { bytes_done: done, bytes_total: total } = move;
+  return progressItem(`${shardName(move.shard)} ${way}: ${move.phase}`, move);
+}
+
+const migrationName = ({ slots, source, target }) => `slots ${slots[0]}–${slots[1]} from ${shardName(source)} to ${shardName(target)}`;
+
+function migrationItem(migration) {
+  const phase = migration.waits_for === null ? migration.phase : `waits for ${migration.waits_for}`;
+  return progressItem(`${migrationName(migration)} (${migration.rule}): ${phase}`, migration);
+}
+
+function progressItem(words, { bytes_done: done, bytes_total: total, eta_ms: eta }) {
   if (done === null) return make("li", null, make("span", null, words), total > 0 ? make("span", { class: "muted" }, formatBytes(total)) : null);
-  const left = move.eta_ms === null ? "" : `, about ${formatTime(move.eta_ms)} left`;
+  const left = eta === null ? "" : `, about ${formatTime(eta)} left`;
   return make("li", null,
     make("span", null, words),
     make("progress", { max: Math.max(total, 1), value: total > 0 ? done : 1, "aria-label": words }),
