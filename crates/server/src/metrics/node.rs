@@ -9,6 +9,7 @@ use crate::handle::{DriverStats, NodeHandle};
 use crate::peer::LinkStats;
 use crate::threads::{LogNumbers, StoreNumbers};
 use flotilla_node::NodeStats;
+use flotilla_node::control::Rule;
 use flotilla_node::protocol::request::Formats;
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ pub(crate) fn write_node_metrics(handle: &NodeHandle, exposition: &mut Expositio
         exposition.sample(&Sample::measure(name, help, time.as_secs_f64()));
     }
     write_health(exposition, handle);
+    write_migrations(exposition, &node);
     write_requests(exposition, &node, &driver, handle.admission());
     write_raft(exposition, &node, handle.0.unapplied_bytes_max);
     write_log(exposition, &node, &handle.0.log);
@@ -59,6 +61,26 @@ fn write_health(exposition: &mut Exposition, handle: &NodeHandle) {
             health.can_lose_nodes as u64,
         ),
     ]);
+}
+
+fn write_migrations(exposition: &mut Exposition, node: &NodeStats) {
+    exposition.samples([
+        Sample::gauge("flotilla_shards", "Shards of the cluster.", node.shards),
+        Sample::counter(
+            "flotilla_migrated_bytes_total",
+            "Bytes of keys and values that leaders on this node copied from other shards.",
+            node.migrated_bytes,
+        ),
+        Sample::measure(
+            "flotilla_migration_wait_seconds",
+            "Time for which requests waited in the last migration to a shard that this node led.",
+            Duration::from_micros(node.migration_wait_us).as_secs_f64(),
+        ),
+    ]);
+    for (rule, count) in Rule::ALL.into_iter().zip(node.migrations) {
+        let sample = Sample::counter("flotilla_migrations_total", "Finished splits and merges of the whole cluster.", count);
+        exposition.sample(&Sample { labels: &[("rule", rule.as_str())], ..sample });
+    }
 }
 
 fn write_requests(exposition: &mut Exposition, node: &NodeStats, driver: &DriverStats, admission: &Admission) {

@@ -165,6 +165,7 @@ fn metrics_are_valid_and_documented() {
             "flotilla_log_segments",
             "flotilla_log_disk_bytes",
             "flotilla_keys",
+            "flotilla_shards",
             "flotilla_disk_free_bytes",
             "process_resident_memory_bytes",
         ] {
