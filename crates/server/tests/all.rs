@@ -7,5 +7,6 @@ mod redis;
 mod secure;
 mod server;
 mod servers;
+mod sharding;
 mod stolen_disk;
 mod transactions;

@@ -4,14 +4,14 @@ use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_client::{Client, Method, Request, ResponseStream};
 use std::time::Duration;
 
-struct Events {
+pub(crate) struct Events {
     stream: ResponseStream,
     text: String,
     id: String,
 }
 
 impl Events {
-    async fn open(server: &Server, query: &str, token: Option<&str>) -> Events {
+    pub(crate) async fn open(server: &Server, query: &str, token: Option<&str>) -> Events {
         let mut request = Request::new(Method::GET, format!("/v1/watch?{query}")).endless();
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
@@ -28,7 +28,7 @@ impl Events {
         }
     }
 
-    async fn next(&mut self) -> String {
+    pub(crate) async fn next(&mut self) -> String {
         loop {
             let Some(end) = self.text.find("\n\n") else {
                 let Some(part) = self.stream.next().await.expect("no abort") else { return "end".to_owned() };

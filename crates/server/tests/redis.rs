@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-async fn start_with(directory: &Path, change: impl FnOnce(&mut ServerConfig)) -> (Server, SocketAddr) {
+pub(crate) async fn start_with(directory: &Path, change: impl FnOnce(&mut ServerConfig)) -> (Server, SocketAddr) {
     let mut config = config(directory, |settings| settings.resp_addr = Some("127.0.0.1:0".to_owned()));
     change(&mut config);
     let server = start(config).await.expect("a start");
@@ -18,15 +18,15 @@ async fn start_with(directory: &Path, change: impl FnOnce(&mut ServerConfig)) ->
     (server, address)
 }
 
-struct Client(Connection<Box<dyn Stream>>);
+pub(crate) struct Client(Connection<Box<dyn Stream>>);
 
 impl Client {
-    async fn open(address: SocketAddr) -> Client {
+    pub(crate) async fn open(address: SocketAddr) -> Client {
         Client(Connection::open_with(address, None).await.expect("a connection"))
     }
 
     /// The lines of the reply, separated by blanks.
-    async fn ask(&mut self, command: &str) -> String {
+    pub(crate) async fn ask(&mut self, command: &str) -> String {
         let _ = self.0.send(&encode_command(&command.split_whitespace().collect::<Vec<_>>())).await;
         String::from_utf8_lossy(self.0.read_redis_reply().await.unwrap_or(b"closed")).trim_end().replace("\r\n", " ")
     }

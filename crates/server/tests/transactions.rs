@@ -3,12 +3,12 @@
 use crate::servers::{Server, config, on_one_thread, start};
 use serde_json::{Value, json};
 
-async fn send(server: &Server, headers: &[&str], body: &Value) -> (u16, Value) {
+pub(crate) async fn send(server: &Server, headers: &[&str], body: &Value) -> (u16, Value) {
     let response = server.send("POST", "/v1/txn", headers, body.to_string()).await;
     (response.status, serde_json::from_slice(&response.body).expect("JSON"))
 }
 
-fn put(key: &str, value: &str) -> Value {
+pub(crate) fn put(key: &str, value: &str) -> Value {
     json!({"put": {"key": key, "value": value}})
 }
 
