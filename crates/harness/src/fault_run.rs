@@ -1,6 +1,6 @@
 //! A cluster with clients, and a fault. Afterwards, every acknowledged write is read from every node.
 
-use crate::check::values::verify_all;
+use crate::check::values::{ExpectedKeys, verify_all};
 use crate::cluster::{Cluster, flags, loopback_specs};
 use crate::disks::LoopDisk;
 use crate::fault::{Fault, clocks, power};
@@ -30,7 +30,6 @@ pub enum Nodes {
     Clocks,
 }
 
-const BALLAST_VALUE_BYTES: usize = 4 << 10;
 /// Keys may expire late by this time.
 const LATE_MAX: Duration = Duration::from_secs(3);
 /// Keys do not expire while their shard has no leader.
@@ -46,7 +45,8 @@ pub struct FaultRun {
     pub writers: Writers,
     pub recorders: Recorders,
     pub tellers: Tellers,
-    pub shards: usize,
+    /// Keys to check besides those of `writers`.
+    pub expected: ExpectedKeys,
     pub rng: Rng,
     pub report: Report,
 }
@@ -82,6 +82,7 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
         None => loopback_specs(&context.directory, options.nodes)?,
     };
     specs.iter_mut().for_each(|spec| spec.flags.extend(flags(&["--log-level", "info"])));
+    specs[0].flags.extend(options.shards.map(|shards| format!("--shards={shards}").into()));
     let disks = if nodes == Nodes::Disks { power::prepare(&context.directory, &mut specs, options.no_sync)? } else { Vec::new() };
     if nodes == Nodes::Clocks {
         clocks::prepare(&context.directory, &mut specs)?;
@@ -92,19 +93,22 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     let mut report = Report::default();
     if options.ballast_keys > 0 {
         log("writing ballast");
-        ballast::write(&cluster, options.ballast_keys, BALLAST_VALUE_BYTES, &mut report).await?;
+        ballast::write(&cluster, options.ballast_keys, options.ballast_value_bytes, &mut report).await?;
     }
     if let Some(limit) = options.bytes_per_second {
         let path = format!("/v1/cluster/rebalance?bytes_per_second={limit}B");
         operator.send_until("POST", &path, &[200], options.settle_time_max).await?;
     }
-    let shards = operator.wait_balanced(options.nodes, options.settle_time_max).await?.shards_total as usize;
+    let view = operator.wait_balanced(options.nodes, options.settle_time_max).await?;
 
     let mut rng = Rng::new(options.seed);
     let recorders = Recorders::start(cluster.addresses(), &mut rng);
     let tellers = Tellers::start(options.tellers, cluster.addresses(), &mut rng);
-    let writers = Writers::start(load(&options, &cluster, shards)?);
-    let mut run = FaultRun { options, cluster, networks, disks, operator, writers, recorders, tellers, shards, rng, report };
+    let writers = Writers::start(load(&options, &cluster)?);
+    let has_clients = view.shards.iter().all(|shard| writers.clients_in(shard.slots).next().is_some());
+    anyhow::ensure!(has_clients, "some of the {} shards have no client: raise --clients", view.shards_total);
+    let expected = ballast::sample(options.ballast_keys, options.ballast_value_bytes);
+    let mut run = FaultRun { options, cluster, networks, disks, operator, writers, recorders, tellers, expected, rng, report };
     // Nodes without a replica would forward the reads below to another node.
     let result = match fault(&mut run).await {
         Ok(()) => run.operator.wait_balanced(run.operator.addresses().len(), run.options.settle_time_max).await.map(drop),
@@ -117,7 +121,7 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
 
     log("checking all requests");
     let mut written = run.writers.stop().await;
-    written.expected.extend(ballast::sample(run.options.ballast_keys, BALLAST_VALUE_BYTES));
+    written.expected.extend(run.expected);
     let late_max = if nodes == Nodes::Clocks { LATE_MAX } else { LATE_MAX_WITHOUT_LEADER };
     let report = &mut run.report;
     run.tellers.stop(run.operator.addresses()[0], report).await;
@@ -127,11 +131,14 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     report.require(written.acknowledged > 0, "no write was acknowledged");
     report.add_faults(written.faults);
     verify_all(run.operator.addresses(), written.expected, report).await;
+    if run.options.ballast_keys > 0 {
+        report.case("ballast", ballast::verify(&run.cluster, run.options.ballast_keys, run.options.ballast_value_bytes).await);
+    }
     report.add_faults(run.cluster.stop());
     Ok(run.report)
 }
 
-fn load(options: &Options, cluster: &Cluster, shards: usize) -> anyhow::Result<Load> {
+fn load(options: &Options, cluster: &Cluster) -> anyhow::Result<Load> {
     let values =
         if options.real_data { packages()?.into_values().take(options.packages.unwrap_or(usize::MAX)).collect() } else { Vec::new() };
     Ok(Load {
@@ -141,6 +148,6 @@ fn load(options: &Options, cluster: &Cluster, shards: usize) -> anyhow::Result<L
         value_bytes: options.value_bytes,
         values: values.into(),
         reads: options.reads,
-        ..Load::new(cluster.addresses(), shards)
+        ..Load::new(cluster.addresses())
     })
 }

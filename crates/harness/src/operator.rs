@@ -3,7 +3,7 @@
 use crate::node_client::NodeClient;
 use anyhow::{Context, bail};
 use flotilla_client::Response;
-use flotilla_node::status::{ClusterStatus, NodeStatus};
+use flotilla_node::status::{ClusterStatus, NodeStatus, ShardStatus};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -88,6 +88,17 @@ impl Operator {
     }
 }
 
+/// The request that halves a shard. It names the slot, so it is safe to repeat.
+pub fn split_path(shard: &ShardStatus) -> String {
+    format!("/v1/shards/{}/split?slot={}", shard.id.0, shard.slots[0].midpoint(shard.slots[1] + 1))
+}
+
+/// The request that merges the narrowest two neighbors.
+pub fn merge_path(view: &ClusterStatus) -> Option<String> {
+    let pair = view.shards.windows(2).min_by_key(|pair| pair[1].slots[1] - pair[0].slots[0])?;
+    Some(format!("/v1/shards/{}/merge?with={}", pair[0].id.0, pair[1].id.0))
+}
+
 /// The smallest and the largest count of any node.
 pub fn spread(view: &ClusterStatus, count: fn(&NodeStatus) -> u64) -> Option<(u64, u64)> {
     let counts: Vec<u64> = view.members().map(count).collect();
@@ -97,5 +108,6 @@ pub fn spread(view: &ClusterStatus, count: fn(&NodeStatus) -> u64) -> Option<(u6
 fn describe(view: &ClusterStatus) -> String {
     let node = |node: &NodeStatus| format!("{} {} with {} replicas, {} leaders", node.name, node.state, node.replicas, node.leaders);
     let nodes: Vec<String> = view.members().map(node).collect();
-    format!("{}; {}; moves: {:?}", view.health, nodes.join(", "), view.moves.iter().take(6).collect::<Vec<_>>())
+    let moves: Vec<_> = view.moves.iter().take(6).collect();
+    format!("{}; {}; moves: {moves:?}; migrations: {:?}", view.health, nodes.join(", "), view.migrations)
 }

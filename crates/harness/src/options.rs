@@ -29,6 +29,9 @@ pub struct Options {
     /// Nodes at the start.
     #[arg(long, default_value_t = 3)]
     pub nodes: usize,
+    /// Shards at the start. The default is that of the nodes.
+    #[arg(long)]
+    pub shards: Option<u32>,
     /// Clients at the same time.
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
@@ -49,10 +52,16 @@ pub struct Options {
     /// Pause of a client between a response and its next request.
     #[arg(long, value_parser = parse_duration, default_value = "20ms")]
     pub think_time: Duration,
-    /// Keys of 4 KiB written before the run, so that there is data to move.
+    /// Keys written before the run, so that there is data to move.
     #[arg(long, default_value_t = 0)]
     pub ballast_keys: u64,
-    /// Limit of each node for data of moving replicas.
+    /// Size of the values of `--ballast-keys` and `--load-mib`.
+    #[arg(long, default_value_t = 4 << 10)]
+    pub ballast_value_bytes: usize,
+    /// Data written while nodes join and leave.
+    #[arg(long, default_value_t = 0)]
+    pub load_mib: u64,
+    /// Limit of each node for data of moves, splits and merges. 0: no limit.
     #[arg(long)]
     pub bytes_per_second: Option<u64>,
     /// Time in which the cluster must be balanced again after a fault.

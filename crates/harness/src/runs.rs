@@ -1,6 +1,6 @@
 //! The table of all runs.
 
-use crate::fault::{Fault, churn, clocks, damage, isolate, kill, moves, power, resize, restart};
+use crate::fault::{Fault, churn, clocks, damage, hot_slot, isolate, kill, moves, power, resize, restart, split, split_kill};
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
@@ -42,7 +42,7 @@ pub const RUNS: &[Run] = &[
     },
     Run {
         name: "churn",
-        about: "changes of members, kills, pauses and network cuts; linearizable histories (root)",
+        about: "changes of members and shards, kills, pauses and network cuts; linearizable histories (root)",
         options: "--duration 10m --nodes 5 --clients 16 --keys 36 --ballast-keys 20000 --pause 4s",
         kind: WithFault(Nodes::Networks, |run| Box::pin(churn::inject(run))),
     },
@@ -59,10 +59,36 @@ pub const RUNS: &[Run] = &[
         kind: WithFault(Nodes::Networks, |run| Box::pin(isolate::inject(run))),
     },
     Run {
-        name: "grow",
+        name: "resize",
         about: "1 to 3 to 5 to 3 nodes under load with real data (apt)",
         options: "--nodes 1 --keys 100000 --real-data --think-time 0ms --settle-time-max 5m",
         kind: WithFault(Nodes::Plain, |run| Box::pin(resize::inject(run, &[3, 5, 3]))),
+    },
+    Run {
+        name: "grow",
+        about: "1 to 3 to 5 to 7 to 3 nodes while gigabytes are loaded (apt)",
+        options: "--nodes 1 --load-mib 4096 --ballast-value-bytes 32768 --real-data --clients 24 --think-time 100ms --bytes-per-second 0 \
+                  --settle-time-max 10m",
+        kind: WithFault(Nodes::Plain, |run| Box::pin(resize::inject(run, &[3, 5, 7, 3]))),
+    },
+    Run {
+        name: "split",
+        about: "writes while a shard of almost 1 GiB splits",
+        options: "--shards 1 --ballast-keys 980000 --ballast-value-bytes 1024 --keys 10000 --value-bytes 1024 --think-time 0ms --pause 20s \
+                  --settle-time-max 9m",
+        kind: WithFault(Nodes::Plain, |run| Box::pin(split::inject(run))),
+    },
+    Run {
+        name: "split-kill",
+        about: "SIGKILL to leaders that take part in splits and merges",
+        options: "--rounds 60 --ballast-keys 6000 --bytes-per-second 4194304 --clients 24 --think-time 50ms --settle-time-max 60s",
+        kind: WithFault(Nodes::Plain, |run| Box::pin(split_kill::inject(run))),
+    },
+    Run {
+        name: "hot-slot",
+        about: "most writes go to one slot",
+        options: "--duration 150s --think-time 200ms",
+        kind: WithFault(Nodes::Plain, |run| Box::pin(hot_slot::inject(run))),
     },
     Run {
         name: "move-cost",

@@ -67,7 +67,7 @@ fn moves() {
 #[test]
 fn churn() {
     if has_root_and(&NETWORK_PROGRAMS) {
-        expect_no_faults("churn --duration 15s --nodes 4 --clients 8 --keys 12 --ballast-keys 500 --pause 1s");
+        expect_no_faults("churn --duration 15s --nodes 4 --clients 12 --keys 12 --ballast-keys 500 --pause 1s");
     }
 }
 
@@ -95,10 +95,22 @@ fn cut_off() {
 }
 
 #[test]
+fn resize() {
+    if can_run("apt's package lists: apt-get update", packages().is_ok()) {
+        expect_no_faults("resize --clients 8 --packages 1000 --pause 1s");
+    }
+}
+
+#[test]
 fn grow() {
     if can_run("apt's package lists: apt-get update", packages().is_ok()) {
-        expect_no_faults("grow --clients 8 --packages 1000 --pause 1s");
+        expect_no_faults("grow --load-mib 32 --packages 1000 --pause 500ms --settle-time-max 2m");
     }
+}
+
+#[test]
+fn split_kill() {
+    expect_no_faults("split-kill --rounds 4 --ballast-keys 1500 --bytes-per-second 1048576");
 }
 
 #[test]

@@ -26,8 +26,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let since = Instant::now();
     check_refusals(run, address).await;
     tokio::time::sleep(run.options.pause).await;
-    let live = run.writers.live_shards_since(since);
-    run.report.require(live == run.shards, format!("only {live} shards acknowledged writes while a node was cut off"));
+    run.report.require(run.writers.are_served_since(since), "some shards acknowledged no writes while a node was cut off");
     set_isolated(run, victim, false)?;
     recover(run, "recovery after a short cut, s").await?;
 

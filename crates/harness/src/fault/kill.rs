@@ -13,7 +13,7 @@ const STOPPED_MS_MAX: f64 = 100.0;
 const KILLED_MS_P99: f64 = 1_500.0;
 const KILLED_MS_MAX: f64 = 3_000.0;
 
-/// The longest gap of each shard, over all rounds with one signal.
+/// The longest gap of each client, which writes to one shard, over all rounds with one signal.
 #[derive(Default)]
 struct Gaps {
     before: Vec<f64>,
@@ -34,7 +34,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         run.writers.set_addresses(run.cluster.addresses_without(victim));
         let quiet = Instant::now();
         tokio::time::sleep(run.options.pause).await;
-        ensure!(run.writers.live_shards_since(quiet) == run.shards, "some shards acknowledge no writes before the fault");
+        ensure!(run.writers.are_served_since(quiet), "some shards acknowledge no writes before the fault");
 
         run.ensure_running(victim)?;
         let signalled = Instant::now();
@@ -50,8 +50,8 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         let gaps = if is_kill { &mut killed } else { &mut stopped };
         let down = run.writers.gaps_ms(signalled, restarted);
         log(format!("round {round}: {name} was down, longest gap {:.0} ms", Summary::of(down.iter().copied()).worst));
-        let led = view.shards.iter().zip(&down).filter(|(shard, _)| shard.leader.as_ref() == Some(&name));
-        gaps.down_led.extend(led.map(|(_, gap)| *gap));
+        let led = view.shards.iter().filter(|shard| shard.leader.as_ref() == Some(&name));
+        gaps.down_led.extend(led.flat_map(|shard| run.writers.clients_in(shard.slots)).map(|client| down[client]));
         gaps.down.extend(down);
         gaps.before.extend(run.writers.gaps_ms(quiet, signalled));
         gaps.restart.extend(run.writers.gaps_ms(restarted, Instant::now()));

@@ -3,12 +3,15 @@
 pub mod churn;
 pub mod clocks;
 pub mod damage;
+pub mod hot_slot;
 pub mod isolate;
 pub mod kill;
 pub mod moves;
 pub mod power;
 pub mod resize;
 pub mod restart;
+pub mod split;
+pub mod split_kill;
 
 use crate::fault_run::FaultRun;
 use std::pin::Pin;

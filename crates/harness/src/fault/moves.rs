@@ -112,6 +112,7 @@ impl Step {
                 && shard.replicas.iter().all(|r| r.role == "voter")
         };
         view.moves.is_empty()
+            && view.migrations.is_empty()
             && view.node(&self.node).is_some_and(|node| node.state == "draining" && node.replicas == 0)
             && view.members().all(|node| node.name == self.node || node.state == "up")
             && view.shards.len() == view.shards_total as usize

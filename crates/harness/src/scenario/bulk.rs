@@ -49,7 +49,6 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     report.figure("packages", source.len());
     report.figure("bytes of the imported file", text.len());
     let mut cluster = Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
-    let shards = cluster.wait_settled().await?.shards_total as usize;
 
     log("importing");
     let (began, address, endpoints) = (Instant::now(), cluster.addresses()[0], cluster.endpoints());
@@ -73,7 +72,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     verify_all(&cluster.addresses(), expected, report).await;
 
     log("scanning and exporting");
-    let load = Load { name: OTHERS, ..Load::new(cluster.addresses(), shards) };
+    let load = Load { name: OTHERS.into(), ..Load::new(cluster.addresses()) };
     let others = Writers::start(load);
     for _ in 0..SCANS {
         let mut scan = Scan::new(cluster.client(), ScanRequest::default(), Duration::from_secs(30));

@@ -103,10 +103,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let limits = [format!("--request-bytes-max={request_mib}MiB"), format!("--link-bytes-max={link_mib}MiB")];
     specs.iter_mut().for_each(|spec| spec.flags = flags(&[&limits[0], &limits[1]]));
     let mut cluster = Cluster::start(&context.binary, specs).await?;
-    let shards = cluster.wait_settled().await?.shards_total as usize;
     let addresses = cluster.addresses();
     log("measuring the capacity");
-    let capacity = measure_capacity(&addresses, shards).await;
+    let capacity = measure_capacity(&addresses).await;
     report.figure("capacity, small writes per second", capacity);
     ensure!(capacity > 0.0, "the cluster acknowledges no writes");
     for number in 0..count.large {
@@ -135,8 +134,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     (0..flooding).for_each(|number| _ = tasks.spawn_local(flood(address(number), number, interval, tally.clone())));
     // Each client stays with its node, so a node that refuses everything is noticed.
     let ordinary = ORDINARY.into_iter().zip(&addresses).map(|(name, address)| {
-        let load = Load::new(vec![*address], shards);
-        Writers::start(Load { name, clients: 5, think_time: Duration::from_millis(50), timeout: ORDINARY_TIMEOUT, reads: true, ..load })
+        let load = Load { name: name.into(), ..Load::new(vec![*address]) };
+        Writers::start(Load { clients: 5, think_time: Duration::from_millis(50), timeout: ORDINARY_TIMEOUT, reads: true, ..load })
     });
     let ordinary: Vec<Writers> = ordinary.collect();
     // Stalled requests of the second half end within it.
@@ -175,8 +174,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     Ok(())
 }
 
-async fn measure_capacity(addresses: &[SocketAddr], shards: usize) -> f64 {
-    let load = Load { name: "capacity", think_time: Duration::ZERO, ..Load::new(addresses.to_vec(), shards) };
+async fn measure_capacity(addresses: &[SocketAddr]) -> f64 {
+    let load = Load { name: "capacity".into(), think_time: Duration::ZERO, ..Load::new(addresses.to_vec()) };
     let (writers, began) = (Writers::start(load), Instant::now());
     sleep(Duration::from_secs(3)).await;
     let period = writers.period(began, Instant::now());

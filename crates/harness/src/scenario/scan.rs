@@ -24,11 +24,10 @@ const QUIET_TIME: Duration = Duration::from_secs(5);
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let (keys, stall) = (context.options.keys, context.options.pause);
     let mut cluster = Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
-    let shards = cluster.wait_settled().await?.shards_total as usize;
     let (processes, address) = (cluster.process_ids(), cluster.addresses()[0]);
     log("writing keys");
     ballast::write(&cluster, keys, context.options.value_bytes, report).await?;
-    measure_others(&cluster, shards, "before", QUIET_TIME, report).await;
+    measure_others(&cluster, "before", QUIET_TIME, report).await;
     report.figure("resident memory before the scan, MiB", resident_mib(&processes));
 
     log("scanning");
@@ -46,7 +45,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let memory = MemoryWatch::start(processes);
     let mut stalled = Scan::start(address).await?;
     stalled.read(READ_BEFORE_STALL).await?;
-    measure_others(&cluster, shards, "stalled", stall, report).await;
+    measure_others(&cluster, "stalled", stall, report).await;
     report.figure("largest resident memory while a client does not read, MiB", memory.stop().await);
     match stalled.read(u64::MAX).await {
         Ok(()) => stalled.check(keys, report),
@@ -59,8 +58,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 }
 
 /// The cluster must serve other clients.
-async fn measure_others(cluster: &Cluster, shards: usize, name: &'static str, duration: Duration, report: &mut Report) {
-    let load = Load { name, clients: 12, think_time: Duration::from_millis(5), reads: true, ..Load::new(cluster.addresses(), shards) };
+async fn measure_others(cluster: &Cluster, name: &'static str, duration: Duration, report: &mut Report) {
+    let load = Load { name: name.into(), clients: 12, think_time: Duration::from_millis(5), reads: true, ..Load::new(cluster.addresses()) };
     let (writers, began) = (Writers::start(load), Instant::now());
     tokio::time::sleep(duration).await;
     report.figure(format!("other clients, {name}"), writers.period(began, Instant::now()));

@@ -3,16 +3,24 @@
 use crate::check::values::{Expected, ExpectedKeys};
 use crate::cluster::Cluster;
 use crate::report::Report;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use flotilla::import::{Import, ImportPlan, Put};
+use flotilla::scan::{Scan, ScanRequest};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Keys that are read afterwards.
+const PREFIX: &str = "key/";
+/// Keys that are read from every node afterwards.
 const SAMPLE: u64 = 2_000;
 
 fn key(number: u64) -> Vec<u8> {
-    format!("key/{number:010}").into_bytes()
+    format!("{PREFIX}{number:010}").into_bytes()
+}
+
+fn value(number: u64, bytes: usize) -> Vec<u8> {
+    let mut value = number.to_string().into_bytes();
+    value.resize(bytes, b'v');
+    value
 }
 
 pub async fn write(cluster: &Cluster, keys: u64, value_bytes: usize, report: &mut Report) -> anyhow::Result<()> {
@@ -20,7 +28,7 @@ pub async fn write(cluster: &Cluster, keys: u64, value_bytes: usize, report: &mu
     let endpoints = (0..cluster.size()).map(|node| cluster.spec(node).endpoint()).collect();
     let mut import = Import::new(ImportPlan { endpoints, timeout: TIMEOUT, lanes: 8, retry_for: TIMEOUT, only_absent: false }, 0);
     for number in 0..keys {
-        let put = Put { offset: number, line: number + 1, key: key(number), value: vec![b'v'; value_bytes], expires_at_ms: None };
+        let put = Put { offset: number, line: number + 1, key: key(number), value: value(number, value_bytes), expires_at_ms: None };
         import.put(put, number + 1).await.context("writing the ballast")?;
     }
     import.finish().await.context("writing the ballast")?;
@@ -28,8 +36,19 @@ pub async fn write(cluster: &Cluster, keys: u64, value_bytes: usize, report: &mu
     Ok(())
 }
 
+/// Reads all keys with one scan.
+pub async fn verify(cluster: &Cluster, keys: u64, value_bytes: usize) -> anyhow::Result<String> {
+    let mut scan = Scan::new(cluster.client(), ScanRequest { prefix: PREFIX.into(), ..ScanRequest::default() }, TIMEOUT);
+    for number in 0..keys {
+        let found = scan.next().await?.map(|item| (item.key, item.value));
+        ensure!(found == Some((key(number), Some(value(number, value_bytes)))), "{} is missing or wrong", key(number).escape_ascii());
+    }
+    ensure!(scan.next().await?.is_none(), "the scan has more than {keys} keys");
+    Ok(format!("all {keys} keys have their values"))
+}
+
 /// Some of the keys, evenly spread.
 pub fn sample(keys: u64, value_bytes: usize) -> ExpectedKeys {
-    let value = Expected::value(&vec![b'v'; value_bytes]);
-    (0..keys).step_by(keys.div_ceil(SAMPLE).max(1) as usize).map(|number| (key(number), value)).collect()
+    let expected = |number| (key(number), Expected::value(&value(number, value_bytes)));
+    (0..keys).step_by(keys.div_ceil(SAMPLE).max(1) as usize).map(expected).collect()
 }

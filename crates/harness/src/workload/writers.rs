@@ -1,13 +1,13 @@
 //! Clients that write, and record which value each key must have.
 //!
-//! Each client writes to one shard and has its own keys, so it knows their values. If the outcome of a write is unknown, the client does
-//! not write that key again.
+//! Each client has its own keys, so it knows their values. If the outcome of a write is unknown, the client does not write that key
+//! again. The keys of a client are usually in one slot, so its gaps are those of one shard, also while shards split and merge.
 
 use crate::check::values::{Expected, ExpectedKeys};
 use crate::node_client::{NodeClient, WriteError};
+use crate::progress::wait_for;
 use crate::report::Summary;
-use flotilla::load::shard_of;
-use flotilla_types::{Key, Outcome, Rng};
+use flotilla_types::{Key, Outcome, Rng, SLOT_COUNT};
 use serde::Serialize;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -21,20 +21,29 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug)]
 pub struct Load {
     /// Prefix of all keys. Writers of the same cluster need different names.
-    pub name: &'static str,
+    pub name: String,
     /// A client uses one node until a request fails.
     pub addresses: Vec<SocketAddr>,
-    pub shards: usize,
     pub clients: usize,
+    pub spread: Spread,
     /// Keys that each client overwrites in turn. 0: each write has its own key.
     pub keys_per_client: u64,
     pub think_time: Duration,
     pub timeout: Duration,
     pub value_bytes: usize,
-    /// Real data, used instead of random values.
+    /// Real data at the start of the values. Random bytes extend it to `value_bytes`.
     pub values: Rc<[Vec<u8>]>,
     /// Read each key after its write.
     pub reads: bool,
+}
+
+/// The slots of the keys.
+#[derive(Clone, Copy, Debug)]
+pub enum Spread {
+    /// At equal distances, so that each shard has clients.
+    SlotPerClient,
+    AllSlots,
+    OneSlot(u16),
 }
 
 /// Client, key, and number of writes to that key whose outcome is unknown.
@@ -56,7 +65,7 @@ pub struct Writers {
 
 struct Shared {
     load: Load,
-    /// A key that contains the tag of a shard in braces is in that shard.
+    /// The hash tag of each client, with its braces, or an empty string.
     tags: Vec<String>,
     addresses: RefCell<Vec<SocketAddr>>,
     stop: Cell<bool>,
@@ -88,13 +97,13 @@ pub struct Written {
 }
 
 impl Load {
-    /// One client per shard, each with at most 50 writes per second.
-    pub fn new(addresses: Vec<SocketAddr>, shards: usize) -> Load {
+    /// Each client sends at most 50 writes per second.
+    pub fn new(addresses: Vec<SocketAddr>) -> Load {
         Load {
-            name: "w",
+            name: "w".into(),
             addresses,
-            shards,
-            clients: shards,
+            clients: 64,
+            spread: Spread::SlotPerClient,
             keys_per_client: 0,
             think_time: Duration::from_millis(20),
             timeout: Duration::from_secs(10),
@@ -106,17 +115,32 @@ impl Load {
 
     fn value(&self, (client, number, attempt): KeyName, version: u64) -> Vec<u8> {
         let mut value = format!("{}/{client}/{number}/{attempt}/{version};", self.name).into_bytes();
-        if self.values.is_empty() {
-            // Random, so that the store cannot compress it.
-            let mut rng = Rng::new((u64::from(client) << 40) ^ (number << 8) ^ version);
-            while value.len() < self.value_bytes {
-                value.extend(rng.next_u64().to_le_bytes());
-            }
-            value.truncate(self.value_bytes.max(24));
-        } else {
+        if !self.values.is_empty() {
             value.extend(&self.values[(number as usize * self.clients + client as usize) % self.values.len()]);
         }
+        // Random, so that the store cannot compress it.
+        let mut rng = Rng::new((u64::from(client) << 40) ^ (number << 8) ^ version);
+        let bytes = self.value_bytes.max(value.len());
+        while value.len() < bytes {
+            value.extend(rng.next_u64().to_le_bytes());
+        }
+        value.truncate(bytes);
         value
+    }
+
+    fn slot(&self, client: usize) -> Option<u16> {
+        match self.spread {
+            Spread::SlotPerClient => Some(((2 * client + 1) * SLOT_COUNT as usize / (2 * self.clients)) as u16),
+            Spread::AllSlots => None,
+            Spread::OneSlot(slot) => Some(slot),
+        }
+    }
+
+    /// Writes at least this many keys in all slots, as fast as possible.
+    pub async fn fill(self, keys: u64, time_max: Duration) -> anyhow::Result<Written> {
+        let writers = Writers::start(Load { spread: Spread::AllSlots, keys_per_client: 0, think_time: Duration::ZERO, ..self });
+        wait_for("enough written keys", time_max, async || writers.acknowledged() >= keys).await?;
+        Ok(writers.stop().await)
     }
 }
 
@@ -124,7 +148,7 @@ impl Writers {
     /// Must be called inside a `LocalSet`.
     pub fn start(load: Load) -> Writers {
         let shared = Rc::new(Shared {
-            tags: tags(load.shards),
+            tags: (0..load.clients).map(|client| load.slot(client).map(tag).unwrap_or_default()).collect(),
             addresses: RefCell::new(load.addresses.clone()),
             stop: Cell::default(),
             expected: RefCell::default(),
@@ -153,15 +177,24 @@ impl Writers {
         self.shared.failures.borrow().clone()
     }
 
-    /// The longest time without an acknowledged write to each shard, in milliseconds.
-    pub fn gaps_ms(&self, from: Instant, to: Instant) -> Vec<f64> {
-        gaps_ms(&self.shared.samples.borrow(), self.shared.load.shards, from, to)
+    pub fn load(&self) -> &Load {
+        &self.shared.load
     }
 
-    /// The number of shards that acknowledged a write since then.
-    pub fn live_shards_since(&self, since: Instant) -> usize {
+    /// The longest time without an acknowledged write of each client, in milliseconds.
+    pub fn gaps_ms(&self, from: Instant, to: Instant) -> Vec<f64> {
+        gaps_ms(&self.shared.samples.borrow(), self.load().clients, from, to)
+    }
+
+    /// The clients that write only to slots from the first to the last.
+    pub fn clients_in(&self, [first, last]: [u16; 2]) -> impl Iterator<Item = usize> {
+        (0..self.load().clients).filter(move |client| self.load().slot(*client).is_some_and(|slot| (first..=last).contains(&slot)))
+    }
+
+    /// Whether a write of each client was acknowledged since then.
+    pub fn are_served_since(&self, since: Instant) -> bool {
         let all_ms = since.elapsed().as_secs_f64() * 1e3;
-        self.gaps_ms(since, Instant::now()).into_iter().filter(|gap| *gap < all_ms).count()
+        self.gaps_ms(since, Instant::now()).into_iter().all(|gap| gap < all_ms)
     }
 
     pub fn period(&self, from: Instant, to: Instant) -> Period {
@@ -190,8 +223,8 @@ impl Writers {
 
 impl Shared {
     fn key(&self, (client, number, attempt): KeyName) -> Vec<u8> {
-        let tag = &self.tags[client as usize % self.tags.len()];
-        format!("{}{client}{{{tag}}}/{number}/{attempt}", self.load.name).into_bytes()
+        let tag = &self.tags[client as usize];
+        format!("{}{client}{tag}/{number}/{attempt}", self.load.name).into_bytes()
     }
 
     fn address(&self, turn: usize) -> SocketAddr {
@@ -272,27 +305,20 @@ async fn run(shared: Rc<Shared>, client: u32) {
     }
 }
 
-fn tags(shards: usize) -> Vec<String> {
-    let mut tags = BTreeMap::new();
-    for number in 0u64.. {
-        if tags.len() == shards {
-            break;
-        }
-        let tag = format!("t{number}");
-        tags.entry(shard_of(&Key::new(tag.clone()).expect("a short key"), shards)).or_insert(tag);
-    }
-    tags.into_values().collect()
+fn tag(slot: u16) -> String {
+    let mut tags = (0..u32::MAX).map(|number| format!("{{t{number}}}"));
+    tags.find(|tag| Key::new(tag.clone()).expect("a short key").slot().0 == slot).expect("each slot has a tag")
 }
 
-fn gaps_ms(samples: &[Sample], shards: usize, from: Instant, to: Instant) -> Vec<f64> {
-    let (mut last, mut longest) = (vec![from; shards], vec![Duration::ZERO; shards]);
+fn gaps_ms(samples: &[Sample], clients: usize, from: Instant, to: Instant) -> Vec<f64> {
+    let (mut last, mut longest) = (vec![from; clients], vec![Duration::ZERO; clients]);
     let within = samples[samples.partition_point(|sample| sample.at < from)..].iter().take_while(|sample| sample.at <= to);
     for write in within.filter(|sample| sample.is_served && !sample.is_read) {
-        let shard = write.client as usize % shards;
-        longest[shard] = longest[shard].max(write.at - last[shard]);
-        last[shard] = write.at;
+        let client = write.client as usize;
+        longest[client] = longest[client].max(write.at - last[client]);
+        last[client] = write.at;
     }
-    // The last gap of each shard ends with the period.
+    // The last gap of each client ends with the period.
     longest.iter().zip(&last).map(|(longest, last)| (*longest).max(to - *last).as_secs_f64() * 1e3).collect()
 }
 
@@ -305,15 +331,17 @@ mod tests {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let ack = |client, ms| Sample { at: at(ms), time: Duration::ZERO, client, is_read: false, is_served: true };
-        // Shard 0 pauses, shard 1 stops, shard 2 never answers.
+        // Client 0 pauses, client 1 stops, client 2 is never served.
         let acks = [ack(0, 50), ack(1, 90), ack(0, 110), ack(1, 120), ack(0, 400), ack(0, 450), ack(0, 900)];
         assert_eq!(gaps_ms(&acks, 3, at(100), at(500)), [290.0, 380.0, 400.0]);
     }
 
     #[test]
-    fn tag_selects_the_shard() {
-        for (shard, tag) in tags(64).iter().enumerate() {
-            assert_eq!(shard_of(&Key::new(format!("w{{{tag}}}/7")).expect("a short key"), 64), shard);
+    fn each_shard_has_a_client() {
+        let load = Load { clients: 12, ..Load::new(Vec::new()) };
+        for client in 0..load.clients {
+            let key = Key::new(format!("w{}/7", tag(load.slot(client).expect("one slot")))).expect("a short key");
+            assert_eq!(flotilla::load::shard_of(&key, 12), client);
         }
     }
 }

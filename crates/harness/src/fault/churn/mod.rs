@@ -1,5 +1,5 @@
-//! Nodes are removed, drained and forced out while other nodes are killed, paused and cut off. Then all faults end, and the cluster must
-//! become balanced in limited time.
+//! Nodes are removed, drained and forced out, and shards split and merge, while other nodes are killed, paused and cut off. Then all
+//! faults end, and the cluster must become balanced in limited time.
 
 mod nodes;
 mod operators;
@@ -19,7 +19,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     ensure!(cluster.size() > operators::NODES_MIN, "expected more than {} nodes", operators::NODES_MIN);
     let world = World::new(cluster, networks.as_ref().context("the nodes need their own networks")?);
     let pause_ms_max = options.pause.as_millis() as u64;
-    let [rng1, rng2, rng3, rng4] = std::array::from_fn(|_| rng.fork());
+    let [rng1, rng2, rng3, rng4, rng5] = std::array::from_fn(|_| rng.fork());
 
     let watch = async {
         let end = Instant::now() + options.duration;
@@ -38,7 +38,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         anyhow::Ok(Instant::now())
     };
     let operators = async { tokio::try_join!(operators::run(&world, pause_ms_max, rng3), operators::run(&world, pause_ms_max, rng4)) };
-    let ((), healed, _) = tokio::try_join!(watch, faults, operators)?;
+    let ((), healed, ..) = tokio::try_join!(watch, faults, operators, operators::reshard(&world, pause_ms_max, rng5))?;
     wait_balanced(&world, healed + options.settle_time_max).await?;
     report.figure("balanced after the last fault, s", healed.elapsed().as_secs_f64());
 
@@ -47,6 +47,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         report.require(events.contains_key(name), format!("no {name} happened"));
     }
     report.require(operators::CHANGES.iter().any(|name| events.contains_key(name)), "no change of the members happened");
+    report.require(events.contains_key(operators::SPLIT), "no split happened");
     report.figure("events", events);
     report.add_faults(world.faults.take());
     Ok(())

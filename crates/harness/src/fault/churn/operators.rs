@@ -1,7 +1,7 @@
-//! Operators that change the membership while nodes fail. The cluster may refuse a change. An accepted change must be completed or undone.
+//! Operators that change the membership and the shards while nodes fail. The cluster may refuse a change. An accepted change must be completed or undone.
 
 use super::world::{End, World};
-use crate::operator::POLL_INTERVAL;
+use crate::operator::{POLL_INTERVAL, merge_path, split_path};
 use crate::progress::{log, wait_for};
 use flotilla_types::Rng;
 use std::time::{Duration, Instant};
@@ -24,6 +24,9 @@ const DRAINED: &str = "node drained";
 const FORCED_OUT: &str = "dead node forced out and joined again";
 pub(super) const CHANGES: [&str; 3] = [REMOVED, DRAINED, FORCED_OUT];
 
+pub(super) const SPLIT: &str = "split started";
+const MERGED: &str = "merge started";
+
 /// The result of a requested change.
 #[derive(PartialEq, Eq)]
 enum Change {
@@ -42,6 +45,28 @@ pub(super) async fn run(world: &World<'_>, pause_ms_max: u64, mut rng: Rng) -> a
             3..5 => pause_rebalancing(world, &mut rng).await,
             _ => change_node(world, &mut rng).await?,
         }
+    }
+    Ok(())
+}
+
+/// Splits and merges shards. It does not wait for them: the cluster must complete them before it is balanced.
+pub(super) async fn reshard(world: &World<'_>, pause_ms_max: u64, mut rng: Rng) -> anyhow::Result<()> {
+    let (mut operator, mut event) = (world.operator_without(0), SPLIT);
+    while !world.stop_operators.get() {
+        if let Ok(view) = operator.view().await
+            && let Some(path) = if event == SPLIT { rng.pick(&view.shards).map(split_path) } else { merge_path(&view) }
+            && let Ok(response) = operator.send("POST", &path).await
+        {
+            match response.status {
+                202 => world.count(event),
+                // 200 and 404: the view is old.
+                200 | 404 | 409 => world.count("split or merge refused"),
+                _ => world.fault(format!("POST {path}: {}", response.error_text())),
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(rng.between(300, pause_ms_max))).await;
+        // More merges than splits, so that the number of shards stays small.
+        event = if rng.chance(1, 3) { SPLIT } else { MERGED };
     }
     Ok(())
 }
@@ -140,10 +165,12 @@ async fn replace(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Resul
 async fn move_leaders(world: &World<'_>, rng: &mut Rng) {
     world.count("leaders moved");
     let mut operator = world.operator_without(0);
+    let Ok(view) = operator.view().await else { return };
     for _ in 0..5 {
+        let Some(shard) = rng.pick(&view.shards) else { return };
         let node = world.name(rng.below(world.nodes.len() as u64) as usize);
-        let path = format!("/v1/shards/{}/leader?to={node}", rng.below(64));
-        // 404: the node is not a member at the moment.
+        let path = format!("/v1/shards/{}/leader?to={node}", shard.id.0);
+        // 404: the node is not a member at the moment, or the shard has merged.
         if let Ok(response) = operator.send("POST", &path).await
             && !matches!(response.status, 200 | 202 | 404 | 409)
         {

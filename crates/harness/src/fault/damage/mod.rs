@@ -9,8 +9,8 @@ mod judge;
 use crate::check::values::{ExpectedKeys, Verdict, verify};
 use crate::cluster::{START_TIME_MAX, flags};
 use crate::fault_run::FaultRun;
-use crate::progress::{log, wait_for};
-use crate::workload::writers::{Load, Writers};
+use crate::progress::log;
+use crate::workload::writers::Load;
 use anyhow::{Context, bail, ensure};
 use inflict::{Damage, Kind, choose, files_of};
 use judge::{Detection, check, judge};
@@ -81,10 +81,8 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
 
 /// Writes keys that no client writes again.
 async fn fill(run: &FaultRun, name: &'static str, keys: u64, value_bytes: usize) -> anyhow::Result<ExpectedKeys> {
-    let load = Load { name, value_bytes, think_time: Duration::ZERO, ..Load::new(run.cluster.addresses(), run.shards) };
-    let writers = Writers::start(load);
-    wait_for("enough written keys", run.options.settle_time_max, async || writers.acknowledged() >= keys).await?;
-    Ok(writers.stop().await.expected)
+    let load = Load { name: name.into(), value_bytes, ..Load::new(run.cluster.addresses()) };
+    Ok(load.fill(keys, run.options.settle_time_max).await?.expected)
 }
 
 impl Counts {
