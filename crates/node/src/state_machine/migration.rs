@@ -1,5 +1,8 @@
 //! Applies the steps of a migration. Only these steps and a recovery change the slots of a shard.
 
+#[cfg(test)]
+mod model;
+
 use super::apply::{EntryError, Live};
 use super::draft::Creations;
 use super::work::Work;
