@@ -217,8 +217,8 @@ impl<'a> Planner<'a> {
         for (group, nodes) in self.desired() {
             let record = &self.state.groups[&group];
             let (voters, learners) = choose_roles(record, &nodes);
-            let may_change = self.settled.contains(&group) || self.is_stuck(record);
-            if !may_change || untouched.contains(&group) || same_nodes(record, &voters, &learners) {
+            let may_change = || self.settled.contains(&group) || self.is_stuck(record);
+            if same_nodes(record, &voters, &learners) || untouched.contains(&group) || !may_change() {
                 continue;
             }
             if self.is_urgent(record, nodes.len()) {
@@ -260,9 +260,9 @@ impl<'a> Planner<'a> {
 
     /// The nodes that should have the replicas of each group.
     fn desired(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
-        let with_replicas: BTreeSet<NodeId> = self.state.groups.values().flat_map(|r| r.wanted().map(|m| m.node)).collect();
+        let has_replicas = |node: NodeId| self.state.groups.values().any(|record| record.wanted_on(node).is_some());
         // A node that went down before it got replicas does not count, so that the others are balanced.
-        let takes_part = |node: NodeId| self.is_active(node) && (self.is_up(node) || with_replicas.contains(&node));
+        let takes_part = |node: NodeId| self.is_active(node) && (self.is_up(node) || has_replicas(node));
         let members = self.state.members().filter(|(node, _)| takes_part(*node));
         let nodes: BTreeMap<NodeId, NodeWeight> =
             members.map(|(node, r)| (node, NodeWeight { zone: r.profile.zone.clone(), weight: r.profile.weight })).collect();

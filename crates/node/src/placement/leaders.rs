@@ -19,18 +19,18 @@ pub struct Electorate {
 pub fn assign_leaders(nodes: &BTreeMap<NodeId, u32>, groups: &BTreeMap<GroupId, Electorate>) -> BTreeMap<GroupId, NodeId> {
     let weights: BTreeMap<NodeId, u64> = nodes.iter().filter(|(_, w)| **w > 0).map(|(n, w)| (*n, u64::from(*w))).collect();
     let mut leading = Leading { led: weights.keys().map(|n| (*n, BTreeSet::new())).collect(), weights, groups };
-    let eligible = |voters: &[NodeId]| -> Vec<NodeId> { voters.iter().copied().filter(|v| leading.weights.contains_key(v)).collect() };
-    let electorates: Vec<(GroupId, Vec<NodeId>, Option<NodeId>)> =
-        groups.iter().map(|(g, e)| (*g, eligible(&e.voters), e.present)).filter(|(_, voters, _)| !voters.is_empty()).collect();
-    let (kept, open): (Vec<_>, Vec<_>) =
-        electorates.into_iter().partition(|(_, voters, present)| present.is_some_and(|p| voters.contains(&p)));
-    for (group, _, present) in kept {
-        leading.give(group, present.expect("the partition requires it"));
+    let mut open = Vec::new();
+    for (group, Electorate { voters, present }) in groups {
+        match present.filter(|node| voters.contains(node) && leading.weights.contains_key(node)) {
+            Some(node) => leading.give(*group, node),
+            None => open.push((*group, voters)),
+        }
     }
-    for (group, voters, _) in open {
-        let least =
-            voters.into_iter().reduce(|a, b| if leading.is_less(b, a) { b } else { a }).expect("groups without voters are filtered");
-        leading.give(group, least);
+    for (group, voters) in open {
+        let eligible = voters.iter().copied().filter(|node| leading.weights.contains_key(node));
+        if let Some(least) = eligible.reduce(|a, b| if leading.is_less(b, a) { b } else { a }) {
+            leading.give(group, least);
+        }
     }
     while leading.sweep() {}
     leading.led.iter().flat_map(|(node, led)| led.iter().map(|group| (*group, *node))).collect()

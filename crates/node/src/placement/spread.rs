@@ -69,21 +69,18 @@ struct Spread {
 impl Spread {
     fn new(nodes: &BTreeMap<NodeId, &NodeWeight>, present: &BTreeMap<GroupId, Vec<NodeId>>, replicas: usize) -> Spread {
         let ids: Vec<NodeId> = nodes.keys().copied().collect();
-        let index_of: BTreeMap<NodeId, usize> = ids.iter().enumerate().map(|(i, n)| (*n, i)).collect();
         let names: BTreeSet<&str> = nodes.values().map(|n| n.zone.as_str()).collect();
         let zone_index: BTreeMap<&str, usize> = names.into_iter().enumerate().map(|(i, z)| (z, i)).collect();
         let zone_of: Vec<usize> = nodes.values().map(|n| zone_index[n.zone.as_str()]).collect();
         let zones = Zones::new(&zone_of, replicas);
-        let members: Vec<Vec<usize>> = present
-            .values()
-            .map(|m| m.iter().filter_map(|n| index_of.get(n).copied()).collect::<BTreeSet<usize>>().into_iter().collect())
-            .collect();
-        let mut held = vec![BTreeSet::new(); ids.len()];
-        for (group, members) in members.iter().enumerate() {
-            for node in members {
-                held[*node].insert(group);
-            }
+        let mut members: Vec<Vec<usize>> = present.values().map(|m| m.iter().filter_map(|n| ids.binary_search(n).ok()).collect()).collect();
+        let mut held = vec![Vec::new(); ids.len()];
+        for (group, members) in members.iter_mut().enumerate() {
+            members.sort_unstable();
+            members.dedup();
+            members.iter().for_each(|node| held[*node].push(group));
         }
+        let held: Vec<BTreeSet<usize>> = held.into_iter().map(BTreeSet::from_iter).collect();
         let weights: Vec<u32> = nodes.values().map(|n| n.weight).collect();
         let load: Vec<usize> = held.iter().map(BTreeSet::len).collect();
         let target = targets(&zones, &zone_of, &weights, &load, present.len(), replicas);
@@ -117,7 +114,8 @@ impl Spread {
 
     /// The replicas that this group still needs to reach the minimum of each zone.
     fn zones_owed(&self, group: usize) -> usize {
-        (0..self.zones.len()).map(|zone| self.zones.min(zone).saturating_sub(self.in_zone(group, zone))).sum()
+        let required = (0..self.zones.len()).filter(|zone| self.zones.min(*zone) > 0);
+        required.map(|zone| self.zones.min(zone).saturating_sub(self.in_zone(group, zone))).sum()
     }
 
     fn keep_what_zones_allow(&mut self) {
@@ -130,7 +128,7 @@ impl Spread {
                     let zone = self.zone_of[*node];
                     crowded(zone) || (short && self.in_zone(group, zone) > self.zones.min(zone))
                 };
-                if !short && !(0..self.zones.len()).any(crowded) {
+                if !short && !self.members[group].iter().any(|node| crowded(self.zone_of[*node])) {
                     break;
                 }
                 let fullest = self.members[group].iter().copied().filter(may_go).max_by_key(|n| self.surplus(*n));

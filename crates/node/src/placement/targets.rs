@@ -64,16 +64,16 @@ pub(super) fn targets(zones: &Zones, zone_of: &[usize], weights: &[u32], load: &
 /// Divides `total` by weight. Each part is `level * weight`, limited to its bounds; the search finds the level at which
 /// the parts add up to `total`.
 fn share(total: usize, weights: &[f64], bounds: &[(f64, f64)]) -> Vec<f64> {
-    let at = |level: f64| -> Vec<f64> { weights.iter().zip(bounds).map(|(w, (min, max))| (level * w).clamp(*min, *max)).collect() };
+    let at = |level: f64| weights.iter().zip(bounds).map(move |(w, (min, max))| (level * w).clamp(*min, *max));
     let total = total as f64;
     let (mut low, mut high) = (0.0, total + 1.0);
     // An f64 has 53 significant bits, so 128 steps are always enough.
     for _ in 0..128 {
         let middle = (low + high) / 2.0;
-        if at(middle).iter().sum::<f64>() < total { low = middle } else { high = middle }
+        if at(middle).sum::<f64>() < total { low = middle } else { high = middle }
     }
     let near_integer = |x: f64| if (x - x.round()).abs() < 1e-6 { x.round() } else { x };
-    at(high).into_iter().map(near_integer).collect()
+    at(high).map(near_integer).collect()
 }
 
 /// Rounds up as many ideals as necessary to reach `total`, starting with the most loaded nodes.
