@@ -12,7 +12,8 @@ use crate::placement::{NodeWeight, assign};
 use crate::protocol::migration::Migration;
 use crate::protocol::report::{GroupReport, Median};
 use flotilla_types::{GroupId, Instant, NodeId, SLOT_COUNT, ShardId, Slots};
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const SHARDS_PER_NODE_MIN: u32 = 2;
@@ -21,6 +22,8 @@ const FULL_SHARDS_PER_NODE: u64 = 500;
 /// Migrations of smaller shards need not take turns.
 const SMALL_BYTES: u64 = 1 << 20;
 const MIGRATIONS_MAX: usize = 64;
+/// Planning a migration visits all shards, on the event loop. So with many shards, a plan starts only a few.
+const VISITS_MAX: usize = 4096;
 /// A slot with this share of a shard is hot, if the shard is too busy or too large.
 const HOT_PERCENT: u8 = 50;
 
@@ -63,30 +66,39 @@ pub struct Resharding<'a> {
     slots: SlotMap,
     /// Those that can take replicas now.
     nodes: BTreeMap<NodeId, NodeWeight>,
+    /// The nodes that lead the source of a migration.
+    senders: BTreeSet<NodeId>,
+    is_restoring: bool,
 }
 
 impl Resharder {
     /// The commands to propose now.
     pub fn plan(&mut self, state: &ControlState, observed: &Observed, rules: Option<ShardRules>, now: Instant) -> Vec<ControlCommand> {
-        let view = Resharding::new(state, observed);
+        let mut view = Resharding::new(state, observed);
         let mut commands: Vec<_> = state.layout.migrations.iter().filter_map(|record| view.advance(record)).collect();
-        let (before, mut planned) = (std::mem::take(&mut self.since), None);
+        let before = std::mem::take(&mut self.since);
         let Some(rules) = rules.filter(|_| state.rebalancing == Rebalancing::On) else { return commands };
-        for (rule, shard, wish) in view.wishes(rules) {
+        let mut due = view.wishes(rules);
+        due.retain(|&(rule, shard, _)| {
             let since = *self.since.entry((rule, shard)).or_insert(before.get(&(rule, shard)).copied().unwrap_or(now));
             let wait = match rule {
                 Rule::Load => rules.busy_time,
                 Rule::Merge => rules.calm_time,
                 _ => Duration::ZERO,
             };
-            if now - since < wait || state.layout.migration_of(shard).is_some() {
-                continue;
-            }
-            let planned = planned.get_or_insert_with(|| state.clone());
-            if planned.layout.migrations.len() < MIGRATIONS_MAX
-                && let Some(command) = Resharding::new(planned, observed).grant(rule, shard, wish, rules)
+            now - since >= wait && state.layout.migration_of(shard).is_none()
+        });
+        let mut left = MIGRATIONS_MAX.saturating_sub(state.layout.migrations.len()).min(VISITS_MAX.div_ceil(state.groups.len()));
+        let mut planned = Cow::Borrowed(state);
+        for (rule, shard, wish) in due {
+            if left > 0
+                && let Some(command) = view.grant(rule, shard, wish, rules)
             {
-                planned.apply(&command);
+                left -= 1;
+                if left > 0 {
+                    planned.to_mut().apply(&command);
+                    view = Resharding::new(&planned, observed);
+                }
                 commands.push(command);
                 self.since.remove(&(rule, shard));
             }
@@ -102,7 +114,10 @@ impl<'a> Resharding<'a> {
         });
         let nodes =
             usable.map(|(node, record)| (node, NodeWeight { zone: record.profile.zone.clone(), weight: record.profile.weight })).collect();
-        Resharding { state, observed, slots: state.layout.planned_slots(), nodes }
+        let sources = state.layout.migrations.iter().filter_map(|record| observed.groups.get(&record.migration.source.group()));
+        let senders = sources.map(|report| report.leader).collect();
+        let is_restoring = observed.groups.values().any(|report| report.is_restoring);
+        Resharding { state, observed, slots: state.layout.planned_slots(), nodes, senders, is_restoring }
     }
 
     /// The report of a leader that is up, and is not from before a recovery.
@@ -131,7 +146,7 @@ impl<'a> Resharding<'a> {
     // ---- rules ----
 
     fn wishes(&self, rules: ShardRules) -> Vec<(Rule, ShardId, Wish)> {
-        let (bytes_max, mean_load) = (self.bytes_max(rules), self.loads().0);
+        let (bytes_max, (mean_load, busiest)) = (self.bytes_max(rules), self.loads());
         let mut wishes: Vec<_> = self.wide_shards().into_iter().map(|(shard, moved)| (Rule::Nodes, shard, Wish::Split(moved))).collect();
         for (shard, slots) in self.slots.iter() {
             let large = self.report(shard).filter(|report| report.bytes > bytes_max);
@@ -139,7 +154,8 @@ impl<'a> Resharding<'a> {
                 large.and_then(|report| report.slots.by_size?.split(slots)).map(|(moved, _)| (Rule::Size, shard, Wish::Split(moved))),
             );
         }
-        wishes.extend(self.split_for_load().map(|(shard, moved)| (Rule::Load, shard, Wish::Split(moved))));
+        let busy = busiest.and_then(|node| self.split_for_load(node, mean_load));
+        wishes.extend(busy.map(|(shard, moved)| (Rule::Load, shard, Wish::Split(moved))));
         let are_small = |pair: &[ShardId; 2]| {
             let [low, high] = pair.map(|shard| self.observed.groups.get(&shard.group()));
             Some(
@@ -148,8 +164,11 @@ impl<'a> Resharding<'a> {
             )
         };
         if self.is_crowded(rules) {
-            let pairs = self.slots.iter().zip(self.slots.iter().skip(1)).map(|(low, high)| [low.0, high.0]);
-            wishes.extend(pairs.filter(|pair| are_small(pair) == Some(true)).map(|[low, high]| (Rule::Merge, low, Wish::Merge(high))));
+            let pairs = self.slots.iter().zip(self.slots.iter().skip(1)).map(|(low, high)| (low.1.with(high.1), [low.0, high.0]));
+            let mut pairs: Vec<_> = pairs.filter(|(slots, pair)| self.parts_of(*slots) == 1 && are_small(pair) == Some(true)).collect();
+            // Shards should stay similar, because placement only counts them.
+            pairs.sort_by_key(|(slots, _)| slots.width());
+            wishes.extend(pairs.into_iter().map(|(_, [low, high])| (Rule::Merge, low, Wish::Merge(high))));
         }
         let in_use = self.state.layout.groups_in_use();
         let unused = self.state.groups.keys().filter(|group| !in_use.contains(group)).filter_map(|group| group.shard());
@@ -215,10 +234,9 @@ impl<'a> Resharding<'a> {
     }
 
     /// An exchange of leaders comes first: it makes their loads unknown, which ends the wish.
-    fn split_for_load(&self) -> Option<(ShardId, Slots)> {
-        let (mean, busiest) = self.loads();
+    fn split_for_load(&self, busiest: NodeId, mean: u64) -> Option<(ShardId, Slots)> {
         let shards: Option<Vec<_>> = self.slots.iter().map(|(shard, slots)| Some((self.report(shard)?.load?, shard, slots))).collect();
-        let led = shards?.into_iter().filter(|(_, shard, _)| self.report(*shard).map(|report| report.leader) == busiest);
+        let led = shards?.into_iter().filter(|(_, shard, _)| self.report(*shard).map(|report| report.leader) == Some(busiest));
         // Of equally busy shards, the same one must be chosen each time.
         let load_max = led.clone().max()?.0;
         let (load, shard, slots) = led.into_iter().find(|(load, ..)| 4 * load >= 3 * load_max)?;
@@ -242,17 +260,20 @@ impl<'a> Resharding<'a> {
     // ---- plans ----
 
     fn grant(&self, rule: Rule, shard: ShardId, wish: Wish, rules: ShardRules) -> Option<ControlCommand> {
-        let report = self.report(shard)?;
         // A node sends one large shard at a time.
-        let shares_leader =
-            |record: &MigrationRecord| self.report(record.migration.source).is_some_and(|other| other.leader == report.leader);
+        let may_send =
+            |shard| self.report(shard).is_some_and(|report| report.bytes <= SMALL_BYTES || !self.senders.contains(&report.leader));
         let plan = match wish {
             Wish::Drop => {
+                let report = self.report(shard)?;
                 return (report.slots.finished > 0 && !report.slots.has_transactions).then_some(ControlCommand::DropShard { shard });
             }
-            _ if report.bytes > SMALL_BYTES && self.state.layout.migrations.iter().any(shares_leader) => None,
-            Wish::Split(slots) => self.plan_split(shard, slots, rule).ok(),
-            Wish::Merge(other) => self.plan_merge([shard, other], rule).ok().filter(|_| self.is_crowded(rules)),
+            _ if self.is_restoring => None,
+            Wish::Split(slots) if may_send(shard) => self.plan_split(shard, slots, rule).ok(),
+            Wish::Merge(other) if may_send(shard) && may_send(other) && self.is_crowded(rules) => {
+                self.plan_merge([shard, other], rule).ok()
+            }
+            _ => None,
         };
         plan.map(ControlCommand::StartMigration)
     }
@@ -267,7 +288,7 @@ impl<'a> Resharding<'a> {
         if !has_all || !is_settled(record, &report.membership) {
             return Err(wait("has replicas that are down or moving"));
         }
-        if self.observed.groups.values().any(|report| report.is_restoring) {
+        if self.is_restoring {
             return Err(wait("waits for a restore"));
         }
         Ok((slots, report))
