@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed, run_seeds};
 use flotilla_sim::checkers::{checker_of, is_found};
 use flotilla_sim::coverage::{Coverage, SEEDS_MIN};
-use flotilla_sim::fleet::{FleetSize, incidents};
+use flotilla_sim::fleet::{FleetSize, incidents, resharding};
 use flotilla_sim::moves::{self, Case};
 use flotilla_sim::scenario::Family;
 use flotilla_sim::trace::Lines;
@@ -89,6 +89,15 @@ enum Command {
         #[arg(long, value_name = "A..B", value_parser = parse_range, default_value = "0..1")]
         seeds: Range<u64>,
     },
+    /// Run the rules for splits and merges with modelled nodes
+    Resharding {
+        /// Run only the scenarios whose names contain this text
+        #[arg(default_value = "")]
+        filter: String,
+        /// Run these seeds
+        #[arg(long, value_name = "A..B", value_parser = parse_range, default_value = "0..1")]
+        seeds: Range<u64>,
+    },
 }
 
 fn parse_range(text: &str) -> Result<Range<u64>, String> {
@@ -121,6 +130,7 @@ fn main() -> ExitCode {
             return run_moves(seeds, jobs, plant, (phase, victims), if trace { Lines::Printed } else { Lines::Dropped });
         }
         Some(Command::Fleet { nodes, zones, shards, seeds }) => return run_fleet(seeds, FleetSize { nodes, zones, shards }),
+        Some(Command::Resharding { filter, seeds }) => return run_resharding(seeds, &filter),
         None => {}
     }
     let size = arguments.size.as_deref().and_then(|size| Some((*size.first()? as usize, *size.get(1)?)));
@@ -196,6 +206,25 @@ fn run_moves(
         None => failed == 0,
     };
     if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_resharding(seeds: Range<u64>, filter: &str) -> ExitCode {
+    let mut code = ExitCode::SUCCESS;
+    let scenarios = resharding::SCENARIOS.into_iter().chain([("planning-time", resharding::planning_time as _)]);
+    for (name, scenario) in scenarios.filter(|(name, _)| name.contains(filter)) {
+        for seed in seeds.clone() {
+            print!("{name:<16}seed {seed}");
+            for figure in scenario(seed) {
+                print!(", {}: {}", figure.0, (figure.1 * 100.0).round() / 100.0);
+                if !figure.is_met() {
+                    print!(" (FAILED: expected {:?})", figure.2);
+                    code = ExitCode::FAILURE;
+                }
+            }
+            println!();
+        }
+    }
+    code
 }
 
 fn run_fleet(seeds: Range<u64>, size: FleetSize) -> ExitCode {

@@ -2,7 +2,7 @@
 
 use flotilla_sim::campaign::catch_panics;
 use flotilla_sim::checkers::is_found;
-use flotilla_sim::fleet::{FleetSize, incidents};
+use flotilla_sim::fleet::{FleetSize, incidents, resharding};
 use flotilla_sim::move_kill::{Participant, Phase};
 use flotilla_sim::moves::{Case, cases, run_case, run_cases, table};
 use flotilla_sim::trace::Lines;
@@ -29,6 +29,13 @@ fn switch_to_unsynced_snapshot_is_found_if_target_dies() {
     let found = (0..12).find(|seed| is_found(fault, run_case(&case(*seed), Some(fault), Lines::Dropped).violation.as_ref()));
     let seed = found.expect("the planted bug is found");
     assert_eq!(run_case(&case(seed), None, Lines::Dropped).violation, None, "seed {seed} passes without it");
+}
+
+#[test]
+fn fleet_splits_and_merges_within_limits() {
+    for (name, scenario) in resharding::SCENARIOS {
+        scenario(0).iter().for_each(|figure| assert!(figure.is_met(), "{name}: {figure:?}"));
+    }
 }
 
 #[test]

@@ -5,17 +5,21 @@
 //!
 //! In [`incidents`], nodes join, leave and fail. After each incident, the fleet must converge with few moves. After each change of a shard's
 //! members, a majority of the voters must be up and have the data, unless failures prevent it, and the shard must tolerate as many failures
-//! as before.
+//! as before. In [`resharding`], the real [`Resharder`] also splits and merges shards.
 
 pub mod incidents;
+mod migrations;
+pub mod resharding;
 mod shard;
 
 use flotilla_node::control::{
-    ControlAnswer, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeState, Observed, PlanLimits, Step, next_step, plan,
+    ControlAnswer, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeState, Observed, PlanLimits, Resharder, ShardRules, Step,
+    next_step, plan,
 };
 use flotilla_node::protocol::report::GroupReport;
 use flotilla_node::protocol::request::NodeProfile;
-use flotilla_types::{ClusterId, GroupId, MemberStep, MembershipChange, NodeId, ReplicaId, Rng};
+use flotilla_types::{ClusterId, GroupId, Instant, MemberStep, MembershipChange, NodeId, ReplicaId, Rng, Slots};
+use migrations::Weights;
 use shard::{MachineView, Shard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -45,6 +49,8 @@ struct Machine {
     since: u64,
     /// The lag of its copy of the control state, in steps.
     lag: u64,
+    /// The epoch of that copy in its last report.
+    epoch: u64,
     /// The last report, and the step in which it arrived.
     report: Option<(u64, BTreeMap<GroupId, GroupReport>)>,
 }
@@ -67,13 +73,27 @@ pub struct Fleet {
     replicas_created: u64,
     /// Number of calls of the planner.
     plans: u64,
+    planning_time: Duration,
+    /// It can run ahead of the steps, to skip idle time.
+    clock: Instant,
+    /// The step of the last command.
+    changed_at: u64,
+    /// Of the control state in the last steps, the latest first.
+    epochs: [u64; LAG_STEPS_MAX as usize + 1],
+    rules: Option<ShardRules>,
+    resharder: Resharder,
+    bytes: Weights,
+    load: Weights,
+    /// To all replicas, by moves and migrations.
+    copied_bytes: u64,
 }
 
 impl Fleet {
     /// A fleet of one node with all replicas.
     pub fn new(seed: u64, shards: u32, zones: u64) -> Fleet {
         let state = ControlState::genesis(ClusterId(1), NodeId(1), profile(1, zones), shards, 3);
-        let single = |(group, record): (&GroupId, &GroupRecord)| (*group, Shard::single(record.voters[0]));
+        let slots = |group: &GroupId| group.shard().and_then(|shard| state.layout.slots.slots_of(shard)).unwrap_or_default();
+        let single = |(group, record): (&GroupId, &GroupRecord)| (*group, Shard::new(record, slots(group)));
         let mut fleet = Fleet {
             rng: Rng::new(seed),
             now: 0,
@@ -87,18 +107,34 @@ impl Fleet {
             zones,
             replicas_created: 0,
             plans: 0,
+            planning_time: Duration::ZERO,
+            clock: Instant::default(),
+            changed_at: 0,
+            epochs: Default::default(),
+            rules: None,
+            resharder: Resharder::default(),
+            bytes: Weights::even(u64::from(shards) * (64 << 20)),
+            load: Weights::even(0),
+            copied_bytes: 0,
         };
-        fleet.machines.insert(NodeId(1), Machine { up: true, since: 0, lag: 0, report: None });
+        fleet.machines.insert(NodeId(1), Machine { up: true, since: 0, lag: 0, epoch: 0, report: None });
         fleet
     }
 
     /// One step: nodes report, the planner runs, and the leaders change their groups.
     pub fn step(&mut self) {
         self.now += 1;
+        self.pass(STEP);
         self.elect();
         self.report();
         self.plan();
         self.change_groups();
+        self.migrate();
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.clock = self.clock + time;
+        self.shards.values_mut().for_each(|shard| shard.led_for += time);
     }
 
     fn elect(&mut self) {
@@ -109,14 +145,17 @@ impl Fleet {
     }
 
     fn report(&mut self) {
+        self.epochs.rotate_right(1);
+        self.epochs[0] = self.state.epoch;
         let mut reports: BTreeMap<NodeId, BTreeMap<GroupId, GroupReport>> = BTreeMap::new();
         for (group, shard) in &self.shards {
             let Some(leader) = shard.leader_node() else { continue };
             let record_epoch = self.known_record(*group, leader).epoch;
-            reports.entry(leader).or_default().insert(*group, shard.report(leader, record_epoch));
+            reports.entry(leader).or_default().insert(*group, self.measure(shard, shard.report(leader, record_epoch)));
         }
         for (node, machine) in self.machines.iter_mut().filter(|(_, machine)| machine.up) {
             if !self.rng.chance(REPORTS_LOST_PERCENT, 100) {
+                machine.epoch = machine.epoch.max(self.epochs[machine.lag as usize]);
                 machine.report = Some((self.now, reports.remove(node).unwrap_or_default()));
             }
             if self.rng.chance(1, 10) {
@@ -134,15 +173,18 @@ impl Fleet {
     }
 
     fn observed(&self) -> Observed {
-        let mut observed = Observed::default();
+        let mut observed = Observed { epoch_min: self.state.epoch, ..Observed::default() };
         for node in self.state.nodes.keys() {
             let last = self.machines.get(node).and_then(|machine| machine.report.as_ref()).map_or(0, |(at, _)| *at);
             let for_time = STEP * (self.now - last.max(self.watching_since)) as u32;
             let is_up = last > 0 && self.now - last < REPORT_STEPS_MAX;
+            if is_up {
+                observed.epoch_min = observed.epoch_min.min(self.machines[node].epoch);
+            }
             observed.nodes.insert(*node, if is_up { NodeHealth::Up } else { NodeHealth::Down { for_time } });
         }
         for (_, groups) in self.machines.values().filter_map(|machine| machine.report.as_ref()) {
-            for (group, report) in groups {
+            for (group, report) in groups.iter().filter(|(group, _)| !self.state.is_dropped(**group)) {
                 if observed.groups.get(group).is_none_or(|known| known.term < report.term) {
                     observed.groups.insert(*group, report.clone());
                 }
@@ -157,14 +199,19 @@ impl Fleet {
         let up = self.state.members().filter(|(node, _)| observed.nodes.get(node) == Some(&NodeHealth::Up)).count();
         // Without a leader or a majority, the control group declares no node dead.
         if self.shards[&GroupId::CONTROL].leader_node().is_none() {
-            self.watching_since = self.now;
+            (self.watching_since, self.resharder) = (self.now, Resharder::default());
             return;
         }
         if up * 2 <= members {
             self.watching_since = self.now;
         }
         self.plans += 1;
-        for command in plan(&self.state, &observed, &self.limits) {
+        #[expect(clippy::disallowed_methods, reason = "the time is only printed")]
+        let began = std::time::Instant::now();
+        let mut commands = plan(&self.state, &observed, &self.limits);
+        commands.extend(self.resharder.plan(&self.state, &observed, self.rules, self.clock));
+        self.planning_time += began.elapsed();
+        for command in commands {
             self.apply(&command);
         }
     }
@@ -183,6 +230,18 @@ impl Fleet {
                 records.pop_front();
             }
         }
+        match (command, self.state.groups.last_key_value()) {
+            (ControlCommand::StartMigration(_), Some((group, record))) if !self.shards.contains_key(group) => {
+                self.shards.insert(*group, Shard::new(record, Slots::NONE));
+                self.records.insert(*group, VecDeque::from([(self.now, record.clone())]));
+            }
+            (ControlCommand::DropShard { shard }, _) => {
+                let dropped = self.shards.remove(&shard.group()).expect("the group exists");
+                assert!(dropped.slots.is_empty() && dropped.foreign_bytes == 0, "{shard} still has rows");
+            }
+            _ => {}
+        }
+        self.changed_at = self.now;
         applied.answer
     }
 
@@ -202,6 +261,7 @@ impl Fleet {
                     let is_new =
                         change.steps.iter().any(|step| matches!(step, MemberStep::AddLearner(m) if !shard.membership.contains(m.replica)));
                     self.replicas_created += u64::from(is_new && group != GroupId::CONTROL);
+                    self.copied_bytes += u64::from(is_new) * (self.bytes.of(shard.slots) + shard.foreign_bytes);
                     shard.propose(change, &record, &machines, &mut self.rng);
                 }
                 Some(Step::LeaveJoint) => shard.propose(MembershipChange::leave_joint(), &record, &machines, &mut self.rng),
@@ -222,7 +282,7 @@ impl Fleet {
         self.next_node += 1;
         let answer = self.apply(&ControlCommand::AddNode { node, profile: profile(node.0, self.zones), replaces: None });
         assert!(matches!(answer, ControlAnswer::NodeAdded { .. }), "{answer:?}");
-        self.machines.insert(node, Machine { up: true, since: self.now, lag: 0, report: None });
+        self.machines.insert(node, Machine { up: true, since: self.now, lag: 0, epoch: 0, report: None });
         node
     }
 
@@ -245,7 +305,7 @@ impl Fleet {
     /// The desired number of replicas and leaders per node.
     fn loads(&self) -> BTreeMap<NodeId, (usize, usize)> {
         let mut loads: BTreeMap<NodeId, (usize, usize)> = self.holders().into_iter().map(|node| (node, (0, 0))).collect();
-        for (_, record) in self.state.groups.iter().filter(|(group, _)| **group != GroupId::CONTROL) {
+        for record in self.state.layout.slots.iter().map(|(shard, _)| &self.state.groups[&shard.group()]) {
             for member in record.wanted() {
                 loads.entry(member.node).or_default().0 += 1;
             }

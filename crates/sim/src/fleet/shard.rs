@@ -3,8 +3,9 @@
 use super::Machine;
 use flotilla_node::control::GroupRecord;
 use flotilla_node::protocol::report::GroupReport;
-use flotilla_types::{Member, MemberStep, Membership, MembershipChange, NodeId, ReplicaId, Rng, Term};
+use flotilla_types::{MemberStep, Membership, MembershipChange, NodeId, ReplicaId, Rng, Slots, Term};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Steps that a restarted node needs to catch up.
 const CATCH_UP_STEPS: u64 = 2;
@@ -39,18 +40,28 @@ pub(super) struct Shard {
     pub(super) pending: Option<(MembershipChange, u64)>,
     /// The steps until the next election, if there is no leader.
     election: u64,
+    pub(super) led_for: Duration,
+    pub(super) slots: Slots,
+    /// Received in a migration, or not deleted yet.
+    pub(super) foreign_bytes: u64,
+    /// The last migration in which the shard has done its part.
+    pub(super) finished: u64,
 }
 
 impl Shard {
-    pub(super) fn single(member: Member) -> Shard {
+    pub(super) fn new(record: &GroupRecord, slots: Slots) -> Shard {
         Shard {
-            membership: Membership::of_voters([member]),
-            leader: Some(member.replica),
+            membership: Membership::of_voters(record.voters.iter().copied()),
+            leader: Some(record.voters[0].replica),
             term: Term(1),
-            with_data: BTreeSet::from([member.replica]),
+            with_data: record.voters.iter().map(|member| member.replica).collect(),
             receiving: BTreeMap::new(),
             pending: None,
             election: 0,
+            led_for: Duration::ZERO,
+            slots,
+            foreign_bytes: 0,
+            finished: 0,
         }
     }
 
@@ -70,7 +81,7 @@ impl Shard {
             membership: self.membership.clone(),
             change_pending: self.pending.is_some(),
             record_epoch,
-            bytes: 64 << 20,
+            bytes: 0,
             load: None,
             scrub: Default::default(),
             lagging: Vec::new(),
@@ -101,7 +112,7 @@ impl Shard {
     }
 
     pub(super) fn lead(&mut self, replica: ReplicaId) {
-        self.leader = Some(replica);
+        (self.leader, self.led_for) = (Some(replica), Duration::ZERO);
         self.term = Term(self.term.0 + 1);
         // The old leader no longer sends data.
         self.receiving.clear();
