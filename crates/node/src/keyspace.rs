@@ -12,11 +12,16 @@ pub fn shard_of(key: &Key, shards_total: u32) -> ShardId {
     ShardId(u32::from(key.slot().0) * shards_total / SLOT_COUNT)
 }
 
+/// The slots of a shard in a new cluster.
+pub(crate) fn first_slots(shard: ShardId, shards_total: u32) -> Slots {
+    let start = |shard: u32| (shard.min(shards_total) * SLOT_COUNT).div_ceil(shards_total) as u16;
+    Slots { start: start(shard.0), end: start(shard.0 + 1) }
+}
+
 impl SlotMap {
     /// The equal ranges of a new cluster.
     pub fn even(shards: u32) -> SlotMap {
-        let start = |shard: u32| (shard * SLOT_COUNT).div_ceil(shards) as u16;
-        SlotMap((0..shards).map(|shard| (ShardId(shard), Slots { start: start(shard), end: start(shard + 1) })).collect())
+        SlotMap((0..shards).map(ShardId).map(|shard| (shard, first_slots(shard, shards))).collect())
     }
 
     pub fn shard_count(&self) -> u32 {

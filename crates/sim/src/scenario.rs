@@ -256,7 +256,7 @@ impl Scenario {
                 self.node.snapshot_chunk_bytes = self.node.snapshot_chunk_bytes.min(self.workload.value_bytes_max << rng.below(6));
                 let bytes_max = self.workload.value_bytes_max as u64 * rng.between(4, 40) + 2_000;
                 self.node.shard_rules =
-                    Some(ShardRules { bytes_max, per_node_max: 1, calm_time: ms(rng.between(1_000, 5_000)), ..ShardRules::default() });
+                    Some(ShardRules { bytes_max, per_node_max: 1, merge_delay: ms(rng.between(1_000, 5_000)), ..ShardRules::default() });
             }
             Family::Transactions => {
                 (self.tellers, self.shards) = (rng.between(4, 12) as u32, rng.between(2, 6) as u32);

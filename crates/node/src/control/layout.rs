@@ -128,19 +128,19 @@ impl ControlState {
     }
 
     /// The slots of a shard that is neither in a migration nor in a recovery.
-    pub(super) fn free_slots(&self, shard: ShardId) -> Option<Slots> {
+    pub(super) fn slots_if_idle(&self, shard: ShardId) -> Option<Slots> {
         self.layout.slots.slots_of(shard).filter(|_| self.layout.migration_of(shard).is_none() && self.recovery_of(shard.group()).is_none())
     }
 
     /// A plan that no longer fits has no effect.
     pub(super) fn apply_start_migration(&mut self, plan: &MigrationPlan, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
         let MigrationPlan { source, slots, rule, .. } = *plan;
-        let Some(owned) = self.free_slots(source).filter(|owned| owned.end == slots.end && !slots.is_empty()) else {
+        let Some(owned) = self.slots_if_idle(source).filter(|owned| owned.end == slots.end && !slots.is_empty()) else {
             return Ok(ControlAnswer::Unchanged);
         };
         let may_merge = owned == slots && self.layout.planned_slots().shard_count() > self.shards_min;
         let (target, founders) = match &plan.target {
-            Target::Neighbor(target) if may_merge && self.free_slots(*target).is_some_and(|other| other.adjoins(slots)) => {
+            Target::Neighbor(target) if may_merge && self.slots_if_idle(*target).is_some_and(|other| other.adjoins(slots)) => {
                 (*target, Membership::default())
             }
             Target::New { voters, learners, leader } if owned.start < slots.start => {

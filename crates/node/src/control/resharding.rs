@@ -33,18 +33,18 @@ pub struct ShardRules {
     /// With more shards per node, small ones merge.
     pub per_node_max: u32,
     /// How long a node must be too busy before a shard splits.
-    pub busy_time: Duration,
+    pub split_delay: Duration,
     /// How long two shards must be small before they merge, and how long the empty one stays for watches.
-    pub calm_time: Duration,
+    pub merge_delay: Duration,
 }
 
 impl Default for ShardRules {
     fn default() -> ShardRules {
-        ShardRules { bytes_max: 1 << 30, per_node_max: 8, busy_time: Duration::from_secs(60), calm_time: Duration::from_secs(3600) }
+        ShardRules { bytes_max: 1 << 30, per_node_max: 8, split_delay: Duration::from_secs(60), merge_delay: Duration::from_secs(3600) }
     }
 }
 
-/// Since when each wish has lasted. A new control leader waits again.
+/// Since when each rule has applied to a shard. A new control leader waits again.
 #[derive(Debug, Default)]
 pub struct Resharder {
     since: BTreeMap<(Rule, ShardId), Instant>,
@@ -52,7 +52,7 @@ pub struct Resharder {
 
 /// What a rule wants for a shard.
 #[derive(Clone, Copy)]
-enum Wish {
+enum Candidate {
     Split(Slots),
     Merge(ShardId),
     Drop,
@@ -78,21 +78,21 @@ impl Resharder {
         let mut commands: Vec<_> = state.layout.migrations.iter().filter_map(|record| view.advance(record)).collect();
         let before = std::mem::take(&mut self.since);
         let Some(rules) = rules.filter(|_| state.rebalancing == Rebalancing::On) else { return commands };
-        let mut due = view.wishes(rules);
+        let mut due = view.candidates(rules);
         due.retain(|&(rule, shard, _)| {
             let since = *self.since.entry((rule, shard)).or_insert(before.get(&(rule, shard)).copied().unwrap_or(now));
             let wait = match rule {
-                Rule::Load => rules.busy_time,
-                Rule::Merge => rules.calm_time,
+                Rule::Load => rules.split_delay,
+                Rule::Merge => rules.merge_delay,
                 _ => Duration::ZERO,
             };
             now - since >= wait && state.layout.migration_of(shard).is_none()
         });
         let mut left = MIGRATIONS_MAX.saturating_sub(state.layout.migrations.len()).min(VISITS_MAX.div_ceil(state.groups.len()));
         let mut planned = Cow::Borrowed(state);
-        for (rule, shard, wish) in due {
+        for (rule, shard, candidate) in due {
             if left > 0
-                && let Some(command) = view.grant(rule, shard, wish, rules)
+                && let Some(command) = view.command_for(rule, shard, candidate, rules)
             {
                 left -= 1;
                 if left > 0 {
@@ -145,17 +145,18 @@ impl<'a> Resharding<'a> {
 
     // ---- rules ----
 
-    fn wishes(&self, rules: ShardRules) -> Vec<(Rule, ShardId, Wish)> {
+    fn candidates(&self, rules: ShardRules) -> Vec<(Rule, ShardId, Candidate)> {
         let (bytes_max, (mean_load, busiest)) = (self.bytes_max(rules), self.loads());
-        let mut wishes: Vec<_> = self.wide_shards().into_iter().map(|(shard, moved)| (Rule::Nodes, shard, Wish::Split(moved))).collect();
+        let mut candidates: Vec<_> =
+            self.wide_shards().into_iter().map(|(shard, moved)| (Rule::Nodes, shard, Candidate::Split(moved))).collect();
         for (shard, slots) in self.slots.iter() {
             let large = self.report(shard).filter(|report| report.bytes > bytes_max);
-            wishes.extend(
-                large.and_then(|report| report.slots.by_size?.split(slots)).map(|(moved, _)| (Rule::Size, shard, Wish::Split(moved))),
+            candidates.extend(
+                large.and_then(|report| report.slots.by_size?.split(slots)).map(|(moved, _)| (Rule::Size, shard, Candidate::Split(moved))),
             );
         }
         let busy = busiest.and_then(|node| self.split_for_load(node, mean_load));
-        wishes.extend(busy.map(|(shard, moved)| (Rule::Load, shard, Wish::Split(moved))));
+        candidates.extend(busy.map(|(shard, moved)| (Rule::Load, shard, Candidate::Split(moved))));
         let are_small = |pair: &[ShardId; 2]| {
             let [low, high] = pair.map(|shard| self.observed.groups.get(&shard.group()));
             Some(
@@ -165,15 +166,15 @@ impl<'a> Resharding<'a> {
         };
         if self.is_crowded(rules) {
             let pairs = self.slots.iter().zip(self.slots.iter().skip(1)).map(|(low, high)| (low.1.with(high.1), [low.0, high.0]));
-            let mut pairs: Vec<_> = pairs.filter(|(slots, pair)| self.parts_of(*slots) == 1 && are_small(pair) == Some(true)).collect();
+            let mut pairs: Vec<_> = pairs.filter(|(slots, pair)| self.shards_for(*slots) == 1 && are_small(pair) == Some(true)).collect();
             // Shards should stay similar, because placement only counts them.
             pairs.sort_by_key(|(slots, _)| slots.width());
-            wishes.extend(pairs.into_iter().map(|(_, [low, high])| (Rule::Merge, low, Wish::Merge(high))));
+            candidates.extend(pairs.into_iter().map(|(_, [low, high])| (Rule::Merge, low, Candidate::Merge(high))));
         }
         let in_use = self.state.layout.groups_in_use();
         let unused = self.state.groups.keys().filter(|group| !in_use.contains(group)).filter_map(|group| group.shard());
-        wishes.extend(unused.map(|shard| (Rule::Merge, shard, Wish::Drop)));
-        wishes
+        candidates.extend(unused.map(|shard| (Rule::Merge, shard, Candidate::Drop)));
+        candidates
     }
 
     fn is_crowded(&self, rules: ShardRules) -> bool {
@@ -187,7 +188,7 @@ impl<'a> Resharding<'a> {
     }
 
     /// How many shards these slots should be. The number of all shards doubles, so that they stay equally wide.
-    fn parts_of(&self, slots: Slots) -> u32 {
+    fn shards_for(&self, slots: Slots) -> u32 {
         let shards = self.state.shards_min * self.shards_needed().div_ceil(self.state.shards_min).next_power_of_two();
         // A shard may have one slot more than others, and a border that another rule has chosen.
         if shards == self.state.shards_min { 1 } else { ((slots.width() * shards + SLOT_COUNT / 4) / SLOT_COUNT).clamp(1, slots.width()) }
@@ -195,7 +196,7 @@ impl<'a> Resharding<'a> {
 
     /// The number of shards when none is too wide any more.
     pub fn shards_planned(&self) -> u32 {
-        self.slots.iter().map(|(_, slots)| self.parts_of(slots)).sum::<u32>().max(self.shards_needed())
+        self.slots.iter().map(|(_, slots)| self.shards_for(slots)).sum::<u32>().max(self.shards_needed())
     }
 
     /// Each with the slots that a new shard should take.
@@ -203,7 +204,7 @@ impl<'a> Resharding<'a> {
         let last_part =
             |(shard, slots): (ShardId, Slots), parts| (shard, Slots { start: slots.end - (slots.width() / parts) as u16, ..slots });
         let mut wide: Vec<_> =
-            self.slots.iter().filter(|(_, slots)| self.parts_of(*slots) > 1).map(|one| last_part(one, self.parts_of(one.1))).collect();
+            self.slots.iter().filter(|(_, slots)| self.shards_for(*slots) > 1).map(|one| last_part(one, self.shards_for(one.1))).collect();
         if wide.is_empty() && self.slots.shard_count() < self.shards_needed() {
             wide.extend(self.slots.iter().max_by_key(|(_, slots)| slots.width()).map(|widest| last_part(widest, 2)));
         }
@@ -233,7 +234,7 @@ impl<'a> Resharding<'a> {
         )
     }
 
-    /// An exchange of leaders comes first: it makes their loads unknown, which ends the wish.
+    /// An exchange of leaders comes first: it makes their loads unknown, so the delay starts over.
     fn split_for_load(&self, busiest: NodeId, mean: u64) -> Option<(ShardId, Slots)> {
         let shards: Option<Vec<_>> = self.slots.iter().map(|(shard, slots)| Some((self.report(shard)?.load?, shard, slots))).collect();
         let led = shards?.into_iter().filter(|(_, shard, _)| self.report(*shard).map(|report| report.leader) == Some(busiest));
@@ -259,18 +260,18 @@ impl<'a> Resharding<'a> {
 
     // ---- plans ----
 
-    fn grant(&self, rule: Rule, shard: ShardId, wish: Wish, rules: ShardRules) -> Option<ControlCommand> {
+    fn command_for(&self, rule: Rule, shard: ShardId, candidate: Candidate, rules: ShardRules) -> Option<ControlCommand> {
         // A node sends one large shard at a time.
         let may_send =
             |shard| self.report(shard).is_some_and(|report| report.bytes <= SMALL_BYTES || !self.senders.contains(&report.leader));
-        let plan = match wish {
-            Wish::Drop => {
+        let plan = match candidate {
+            Candidate::Drop => {
                 let report = self.report(shard)?;
                 return (report.slots.finished > 0 && !report.slots.has_transactions).then_some(ControlCommand::DropShard { shard });
             }
             _ if self.is_restoring => None,
-            Wish::Split(slots) if may_send(shard) => self.plan_split(shard, slots, rule).ok(),
-            Wish::Merge(other) if may_send(shard) && may_send(other) && self.is_crowded(rules) => {
+            Candidate::Split(slots) if may_send(shard) => self.plan_split(shard, slots, rule).ok(),
+            Candidate::Merge(other) if may_send(shard) && may_send(other) && self.is_crowded(rules) => {
                 self.plan_merge([shard, other], rule).ok()
             }
             _ => None,
@@ -281,7 +282,7 @@ impl<'a> Resharding<'a> {
     /// The slots and the report of a shard that can begin a migration, or why it cannot.
     pub(super) fn check_ready(&self, shard: ShardId) -> Result<(Slots, &'a GroupReport), String> {
         let wait = |reason: &str| format!("shard {} {reason}: try again later, and see `flotilla cluster status`", shard.0);
-        let slots = self.state.free_slots(shard).ok_or_else(|| wait("is in a split, a merge or a recovery"))?;
+        let slots = self.state.slots_if_idle(shard).ok_or_else(|| wait("is in a split, a merge or a recovery"))?;
         let (record, report) = (&self.state.groups[&shard.group()], self.report(shard).ok_or_else(|| wait("has no leader that reports"))?);
         let has_all = record.wanted().count() == self.nodes.len().min(self.state.replicas_wanted as usize)
             && record.wanted().all(|member| self.nodes.contains_key(&member.node));
@@ -318,7 +319,7 @@ impl<'a> Resharding<'a> {
         if !of_a.adjoins(of_b) {
             return Err(format!("only neighbors can merge, but shard {} has the slots {of_a}, and shard {} has {of_b}", a.0, b.0));
         }
-        if self.slots.shard_count() <= self.shards_needed() || self.parts_of(of_a.with(of_b)) > 1 {
+        if self.slots.shard_count() <= self.shards_needed() || self.shards_for(of_a.with(of_b)) > 1 {
             return Err(format!(
                 "the result would be split again: the nodes, --shards or `cluster split --total` require {} similar shards",
                 self.shards_needed()

@@ -24,7 +24,7 @@ pub struct Migration {
 /// The part of a shard's state that says which slots it serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Ownership {
-    /// `None` until its first migration: all nodes agree on its slots, so it need not check them.
+    /// `None` until its first migration: it has those of a new cluster.
     pub slots: Option<Slots>,
     /// Migrations up to this number cannot begin any more.
     pub number: u64,
@@ -33,6 +33,8 @@ pub struct Ownership {
     /// Counts the steps. A page fits only the state that it was read for.
     pub serial: u64,
     pub phase: Phase,
+    /// Of the moving slots at the source. A target that has reached it needs no history.
+    pub last_change: Position,
     /// The rows outside of `slots`. While sending: the growth of the moving slots since the start.
     pub foreign: Size,
     /// After a recovery, `foreign` is unknown until the shard is clean.
@@ -45,8 +47,8 @@ pub enum Phase {
     #[default]
     Idle,
     Sending(Migration),
-    /// Since this position, the moving rows do not change.
-    Released(Migration, Position),
+    /// The moving rows stay until the control group has assigned their slots.
+    Released(Migration),
     Receiving(Migration, Copied),
     /// Foreign rows up to this key are deleted.
     Cleaning(Option<Key>),
@@ -151,6 +153,11 @@ impl Ownership {
 
     pub fn owns(&self, key: &Key) -> bool {
         self.slots.is_none_or(|slots| slots.has_key(key))
+    }
+
+    /// Whether it owns the key, or still keeps it for the target.
+    pub fn keeps(&self, key: &Key) -> bool {
+        self.owns(key) || matches!(self.phase, Phase::Released(migration) if migration.slots.has_key(key))
     }
 
     pub fn covers(&self, slots: Slots) -> bool {

@@ -225,7 +225,7 @@ impl Replica {
         }
         let released = self.ownership.released;
         let (waiter, request) = match waiting {
-            Waiting::Scan { part, slots, .. } if !self.ownership.covers(slots) => {
+            Waiting::Scan { part, slots, .. } if !self.slots(cx).covers(slots) => {
                 return scans.finish(part, Err((Failure::moved(released), None)), turn);
             }
             Waiting::Request(waiter, request) if !self.has_slots_of(&request, cx) => return turn.moved(waiter, request, released),

@@ -85,7 +85,7 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
             is_large.then(|| Request::ReadShard(group, Arc::new(ShardRead::Sizes(replica.slot_stats.cursor.clone()))))
         }
         (Phase::Receiving(migration, _), _) => Some(page(migration.source.group(), copy_bytes)),
-        (Phase::Released(migration, _), Some(record)) if (record.migration, record.stage) == (*migration, Stage::Cleaning) => {
+        (Phase::Released(migration), Some(record)) if (record.migration, record.stage) == (*migration, Stage::Cleaning) => {
             Some(step(group, MigrationStep::Clean { number: migration.number }))
         }
         (Phase::Cleaning(_), _) => Some(page(group, u64::MAX)),

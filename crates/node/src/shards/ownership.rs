@@ -4,20 +4,20 @@ use super::clients::Waiting;
 use super::history::Budget;
 use super::replica::Replica;
 use crate::effect::{ReplyTo, StoreJob};
-use crate::keyspace::shard_of;
+use crate::keyspace::first_slots;
 use crate::protocol::migration::{Copied, Migration, MigrationStep, Ownership, Pace, Page, PageEnd, PageRequest, Phase};
 use crate::protocol::request::{Failure, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Listed, Watched};
 use crate::state_machine::PageJob;
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{Instant, Key, PlantedFault, Slots};
+use flotilla_types::{Instant, PlantedFault, Slots};
 use std::time::Duration;
 
 /// How long writes wait for prepared transactions before a release, or for a target that lags.
 pub(super) const HOLD_TIME: Duration = Duration::from_millis(200);
 /// How long requests wait for a release or an opening that was asked for.
-const SWITCH_TIME_MAX: Duration = Duration::from_secs(2);
+const SWITCH_TIME_MAX: Duration = Duration::from_secs(5);
 /// Changes must leave the history before it drops them, so a page has this many times more space for them than for rows.
 const CHANGES_FACTOR: usize = 8;
 const CHANGES_MAX: usize = 50_000;
@@ -66,18 +66,18 @@ impl Replica {
         has_changed
     }
 
+    /// Requests for new slots can arrive before the replica has begun its first migration.
+    pub(super) fn slots(&self, cx: &Context) -> Slots {
+        self.ownership.slots.or_else(|| Some(first_slots(self.key.group.shard()?, cx.control.shards_min))).unwrap_or_default()
+    }
+
     pub(super) fn has_slots_of(&self, request: &Request, cx: &Context) -> bool {
-        let Some(own) = self.ownership.slots else { return true };
+        let own = self.slots(cx);
         match request.shard_read() {
             Some(ShardRead::Count(slots)) => own == *slots,
             Some(ShardRead::State(slots) | ShardRead::List(ListRequest { slots, .. })) => own.covers(*slots),
             _ => request.keys().all(|key| own.has_key(key)) || (request.is_write() && cx.config.has_fault(PlantedFault::SlotsNotChecked)),
         }
-    }
-
-    /// A follower may lag behind the first migration of its shard. Then its state has no slots yet.
-    pub(super) fn has_stale(&self, key: &Key, cx: &Context) -> bool {
-        self.ownership.slots.map_or_else(|| shard_of(key, cx.control.shards_min).group() == self.key.group, |slots| slots.has_key(key))
     }
 
     pub(super) fn is_held(&self, waiting: &Waiting, cx: &Context) -> bool {
@@ -96,9 +96,11 @@ impl Replica {
 
     pub(super) fn read_page(&mut self, to: ReplyTo, request: &PageRequest, cx: &Context, turn: &mut Turn) {
         let (own, PageRequest { serial, phase, bytes_max }) = (&self.ownership, request.clone());
+        // A recovery releases slots even if prepared transactions will still write to them.
+        let is_final = |migration: Migration| own.released == migration.number && self.locks.holder_in_slots(migration.slots).is_none();
         let job = match phase {
             Phase::Cleaning(after) => Some(PageJob::Clean { serial, after, bytes_max }),
-            Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || own.released == migration.number => {
+            Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || is_final(migration) => {
                 self.copy_job(request, migration, copied, cx)
             }
             _ => return turn.answer(to, Reply::Failed(Failure::migrating())),
@@ -113,7 +115,7 @@ impl Replica {
     /// `None` if the history lacks changes.
     fn copy_job(&mut self, request: &PageRequest, migration: Migration, mut copied: Copied, cx: &Context) -> Option<PageJob> {
         let (page_bytes, is_released) = (cx.config.snapshot_chunk_bytes, self.ownership.released == migration.number);
-        let is_final = is_released && !matches!(self.ownership.phase, Phase::Released(_, at) if copied.position < at);
+        let is_final = is_released && !matches!(self.ownership.phase, Phase::Released(_) if copied.position < self.ownership.last_change);
         let after = if is_final || copied.listed == Listed::None { self.history.end } else { copied.position };
         let mut budget = Budget { bytes: CHANGES_FACTOR * page_bytes, changes: CHANGES_MAX };
         let (changes, position, has_more) = match self.history.read(migration.slots, after, &Filter::default(), true, &mut budget) {

@@ -63,7 +63,7 @@ impl Shards {
         }
         match request {
             Request::GetStale { .. } if replica.is_restoring() => turn.answer(waiter.to, Reply::Failed(Failure::restoring())),
-            Request::GetStale { ref key } if !replica.has_stale(key, cx) => turn.moved(waiter, request, replica.ownership.released),
+            Request::GetStale { ref key } if !replica.slots(cx).has_key(key) => turn.moved(waiter, request, replica.ownership.released),
             Request::GetStale { key } if replica.may_serve_stale() => {
                 let (lag_ms, clock) = (Some(lag_ms(replica, &key, cx)), replica.expiry.clock);
                 turn.effects.reads.push(ReadJob { to: waiter.to, replica: replica.key, filing: replica.filing, key, clock, lag_ms });

@@ -157,7 +157,12 @@ impl<S: StateStore> Work<'_, S> {
 
     /// Writes the changes of a draft, and returns its results.
     pub(super) fn write_draft(&mut self, live: &mut Live, draft: Draft) -> Result<Vec<OperationResult>, EntryError> {
-        draft.writes.into_iter().try_for_each(|write| self.write(live, write))?;
+        for write in draft.writes {
+            // A recovered shard may have a prepared transaction with keys that have left since.
+            if live.state.ownership.keeps(&write.key) {
+                self.write(live, write)?;
+            }
+        }
         Ok(draft.results)
     }
 

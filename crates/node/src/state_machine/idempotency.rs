@@ -215,6 +215,17 @@ impl<S: StateStore> Work<'_, S> {
         Ok(())
     }
 
+    pub(super) fn drop_foreign_records(&mut self, live: &mut Live) {
+        let owned = live.state.ownership.slots.unwrap_or(Slots::ALL);
+        let foreign: Vec<RequestId> =
+            live.idempotency.records.iter().filter(|(_, record)| !record.answer.concerns(owned)).map(|(id, _)| *id).collect();
+        for id in foreign {
+            live.idempotency.remove(id);
+            live.state.hash = self.writer.delete_row(&live.prefix, RowKind::Idempotency, &id.0.to_be_bytes(), live.state.hash);
+            self.seen_twice = true;
+        }
+    }
+
     fn put_record(&mut self, live: &mut Live, id: RequestId, mut record: Record) {
         if let Some(known) = live.idempotency.remove(id) {
             self.seen_twice = true;

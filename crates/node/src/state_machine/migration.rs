@@ -57,9 +57,9 @@ impl<S: StateStore> Work<'_, S> {
                 live.set_slots(live.state.ownership.slots.unwrap_or_default().before(migration.slots), migration, position);
                 let position = Position::of(live.state.version);
                 self.departures.push(Departure { position, slots: migration.slots, target: migration.target });
-                Phase::Released(migration, position)
+                Phase::Released(migration)
             }
-            (MigrationStep::Clean { number }, Phase::Released(migration, _)) if number == migration.number => Phase::Cleaning(None),
+            (MigrationStep::Clean { number }, Phase::Released(migration)) if number == migration.number => Phase::Cleaning(None),
             (MigrationStep::Load(page), phase) if page.serial == own.serial => self.load_page(live, *page, phase)?,
             _ => return Ok(()),
         };
@@ -89,6 +89,9 @@ impl<S: StateStore> Work<'_, S> {
                 Phase::Receiving(migration, Copied::default())
             }
             (PageEnd::Restart, Phase::Receiving(migration, _)) => {
+                // A recovery of the source may have undone their requests.
+                self.drop_foreign_records(live);
+                // The same migration can begin again.
                 live.state.ownership.number = migration.number - 1;
                 Phase::Cleaning(None)
             }
@@ -100,14 +103,14 @@ impl<S: StateStore> Work<'_, S> {
 
 impl Ownership {
     /// The rows of a key have changed.
-    pub(super) fn count(&mut self, key: &Key, growth: Size) {
+    pub(super) fn count(&mut self, key: &Key, growth: Size, position: Position) {
         let counts = match self.phase {
             Phase::Idle => false,
             Phase::Sending(migration) => migration.slots.has_key(key),
             _ => !self.owns(key),
         };
         if counts {
-            self.foreign = self.foreign.plus(growth);
+            (self.foreign, self.last_change) = (self.foreign.plus(growth), position);
         }
     }
 
@@ -130,7 +133,8 @@ impl Ownership {
                 slots: Some(slots.before(migration.slots)),
                 number,
                 released: number,
-                phase: Phase::Released(migration, position),
+                phase: Phase::Released(migration),
+                last_change: position,
                 ..unclean
             },
             Some(migration) => Ownership { number: migration.number - 1, ..unclean },

@@ -8,7 +8,6 @@
 use super::generation::decode_state;
 use super::rows::{KeyHead, chunk_rest};
 use super::state::ReplicaState;
-use crate::protocol::migration::Phase;
 use bytes::{Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
@@ -43,10 +42,7 @@ pub fn get_at<S: StateStore>(store: &S, filing: Filing, key: &Key, clock: Timest
 
 /// Whether a read that ended before this call can have missed no row of the key.
 pub fn is_in_force<S: StateStore>(store: &S, replica: ReplicaKey, generation: u32, key: &Key) -> Result<bool, ReadError> {
-    let has_rows = |ReplicaState { ownership, .. }| {
-        ownership.owns(key) || matches!(ownership.phase, Phase::Released(migration, _) if migration.slots.has_key(key))
-    };
-    Ok(state_of(|key| store.get(key), replica, generation)?.is_some_and(has_rows))
+    Ok(state_of(|key| store.get(key), replica, generation)?.is_some_and(|state| state.ownership.keeps(key)))
 }
 
 /// The shard's clock if the generation is current in this view. Then the view contains all of its rows.

@@ -89,7 +89,11 @@ impl<S: StateStore> Work<'_, S> {
         let ((old_keys, old_bytes), (keys, bytes)) = (size_of(&key, before), size_of(&key, head));
         live.state.keys = count_down(live.state.keys, old_keys)? + keys;
         live.state.bytes = count_down(live.state.bytes, old_bytes)? + bytes;
-        live.state.ownership.count(&key, Size { keys: keys as i64 - old_keys as i64, bytes: bytes as i64 - old_bytes as i64 });
+        live.state.ownership.count(
+            &key,
+            Size { keys: keys as i64 - old_keys as i64, bytes: bytes as i64 - old_bytes as i64 },
+            Position::of(live.state.version),
+        );
         *self.written_bytes += bytes;
         self.seen_twice |= self.overlay.insert(key, after).is_some();
         Ok(())

@@ -155,7 +155,7 @@ pub fn planning_time(seed: u64) -> Vec<Figure> {
     let measure = |(name, total)| {
         fleet.bytes = Weights::even(total * GIB);
         fleet.step();
-        fleet.pass(ShardRules::default().calm_time);
+        fleet.pass(ShardRules::default().merge_delay);
         fleet.planning_time = Duration::ZERO;
         (0..40).for_each(|_| fleet.step());
         Figure(name, fleet.planning_time.as_secs_f64() * 1_000.0 / 40.0, ANY)

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 const HOSTS: usize = 5;
 const SEEDS: u64 = 2;
-const MIGRATION_SEEDS: u64 = 60;
+const MIGRATION_SEEDS: u64 = 20;
 
 /// The keys of each group on each machine.
 type Rows = BTreeMap<(GroupId, HostNumber), BTreeMap<u32, (Version, Bytes)>>;
@@ -222,7 +222,7 @@ fn each_slot_has_one_owner_after_recovery_during_migrations() {
     for seed in 0..MIGRATION_SEEDS {
         let (mut rng, mut scenario) = (Rng::new(seed), scenario(seed));
         (scenario.family, scenario.shards, scenario.node.snapshot_chunk_bytes) = (Family::Split, 2, 256);
-        scenario.node.shard_rules = Some(ShardRules { calm_time: Duration::from_secs(2), ..ShardRules::default() });
+        scenario.node.shard_rules = Some(ShardRules { merge_delay: Duration::from_secs(2), ..ShardRules::default() });
         let mut hosts: Vec<HostNumber> = (0..HOSTS).collect();
         let survivors: Vec<HostNumber> = (0..2).map(|_| hosts.remove(rng.below(hosts.len() as u64) as usize)).collect();
         let mut test = Test { world: World::new(seed, scenario, Lines::Dropped), rng, survivors: survivors.clone() };

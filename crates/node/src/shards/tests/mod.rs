@@ -3,6 +3,7 @@
 mod damage;
 mod fast_followers;
 mod members;
+mod migration;
 mod replication;
 
 use super::Shards;

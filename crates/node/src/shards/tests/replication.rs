@@ -118,6 +118,7 @@ fn writes_in_progress_are_limited_over_all_shards() {
     let mut config = NodeConfig { unapplied_bytes_max: 20_000, ..NodeConfig::default() };
     (config.group.uncommitted_bytes_max, config.group.message_bytes_max) = (10_000, 5_000);
     let mut test = TestShards::following(config, SHARDS);
+    test.cx.control.shards_min = SHARDS;
     test.cx.slots = crate::keyspace::SlotMap::even(SHARDS).into();
     for group in (0..SHARDS).map(|other| GroupId(SHARD.group.0 + other)) {
         test.elect(group);
@@ -192,12 +193,4 @@ fn restarted_node_has_caught_up_once_it_applied_what_was_committed() {
     assert!(!test.shards.has_caught_up(&test.cx));
     test.shard().applied = commits.groups[0].commit;
     assert!(test.shards.has_caught_up(&test.cx));
-}
-
-#[test]
-fn follower_before_its_first_migration_refuses_stale_reads_of_new_slots() {
-    let mut test = TestShards::following(NodeConfig::default(), 1);
-    test.cx.control.shards_min = 4;
-    test.serve(1, SHARD.group, Request::GetStale { key: Key::new("k").expect("short") }, 9);
-    assert!(test.turn.effects.reads.is_empty());
 }

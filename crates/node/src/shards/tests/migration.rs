@@ -1,0 +1,55 @@
+//! What a replica serves while slots move.
+
+use super::*;
+use crate::effect::StoreJob;
+use crate::protocol::migration::{Copied, Migration, Ownership, PageRequest, Phase};
+use crate::protocol::transaction::{Part, Prepare, TransactionId};
+use crate::protocol::watch::{Listed, Position};
+use crate::shards::history::History;
+use crate::state_machine::PageJob;
+use flotilla_types::{Mutation, Operation, ShardId, Slots, Transaction};
+
+const MIGRATION: Migration = Migration { number: 5, source: ShardId(0), target: ShardId(1), slots: Slots::ALL };
+
+/// In slot 7629.
+fn key() -> Key {
+    Key::new("k").expect("short")
+}
+
+/// A source that has restarted after the release. Its slots last changed at position 10.
+fn released() -> TestShards {
+    let mut test = TestShards::leading(1, 1 << 20);
+    test.shard().ownership =
+        Ownership { released: MIGRATION.number, phase: Phase::Released(MIGRATION), last_change: Position(10), ..Ownership::of_new_shard() };
+    test.shard().history = History::starting_at(Position(20));
+    test
+}
+
+fn lets_target_open(test: &mut TestShards, position: u64) -> bool {
+    let copied = Copied { listed: Listed::All, position: Position(position), ..Copied::default() };
+    let (request, mut turn) = (PageRequest { serial: 1, phase: Phase::Receiving(MIGRATION, copied), bytes_max: 1 }, Turn::default());
+    test.shard().read_page(ReplyTo::Local(Ticket(1)), &request, &context(), &mut turn);
+    matches!(&turn.effects.store[..], [StoreJob::ReadPage { job, .. }] if matches!(**job, PageJob::Copy { may_open: true, .. }))
+}
+
+#[test]
+fn shard_before_its_first_migration_refuses_new_slots() {
+    let mut test = TestShards::leading(1, 1 << 20);
+    test.cx.control.shards_min = 4;
+    test.serve(1, SHARD.group, Request::GetStale { key: key() }, 9);
+    test.serve(2, SHARD.group, Request::Write(Mutation::put(key(), "v")), 9);
+    assert!(test.turn.effects.reads.is_empty() && !test.shard().clients.has_pending());
+}
+
+#[test]
+fn target_with_the_last_change_needs_no_history() {
+    assert_eq!([8, 10].map(|position| lets_target_open(&mut released(), position)), [false, true]);
+}
+
+#[test]
+fn recovered_source_ends_its_transactions_before_the_target_opens() {
+    let (mut test, id) = (released(), TransactionId { coordinator: NodeId(1), run: 1, number: 1 });
+    let part = Part { transaction: Transaction::of(vec![Operation::Write(Mutation::put(key(), "v"))]), fingerprint: 0, value_bytes_max: 0 };
+    test.shard().locks.lock(&Prepare { id, participants: Vec::new(), part, may_wait: false }, at(0).instant);
+    assert!(!lets_target_open(&mut test, 10));
+}
