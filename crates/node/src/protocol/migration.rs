@@ -7,6 +7,7 @@
 
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
+use crate::state_machine::rows::KeyHead;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{Key, RequestId, ShardId, Slots, Timestamp};
@@ -123,8 +124,8 @@ pub enum PageEnd {
     },
     /// The source's history lacks changes. The target deletes its rows and begins again.
     Restart,
-    /// `None`: no foreign rows are left.
-    Cleaned(Option<Key>),
+    /// Deletes foreign rows up to a key, or the last ones. With their heads, the replicas need not read them.
+    Cleaned(Vec<(Key, KeyHead)>, Option<Key>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -191,6 +192,9 @@ impl Size {
 
 impl Page {
     pub fn bytes(&self) -> usize {
+        if let PageEnd::Cleaned(rows, _) = &self.end {
+            return rows.iter().map(|(key, _)| key.as_bytes().len() + size_of::<KeyHead>()).sum();
+        }
         self.changes.iter().map(KeyChange::bytes).chain(self.results.iter().map(|(_, row)| size_of::<RequestId>() + 4 + row.len())).sum()
     }
 }

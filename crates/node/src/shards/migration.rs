@@ -20,8 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
 /// Between two tries to release. Each can delay writes.
 const RELEASE_PAUSE: Duration = Duration::from_secs(2);
-/// After each page, the shard rests as long as the page took, but not longer than this.
-const REST_MAX: Duration = Duration::from_millis(20);
+/// After each page, the shard rests twice as long as the page took, but not longer than this.
+const REST_MAX: Duration = Duration::from_millis(50);
 
 /// What a leader remembers between two requests.
 #[derive(Debug, Default)]
@@ -137,7 +137,7 @@ impl Shards {
                 Some((_, Pace::Urgent)) => Duration::ZERO,
                 Some((_, Pace::CaughtUp { .. })) => RETRY_PAUSE,
                 Some(_) if self.transfers.allowance(cx) == 0 => RETRY_PAUSE,
-                _ => (now - migrator.asked_at).min(REST_MAX),
+                _ => (2 * (now - migrator.asked_at)).min(REST_MAX),
             };
         match reply {
             Reply::Failed(_) => migrator.next_at = now + RETRY_PAUSE,

@@ -95,7 +95,10 @@ impl<S: StateStore> Work<'_, S> {
                 live.state.ownership.number = migration.number - 1;
                 Phase::Cleaning(None)
             }
-            (PageEnd::Cleaned(after), Phase::Cleaning(_)) => after.map_or(Phase::Idle, |key| Phase::Cleaning(Some(key))),
+            (PageEnd::Cleaned(rows, after), Phase::Cleaning(_)) => {
+                rows.into_iter().try_for_each(|(key, head)| self.write_rows(live, key, Some(head), None))?;
+                after.map_or(Phase::Idle, |key| Phase::Cleaning(Some(key)))
+            }
             (_, phase) => phase,
         })
     }

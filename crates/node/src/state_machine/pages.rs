@@ -5,8 +5,7 @@ use super::scan::{Row, Source, list, range_after};
 use super::state::ReplicaState;
 use crate::protocol::migration::{Copied, Pace, Page, PageEnd};
 use crate::protocol::transaction::ShardReply;
-use crate::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Listed, Position};
-use bytes::Bytes;
+use crate::protocol::watch::{Filter, KeyChange, ListRequest, Listed, Position};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{Key, KeyRange, PlantedFault, ReplicaKey, Slots};
 
@@ -57,22 +56,16 @@ impl<S: StateStore> Applier<S> {
                 Ok(Page { serial, changes, results, end })
             }
             PageJob::Clean { serial, after, bytes_max } => {
-                let (mut changes, is_foreign) = (Vec::new(), |slot| !state.ownership.covers(Slots::only(slot)));
+                let (mut rows, is_foreign) = (Vec::new(), |slot| !state.ownership.covers(Slots::only(slot)));
                 let listed = rows_after(view, replica, state, after.as_ref()).walk(
                     bytes_max as usize,
                     is_foreign,
                     |Row { key, head, .. }| {
-                        changes.push(KeyChange {
-                            kind: ChangeKind::Delete,
-                            key,
-                            version: head.version,
-                            deadline: None,
-                            value: Bytes::new(),
-                        });
+                        rows.push((key, head));
                         Ok(head.chunks as usize * CHUNK_COST)
                     },
                 )?;
-                Ok(Page { serial, changes, results: Vec::new(), end: PageEnd::Cleaned(listed.cursor()) })
+                Ok(Page { serial, changes: Vec::new(), results: Vec::new(), end: PageEnd::Cleaned(rows, listed.cursor()) })
             }
         }
     }

@@ -4,6 +4,7 @@
 //! replica's id. Each row write updates the digest, so it does not depend on how entries are combined into jobs.
 
 use super::changes::Recorder;
+use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, INLINE_VALUE_BYTES_MAX, RowKind};
 use flotilla_storage::store::{StoreError, WriteBatch};
@@ -26,7 +27,7 @@ const OWN_BYTES_USUAL: usize = 192;
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// The content of a key row without an inline value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct KeyHead {
     pub version: Version,
     /// The length of the value.

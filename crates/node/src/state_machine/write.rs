@@ -75,7 +75,13 @@ impl<S: StateStore> Work<'_, S> {
         self.write_rows(live, key, before, after)
     }
 
-    fn write_rows(&mut self, live: &mut Live, key: Key, before: Option<KeyHead>, after: Option<Stored>) -> Result<(), EntryError> {
+    pub(super) fn write_rows(
+        &mut self,
+        live: &mut Live,
+        key: Key,
+        before: Option<KeyHead>,
+        after: Option<Stored>,
+    ) -> Result<(), EntryError> {
         live.state.hash = match (&after, before) {
             (Some(Stored { head, value }), _) => self.writer.put_key(&live.prefix, &key, *head, value, before, live.state.hash),
             (None, Some(head)) => self.writer.delete_key(&live.prefix, &key, head, live.state.hash),
