@@ -95,7 +95,7 @@ fn commands_work_on_demo_cluster() {
     });
     let nodes: Value = serde_json::from_str(&flotilla(&["cluster", "nodes", "--json", "--endpoint", &all]).1).expect("JSON");
     assert_eq!(nodes.as_array().map(Vec::len), Some(3));
-    assert!(flotilla(&["cluster", "locate", "foo", "--endpoint", &all]).1.starts_with("slot 12182, shard s47, leader n"));
+    assert!(flotilla(&["cluster", "locate", "foo", "--endpoint", &all]).1.starts_with("slot 12182, shard s4, leader n"));
 
     let bench = ["bench", "mixed", "--ops", "500", "--duration", "20s", "--warmup", "0s", "--keys", "100", "-c", "8", "--json"];
     // --leader-direct also reads the status of the cluster from these endpoints.
