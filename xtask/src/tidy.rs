@@ -26,7 +26,8 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
 const PARTS: &[(&str, &[&str])] = &[
     ("protocol", &[]),
     ("placement", &[]),
-    ("control", &["protocol", "placement"]),
+    ("keyspace", &[]),
+    ("control", &["protocol", "keyspace", "placement"]),
     ("state_machine", &["protocol", "placement", "control"]),
     ("cluster_health", &["protocol"]),
     ("peers", &["protocol", "control", "effect", "event", "cluster_health"]),
@@ -37,6 +38,7 @@ const PARTS: &[(&str, &[&str])] = &[
         "shards",
         &[
             "boot",
+            "keyspace",
             "protocol",
             "control",
             "state_machine",

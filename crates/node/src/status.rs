@@ -1,15 +1,14 @@
 //! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view` builds it from the parts of the node.
 
-mod migration;
 mod view;
 
 use crate::cluster_health::Health;
 pub use crate::control::UpgradeStatus;
+pub use crate::protocol::admin::MigrationStatus;
 pub use crate::protocol::report::Figures;
 pub use crate::shards::GroupView;
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
-pub use migration::{HotSlot, MigrationStatus};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 pub use view::View;
@@ -164,6 +163,17 @@ pub struct MoveStatus {
     pub bytes_done: Option<u64>,
     pub bytes_total: u64,
     pub eta_ms: Option<u64>,
+}
+
+/// A slot that no split can relieve.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HotSlot {
+    pub slot: u16,
+    pub shard: ShardId,
+    /// load or size.
+    pub by: Cow<'static, str>,
+    /// Its share of the shard.
+    pub percent: u8,
 }
 
 /// The shard of a key.

@@ -10,6 +10,7 @@ mod inventory;
 mod layout;
 mod moves;
 pub mod planner;
+mod progress;
 pub mod reconcile;
 mod recovery;
 mod replacement;

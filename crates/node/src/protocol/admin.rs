@@ -1,7 +1,6 @@
 //! Requests of operators and their results.
 
 use super::access::{Authority, Rights, TokenHash};
-use crate::status::MigrationStatus;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{ShardId, Timestamp};
@@ -187,6 +186,25 @@ pub struct LeaderTask {
 pub struct RebalancingTask {
     pub paused: bool,
     pub bytes_per_second: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MigrationStatus {
+    pub source: ShardId,
+    pub target: ShardId,
+    /// The first and the last slot that moves.
+    pub slots: [u16; 2],
+    /// nodes, size, load, merge or operator.
+    pub rule: Cow<'static, str>,
+    /// planned, copying, switching or cleaning.
+    pub phase: Cow<'static, str>,
+    pub bytes_done: u64,
+    /// An estimate.
+    pub bytes_total: u64,
+    /// Until the copy is complete.
+    pub eta_ms: Option<u64>,
+    /// What it waits for; null if it is making progress.
+    pub waits_for: Option<String>,
 }
 
 /// The progress of a split or a merge.

@@ -7,10 +7,9 @@
 
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
-use crate::state_machine::rows::KeyHead;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{Key, RequestId, ShardId, Slots, Timestamp};
+use flotilla_types::{Key, RequestId, ShardId, Slots, Timestamp, Version};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Migration {
@@ -144,6 +143,27 @@ pub struct Departure {
     pub position: Position,
     pub slots: Slots,
     pub target: ShardId,
+}
+
+/// What the control state says about a shard that is recovered.
+#[derive(Clone, Copy, Debug)]
+pub struct Assignment {
+    pub slots: Slots,
+    pub epoch: u64,
+    /// Its migration, unless the slots are already assigned to the target.
+    pub migration: Option<Migration>,
+}
+
+/// The content of a key row without an inline value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct KeyHead {
+    pub version: Version,
+    /// The length of the value.
+    pub value_bytes: u32,
+    /// The number of chunk rows; 0: the value is inline.
+    pub chunks: u32,
+    /// The key expires when the shard's clock reaches this time.
+    pub deadline: Option<Timestamp>,
 }
 
 impl Ownership {

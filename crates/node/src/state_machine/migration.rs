@@ -6,21 +6,12 @@ mod model;
 use super::apply::{EntryError, Live};
 use super::draft::Creations;
 use super::work::Work;
-use crate::protocol::migration::{Copied, Departure, Migration, MigrationStep, Ownership, Page, PageEnd, Phase, Size};
+use crate::protocol::migration::{Assignment, Copied, Departure, Migration, MigrationStep, Ownership, Page, PageEnd, Phase, Size};
 use crate::protocol::request::{Failure, Reply};
 use crate::protocol::restore::RestoreState;
 use crate::protocol::watch::Position;
 use flotilla_storage::store::StateStore;
 use flotilla_types::{Key, PlantedFault, Slots};
-
-/// What the control state says about a shard that is recovered.
-#[derive(Clone, Copy, Debug)]
-pub struct Assignment {
-    pub slots: Slots,
-    pub epoch: u64,
-    /// Its migration, unless the slots are already assigned to the target.
-    pub migration: Option<Migration>,
-}
 
 impl Live {
     pub(super) fn moved(&self) -> Reply {

@@ -4,7 +4,7 @@
 //! replica's id. Each row write updates the digest, so it does not depend on how entries are combined into jobs.
 
 use super::changes::Recorder;
-use borsh::{BorshDeserialize, BorshSerialize};
+pub use crate::protocol::migration::KeyHead;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, INLINE_VALUE_BYTES_MAX, RowKind};
 use flotilla_storage::store::{StoreError, WriteBatch};
@@ -25,18 +25,6 @@ const DEADLINE_BYTES: usize = 8;
 const OWN_BYTES_USUAL: usize = 192;
 /// The small rows of a job share a buffer.
 const BUFFER_BYTES: usize = 16 << 10;
-
-/// The content of a key row without an inline value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct KeyHead {
-    pub version: Version,
-    /// The length of the value.
-    pub value_bytes: u32,
-    /// The number of chunk rows; 0: the value is inline.
-    pub chunks: u32,
-    /// The key expires when the shard's clock reaches this time.
-    pub deadline: Option<Timestamp>,
-}
 
 /// Collects the row writes of a job.
 #[derive(Debug, Default)]

@@ -2,9 +2,8 @@
 
 use super::review::{Decision, Refused, Review, json, refusal, reply};
 use crate::control::{ControlCommand, ControlState, MigrationRecord, Rebalancing, Resharding, Rule};
-use crate::protocol::admin::{AdminReply, AdminStatus, ReshardTask};
-use crate::status::MigrationStatus;
-use flotilla_types::{SLOT_COUNT, ShardId, Slot, Slots};
+use crate::protocol::admin::{AdminReply, AdminStatus, MigrationStatus, ReshardTask};
+use flotilla_types::{SLOT_COUNT, ShardId, Slots};
 
 impl Review<'_> {
     pub(super) fn find_shard(&self, shard: ShardId) -> Result<Slots, Refused> {
@@ -17,7 +16,7 @@ impl Review<'_> {
         let task = self.task(control, |record @ MigrationRecord { migration, .. }| {
             migration.source == shard && record.is_split() && slot.is_none_or(|slot| slot == migration.slots.start)
         });
-        let is_border = |slot: u16| (owned.end..Slots::ALL.end).contains(&slot) && control.layout.slots.find(Slot(slot)).1.start == slot;
+        let is_border = |slot| slot == owned.end && slot < Slots::ALL.end;
         if !task.migrations.is_empty() || slot.is_some_and(is_border) {
             return Ok(progress(&task, task.migrations.is_empty()));
         }

@@ -1,40 +1,8 @@
-//! Splits, merges and hot slots in the status document.
+//! The progress of a migration, from the control state and the latest reports.
 
-use crate::control::{ControlState, MigrationRecord, NodeHealth, Observed, Stage};
+use super::{ControlState, MigrationRecord, NodeHealth, Observed, Stage};
+use crate::protocol::admin::MigrationStatus;
 use crate::protocol::migration::Migration;
-use flotilla_types::ShardId;
-use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MigrationStatus {
-    pub source: ShardId,
-    pub target: ShardId,
-    /// The first and the last slot that moves.
-    pub slots: [u16; 2],
-    /// nodes, size, load, merge or operator.
-    pub rule: Cow<'static, str>,
-    /// planned, copying, switching or cleaning.
-    pub phase: Cow<'static, str>,
-    pub bytes_done: u64,
-    /// An estimate.
-    pub bytes_total: u64,
-    /// Until the copy is complete.
-    pub eta_ms: Option<u64>,
-    /// What it waits for; null if it is making progress.
-    pub waits_for: Option<String>,
-}
-
-/// A slot that no split can relieve.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HotSlot {
-    pub slot: u16,
-    pub shard: ShardId,
-    /// load or size.
-    pub by: Cow<'static, str>,
-    /// Its share of the shard.
-    pub percent: u8,
-}
 
 impl MigrationStatus {
     pub(crate) fn of(record: &MigrationRecord, control: &ControlState, observed: &Observed) -> MigrationStatus {
