@@ -68,6 +68,8 @@ pub enum Event {
 /// The result of a [`crate::effect::StoreJob`].
 #[derive(Debug)]
 pub enum StoreEvent {
+    /// Dead generations have more rows.
+    SweepUnfinished,
     /// Entries were applied.
     Applied(Vec<GroupApplied>),
     /// These indexes, and all before them, are durable.

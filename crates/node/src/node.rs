@@ -497,6 +497,7 @@ impl Node {
     /// Ends the turn, and returns its effects.
     pub fn flush(&mut self, now: Now) -> Effects {
         self.set_time(now);
+        self.shards.end_rests(&self.cx, &mut self.turn);
         self.shards.advance_migrations(&self.cx, &mut self.turn);
         self.deliver();
         while self.shards.advance_group(&self.cx, &mut self.turn) {
@@ -517,7 +518,7 @@ impl Node {
         if self.shards.has_due_watches() {
             return self.cx.now.instant + WATCH_PAUSE;
         }
-        if let Some(due) = self.shards.next_migration_step() {
+        if let Some(due) = self.shards.next_copy_step() {
             return due.max(self.cx.now.instant).min(self.next_tick);
         }
         if self.cx.now.instant > self.busy_until { self.next_tick + TICK * self.idle_ticks } else { self.next_tick }

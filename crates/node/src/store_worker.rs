@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Rows that one sweep job deletes.
-const SWEEP_ROWS: usize = 2000;
+const SWEEP_ROWS: usize = 1000;
 const REPLACED: &str = "the shard's replica on this node was replaced or moved: try again";
 
 /// The state of each replica in a store, or why it cannot be read.
@@ -137,10 +137,7 @@ impl<S: StateStore> StoreWorker<S> {
                 let read = self.applier.read_page(replica, *job).map(|page| Ok(Reply::Shard(ShardReply::Page(Box::new(page?)))));
                 Some(StoreEvent::PartRead { to, reply: self.reply_of(replica, read)? })
             }
-            StoreJob::Sweep => {
-                self.applier.sweep(SWEEP_ROWS)?;
-                None
-            }
+            StoreJob::Sweep => self.applier.sweep(SWEEP_ROWS)?.then_some(StoreEvent::SweepUnfinished),
         })
     }
 

@@ -109,9 +109,9 @@ impl Shards {
         }
     }
 
-    /// When [`Shards::advance_migrations`] is due.
-    pub(crate) fn next_migration_step(&self) -> Option<Instant> {
-        self.migrators.values().map(|migrator| migrator.next_at).min()
+    /// When [`Shards::advance_migrations`] or [`Shards::end_rests`] is due.
+    pub(crate) fn next_copy_step(&self) -> Option<Instant> {
+        self.migrators.values().map(|migrator| migrator.next_at).chain(self.transfers.resting.iter().map(|(until, ..)| *until)).min()
     }
 
     pub(crate) fn advance_migrations(&mut self, cx: &Context, turn: &mut Turn) {

@@ -137,6 +137,7 @@ pub(crate) struct Shards {
     applied_bytes: usize,
     last_persist: Instant,
     persisting: bool,
+    is_sweep_due: bool,
     /// Replicas that arrive later do not change it.
     has_caught_up: bool,
 }
@@ -192,6 +193,7 @@ impl Shards {
         self.find_expired(cx, turn);
         self.step_scrubs(cx, turn);
         self.pace_transfers(cx, turn);
+        turn.effects.store.extend(std::mem::take(&mut self.is_sweep_due).then_some(StoreJob::Sweep));
         self.persist(cx, turn);
     }
 
@@ -225,6 +227,7 @@ impl Shards {
             StoreEvent::Scrubbed { replica, index, step } => self.handle_scrubbed(replica, index, step, cx, turn),
             StoreEvent::ExpiredFound { replica, found } => self.handle_expired_found(replica, found, cx, turn),
             StoreEvent::Viewed { part, shards, view } => self.scans.handle_viewed(part, shards, &view),
+            StoreEvent::SweepUnfinished => self.is_sweep_due = true,
             StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
             StoreEvent::Damaged { replica, detail } => self.handle_damaged_rows(replica, &detail, cx, turn),
             StoreEvent::Failed { replica, detail, disk_full } => {

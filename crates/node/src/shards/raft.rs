@@ -210,7 +210,8 @@ impl Shards {
                 held if held <= 2 * keep_max => {
                     down_to_share.max(replica.matched_by_others(cx.now.instant).unwrap_or(down_to_share)).min(sending)
                 }
-                held if held <= 4 * keep_max => sending,
+                // It still needs them while it catches up.
+                held if held <= 4 * keep_max => sending.min(replica.matched_by_others(cx.now.instant).unwrap_or(sending)),
                 _ => *persisted,
             };
             let through = through.min(*persisted);

@@ -224,12 +224,16 @@ impl Shards {
         }
     }
 
-    /// Sends the chunks and acknowledgements that had to wait.
-    pub(super) fn pace_transfers(&mut self, cx: &Context, turn: &mut Turn) {
+    /// Sends the acknowledgements whose rest is over. Waiting for a tick would limit a transfer to one chunk per tick.
+    pub(crate) fn end_rests(&mut self, cx: &Context, turn: &mut Turn) {
         let rested: Vec<_> = self.transfers.resting.extract_if(.., |(until, _, _)| *until <= cx.now.instant).collect();
         for (_, to, taken) in rested {
             turn.send(to, taken);
         }
+    }
+
+    /// Sends the chunks that had to wait.
+    pub(super) fn pace_transfers(&mut self, cx: &Context, turn: &mut Turn) {
         self.transfers.rate_limit.refill(cx.control.move_bytes_per_second, cx.now.instant);
         let waits = |(_, outgoing): &(&u64, &Outgoing)| outgoing.ready.is_some() && !outgoing.in_flight;
         let waiting: Vec<u64> = self.transfers.outgoing.iter().filter(waits).map(|(transfer, _)| *transfer).collect();

@@ -59,6 +59,7 @@ impl Shards {
             applied_bytes: 0,
             last_persist: cx.now.instant,
             persisting: false,
+            is_sweep_due: false,
             has_caught_up: recovered.replicas.is_empty(),
             rng,
         };

@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 const REWRITTEN_BYTES_MAX: u64 = 256 << 20;
 /// A sum of numbers with many digits takes as long as copying this many bytes.
 const LONG_FLOAT_BYTES: u64 = 8 << 20;
+const CREATION_BUCKETS: usize = 2048;
 
 /// The shard's clock and last version before a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -57,19 +58,19 @@ fn rewritten_bytes(mutation: &Mutation, present: Option<&Stored>) -> u64 {
 /// For each hash of a key, an index after which no such key was created. It shows that a key was absent all the time between two
 /// reads, even if they use different replicas.
 #[derive(Debug)]
-pub(super) struct Creations(Box<[LogIndex; 256]>);
+pub(super) struct Creations(Box<[LogIndex; CREATION_BUCKETS]>);
 
 impl Creations {
     pub(super) fn new(applied: LogIndex) -> Creations {
-        Creations(Box::new([applied; 256]))
+        Creations(Box::new([applied; CREATION_BUCKETS]))
     }
 
     pub(super) fn note(&mut self, key: &Key, index: LogIndex) {
-        self.0[usize::from(xxh3_64(key.as_bytes()) as u8)] = index;
+        self.0[xxh3_64(key.as_bytes()) as usize % CREATION_BUCKETS] = index;
     }
 
     fn last(&self, key: &Key) -> LogIndex {
-        self.0[usize::from(xxh3_64(key.as_bytes()) as u8)]
+        self.0[xxh3_64(key.as_bytes()) as usize % CREATION_BUCKETS]
     }
 }
 

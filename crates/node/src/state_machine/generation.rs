@@ -20,6 +20,8 @@ use std::sync::Arc;
 
 /// Rows deleted per batch before a generation is reused.
 const CLEAR_ROWS: usize = 1000;
+/// Reading more at once would delay the writes of all shards.
+const CLEAR_BYTES: usize = 1 << 20;
 
 /// Why a snapshot was not installed.
 #[derive(Debug, thiserror::Error)]
@@ -157,7 +159,7 @@ impl<S: StateStore> Applier<S> {
             // Before a crash, the store created the replica but the log did not, so it was destroyed at the restart.
             self.clear(generation.0, generation.1)?;
             writer.batch.delete(Bytes::copy_from_slice(&layout::dead_key(generation.0, generation.1)));
-        } else if !self.rows_of(generation, None, 1)?.is_empty() {
+        } else if !self.rows_of(generation, None, 1)?.0.is_empty() {
             return Err(StoreError::Damaged(format!("{replica} cannot be created: the store already has rows of it")).into());
         }
         if let Some(control) = &live.state.control {
@@ -299,7 +301,7 @@ impl<S: StateStore> Applier<S> {
             return Ok(true);
         }
         let resumed = self.sweep_from.take().filter(|(swept, _)| *swept == generation).map(|(_, from)| from);
-        let rows = match self.rows_of(generation, resumed.as_deref(), rows_max) {
+        let (rows, done) = match self.rows_of(generation, resumed.as_deref(), rows_max) {
             // Nothing reads these rows. They stay until the store is replaced.
             Err(StoreError::Damaged(_)) => {
                 self.unsweepable.insert(generation);
@@ -309,7 +311,7 @@ impl<S: StateStore> Applier<S> {
         };
         let mut batch = WriteBatch::with_capacity(rows.len() + 1);
         let last = rows.last().cloned();
-        let done = rows.len() < rows_max.max(1);
+
         rows.into_iter().for_each(|key| batch.delete(key));
         if done {
             batch.delete(Bytes::copy_from_slice(&layout::dead_key(generation.0, generation.1)));
@@ -325,20 +327,22 @@ impl<S: StateStore> Applier<S> {
         self.dead.iter().find(|g| !self.installing.contains_key(g) && !self.unsweepable.contains(g)).copied()
     }
 
-    /// Up to `count` row keys of a generation.
-    fn rows_of(&self, generation: (ReplicaKey, u32), from: Option<&[u8]>, count: usize) -> Result<Vec<Bytes>, StoreError> {
+    /// Up to `count` row keys of a generation, and whether they are the last ones.
+    fn rows_of(&self, generation: (ReplicaKey, u32), from: Option<&[u8]>, count: usize) -> Result<(Vec<Bytes>, bool), StoreError> {
         let prefix = layout::data_prefix(generation.0, generation.1);
-        let mut rows = Vec::new();
-        self.store.view()?.scan(from.unwrap_or(&prefix), &layout::prefix_end(&prefix), &mut |key, _| {
+        let (mut rows, mut bytes, mut has_room) = (Vec::new(), 0, true);
+        self.store.view()?.scan(from.unwrap_or(&prefix), &layout::prefix_end(&prefix), &mut |key, value| {
             rows.push(Bytes::copy_from_slice(key));
-            if rows.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            bytes += value.len();
+            has_room = rows.len() < count && bytes < CLEAR_BYTES;
+            if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        Ok(rows)
+        Ok((rows, has_room))
     }
 
     fn clear(&mut self, replica: ReplicaKey, generation: u32) -> Result<(), ApplyError> {
         loop {
-            let rows = self.rows_of((replica, generation), None, CLEAR_ROWS)?;
+            let (rows, _) = self.rows_of((replica, generation), None, CLEAR_ROWS)?;
             if rows.is_empty() {
                 return Ok(());
             }

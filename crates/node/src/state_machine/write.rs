@@ -87,7 +87,7 @@ impl<S: StateStore> Work<'_, S> {
             (None, Some(head)) => self.writer.delete_key(&live.prefix, &key, head, live.state.hash),
             (None, None) => return Ok(()),
         };
-        if after.is_some() && before.is_none_or(|head| head.is_expired(live.state.clock)) {
+        if after.is_some() && before.is_none_or(|head| head.is_expired(live.state.clock)) && live.state.ownership.owns(&key) {
             live.creations.note(&key, live.state.applied.0.next());
         }
         let head = after.as_ref().map(|stored| stored.head);
