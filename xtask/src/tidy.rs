@@ -120,11 +120,13 @@ pub(crate) fn run() -> Result<()> {
 }
 
 fn check_parts(node: &Path, errors: &mut Vec<String>) -> Result<()> {
+    let mut files = Vec::new();
+    collect(node, &mut files)?;
     for (part, allowed) in PARTS {
-        let mut files = Vec::new();
-        collect(&node.join(part), &mut files)?;
-        for path in files.into_iter().filter(|path| !path.to_string_lossy().contains("tests")) {
-            let text = fs::read_to_string(&path)?;
+        // A part is a directory or a single file.
+        let paths = files.iter().filter(|path| path.with_extension("").starts_with(node.join(part)));
+        for path in paths.filter(|path| !path.to_string_lossy().contains("tests")) {
+            let text = fs::read_to_string(path)?;
             for (number, line) in code_lines(&text) {
                 for import in line.split("crate::").skip(1) {
                     let import = import.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
