@@ -263,7 +263,8 @@ impl Reader {
     /// Returns when a paused shard is due.
     fn send_calls(&mut self, may_wait: bool) -> Option<Instant> {
         let (now, mut batches) = (self.node.now(), BTreeMap::<_, Vec<usize>>::new());
-        let has_cursor = self.places.iter().any(|place| matches!(place.listed, Listed::Through(_)));
+        // After a split, several lists can be unfinished. The first continues, and the others only follow their changes.
+        let listing = self.places.iter().position(|place| matches!(place.listed, Listed::Through(_)));
         let is_behind = self.contacts.iter().any(|contact| contact.has_more && contact.failing_since.is_none());
         let mut may_list = !is_behind && self.page.is_none() && self.calls.iter().all(|call| call.kind != CallKind::List);
         for at in 0..self.places.len() {
@@ -275,13 +276,14 @@ impl Reader {
                 self.note_failure(at);
                 continue;
             };
+            let only_follows = place.listed != Listed::None && listing != Some(at);
             if contact.is_in_doubt {
                 self.call(CallKind::Check, route, vec![at], ShardRead::State(place.slots));
-            } else if place.listed == Listed::All || end.is_some() || contact.has_moved {
+            } else if only_follows || end.is_some() || contact.has_moved || contact.has_more {
                 // A reply must show soon that a shard is back. A client with short connections needs a newer id from each.
                 let waits = may_wait && contact.has_answered && contact.failing_since.is_none();
                 batches.entry((route, waits, (contact.refused_by == Some(route)).then_some(at))).or_default().push(at);
-            } else if may_list && (place.listed != Listed::None || !has_cursor) {
+            } else if may_list && listing.is_none_or(|own| own == at) {
                 let (slots, after) = (place.slots, place.listed.cursor());
                 let request = ListRequest { slots, filter: self.filter.clone(), after, bytes_max: self.page_bytes, is_for_restore: false };
                 self.call(CallKind::List, route, vec![at], ShardRead::List(request));
@@ -305,7 +307,9 @@ impl Reader {
             let request = WatchRequest { filter: self.filter.clone(), positions, bytes_max: self.page_bytes, wait_ms };
             self.call(kind, route, shards, ShardRead::Watch(request));
         }
-        self.contacts.iter().map(|contact| contact.not_before).filter(|at| *at > now).min()
+        let retry_at = self.contacts.iter().map(|contact| contact.not_before).filter(|at| *at > now).min();
+        debug_assert!(self.is_synced() || !self.calls.is_empty() || retry_at.is_some(), "the list is stuck at {:?}", self.places);
+        retry_at
     }
 
     fn call(&mut self, kind: CallKind, route: NodeId, shards: Vec<usize>, read: ShardRead) {

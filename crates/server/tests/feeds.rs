@@ -7,7 +7,7 @@ use std::time::Duration;
 pub(crate) struct Events {
     stream: ResponseStream,
     text: String,
-    id: String,
+    pub(crate) id: String,
 }
 
 impl Events {

@@ -61,3 +61,28 @@ fn cursors_counts_watches_and_retries_continue_through_split_and_merge() {
         server.stop().await;
     });
 }
+
+#[test]
+fn list_continues_after_many_changes_and_a_split() {
+    on_one_thread(async |directory| {
+        let (server, _) = start_with(directory.path(), |config| config.shards = Some(1)).await;
+        let value = "x".repeat(10_000);
+        for number in 0..30 {
+            server.put(&format!("k{number:02}"), &value).await;
+        }
+        let mut events = Events::open(&server, "initial=true", None).await;
+        assert_eq!([&events.next().await[..5], &events.next().await[..3]], ["reset", "put"]);
+        // These changes need several replies.
+        for _ in 0..30 {
+            server.ask("PUT", "/v1/kv/k00", &value).await;
+        }
+        server.ask_until(200, "POST", "/v1/shards/0/split?slot=8192", "").await;
+
+        let mut events = Events::open(&server, &format!("initial=true&timeout=30s&from={}", events.id), None).await;
+        for _ in 0..30 + 29 {
+            assert!(events.next().await.starts_with("put"));
+        }
+        assert_eq!(events.next().await, "synced {}");
+        server.stop().await;
+    });
+}
