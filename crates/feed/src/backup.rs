@@ -7,7 +7,7 @@ use crate::block::{Block, End, Sequel};
 use crate::reader::{Item, Reader};
 use crate::{FeedError, Gateway, Place};
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_node::keyspace::{SlotMap, shard_of};
+use flotilla_node::keyspace::{SlotMap, even_range, shard_of};
 use flotilla_node::protocol::request::{Failure, FailureReason, Request};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::Filter;
@@ -21,7 +21,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// For a shard without a leader, and for the restore point.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// How often a region may be listed again.
+/// How often a range may be listed again.
 const REPEATS_MAX: u8 = 5;
 
 pub struct Backup {
@@ -38,9 +38,9 @@ pub struct Backup {
 struct Progress {
     backup: u64,
     blocks: u64,
-    /// The slots are divided into equal regions, one for each shard at the start. For each, its keys so far, and how often it was
+    /// The slots are divided into equal ranges, one for each shard at the start. For each, its keys so far, and how often it was
     /// listed again.
-    regions: Vec<(u64, u8)>,
+    ranges: Vec<(u64, u8)>,
 }
 
 fn failed(reason: FailureReason, detail: String) -> FeedError {
@@ -60,8 +60,8 @@ impl Backup {
         let (page_bytes, total) = (4 * node.page_bytes(), node.slots().shard_count() as usize);
         let mut reader = Reader::new(node, Filter::default(), page_bytes);
         let progress = match id.map(borsh::from_slice::<(Progress, Vec<u8>)>) {
-            None => Progress { backup: random, blocks: 0, regions: vec![(0, 0); total] },
-            Some(Ok((progress, id))) if (1..=SLOT_COUNT as usize).contains(&progress.regions.len()) && reader.resume(&id) => progress,
+            None => Progress { backup: random, blocks: 0, ranges: vec![(0, 0); total] },
+            Some(Ok((progress, id))) if (1..=SLOT_COUNT as usize).contains(&progress.ranges.len()) && reader.resume(&id) => progress,
             Some(_) => return Err(FeedError::Expired),
         };
         Ok(Backup { reader, progress, point: None, pause: FIRST_PAUSE, first_try: None, next_try: Instant::ZERO })
@@ -71,7 +71,7 @@ impl Backup {
     /// If the backup cannot be completed.
     pub async fn next_block(&mut self) -> Result<Block, FeedError> {
         let node = Rc::clone(&self.reader.node);
-        let (deadline, shards_total) = (node.now() + BLOCK_TIME, self.progress.regions.len() as u32);
+        let (deadline, ranges_total) = (node.now() + BLOCK_TIME, self.progress.ranges.len() as u32);
         let (mut changes, mut discarded, mut bytes) = (Vec::new(), Vec::new(), 0);
         let end = loop {
             if bytes >= 4 * node.page_bytes() as usize {
@@ -79,16 +79,17 @@ impl Backup {
             }
             match self.reader.take() {
                 Some(Item::Change(change)) => {
-                    let (keys, _) = &mut self.progress.regions[shard_of(&change.key, shards_total).0 as usize];
+                    let (keys, _) = &mut self.progress.ranges[shard_of(&change.key, ranges_total).0 as usize];
                     *keys = keys.wrapping_add_signed(change.kind.growth());
                     bytes += change.bytes();
                     changes.push(change);
                 }
                 Some(Item::Expired(expired)) => {
-                    for (region, slots) in SlotMap::even(shards_total).iter().filter(|(_, slots)| slots.intersection(expired).is_some()) {
-                        self.discard(region.0 as usize, slots)?;
+                    let ranges = (0..ranges_total).map(|range| (range, even_range(range, ranges_total)));
+                    for (range, slots) in ranges.filter(|(_, slots)| slots.intersection(expired).is_some()) {
+                        self.discard(range as usize, slots)?;
                         changes.retain(|change| !slots.has_key(&change.key));
-                        discarded.extend((!node.has_fault(PlantedFault::ExpiredKeysKept)).then_some(region.0));
+                        discarded.extend((!node.has_fault(PlantedFault::ExpiredKeysKept)).then_some(range));
                     }
                 }
                 Some(Item::Synced) => {}
@@ -107,15 +108,15 @@ impl Backup {
         self.progress.blocks = self.progress.blocks.wrapping_add(1);
         let id = borsh::to_vec(&(&self.progress, self.reader.id())).expect("lengths are below 4 GiB");
         let sequel = end.map_or(Sequel::More { id, keys: self.keys() }, Sequel::End);
-        Ok(Block { backup: self.progress.backup, number: self.progress.blocks, shards_total, discarded, changes, sequel })
+        Ok(Block { backup: self.progress.backup, number: self.progress.blocks, ranges_total, discarded, changes, sequel })
     }
 
     fn keys(&self) -> u64 {
-        self.progress.regions.iter().fold(0, |sum, (keys, _)| sum.wrapping_add(*keys))
+        self.progress.ranges.iter().fold(0, |sum, (keys, _)| sum.wrapping_add(*keys))
     }
 
-    fn discard(&mut self, region: usize, slots: Slots) -> Result<(), FeedError> {
-        let (keys, repeats) = &mut self.progress.regions[region];
+    fn discard(&mut self, range: usize, slots: Slots) -> Result<(), FeedError> {
+        let (keys, repeats) = &mut self.progress.ranges[range];
         if *repeats >= REPEATS_MAX {
             let detail =
                 format!("the slots {slots} change faster than the backup is read: use a faster target, or raise --watch-history-bytes");

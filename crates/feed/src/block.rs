@@ -20,9 +20,9 @@ pub struct Block {
     pub backup: u64,
     /// From 1.
     pub number: u64,
-    /// The slots are divided into this many equal regions.
-    pub shards_total: u32,
-    /// These regions are listed again: their keys in earlier blocks do not count.
+    /// The slots are divided into this many equal ranges.
+    pub ranges_total: u32,
+    /// These ranges are listed again: their keys in earlier blocks do not count.
     pub discarded: Vec<u32>,
     pub changes: Vec<KeyChange>,
     pub sequel: Sequel,
@@ -81,7 +81,9 @@ impl Block {
     }
 
     fn is_plausible(&self) -> bool {
-        (1..=SLOT_COUNT).contains(&self.shards_total) && self.changes.iter().all(|change| change.version <= VERSION_MAX)
+        (1..=SLOT_COUNT).contains(&self.ranges_total)
+            && self.discarded.iter().all(|range| *range < self.ranges_total)
+            && self.changes.iter().all(|change| change.version <= VERSION_MAX)
     }
 }
 
@@ -140,7 +142,7 @@ mod tests {
     fn block(backup: u64, number: u64) -> Vec<u8> {
         let end = End { point: Timestamp(1), keys: 0, positions: vec![Position(2)] };
         let sequel = if number == 3 { Sequel::End(end) } else { Sequel::More { id: vec![1], keys: 0 } };
-        Block { backup, number, shards_total: 1, discarded: Vec::new(), changes: Vec::new(), sequel }.encode()
+        Block { backup, number, ranges_total: 1, discarded: Vec::new(), changes: Vec::new(), sequel }.encode()
     }
 
     fn verify(file: &[u8]) -> Result<End, BlockError> {

@@ -4,7 +4,7 @@
 
 use crate::block::{Block, End, VERSION_MAX};
 use crate::{FeedError, Gateway, error_of};
-use flotilla_node::keyspace::SlotMap;
+use flotilla_node::keyspace::{SlotMap, even_range};
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply, Step};
@@ -99,8 +99,8 @@ impl Restore {
     /// If a shard does not take it. Then a new attempt must begin.
     pub async fn load(&mut self, block: Block) -> Result<(), FeedError> {
         let (number, mut parts) = (block.number, BTreeMap::<ShardId, Vec<KeyChange>>::new());
-        for (_, discarded) in SlotMap::even(block.shards_total).iter().filter(|(region, _)| block.discarded.contains(&region.0)) {
-            for (shard, slots) in self.map.parts_of(discarded) {
+        for range in block.discarded {
+            for (shard, slots) in self.map.parts_of(even_range(range, block.ranges_total)) {
                 if self.blocks[&shard].1 < number {
                     self.delete(shard, slots).await?;
                 }

@@ -12,16 +12,16 @@ pub fn shard_of(key: &Key, shards_total: u32) -> ShardId {
     ShardId(u32::from(key.slot().0) * shards_total / SLOT_COUNT)
 }
 
-/// The slots of a shard in a new cluster.
-pub(crate) fn first_slots(shard: ShardId, shards_total: u32) -> Slots {
-    let start = |shard: u32| (shard.min(shards_total) * SLOT_COUNT).div_ceil(shards_total) as u16;
-    Slots { start: start(shard.0), end: start(shard.0 + 1) }
+/// One of `total` equal ranges. The shards of a new cluster have these.
+pub fn even_range(index: u32, total: u32) -> Slots {
+    let start = |index: u32| (index.min(total) * SLOT_COUNT).div_ceil(total) as u16;
+    Slots { start: start(index), end: start(index + 1) }
 }
 
 impl SlotMap {
     /// The equal ranges of a new cluster.
     pub fn even(shards: u32) -> SlotMap {
-        SlotMap((0..shards).map(ShardId).map(|shard| (shard, first_slots(shard, shards))).collect())
+        SlotMap((0..shards).map(|index| (ShardId(index), even_range(index, shards))).collect())
     }
 
     pub fn shard_count(&self) -> u32 {

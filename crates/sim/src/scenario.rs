@@ -255,8 +255,7 @@ impl Scenario {
                 self.node.watch_history_bytes = 1 << if rng.chance(1, 3) { rng.between(7, 10) } else { rng.between(12, 20) };
                 self.node.snapshot_chunk_bytes = self.node.snapshot_chunk_bytes.min(self.workload.value_bytes_max << rng.below(6));
                 let bytes_max = self.workload.value_bytes_max as u64 * rng.between(4, 40) + 2_000;
-                self.node.shard_rules =
-                    Some(ShardRules { bytes_max, per_node_max: 1, merge_delay: ms(rng.between(1_000, 5_000)), ..ShardRules::default() });
+                self.node.shard_rules = Some(ShardRules { bytes_max, per_node_max: 1, merge_delay: ms(rng.between(1_000, 5_000)) });
             }
             Family::Transactions => {
                 (self.tellers, self.shards) = (rng.between(4, 12) as u32, rng.between(2, 6) as u32);

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use flotilla_node::status::{ClusterStatus, ShardStatus};
-use flotilla_types::{Key, Rng, SLOT_COUNT};
+use flotilla_types::{Key, Rng};
 use std::net::SocketAddr;
 
 /// The default of YCSB.
@@ -90,10 +90,6 @@ impl ShardMap {
     }
 }
 
-pub fn shard_of(key: &Key, shard_count: usize) -> usize {
-    usize::from(key.slot().0) * shard_count / SLOT_COUNT as usize
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -118,11 +114,5 @@ mod tests {
         for distribution in [Distribution::Uniform, Distribution::Zipfian] {
             assert_eq!(KeyChooser::new(1, distribution).choose(&mut Rng::new(7)), 0);
         }
-    }
-
-    #[test]
-    fn last_slot_is_in_last_shard() {
-        let key = (0..).map(|n: u32| Key::new(n.to_string()).expect("short")).find(|key| u32::from(key.slot().0) == SLOT_COUNT - 1);
-        assert_eq!(shard_of(&key.expect("a key with this slot"), 64), 63);
     }
 }

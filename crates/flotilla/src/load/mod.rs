@@ -11,7 +11,7 @@ mod request;
 mod run;
 
 pub use batches::BatchSizes;
-pub use keys::{Distribution, KeyChooser, ShardMap, key_of, shard_of};
+pub use keys::{Distribution, KeyChooser, ShardMap, key_of};
 pub use report::{LatencyMs, LoadReport};
 pub use request::{Protocol, Requests};
 pub use run::{LoadError, preload, run};

@@ -341,7 +341,7 @@ mod tests {
         let load = Load { clients: 12, ..Load::new(Vec::new()) };
         for client in 0..load.clients {
             let key = Key::new(format!("w{}/7", tag(load.slot(client).expect("one slot")))).expect("a short key");
-            assert_eq!(flotilla::load::shard_of(&key, 12), client);
+            assert_eq!(flotilla_node::keyspace::shard_of(&key, 12).0 as usize, client);
         }
     }
 }

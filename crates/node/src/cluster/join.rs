@@ -2,7 +2,7 @@
 
 use super::operator::review::Review;
 use super::reports::Reports;
-use crate::control::{ControlAnswer, ControlCommand, NodeHealth, NodeState, Refusal};
+use crate::control::{ControlAnswer, ControlCommand, NodeState, Refusal};
 use crate::effect::Waiter;
 use crate::protocol::request::{Failure, FailureReason, JoinRequest, Reply};
 use crate::turn::{Context, FollowUp, Proposer, Turn};
@@ -51,7 +51,7 @@ pub(super) fn handle_join(waiter: Waiter, join: JoinRequest, reports: &Reports, 
     let named = cx.control.node_by_name(&join.profile.name);
     let replaces = named.filter(|(id, record)| *id != join.id && record.state != NodeState::Removed).map(|(id, _)| id);
     if let Some(holder) = replaces {
-        let is_up = reports.observed(cx).nodes.get(&holder) == Some(&NodeHealth::Up);
+        let is_up = reports.observed(cx).is_up(holder);
         let alive = is_up || !reports.has_waited_for(holder, cx);
         if !join.replace || alive {
             return turn.answer(waiter.to, Reply::NameTaken { holder, alive });

@@ -100,6 +100,7 @@ impl Reports {
             };
             if let Some((_, report)) = self.last(*node).filter(|_| health == NodeHealth::Up) {
                 observed.epoch_min = observed.epoch_min.min(report.epoch);
+                observed.free_bytes.extend(report.figures.disk_free_bytes.map(|bytes| (*node, bytes)));
             }
             observed.nodes.insert(*node, health);
         }

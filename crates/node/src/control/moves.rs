@@ -1,7 +1,7 @@
 //! The moves in progress, for the status document. They follow from the control state and the latest reports.
 
 use super::group::GroupRecord;
-use super::planner::{NodeHealth, Observed, joining};
+use super::planner::{Observed, joining};
 use super::state::ControlState;
 use flotilla_types::{GroupId, Membership, NodeId};
 use std::collections::BTreeSet;
@@ -68,7 +68,7 @@ pub fn moves(state: &ControlState, observed: &Observed) -> Vec<Move> {
 }
 
 fn phase(record: &GroupRecord, actual: &Membership, to: Option<NodeId>, observed: &Observed) -> Phase {
-    let is_down = |node: NodeId| observed.nodes.get(&node) != Some(&NodeHealth::Up);
+    let is_down = |node: NodeId| !observed.is_up(node);
     if actual.voters.is_empty() || to.is_some_and(is_down) {
         Phase::Waiting
     } else if actual.is_joint() {

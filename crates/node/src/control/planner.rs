@@ -38,8 +38,21 @@ pub struct Observed {
     /// block others.
     pub groups: BTreeMap<GroupId, GroupReport>,
     pub damaged: BTreeSet<ReplicaKey>,
+    /// Free disk space, if the node knows it.
+    pub free_bytes: BTreeMap<NodeId, u64>,
     /// All nodes that are up have a control state of at least this epoch.
     pub epoch_min: u64,
+}
+
+impl Observed {
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        self.nodes.get(&node) == Some(&NodeHealth::Up)
+    }
+
+    /// The report of a leader that is up.
+    pub(crate) fn live_report(&self, group: GroupId) -> Option<&GroupReport> {
+        self.groups.get(&group).filter(|report| self.is_up(report.leader))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,9 +158,9 @@ impl<'a> Planner<'a> {
             let Some(report) = observed.groups.get(group) else { continue };
             if record.going().next().is_none() && is_settled(record, &report.membership) {
                 planner.settled.insert(*group);
-            } else if planner.is_up(report.leader)
+            } else if observed.is_up(report.leader)
                 && !planner.is_damaged(*group, report)
-                && joining(record, &report.membership).all(|n| planner.is_up(n))
+                && joining(record, &report.membership).all(|n| observed.is_up(n))
             {
                 let affected: BTreeSet<NodeId> = joining(record, &report.membership).chain(record.going().map(|m| m.node)).collect();
                 planner.count(affected);
@@ -167,10 +180,6 @@ impl<'a> Planner<'a> {
     fn is_damaged(&self, group: GroupId, report: &GroupReport) -> bool {
         let leader = report.membership.replica_on(report.leader);
         leader.is_some_and(|replica| self.observed.damaged.contains(&ReplicaKey { group, replica }))
-    }
-
-    fn is_up(&self, node: NodeId) -> bool {
-        self.observed.nodes.get(&node) == Some(&NodeHealth::Up)
     }
 
     /// Whether the node should have replicas.
@@ -262,7 +271,7 @@ impl<'a> Planner<'a> {
     fn desired(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
         let has_replicas = |node: NodeId| self.state.groups.values().any(|record| record.wanted_on(node).is_some());
         // A node that went down before it got replicas does not count, so that the others are balanced.
-        let takes_part = |node: NodeId| self.is_active(node) && (self.is_up(node) || has_replicas(node));
+        let takes_part = |node: NodeId| self.is_active(node) && (self.observed.is_up(node) || has_replicas(node));
         let members = self.state.members().filter(|(node, _)| takes_part(*node));
         let nodes: BTreeMap<NodeId, NodeWeight> =
             members.map(|(node, r)| (node, NodeWeight { zone: r.profile.zone.clone(), weight: r.profile.weight })).collect();
@@ -300,9 +309,9 @@ impl<'a> Planner<'a> {
 
     fn may_start(&self, record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> bool {
         let stays = |node: NodeId| voters.contains(&node) || learners.contains(&node);
-        let joining_up = voters.iter().chain(learners).all(|n| record.wanted_on(*n).is_some() || self.is_up(*n));
+        let joining_up = voters.iter().chain(learners).all(|n| record.wanted_on(*n).is_some() || self.observed.is_up(*n));
         // An active node that is down keeps its replicas.
-        let members_up = record.wanted().all(|m| self.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
+        let members_up = record.wanted().all(|m| self.observed.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
         joining_up && members_up && (!self.weakens(record, voters.len()) || self.may_weaken(record))
     }
 
@@ -332,7 +341,7 @@ impl<'a> Planner<'a> {
 
     fn lead(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
         // A node that is down cannot lead. If it were preferred, its groups would have arbitrary leaders.
-        let may_lead = |node: NodeId| self.is_active(node) && self.is_up(node);
+        let may_lead = |node: NodeId| self.is_active(node) && self.observed.is_up(node);
         let nodes: BTreeMap<NodeId, u32> =
             self.state.members().filter(|(node, _)| may_lead(*node)).map(|(node, r)| (node, r.profile.weight.max(1))).collect();
         let electorate = |group: GroupId, record: &GroupRecord| {
@@ -343,7 +352,7 @@ impl<'a> Planner<'a> {
         };
         // Groups whose preferred leader is down return to it later. Apply the assignment completely: the next plan would
         // undo half of an exchange.
-        let waits = |record: &GroupRecord| record.preferred_leader.is_some_and(|n| self.is_active(n) && !self.is_up(n));
+        let waits = |record: &GroupRecord| record.preferred_leader.is_some_and(|n| self.is_active(n) && !self.observed.is_up(n));
         let open =
             |(group, record): &(&GroupId, &GroupRecord)| self.settled.contains(group) && !untouched.contains(group) && !waits(record);
         // The control group and shards without slots are assigned separately, because they cause almost no load.

@@ -1,14 +1,13 @@
 //! The progress of a migration, from the control state and the latest reports.
 
-use super::{ControlState, MigrationRecord, NodeHealth, Observed, Stage};
+use super::{ControlState, MigrationRecord, Observed, Stage};
 use crate::protocol::admin::MigrationStatus;
 use crate::protocol::migration::Migration;
 
 impl MigrationStatus {
     pub(crate) fn of(record: &MigrationRecord, control: &ControlState, observed: &Observed) -> MigrationStatus {
         let Migration { number, source, target, slots } = record.migration;
-        let [from, to] = [source, target]
-            .map(|shard| observed.groups.get(&shard.group()).filter(|report| observed.nodes.get(&report.leader) == Some(&NodeHealth::Up)));
+        let [from, to] = [source, target].map(|shard| observed.live_report(shard.group()));
         let is_released = from.is_some_and(|report| report.slots.released == number);
         let (holder, report) = if record.stage == Stage::Cleaning { (target, to) } else { (source, from) };
         let width = control.layout.slots.slots_of(holder).unwrap_or(slots).width();

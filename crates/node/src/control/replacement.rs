@@ -1,6 +1,6 @@
 //! Chooses the damaged replicas to replace.
 
-use super::{ControlCommand, ControlState, NodeHealth, Observed};
+use super::{ControlCommand, ControlState, Observed};
 use flotilla_types::{Membership, ReplicaKey, Role};
 
 /// The commands that replace reported damaged replicas, if their groups continue without them.
@@ -17,7 +17,7 @@ fn is_replaceable(key: ReplicaKey, control: &ControlState, observed: &Observed) 
     let has_data = |replica, node| {
         let other = ReplicaKey { replica, ..key };
         replica != key.replica
-            && observed.nodes.get(&node) == Some(&NodeHealth::Up)
+            && observed.is_up(node)
             && report.membership.role_of(replica) == Some(Role::Voter)
             && !report.lagging.contains(&replica)
             && !observed.damaged.contains(&other)
@@ -69,9 +69,10 @@ mod tests {
             sending: None,
             is_restoring: false,
         };
-        let nodes = up.iter().map(|node| (NodeId(*node), NodeHealth::Up)).collect();
+        let nodes = up.iter().map(|node| (NodeId(*node), crate::control::NodeHealth::Up)).collect();
         let key = |id: &u64| ReplicaKey { group: SHARD, replica: ReplicaId(*id) };
-        let observed = Observed { epoch_min: 0, nodes, groups: [(SHARD, report)].into(), damaged: damaged.iter().map(key).collect() };
+        let observed =
+            Observed { nodes, groups: [(SHARD, report)].into(), damaged: damaged.iter().map(key).collect(), ..Observed::default() };
         is_replaceable(key(&replica), &control, &observed)
     }
 

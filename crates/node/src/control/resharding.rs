@@ -3,7 +3,7 @@
 use super::command::ControlCommand;
 use super::group::GroupRecord;
 use super::layout::{MigrationPlan, MigrationRecord, Rule, Stage, Target};
-use super::planner::{LOAD_MIN, NodeHealth, Observed, choose_roles};
+use super::planner::{LOAD_MIN, Observed, choose_roles};
 use super::reconcile::is_settled;
 use super::state::{ControlState, NodeState, Rebalancing};
 use crate::keyspace::SlotMap;
@@ -21,9 +21,14 @@ const SHARDS_PER_NODE_MIN: u32 = 2;
 const FULL_SHARDS_PER_NODE: u64 = 500;
 /// Migrations of smaller shards need not take turns.
 const SMALL_BYTES: u64 = 1 << 20;
+/// A copy cannot be canceled, so it must fit: in the log and in the store, above the space at which a node refuses puts.
+const SPACE_FACTOR: u64 = 2;
+const RESERVE_BYTES: u64 = 256 << 20;
 const MIGRATIONS_MAX: usize = 64;
 /// Planning a migration visits all shards, on the event loop. So with many shards, a plan starts only a few.
 const VISITS_MAX: usize = 4096;
+/// How long a node must be too busy before a shard splits.
+const BUSY_TIME: Duration = Duration::from_secs(60);
 /// A slot with this share of a shard is hot, if the shard is too busy or too large.
 const HOT_PERCENT: u8 = 50;
 
@@ -32,15 +37,13 @@ pub struct ShardRules {
     pub bytes_max: u64,
     /// With more shards per node, small ones merge.
     pub per_node_max: u32,
-    /// How long a node must be too busy before a shard splits.
-    pub split_delay: Duration,
     /// How long two shards must be small before they merge, and how long the empty one stays for watches.
     pub merge_delay: Duration,
 }
 
 impl Default for ShardRules {
     fn default() -> ShardRules {
-        ShardRules { bytes_max: 1 << 30, per_node_max: 8, split_delay: Duration::from_secs(60), merge_delay: Duration::from_secs(3600) }
+        ShardRules { bytes_max: 1 << 30, per_node_max: 8, merge_delay: Duration::from_secs(3600) }
     }
 }
 
@@ -68,6 +71,8 @@ pub struct Resharding<'a> {
     nodes: BTreeMap<NodeId, NodeWeight>,
     /// The nodes that lead the source of a migration.
     senders: BTreeSet<NodeId>,
+    /// The node with the least space after the migrations in progress, and the size of the largest shard that fits there.
+    tightest: Option<(u64, NodeId)>,
     is_restoring: bool,
 }
 
@@ -82,7 +87,7 @@ impl Resharder {
         due.retain(|&(rule, shard, _)| {
             let since = *self.since.entry((rule, shard)).or_insert(before.get(&(rule, shard)).copied().unwrap_or(now));
             let wait = match rule {
-                Rule::Load => rules.split_delay,
+                Rule::Load => BUSY_TIME,
                 Rule::Merge => rules.merge_delay,
                 _ => Duration::ZERO,
             };
@@ -109,24 +114,28 @@ impl Resharder {
 
 impl<'a> Resharding<'a> {
     pub fn new(state: &'a ControlState, observed: &'a Observed) -> Resharding<'a> {
-        let usable = state.members().filter(|(node, record)| {
-            record.state == NodeState::Active && record.profile.weight > 0 && observed.nodes.get(node) == Some(&NodeHealth::Up)
-        });
-        let nodes =
+        let usable = state
+            .members()
+            .filter(|(node, record)| record.state == NodeState::Active && record.profile.weight > 0 && observed.is_up(*node));
+        let nodes: BTreeMap<_, _> =
             usable.map(|(node, record)| (node, NodeWeight { zone: record.profile.zone.clone(), weight: record.profile.weight })).collect();
-        let sources = state.layout.migrations.iter().filter_map(|record| observed.groups.get(&record.migration.source.group()));
-        let senders = sources.map(|report| report.leader).collect();
+        let sources =
+            state.layout.migrations.iter().filter_map(|record| Some((record, observed.groups.get(&record.migration.source.group())?)));
+        let senders = sources.clone().map(|(_, report)| report.leader).collect();
+        let space = |node: &NodeId| {
+            let copies = sources.clone().filter(|(record, _)| state.groups[&record.migration.target.group()].wanted_on(*node).is_some());
+            let usable = observed.free_bytes.get(node)?.saturating_sub(RESERVE_BYTES) / SPACE_FACTOR;
+            Some((usable.saturating_sub(copies.map(|(_, report)| report.bytes).sum()), *node))
+        };
+        let tightest = nodes.keys().filter_map(space).min();
         let is_restoring = observed.groups.values().any(|report| report.is_restoring);
-        Resharding { state, observed, slots: state.layout.planned_slots(), nodes, senders, is_restoring }
+        Resharding { state, observed, slots: state.layout.planned_slots(), nodes, senders, tightest, is_restoring }
     }
 
     /// The report of a leader that is up, and is not from before a recovery.
     pub(crate) fn report(&self, shard: ShardId) -> Option<&'a GroupReport> {
-        let (record, report) = (self.state.groups.get(&shard.group())?, self.observed.groups.get(&shard.group())?);
-        (record.recovery.is_none()
-            && report.record_epoch == record.epoch
-            && self.observed.nodes.get(&report.leader) == Some(&NodeHealth::Up))
-        .then_some(report)
+        let (record, report) = (self.state.groups.get(&shard.group())?, self.observed.live_report(shard.group())?);
+        (record.recovery.is_none() && report.record_epoch == record.epoch).then_some(report)
     }
 
     fn advance(&self, record: &MigrationRecord) -> Option<ControlCommand> {
@@ -291,6 +300,13 @@ impl<'a> Resharding<'a> {
         }
         if self.is_restoring {
             return Err(wait("waits for a restore"));
+        }
+        if let Some((_, node)) = self.tightest.filter(|(bytes, _)| report.bytes > SMALL_BYTES.max(*bytes)) {
+            return Err(format!(
+                "{} lacks the disk space for a copy of shard {}: free some space, or add nodes",
+                self.state.name_of(node),
+                shard.0
+            ));
         }
         Ok((slots, report))
     }

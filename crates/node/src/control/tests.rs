@@ -4,7 +4,7 @@ use super::*;
 use crate::protocol::report::GroupReport;
 use crate::protocol::request::{Formats, NodeProfile};
 use bytes::Bytes;
-use flotilla_types::{ClusterId, GroupId, Membership, NodeId, ReplicaId, ReplicaKey, Role, Term};
+use flotilla_types::{ClusterId, GroupId, Membership, NodeId, ReplicaId, ReplicaKey, Role, ShardId, Slots, Term};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +34,37 @@ fn key(group: u32, replica: u64) -> ReplicaKey {
     ReplicaKey { group: GroupId(group), replica: ReplicaId(replica) }
 }
 
+/// Of a group that has its desired voters.
+fn report(state: &ControlState, group: u32) -> GroupReport {
+    let record = &state.groups[&GroupId(group)];
+    GroupReport {
+        slots: Default::default(),
+        leader: NodeId(1),
+        term: Term(2),
+        membership: Membership::of_voters(record.voters.iter().copied()),
+        change_pending: false,
+        record_epoch: record.epoch,
+        bytes: 0,
+        load: None,
+        scrub: Default::default(),
+        lagging: Vec::new(),
+        sending: None,
+        is_restoring: false,
+    }
+}
+
+#[test]
+fn migration_starts_only_if_all_copies_fit_on_the_disk() {
+    let (mut state, node) = (new_cluster(), NodeId(1));
+    let groups = (1..=4).map(|group| (GroupId(group), GroupReport { bytes: 1 << 30, ..report(&state, group) })).collect();
+    let observed = Observed { groups, nodes: [(node, NodeHealth::Up)].into(), free_bytes: [(node, 3 << 30)].into(), ..Observed::default() };
+    let split = |state: &ControlState, shard, start, end| {
+        Resharding::new(state, &observed).plan_split(ShardId(shard), Slots { start, end }, Rule::Operator)
+    };
+    state.apply(&ControlCommand::StartMigration(split(&state, 0, 2048, 4096).expect("one copy fits")));
+    assert!(split(&state, 1, 6144, 8192).is_err_and(|reason| reason.starts_with("a lacks the disk space")));
+}
+
 #[test]
 fn repeated_join_succeeds_and_taken_name_is_refused() {
     let mut state = new_cluster();
@@ -56,20 +87,7 @@ fn move_to_abandoned_node_is_reversed() {
     state.apply(&set(&state.clone(), 1, &[1, 2, 3], &[]));
     let present = Membership::of_voters(state.groups[&GroupId(1)].voters.iter().copied());
     state.apply(&set(&state.clone(), 1, &[1, 2, 4], &[]));
-    let report = GroupReport {
-        slots: Default::default(),
-        leader: NodeId(1),
-        term: Term(2),
-        membership: present,
-        change_pending: false,
-        record_epoch: state.groups[&GroupId(1)].epoch,
-        bytes: 0,
-        load: None,
-        scrub: Default::default(),
-        lagging: Vec::new(),
-        sending: None,
-        is_restoring: false,
-    };
+    let report = GroupReport { membership: present, ..report(&state, 1) };
     let limits = PlanLimits::default();
     let mut observed = Observed { groups: [(GroupId(1), report)].into(), ..Observed::default() };
     observed.nodes.extend([1, 2, 3].map(|node| (NodeId(node), NodeHealth::Up)));

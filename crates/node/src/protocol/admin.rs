@@ -97,7 +97,7 @@ pub enum AdminAction {
         shards: [u32; 2],
     },
     /// Keep at least this many shards.
-    SplitAll {
+    RequestShards {
         total: u32,
     },
 }

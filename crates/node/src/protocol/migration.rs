@@ -21,26 +21,6 @@ pub struct Migration {
     pub slots: Slots,
 }
 
-/// The part of a shard's state that says which slots it serves.
-#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Ownership {
-    /// `None` until its first migration: it has those of a new cluster.
-    pub slots: Option<Slots>,
-    /// Migrations up to this number cannot begin any more.
-    pub number: u64,
-    /// The last migration whose source is known to have released the slots.
-    pub released: u64,
-    /// Counts the steps. A page fits only the state that it was read for.
-    pub serial: u64,
-    pub phase: Phase,
-    /// Of the moving slots at the source. A target that has reached it needs no history.
-    pub last_change: Position,
-    /// The rows outside of `slots`. While sending: the growth of the moving slots since the start.
-    pub foreign: Size,
-    /// After a recovery, `foreign` is unknown until the shard is clean.
-    pub is_uncounted: bool,
-}
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Phase {
     /// The shard has no foreign rows.
@@ -75,7 +55,7 @@ pub struct Copied {
 pub enum MigrationStep {
     Begin {
         migration: Migration,
-
+        /// The slots of the shard, by the control state.
         owned: Slots,
     },
     Release {
@@ -145,15 +125,6 @@ pub struct Departure {
     pub target: ShardId,
 }
 
-/// What the control state says about a shard that is recovered.
-#[derive(Clone, Copy, Debug)]
-pub struct Assignment {
-    pub slots: Slots,
-    pub epoch: u64,
-    /// Its migration, unless the slots are already assigned to the target.
-    pub migration: Option<Migration>,
-}
-
 /// The content of a key row without an inline value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct KeyHead {
@@ -164,38 +135,6 @@ pub struct KeyHead {
     pub chunks: u32,
     /// The key expires when the shard's clock reaches this time.
     pub deadline: Option<Timestamp>,
-}
-
-impl Ownership {
-    /// Of a shard that a split creates.
-    pub fn of_new_shard() -> Ownership {
-        Ownership { slots: Some(Slots::NONE), ..Ownership::default() }
-    }
-
-    pub fn owns(&self, key: &Key) -> bool {
-        self.slots.is_none_or(|slots| slots.has_key(key))
-    }
-
-    /// Whether it owns the key, or still keeps it for the target.
-    pub fn keeps(&self, key: &Key) -> bool {
-        self.owns(key) || matches!(self.phase, Phase::Released(migration) if migration.slots.has_key(key))
-    }
-
-    pub fn covers(&self, slots: Slots) -> bool {
-        self.slots.is_none_or(|own| own.covers(slots))
-    }
-
-    /// The migration whose slots the shard is about to lose or to get.
-    pub fn pending(&self) -> Option<Migration> {
-        match self.phase {
-            Phase::Sending(migration) | Phase::Receiving(migration, _) => Some(migration),
-            _ => None,
-        }
-    }
-
-    pub fn foreign_keys(&self) -> u64 {
-        if matches!(self.phase, Phase::Sending(_)) { 0 } else { self.foreign.keys.max(0).unsigned_abs() }
-    }
 }
 
 impl Size {

@@ -4,6 +4,7 @@ pub mod access;
 pub mod admin;
 pub mod message;
 pub mod migration;
+pub mod ownership;
 pub mod report;
 pub mod request;
 pub mod restore;

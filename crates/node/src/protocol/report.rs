@@ -32,7 +32,7 @@ pub(crate) struct Report {
     pub(crate) figures: Figures,
 }
 
-/// What the process of a node measures. Only people need it.
+/// What the process of a node measures.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, serde::Serialize, serde::Deserialize)]
 pub struct Figures {
     /// Of Flotilla.

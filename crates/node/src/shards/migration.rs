@@ -6,10 +6,10 @@
 use super::Shards;
 use super::replica::Replica;
 use crate::control::Stage;
-use crate::effect::{ReplyTo, Waiter};
+use crate::effect::{Notice, ReplyTo, Waiter};
 use crate::protocol::migration::{MigrationStep, Pace, PageEnd, PageRequest, Phase};
 use crate::protocol::report::SlotReport;
-use crate::protocol::request::{Reply, Request};
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_types::{GroupId, Instant, PlantedFault, ReplicaKey};
@@ -18,6 +18,8 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
+/// Each try reads a page, and uses up the rate limit that moves need to free the disk.
+const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
 /// Between two tries to release. Each can delay writes.
 const RELEASE_PAUSE: Duration = Duration::from_secs(2);
 /// After each page, the shard rests twice as long as the page took, but not longer than this.
@@ -140,6 +142,7 @@ impl Shards {
                 _ => (2 * (now - migrator.asked_at)).min(REST_MAX),
             };
         match reply {
+            Reply::Failed(Failure { reason: FailureReason::DiskFull, .. }) => migrator.next_at = now + DISK_FULL_PAUSE,
             Reply::Failed(_) => migrator.next_at = now + RETRY_PAUSE,
             Reply::Shard(ShardReply::Sizes(rows, cursor)) => replica.slot_stats.add_sizes(rows, cursor, replica.bytes),
             Reply::Shard(ShardReply::Page(page)) => {
@@ -148,6 +151,10 @@ impl Shards {
                     self.transfers.spend(bytes);
                     turn.stats.migrated_bytes += bytes;
                     (migrator.pace, migrator.copied_bytes) = (Some((page.serial + 1, pace)), migrator.copied_bytes + bytes);
+                }
+                if page.end == PageEnd::Restart {
+                    let line = "a split or merge starts over: if this repeats, raise --watch-history-bytes on all nodes";
+                    turn.notify(Notice::warning(line).of_group(*group));
                 }
                 migrator.send(step(*group, MigrationStep::Load(page)), cx, turn);
             }

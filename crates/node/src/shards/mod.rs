@@ -60,7 +60,7 @@ use crate::control::{ControlCommand, Standing};
 use crate::effect::{Notice, StoreJob};
 use crate::event::StoreEvent;
 use crate::protocol::message::PeerMessage;
-use crate::protocol::migration::Ownership;
+use crate::protocol::ownership::Ownership;
 use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState, Scanned};
 use crate::turn::{Context, ScanPartRequest, Turn};
 use apply_queue::ApplyQueue;

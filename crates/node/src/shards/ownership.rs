@@ -4,8 +4,9 @@ use super::clients::Waiting;
 use super::history::Budget;
 use super::replica::Replica;
 use crate::effect::{ReplyTo, StoreJob};
-use crate::keyspace::first_slots;
-use crate::protocol::migration::{Copied, Migration, MigrationStep, Ownership, Pace, Page, PageEnd, PageRequest, Phase};
+use crate::keyspace::even_range;
+use crate::protocol::migration::{Copied, Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase};
+use crate::protocol::ownership::Ownership;
 use crate::protocol::request::{Failure, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Listed, Watched};
@@ -29,6 +30,8 @@ const FULL_PAGES_MAX: u32 = 4;
 pub(super) struct Hold {
     until: Instant,
     full_pages: u32,
+    /// Of the last page that was counted.
+    serial: u64,
 }
 
 impl Hold {
@@ -40,7 +43,11 @@ impl Hold {
         self.until = now + SWITCH_TIME_MAX;
     }
 
-    fn note_page(&mut self, is_full: bool, now: Instant) {
+    fn note_page(&mut self, serial: u64, is_full: bool, now: Instant) {
+        // The target has not loaded the last page, perhaps because its disk is full. Then it does not help if writes wait.
+        if std::mem::replace(&mut self.serial, serial) == serial {
+            return;
+        }
         if is_full {
             self.full_pages += 1;
         } else if self.full_pages > 0 {
@@ -68,7 +75,7 @@ impl Replica {
 
     /// Requests for new slots can arrive before the replica has begun its first migration.
     pub(super) fn slots(&self, cx: &Context) -> Slots {
-        self.ownership.slots.or_else(|| Some(first_slots(self.key.group.shard()?, cx.control.shards_min))).unwrap_or_default()
+        self.ownership.slots.or_else(|| Some(even_range(self.key.group.shard()?.0, cx.control.shards_min))).unwrap_or_default()
     }
 
     pub(super) fn has_slots_of(&self, request: &Request, cx: &Context) -> bool {
@@ -97,10 +104,10 @@ impl Replica {
     pub(super) fn read_page(&mut self, to: ReplyTo, request: &PageRequest, cx: &Context, turn: &mut Turn) {
         let (own, PageRequest { serial, phase, bytes_max }) = (&self.ownership, request.clone());
         // A recovery releases slots even if prepared transactions will still write to them.
-        let is_final = |migration: Migration| own.released == migration.number && self.locks.holder_in_slots(migration.slots).is_none();
+        let is_frozen = |migration: Migration| own.released == migration.number && self.locks.holder_in_slots(migration.slots).is_none();
         let job = match phase {
             Phase::Cleaning(after) => Some(PageJob::Clean { serial, after, bytes_max }),
-            Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || is_final(migration) => {
+            Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || is_frozen(migration) => {
                 self.copy_job(request, migration, copied, cx)
             }
             _ => return turn.answer(to, Reply::Failed(Failure::migrating())),
@@ -115,19 +122,18 @@ impl Replica {
     /// `None` if the history lacks changes.
     fn copy_job(&mut self, request: &PageRequest, migration: Migration, mut copied: Copied, cx: &Context) -> Option<PageJob> {
         let (page_bytes, is_released) = (cx.config.snapshot_chunk_bytes, self.ownership.released == migration.number);
-        let is_final = is_released && !matches!(self.ownership.phase, Phase::Released(_) if copied.position < self.ownership.last_change);
-        let after = if is_final || copied.listed == Listed::None { self.history.end } else { copied.position };
+        let needs_history = copied.listed != Listed::None && self.ownership.has_changes_after(copied.position, migration);
+        let after = if needs_history { copied.position } else { self.history.end };
         let mut budget = Budget { bytes: CHANGES_FACTOR * page_bytes, changes: CHANGES_MAX };
         let (changes, position, has_more) = match self.history.read(migration.slots, after, &Filter::default(), true, &mut budget) {
             Watched::Changes { changes, end, has_more, .. } => (changes, end, has_more),
-
             Watched::Expired | Watched::Behind => return None,
         };
         copied.position = position;
         let (changes, unlisted): (Vec<_>, Vec<_>) =
             changes.into_iter().map(|(_, change)| change).partition(|change| copied.listed.contains(&change.key));
         let is_full = has_more || budget.bytes == 0;
-        self.hold.note_page(is_full, cx.now.instant);
+        self.hold.note_page(request.serial, is_full, cx.now.instant);
         let pace = match copied.listed {
             _ if is_full || is_released => Pace::Urgent,
             Listed::All => Pace::CaughtUp { growth: self.ownership.foreign, voters: self.group.membership().voters.len() as u32 },
@@ -143,5 +149,20 @@ impl Replica {
         };
         let may_open = !has_more && (is_released || cx.config.has_fault(PlantedFault::OpenWithoutRelease));
         Some(PageJob::Copy { serial: request.serial, slots: migration.slots, changes, copied, pace, may_open, bytes_max: bytes_max as u32 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_wait_only_for_a_target_that_makes_progress() {
+        let mut hold = Hold::default();
+        for second in 1..10 {
+            let now = Instant::ZERO + Duration::from_secs(second);
+            hold.note_page(second.min(6), true, now);
+            assert_eq!(now < hold.until, (4..=6).contains(&second), "page {second}");
+        }
     }
 }

@@ -12,7 +12,8 @@ use super::scrub::Scrub;
 use super::slot_stats::SlotStats;
 use super::snapshot_receiver::{Incoming, Install};
 use crate::control::HeldReplica;
-use crate::protocol::migration::{Ownership, Phase};
+use crate::protocol::migration::Phase;
+use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::{RestoreState, ShardState};
 use crate::protocol::watch::Position;
 use crate::state_machine::ReplicaState;
@@ -235,7 +236,7 @@ impl Replica {
 
     pub(super) fn state(&self) -> Box<ShardState> {
         let (position, oldest, has_locks) = (self.history.end, self.history.start, self.locks.holder_count() > 0);
-        let (is_migrating, is_uncounted) = (self.ownership.phase != Phase::Idle, self.ownership.is_uncounted);
+        let (is_migrating, is_uncounted) = (self.ownership.phase != Phase::Idle, self.ownership.is_recovered);
         Box::new(ShardState { position, oldest, keys: self.own_keys(), has_locks, is_migrating, is_uncounted, restore: self.restore })
     }
 

@@ -3,7 +3,7 @@
 use super::Shards;
 use super::replica::Replica;
 use crate::peers::SILENCE_MAX;
-use crate::protocol::migration::Ownership;
+use crate::protocol::ownership::Ownership;
 use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
 use crate::stats::NodeStats;
 use crate::turn::Context;

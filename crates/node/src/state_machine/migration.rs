@@ -6,7 +6,7 @@ mod model;
 use super::apply::{EntryError, Live};
 use super::draft::Creations;
 use super::work::Work;
-use crate::protocol::migration::{Assignment, Copied, Departure, Migration, MigrationStep, Ownership, Page, PageEnd, Phase, Size};
+use crate::protocol::migration::{Copied, Departure, Migration, MigrationStep, Page, PageEnd, Phase};
 use crate::protocol::request::{Failure, Reply};
 use crate::protocol::restore::RestoreState;
 use crate::protocol::watch::Position;
@@ -57,7 +57,7 @@ impl<S: StateStore> Work<'_, S> {
         let own = &mut live.state.ownership;
         own.serial += 1;
         if own.phase == Phase::Idle {
-            (own.foreign, own.is_uncounted) = Default::default();
+            (own.foreign, own.is_recovered) = Default::default();
         }
         Ok(())
     }
@@ -92,48 +92,5 @@ impl<S: StateStore> Work<'_, S> {
             }
             (_, phase) => phase,
         })
-    }
-}
-
-impl Ownership {
-    /// The rows of a key have changed.
-    pub(super) fn count(&mut self, key: &Key, growth: Size, position: Position) {
-        let counts = match self.phase {
-            Phase::Idle => false,
-            Phase::Sending(migration) => migration.slots.has_key(key),
-            _ => !self.owns(key),
-        };
-        if counts {
-            (self.foreign, self.last_change) = (self.foreign.plus(growth), position);
-        }
-    }
-
-    /// The state of a shard that continues from a replica of any age, at this position.
-    pub(super) fn after_recovery(self, Assignment { slots, epoch, migration }: Assignment, position: Position) -> Ownership {
-        // Pages for the lost states must not fit. A shard takes fewer steps than a recovery skips positions.
-        let kept = Ownership { serial: position.0, ..self };
-        let unclean = Ownership {
-            slots: Some(slots),
-            released: 0,
-            phase: Phase::Cleaning(None),
-            foreign: Size::default(),
-            is_uncounted: true,
-            ..kept
-        };
-        match migration {
-            Some(Migration { number, .. }) if kept.number == number && !matches!(kept.phase, Phase::Sending(_)) => kept,
-            // The release may be among the lost entries.
-            Some(migration @ Migration { number, .. }) if slots.covers(migration.slots) => Ownership {
-                slots: Some(slots.before(migration.slots)),
-                number,
-                released: number,
-                phase: Phase::Released(migration),
-                last_change: position,
-                ..unclean
-            },
-            Some(migration) => Ownership { number: migration.number - 1, ..unclean },
-            None if kept.phase == Phase::Idle && kept.slots == Some(slots) => Ownership { number: epoch, ..kept },
-            None => Ownership { number: epoch, ..unclean },
-        }
     }
 }

@@ -48,7 +48,7 @@ impl<S: StateStore> Applier<S> {
                         position: Position::of(state.version),
                         clock: state.clock,
                         restore: state.restore,
-                        is_recovered: state.ownership.is_uncounted,
+                        is_recovered: state.ownership.is_recovered,
                     }
                 } else {
                     PageEnd::Copied(copied, rest.map_or(pace, |_| Pace::Urgent))

@@ -7,7 +7,7 @@ use super::apply::{Applier, ApplyError, GroupApply, Live, StopReason};
 use super::generation;
 use super::state::{GENESIS_START, ReplicaState};
 use crate::control::{ControlAnswer, ControlCommand, ControlState};
-use crate::protocol::migration::Assignment;
+use crate::protocol::ownership::Assignment;
 use crate::protocol::watch::Position;
 use bytes::Bytes;
 use flotilla_storage::store::{StateStore, layout};

@@ -4,7 +4,7 @@
 
 use super::open_transactions::OpenTransactions;
 use crate::control::ControlState;
-use crate::protocol::migration::Ownership;
+use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::RestoreState;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::Filing;

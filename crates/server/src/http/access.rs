@@ -180,7 +180,7 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
         }
         Route::Join => require(&|_| caller.is_some_and(|caller| caller.kind != CallerKind::Client)),
         Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => require(&|_| false),
-        Route::ShardSplit(_) | Route::ShardMerge(_) | Route::SplitAll => require(&|_| false),
+        Route::ShardSplit(_) | Route::ShardMerge(_) | Route::RequestShards => require(&|_| false),
         Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => require(&|_| false),
         Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => require(&|_| false),
     }

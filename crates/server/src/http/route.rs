@@ -48,7 +48,7 @@ pub(super) enum Route<'a> {
     /// `POST /v1/shards/{id}/merge`
     ShardMerge(&'a str),
     /// `POST /v1/cluster/split`
-    SplitAll,
+    RequestShards,
     /// `POST /v1/cluster/rebalance`
     Rebalance,
     /// `POST /v1/cluster/recover`
@@ -167,7 +167,7 @@ impl<'a> Route<'a> {
             "/v1/cluster/nodes" => (Route::Join, method == Method::POST, "POST"),
             "/v1/cluster/join-tokens" if read => (Route::JoinTokens, true, ""),
             "/v1/cluster/join-tokens" => (Route::JoinTokenCreate, method == Method::POST, "GET, HEAD, POST"),
-            "/v1/cluster/split" => (Route::SplitAll, method == Method::POST, "POST"),
+            "/v1/cluster/split" => (Route::RequestShards, method == Method::POST, "POST"),
             "/v1/cluster/rebalance" => (Route::Rebalance, method == Method::POST, "POST"),
             "/v1/cluster/recover" => (Route::Recover, method == Method::POST, "POST"),
             "/v1/cluster/authority" => (Route::AuthorityRotate, method == Method::POST, "POST"),
@@ -243,7 +243,7 @@ impl<'a> Route<'a> {
             Route::Backup | Route::Restore => RouteKind::Admin,
             Route::Cluster | Route::Join | Route::Locate(_) | Route::Stats => RouteKind::Cluster,
             Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => RouteKind::Admin,
-            Route::ShardSplit(_) | Route::ShardMerge(_) | Route::SplitAll => RouteKind::Admin,
+            Route::ShardSplit(_) | Route::ShardMerge(_) | Route::RequestShards => RouteKind::Admin,
             Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => RouteKind::Admin,
             Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => RouteKind::Admin,
             Route::Livez | Route::Readyz | Route::Metrics | Route::Authority | Route::OpenApi | Route::Dashboard(_) => RouteKind::Probe,
@@ -268,7 +268,7 @@ impl<'a> Route<'a> {
             Route::ShardLeader(_) => Some(&["timeout", "to", "dry_run"]),
             Route::ShardSplit(_) => Some(&["timeout", "slot", "dry_run"]),
             Route::ShardMerge(_) => Some(&["timeout", "with", "dry_run"]),
-            Route::SplitAll => Some(&["timeout", "total", "dry_run"]),
+            Route::RequestShards => Some(&["timeout", "total", "dry_run"]),
             Route::Rebalance => Some(&["timeout", "paused", "bytes_per_second", "dry_run"]),
             Route::Recover => Some(&["timeout", "plan", "dry_run"]),
             Route::AuthorityRotate => Some(&["timeout", "finish"]),

@@ -59,7 +59,7 @@ async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End, Vec<Place>)>, 
 fn keys_of(blocks: &[Block]) -> Result<Keys, String> {
     let mut keys = Keys::new();
     for block in blocks {
-        block.discarded.iter().for_each(|shard| keys.retain(|key, _| shard_of(key, block.shards_total).0 != *shard));
+        block.discarded.iter().for_each(|range| keys.retain(|key, _| shard_of(key, block.ranges_total).0 != *range));
         block.changes.iter().try_for_each(|change| apply(&mut keys, change))?;
     }
     Ok(keys)

@@ -46,7 +46,7 @@ impl Review<'_> {
         Ok(Decision::Propose(ControlCommand::StartMigration(plan), Vec::new()))
     }
 
-    pub(super) fn decide_total(&self, total: u32) -> Result<Decision, Refused> {
+    pub(super) fn decide_request_shards(&self, total: u32) -> Result<Decision, Refused> {
         let control = &self.cx.control;
         if total > SLOT_COUNT {
             return Err(refusal(format!("a cluster can have at most {SLOT_COUNT} shards")));

@@ -61,7 +61,7 @@ impl<'a> Review<'a> {
             AdminAction::NoteBackup { point } => Ok(Decision::Propose(ControlCommand::NoteBackup { point: *point }, Vec::new())),
             AdminAction::Split { shard, slot } => self.decide_split(ShardId(*shard), *slot),
             AdminAction::Merge { shards } => self.decide_merge(shards.map(ShardId)),
-            AdminAction::SplitAll { total } => self.decide_total(*total),
+            AdminAction::RequestShards { total } => self.decide_request_shards(*total),
             AdminAction::FinishUpgrade { is_held } => self.decide_upgrade(*is_held),
             AdminAction::CreateUser { name, rights, credentials } => self.decide_create_user(name, rights, *credentials),
             AdminAction::RotateToken { name, credentials, is_urgent } => self.decide_rotate_token(name, *credentials, *is_urgent),
@@ -412,7 +412,9 @@ impl<'a> Review<'a> {
             AdminAction::CreateUser { name, .. } | AdminAction::RotateToken { name, .. } | AdminAction::DeleteUser { name } => {
                 Ok(json(AdminStatus::Done, &serde_json::json!({"name": name})))
             }
-            AdminAction::Split { .. } | AdminAction::Merge { .. } | AdminAction::SplitAll { .. } => Ok(self.preview_resharding(command)),
+            AdminAction::Split { .. } | AdminAction::Merge { .. } | AdminAction::RequestShards { .. } => {
+                Ok(self.preview_resharding(command))
+            }
             // Their routes have no dry run.
             AdminAction::CreateJoinToken { .. } | AdminAction::AddAuthority { .. } | AdminAction::RetireAuthority => Ok(nothing()),
             AdminAction::FinishUpgrade { .. } | AdminAction::NoteBackup { .. } | AdminAction::Recover { .. } => Ok(nothing()),

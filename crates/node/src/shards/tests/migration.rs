@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::effect::StoreJob;
-use crate::protocol::migration::{Copied, Migration, Ownership, PageRequest, Phase};
+use crate::protocol::migration::{Copied, Migration, PageRequest, Phase};
+use crate::protocol::ownership::Ownership;
 use crate::protocol::transaction::{Part, Prepare, TransactionId};
 use crate::protocol::watch::{Listed, Position};
 use crate::shards::history::History;
@@ -25,11 +26,16 @@ fn released() -> TestShards {
     test
 }
 
-fn lets_target_open(test: &mut TestShards, position: u64) -> bool {
+/// `None` if the target must start over.
+fn next_page(test: &mut TestShards, position: u64) -> Option<PageJob> {
     let copied = Copied { listed: Listed::All, position: Position(position), ..Copied::default() };
     let (request, mut turn) = (PageRequest { serial: 1, phase: Phase::Receiving(MIGRATION, copied), bytes_max: 1 }, Turn::default());
     test.shard().read_page(ReplyTo::Local(Ticket(1)), &request, &context(), &mut turn);
-    matches!(&turn.effects.store[..], [StoreJob::ReadPage { job, .. }] if matches!(**job, PageJob::Copy { may_open: true, .. }))
+    if let StoreJob::ReadPage { job, .. } = turn.effects.store.pop()? { Some(*job) } else { None }
+}
+
+fn lets_target_open(test: &mut TestShards, position: u64) -> bool {
+    matches!(next_page(test, position), Some(PageJob::Copy { may_open: true, .. }))
 }
 
 #[test]
@@ -44,6 +50,13 @@ fn shard_before_its_first_migration_refuses_new_slots() {
 #[test]
 fn target_with_the_last_change_needs_no_history() {
     assert_eq!([8, 10].map(|position| lets_target_open(&mut released(), position)), [false, true]);
+}
+
+#[test]
+fn changes_of_other_slots_do_not_restart_the_copy() {
+    let mut test = released();
+    (test.shard().ownership.released, test.shard().ownership.phase) = (0, Phase::Sending(MIGRATION));
+    assert_eq!([8, 10].map(|position| next_page(&mut test, position).is_some()), [false, true]);
 }
 
 #[test]

@@ -48,8 +48,8 @@ pub(super) async fn merge_shards<B: Backend>(request: &HttpRequest<'_, B>, id: &
 }
 
 /// `POST /v1/cluster/split`
-pub(super) async fn split_all<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
-    run(request, AdminAction::SplitAll { total: parse_number("total", required(request, "total")?)? }).await
+pub(super) async fn request_shards<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+    run(request, AdminAction::RequestShards { total: parse_number("total", required(request, "total")?)? }).await
 }
 
 /// `POST /v1/cluster/rebalance`

@@ -61,7 +61,7 @@ pub(super) async fn respond<B: Backend>(
         Route::ShardLeader(id) => Box::pin(admin::move_leader(request, id)).await,
         Route::ShardSplit(id) => Box::pin(admin::split_shard(request, id)).await,
         Route::ShardMerge(id) => Box::pin(admin::merge_shards(request, id)).await,
-        Route::SplitAll => Box::pin(admin::split_all(request)).await,
+        Route::RequestShards => Box::pin(admin::request_shards(request)).await,
         Route::Rebalance => Box::pin(admin::rebalance(request)).await,
         Route::Recover => Box::pin(admin::recover(request)).await,
         Route::AuthorityRotate => Box::pin(admin::rotate_authority(request)).await,
