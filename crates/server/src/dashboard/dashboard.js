@@ -791,7 +791,8 @@ async function watch(prefix, signal) {
     try {
       const response = await fetch(`v1/watch?${new URLSearchParams({ prefix, from })}`, { headers, signal });
       if (response.status === 410) [from, note] = ["", "watching, but some changes were missed"];
-      if (!response.ok) throw new Error((await response.json()).detail);
+      // A proxy's errors are not JSON.
+      if (!response.ok) throw new Error((await response.json().catch(() => ({}))).detail ?? `status ${response.status}`);
       byId("watch-result").textContent = note;
       const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
       for (let rest = "", part; !(part = await reader.read()).done; ) {
@@ -800,6 +801,9 @@ async function watch(prefix, signal) {
         const events = texts.slice(-ITEMS_PER_PAGE).map((text) => Object.fromEntries(text.split("\n").map((line) => line.split(/: (.*)/s))));
         from = events.at(-1)?.id ?? from;
         events.filter(({ event }) => event && event !== "progress").forEach(showChange);
+        const progress = events.findLast(({ event }) => event === "progress");
+        const down = progress && JSON.parse(progress.data).unavailable_shards;
+        if (progress) byId("watch-result").textContent = down ? `${count(down.length, "shard")} unavailable: changes are delayed` : note;
       }
     } catch (failure) {
       if (!signal.aborted) byId("watch-result").textContent = `${failure.message}; retrying`;
