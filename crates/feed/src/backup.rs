@@ -118,8 +118,9 @@ impl Backup {
     fn discard(&mut self, range: usize, slots: Slots) -> Result<(), FeedError> {
         let (keys, repeats) = &mut self.progress.ranges[range];
         if *repeats >= REPEATS_MAX {
-            let detail =
-                format!("the slots {slots} change faster than the backup is read: use a faster target, or raise --watch-history-bytes");
+            let detail = format!(
+                "the slots {slots} change faster than the backup is read: raise --bytes-per-second or --watch-history-bytes, or use a faster target"
+            );
             return Err(failed(FailureReason::Overloaded, detail));
         }
         (*keys, *repeats, self.point, self.first_try) = (0, *repeats + 1, None, None);

@@ -6,7 +6,8 @@ use flotilla_node::protocol::watch::{KeyChange, Position};
 use flotilla_types::{SLOT_COUNT, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const MAGIC: [u8; 8] = *b"FLOTBAK1";
+/// Begins each block.
+pub const MAGIC: [u8; 8] = *b"FLOTBAK1";
 /// Instead of a block, the reason why the backup failed.
 const ERROR_MAGIC: [u8; 8] = *b"FLOTFAIL";
 const HEADER_BYTES: usize = 20;

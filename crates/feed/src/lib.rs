@@ -17,7 +17,7 @@ mod restore;
 mod watch;
 
 pub use backup::Backup;
-pub use block::{Block, BlockError, BlockReader, End, Sequel, error_block};
+pub use block::{Block, BlockError, BlockReader, End, MAGIC, Sequel, error_block};
 pub use bookmark::Place;
 pub use restore::Restore;
 pub use watch::{Watch, WatchEvent};
@@ -61,7 +61,7 @@ pub trait Gateway {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FeedError {
-    #[error("this is not the id of a recent event with the same cluster and parameters: start again with --initial or initial=true")]
+    #[error("this id is too old, or belongs to another cluster or watch: start again with --initial or initial=true")]
     Expired,
     #[error("{0}")]
     NotEmpty(&'static str),

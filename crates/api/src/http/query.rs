@@ -125,8 +125,7 @@ impl Query {
 fn duration(name: &str, value: &[u8], max: Duration, max_text: &str) -> Result<Duration, Problem> {
     let duration = std::str::from_utf8(value).ok().and_then(|text| parse_duration(text).ok());
     duration.filter(|duration| (Duration::from_millis(1)..=max).contains(duration)).ok_or_else(|| {
-        let detail =
-            format!("invalid {name} \"{}\": expected a time from 1ms to {max_text}, such as 500ms, 30s or 5m", value.escape_ascii());
+        let detail = format!("invalid {name} \"{}\": expected a time from 1ms to {max_text}, such as 500ms or 30s", value.escape_ascii());
         Problem::new(ErrorCode::BadParameter, detail)
     })
 }

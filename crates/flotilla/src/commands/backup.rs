@@ -17,14 +17,17 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
+/// A node that waits sends an empty block each second.
+const EMPTY_BLOCKS_MAX: u32 = 5;
+
 #[derive(Args, Debug)]
 pub(crate) struct BackupArgs {
     /// The file, or - for standard output. It gets its name only when it is complete.
     file: PathBuf,
-    /// Limit the speed. It must exceed that of the cluster's writes.
+    /// Limit the speed. Must be above the cluster's write rate.
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = |text: &str| parse_move_rate(text).map(|_| text.to_owned()))]
     bytes_per_second: String,
-    /// How long to retry if no node responds.
+    /// How long to retry after losing the node.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     retry_for: Duration,
     #[command(flatten)]
@@ -56,24 +59,35 @@ impl BackupArgs {
             // A named pipe or a device must not be replaced.
             self.write(File::create(&self.file).with_context(context)?).await?;
         } else {
-            let directory = self.file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            let path = if self.file.is_symlink() { self.file.canonicalize().with_context(context)? } else { self.file.clone() };
+            let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             let partial = tempfile::Builder::new().prefix("flotilla-").suffix(".partial").tempfile_in(directory).with_context(context)?;
             let interruption = interruption()?;
-            let summary = tokio::select! {
+            let (end, bytes) = tokio::select! {
                 () = interruption.notified() => return Err(anyhow!("interrupted: no backup was written").into()),
-                summary = self.write(&partial) => summary?,
+                written = self.write(&partial) => written?,
             };
+            // Typing `backup` instead of `restore` must not destroy the last copy of the data.
+            if end.keys == 0 && path.metadata().is_ok_and(|old| old.len() > bytes) {
+                return Err(anyhow!(
+                    "the cluster is empty, so {} was not replaced: delete it first, or did you mean `restore`?",
+                    path.display()
+                )
+                .into());
+            }
             partial.as_file().sync_all().with_context(context)?;
-            partial.persist(&self.file).with_context(context)?;
+            partial.persist(&path).with_context(context)?;
             File::open(directory).and_then(|directory| directory.sync_all()).with_context(context)?;
-            print_line(&format!("saved {summary}"))?;
+            print_line(&format!("saved {}", describe(&end, bytes)))?;
         }
         Ok(ExitCode::SUCCESS)
     }
 
-    async fn write(&self, mut out: impl Write) -> anyhow::Result<String> {
+    /// Returns the end of the backup, and its size.
+    async fn write(&self, mut out: impl Write) -> anyhow::Result<(End, u64)> {
         let mut nodes = Failover::new(&self.target, SILENCE_MAX, self.retry_for).await?;
         let (mut reader, mut from, bar) = (BlockReader::default(), String::new(), progress_bar(None, "starting"));
+        let mut empty_blocks = 0;
         loop {
             let request = Request::new(Method::GET, format!("/v1/backup?bytes_per_second={}", self.bytes_per_second)).endless();
             let copy = async {
@@ -84,6 +98,10 @@ impl BackupArgs {
                         out.write_all(&bytes).and_then(|()| out.flush()).context("cannot write the backup")?;
                         nodes.note_progress();
                         bar.inc(bytes.len() as u64);
+                        empty_blocks = if block.changes.is_empty() { empty_blocks + 1 } else { 0 };
+                        if empty_blocks == EMPTY_BLOCKS_MAX {
+                            bar.suspend(|| eprintln!("flotilla: the backup is waiting for a shard: see `flotilla cluster status`"));
+                        }
                         if let Sequel::More { id, keys } = block.sequel {
                             from = BASE64_URL_SAFE_NO_PAD.encode(id);
                             bar.set_message(format!("{} keys", HumanCount(keys)));
@@ -94,7 +112,7 @@ impl BackupArgs {
             };
             match (copy.await, reader.finish()) {
                 (Err(error), _) if !error.is::<ClientError>() => return Err(error),
-                (_, Ok(end)) => return Ok(describe(&end, bar.position())),
+                (_, Ok(end)) => return Ok((end, bar.position())),
                 (Err(error), _) => nodes.handle(error).await?,
                 (Ok(()), _) => nodes.change_node().await,
             }

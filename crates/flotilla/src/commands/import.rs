@@ -232,6 +232,9 @@ impl Lines {
         if text.len() as u64 == LINE_BYTES_MAX {
             bail!("longer than {}: expected a file written by `flotilla export`", HumanBytes(LINE_BYTES_MAX));
         }
+        if text.starts_with(&flotilla_feed::MAGIC) {
+            bail!("this is a backup, not an export: use `flotilla restore`");
+        }
         let Item { key, value, expires_at_ms, .. } = Item::parse_strictly(text)?;
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
             bail!("invalid key of {} bytes: expected 1 to {KEY_BYTES_MAX} bytes", key.len());
@@ -316,6 +319,7 @@ mod tests {
         for (text, expected) in [
             ("{\"key\":\"a\",\"value\":\"1\"}\nx\n", "line 2: not a JSON object"),
             ("{\"key\":\"a\"}\n", "line 1: missing value"),
+            ("FLOTBAK1", "line 1: this is a backup"),
             ("\n{\"key\":\"a\",\"value\":\"1\",\"ttl\":\"30s\"}\n", "line 2: unknown field `ttl`, expected one of"),
             ("{\"value\":\"a\"}\n", "line 1: missing key"),
             ("{\"key\":\"\",\"value\":\"a\"}\n", "line 1: invalid key of 0 bytes"),

@@ -80,7 +80,9 @@ Example:
     /// Save all keys as of one moment, while the cluster runs.
     #[command(after_help = "Examples:
   flotilla backup monday.backup
-  set -o pipefail; flotilla backup - | zstd | aws s3 cp - s3://b/monday.zst")]
+  set -o pipefail
+  flotilla backup - | zstd | aws s3 cp - s3://b/new.zst &&
+    aws s3 mv s3://b/new.zst s3://b/monday.zst")]
     Backup(backup::BackupArgs),
     /// Load a backup into an empty cluster.
     #[command(after_help = "Example: flotilla restore monday.backup

@@ -55,8 +55,8 @@ impl RestoreArgs {
         }
         let (nodes, interruption) = (Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?, interruption()?);
         let result = tokio::select! {
-                    () = interruption.notified() => Err(anyhow!("interrupted")),
-                    result = self.restore(nodes, can_repeat) => result,
+            () = interruption.notified() => Err(anyhow!("interrupted")),
+            result = self.restore(nodes, can_repeat) => result,
         };
         if result.as_ref().is_err_and(
             |error| !matches!(error.downcast_ref(), Some(ClientError::Refused(response)) if matches!(response.status, 401 | 403 | 409)),

@@ -45,3 +45,15 @@ fn watch_and_backup_continue_at_another_node() {
     assert!(succeed(&target, &["restore", path]).starts_with("restored 10 keys"));
     assert_eq!(succeed(&target, &["export"]), keys);
 }
+
+#[test]
+fn backup_follows_links_and_does_not_replace_data_with_nothing() {
+    let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
+    let [file, link] = ["file", "link"].map(|name| directory.path().join(name).to_str().expect("text").to_owned());
+    std::fs::write(&file, "").and_then(|()| std::os::unix::fs::symlink(&file, &link)).expect("space");
+    succeed(&cluster, &["put", "k", &"x".repeat(1_000)]);
+    succeed(&cluster, &["backup", &link]);
+    succeed(&cluster, &["del", "k"]);
+    assert!(flotilla(&["backup", &link, "--endpoint", &cluster.endpoints()]).2.contains("was not replaced"));
+    assert!(flotilla(&["restore", "--dry-run", &file]).1.contains("intact: 1 keys"));
+}
