@@ -9,7 +9,7 @@ use flotilla_client::{Client, Endpoint};
 use flotilla_node::status::ClusterStatus;
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -182,7 +182,7 @@ pub fn spawn_bound(command: &mut Command) -> std::io::Result<Child> {
     command.spawn()
 }
 
-/// Free loopback addresses. Uses the ports from `preferred` if all of them are free. Another process may take a port before its use.
+/// Free loopback addresses. Uses the ports from `preferred` if all of them are free.
 ///
 /// # Errors
 /// If there are not enough free ports.
@@ -190,7 +190,15 @@ pub fn free_addresses(count: usize, preferred: Option<u16>) -> std::io::Result<V
     let bind = |port: u16| TcpListener::bind(("127.0.0.1", port));
     let consecutive = preferred.and_then(|first| (0..count as u16).map(|i| bind(first + i)).collect::<Result<Vec<_>, _>>().ok());
     let listeners = consecutive.map_or_else(|| (0..count).map(|_| bind(0)).collect(), Ok)?;
-    listeners.iter().map(TcpListener::local_addr).collect()
+    listeners.iter().map(reserve).collect()
+}
+
+/// Leaves a connection in TIME_WAIT. For a minute, the system then chooses other ports, but a server can still bind this one.
+fn reserve(listener: &TcpListener) -> std::io::Result<SocketAddr> {
+    let address = listener.local_addr()?;
+    let _client = TcpStream::connect(address)?;
+    drop(listener.accept()?);
+    Ok(address)
 }
 
 /// Waits until `/readyz` returns 200.
@@ -250,6 +258,12 @@ mod tests {
             assert!(Instant::now() < deadline, "the process still runs");
             std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    #[test]
+    fn ports_are_not_handed_out_twice() {
+        let addresses: std::collections::BTreeSet<_> = (0..500).flat_map(|_| free_addresses(1, None).expect("a free port")).collect();
+        assert_eq!(addresses.len(), 500);
     }
 
     #[test]
