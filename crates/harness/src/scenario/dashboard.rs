@@ -101,7 +101,7 @@ impl Page<'_> {
     }
 
     fn use_keyboard(&mut self) -> anyhow::Result<String> {
-        self.browser.evaluate("document.querySelector('#ring [tabindex=\"0\"]').focus()")?;
+        self.browser.evaluate("document.querySelector('[data-shard][tabindex=\"0\"]').focus()")?;
         for key in ["ArrowRight", "ArrowRight", "ArrowLeft"] {
             self.browser.press(key)?;
         }

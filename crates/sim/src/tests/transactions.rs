@@ -17,6 +17,7 @@ fn cluster(replicas: u32) -> World {
     let mut scenario = Scenario::draw(1, None, Some(Family::Transactions));
     (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (3, false, 3, replicas);
     (scenario.workload.clients, scenario.tellers, scenario.drift_ppm_max, scenario.node) = (0, 0, 0, NodeConfig::default());
+    scenario.node.shard_rules = None;
     scenario.link = Latency { min_us: 50, max_us: 1_000 };
     let mut world = World::new(1, scenario, Lines::Dropped);
     (world.healed, world.load) = (true, Load::Nothing);
