@@ -4,7 +4,7 @@ use crate::event::Ticket;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{LinkSecurity, Reply};
 use crate::protocol::transaction::ShardRead;
-use crate::state_machine::{GroupApply, PageJob, RecoveryJob, ReplicaState, ScanJob};
+use crate::state_machine::{GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob};
 use bytes::Bytes;
 use flotilla_storage::log::LogBatch;
 use flotilla_storage::store::layout::Filing;
@@ -23,14 +23,21 @@ pub struct Effects {
     pub store: Vec<StoreJob>,
     /// Reads of single keys. They can run now, in any order, on any thread.
     pub reads: Vec<ReadJob>,
-    /// Scans. They can run now, in any order, on any thread except the loop's. The result is [`crate::Event::Scanned`].
-    pub scans: Vec<ScanJob>,
+    /// For [`crate::run_range`]. They can run now, in any order, on any thread except the loop's.
+    pub scans: Vec<RangeJob>,
     /// The nodes to connect to, when they change.
     pub peers: Option<PeerList>,
     /// Lines for the log of the process.
     pub notices: Vec<Notice>,
     /// The process must end, for this reason.
     pub fatal: Option<String>,
+}
+
+/// A read of many rows in views of the store.
+#[derive(Debug)]
+pub enum RangeJob {
+    Scan(ScanJob),
+    Page(ReplyTo, Box<PageRead>),
 }
 
 /// The nodes to connect to.
@@ -115,7 +122,7 @@ pub enum StoreJob {
     View { part: u64, shards: Vec<(ReplicaKey, Filing)> },
     /// Read several keys, before later entries lock them.
     ReadPart { to: ReplyTo, replica: ReplicaKey, read: Arc<ShardRead>, now: Timestamp },
-    /// Read a page of a migration.
+    /// Begin to read a page of a watch or a migration.
     ReadPage { to: ReplyTo, replica: ReplicaKey, job: Box<PageJob> },
 }
 

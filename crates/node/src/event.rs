@@ -100,7 +100,9 @@ pub enum StoreEvent {
     ExpiredFound { replica: ReplicaKey, found: Result<crate::state_machine::ExpiredKeys, crate::state_machine::StopReason> },
     /// The result of a [`crate::StoreJob::View`].
     Viewed { part: u64, shards: Vec<(ReplicaKey, Filing)>, view: SharedView },
-    /// The result of a [`crate::StoreJob::ReadPart`].
+    /// The result of a [`crate::StoreJob::ReadPage`] whose rows are not read yet.
+    PageViewed { to: ReplyTo, read: Box<crate::state_machine::PageRead> },
+    /// The reply to a [`crate::StoreJob::ReadPart`] or a [`crate::StoreJob::ReadPage`].
     PartRead { to: ReplyTo, reply: Reply },
     /// A read, a scan or an outgoing snapshot found damaged rows.
     Damaged { replica: ReplicaKey, detail: String },

@@ -51,4 +51,4 @@ pub use protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request}
 pub use state_machine::run_scan;
 pub use stats::NodeStats;
 pub use status::{ClusterStatus, Location};
-pub use store_worker::{StoreWorker, StoredStates, run_read};
+pub use store_worker::{StoreWorker, StoredStates, run_range, run_read};

@@ -1,12 +1,11 @@
 //! Runs store jobs one after the other: on the apply thread of the server, or inline in the simulation. Only this worker writes to the
 //! store.
 
-use crate::effect::{ReadJob, StoreJob};
-use crate::event::{SnapshotRead, StoreEvent};
+use crate::effect::{RangeJob, ReadJob, StoreJob};
+use crate::event::{Event, SnapshotRead, StoreEvent};
 use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::protocol::transaction::ShardReply;
 use crate::state_machine::{
-    Applier, ApplyError, ApplyJob, InstallError, ReplicaState, SharedView, SnapshotReader, StateMachineFaults, read,
+    Applier, ApplyError, ApplyJob, InstallError, PageStart, ReplicaState, SharedView, SnapshotReader, StateMachineFaults, read, run_scan,
 };
 use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{Persist, StateStore, StoreError};
@@ -133,10 +132,11 @@ impl<S: StateStore> StoreWorker<S> {
                 let read = self.applier.read_part(replica, &read, now);
                 Some(StoreEvent::PartRead { to, reply: self.reply_of(replica, read)? })
             }
-            StoreJob::ReadPage { to, replica, job } => {
-                let read = self.applier.read_page(replica, *job).map(|page| Ok(Reply::Shard(ShardReply::Page(Box::new(page?)))));
-                Some(StoreEvent::PartRead { to, reply: self.reply_of(replica, read)? })
-            }
+            StoreJob::ReadPage { to, replica, job } => Some(match self.applier.begin_page(replica, *job).transpose()? {
+                Some(PageStart::Read(read)) => StoreEvent::PageViewed { to, read: Box::new(read) },
+                Some(PageStart::Done(reply)) => StoreEvent::PartRead { to, reply },
+                None => StoreEvent::PartRead { to, reply: self.reply_of(replica, None)? },
+            }),
             StoreJob::Sweep => self.applier.sweep(SWEEP_ROWS)?.then_some(StoreEvent::SweepUnfinished),
         })
     }
@@ -182,6 +182,18 @@ impl<S: StateStore> StoreWorker<S> {
         };
         Ok(Some(SnapshotRead { group: replica.group, state: reader.state().clone(), bytes, last: reader.is_finished() }))
     }
+}
+
+/// Runs a scan or reads a page. Returns the events for the node.
+pub fn run_range(job: RangeJob) -> Vec<Event> {
+    let (to, replica, result) = match job {
+        RangeJob::Scan(job) => return vec![Event::Scanned { part: job.part, scanned: run_scan(&job) }],
+        RangeJob::Page(to, read) => (to, read.replica, read.run()),
+    };
+    let damage =
+        if let Err(StoreError::Damaged(detail)) = &result { Some(StoreEvent::Damaged { replica, detail: detail.clone() }) } else { None };
+    let reply = result.unwrap_or_else(|error| Reply::Failed(Failure::not_applied(FailureReason::Damaged, error.to_string())));
+    damage.into_iter().chain([StoreEvent::PartRead { to, reply }]).map(Event::Store).collect()
 }
 
 /// Makes the rows durable that were applied before it began.

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::transaction::ShardReply;
+use flotilla_node::{Event, ReplyTo, StoreEvent};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -53,6 +54,16 @@ impl UnreadReplies {
     /// Whether a quarter of the space is used. Transactions that write must then not read: their replies cannot be refused later.
     pub(crate) fn is_crowded(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > self.bytes_max / 4
+    }
+
+    /// Counts a reply that another thread has read. The loop counts those to local clients.
+    pub(crate) fn add_event(&self, event: Event) -> Event {
+        match event {
+            Event::Store(StoreEvent::PartRead { to, reply }) if !matches!(to, ReplyTo::Local(_)) => {
+                Event::Store(StoreEvent::PartRead { to, reply: self.add_reply(reply) })
+            }
+            other => other,
+        }
     }
 
     /// Counts the values of a read, or replaces the reply with a failure.

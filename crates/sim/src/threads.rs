@@ -8,8 +8,9 @@ use crate::scenario::Family;
 use crate::scenario::Scenario;
 use crate::verdict;
 use crate::world::{SimEvent, World};
-use flotilla_node::state_machine::{ReplicaState, ScanJob};
-use flotilla_node::{Event, PeerMessage, ReadJob, ReplyTo, StoreEvent, StoreJob, run_read, run_scan};
+use flotilla_node::effect::RangeJob;
+use flotilla_node::state_machine::ReplicaState;
+use flotilla_node::{Event, PeerMessage, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read};
 use flotilla_storage::log::LogRecord;
 use flotilla_storage::store::simulated::InjectedFault;
 use flotilla_storage::store::{StateStore, layout};
@@ -256,14 +257,13 @@ impl World {
         }
     }
 
-    pub(crate) fn run_scan(&mut self, number: HostNumber, job: Box<ScanJob>) {
+    pub(crate) fn run_scan(&mut self, number: HostNumber, job: Box<RangeJob>) {
         let host = &mut self.hosts[number];
         if host.paused_until > self.now {
             let (at, incarnation) = (host.paused_until, host.incarnation);
             return self.queue.push(at, SimEvent::Scan(number, incarnation, job));
         }
-        let scanned = run_scan(&job);
-        self.deliver(number, Event::Scanned { part: job.part, scanned });
+        run_range(*job).into_iter().for_each(|event| self.deliver(number, event));
     }
 }
 

@@ -26,7 +26,7 @@ use crate::stale::PendingStaleRead;
 use crate::trace::{Lines, Trace};
 use crate::workload::Workload;
 use bytes::Bytes;
-use flotilla_node::state_machine::ScanJob;
+use flotilla_node::effect::RangeJob;
 use flotilla_node::{Event, ReadJob, Reply};
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::store::{RecentStore, SimulatedStore};
@@ -47,7 +47,7 @@ pub(crate) enum SimEvent {
     /// A checkpoint is written.
     CheckpointDone(HostNumber, u64),
     Read(HostNumber, u64, Box<ReadJob>),
-    Scan(HostNumber, u64, Box<ScanJob>),
+    Scan(HostNumber, u64, Box<RangeJob>),
     /// A frame may have arrived.
     Arrive(Pipe),
     /// One end of a connection may notice that the connection is broken.

@@ -11,6 +11,7 @@ use crate::effect::{ReadJob, StoreJob};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
 use crate::protocol::watch::ListRequest;
+use crate::state_machine::PageJob;
 use crate::turn::{Context, Turn};
 use flotilla_types::{Instant, Key, KeyRange, PlantedFault};
 use std::collections::{BTreeMap, BTreeSet};
@@ -233,15 +234,16 @@ impl Replica {
             Waiting::Request(waiter, request) => (waiter, request),
         };
         let (to, replica) = (waiter.to, self.key);
+        let page = |job| StoreJob::ReadPage { to, replica, job: Box::new(job) };
         turn.stats.reads += u64::from(!request.is_write());
         match request {
             Request::Get { key } => {
                 turn.effects.reads.push(ReadJob { to, replica, filing: self.filing, key, clock: self.expiry.clock, lag_ms: None })
             }
             Request::ReadShard(_, read) => match &*read {
-                ShardRead::Part { .. } | ShardRead::List(_) | ShardRead::Sizes(_) => {
-                    turn.effects.store.push(StoreJob::ReadPart { to, replica, read, now: cx.time() })
-                }
+                ShardRead::Part { .. } => turn.effects.store.push(StoreJob::ReadPart { to, replica, read, now: cx.time() }),
+                ShardRead::List(request) => turn.effects.store.push(page(PageJob::List(request.clone()))),
+                ShardRead::Sizes(after) => turn.effects.store.push(page(PageJob::Sizes(after.clone()))),
                 ShardRead::Page(request) => self.read_page(to, request, cx, turn),
                 ShardRead::State(_) => turn.answer(to, Reply::Shard(ShardReply::State(self.state()))),
                 _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_keys()))),

@@ -22,7 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(30);
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
 /// Between two tries to release. Each can delay writes.
 const RELEASE_PAUSE: Duration = Duration::from_secs(2);
-/// After each page, the shard rests twice as long as the page took, but not longer than this.
+/// While the node has clients, a shard rests twice as long as its last page took, but not longer than this.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 /// What a leader remembers between two requests.
@@ -139,6 +139,7 @@ impl Shards {
                 Some((_, Pace::Urgent)) => Duration::ZERO,
                 Some((_, Pace::CaughtUp { .. })) => RETRY_PAUSE,
                 Some(_) if self.transfers.allowance(cx) == 0 => RETRY_PAUSE,
+                _ if !self.transfers.has_clients(now) => Duration::ZERO,
                 _ => (2 * (now - migrator.asked_at)).min(REST_MAX),
             };
         match reply {

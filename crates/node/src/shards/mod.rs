@@ -57,7 +57,7 @@ mod writes;
 
 use crate::boot;
 use crate::control::{ControlCommand, Standing};
-use crate::effect::{Notice, StoreJob};
+use crate::effect::{Notice, RangeJob, StoreJob};
 use crate::event::StoreEvent;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::ownership::Ownership;
@@ -228,6 +228,7 @@ impl Shards {
             StoreEvent::ExpiredFound { replica, found } => self.handle_expired_found(replica, found, cx, turn),
             StoreEvent::Viewed { part, shards, view } => self.scans.handle_viewed(part, shards, &view),
             StoreEvent::SweepUnfinished => self.is_sweep_due = true,
+            StoreEvent::PageViewed { to, read } => turn.effects.scans.push(RangeJob::Page(to, read)),
             StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
             StoreEvent::Damaged { replica, detail } => self.handle_damaged_rows(replica, &detail, cx, turn),
             StoreEvent::Failed { replica, detail, disk_full } => {

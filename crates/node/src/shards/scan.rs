@@ -7,7 +7,7 @@ use super::Replicas;
 use super::clients::Waiting;
 use super::reads::Reads;
 use super::replica::Replica;
-use crate::effect::StoreJob;
+use crate::effect::{RangeJob, StoreJob};
 use crate::protocol::scan::{ScanChunk, ScanPart, ScanRequest};
 use crate::state_machine::{ScanJob, Scanned, SharedView};
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
@@ -118,7 +118,8 @@ impl ScanParts {
             return self.finish(number, Ok((ScanChunk::default(), Vec::new())), turn);
         }
         turn.stats.reads += part.viewed.len() as u64;
-        turn.effects.scans.push(ScanJob { part: number, shards: std::mem::take(&mut part.viewed), request: part.request.clone() });
+        let job = ScanJob { part: number, shards: std::mem::take(&mut part.viewed), request: part.request.clone() };
+        turn.effects.scans.push(RangeJob::Scan(job));
     }
 
     /// The rows of a part were read.

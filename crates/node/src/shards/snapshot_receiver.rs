@@ -20,8 +20,6 @@ use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaKey};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node serves clients if it did something for one within this time.
-const SERVING_FOR: Duration = Duration::from_millis(200);
 /// While the node serves clients, it rests after each chunk for this many times the time that the chunk took.
 const RESTS_PER_CHUNK: u32 = 2;
 const REST_MAX: Duration = Duration::from_secs(1);
@@ -108,7 +106,7 @@ impl Shards {
             turn.effects.store.push(StoreJob::AbortInstall { replica: key, generation });
             return turn.send(from, taken);
         }
-        if finish.is_none() && cx.now.instant.saturating_since(self.transfers.served_at) < SERVING_FOR {
+        if finish.is_none() && self.transfers.has_clients(cx.now.instant) {
             let rest = (took * RESTS_PER_CHUNK).min(REST_MAX);
             return self.transfers.resting.push((cx.now.instant + rest, from, taken));
         }

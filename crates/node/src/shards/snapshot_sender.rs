@@ -23,6 +23,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
 /// The rows of an incomplete snapshot are deleted if no chunk arrives for this long. Throttled senders are faster.
 const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
+/// A node serves clients if it did something for one within this time.
+const SERVING_FOR: Duration = Duration::from_millis(200);
 
 /// The snapshots that this node sends.
 #[derive(Debug)]
@@ -34,7 +36,7 @@ pub(super) struct Transfers {
     /// Acknowledgements of received chunks, and when to send them.
     pub(super) resting: Vec<(Instant, NodeId, PeerMessage)>,
     /// When this node last served a client.
-    pub(super) served_at: Instant,
+    served_at: Instant,
 }
 
 #[derive(Debug)]
@@ -84,6 +86,11 @@ impl Transfers {
     /// This node serves a client now.
     pub(super) fn note_served(&mut self, now: Instant) {
         self.served_at = now;
+    }
+
+    /// Without clients, copies need no rests.
+    pub(super) fn has_clients(&self, now: Instant) -> bool {
+        now.saturating_since(self.served_at) < SERVING_FOR
     }
 
     /// Migrations share the rate limit of snapshots.

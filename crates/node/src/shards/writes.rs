@@ -55,7 +55,8 @@ impl Shards {
 
     /// Passes committed entries to the apply thread, each membership change with the configuration that results.
     pub(super) fn queue_apply(&mut self, group: GroupId, entries: Vec<Entry>, cx: &Context, turn: &mut Turn) {
-        if !entries.is_empty() && group != GroupId::CONTROL {
+        // The leader of a migration notes its clients when they arrive. Its own pages do not count.
+        if !entries.is_empty() && group != GroupId::CONTROL && !self.migrators.contains_key(&group) {
             self.transfers.note_served(cx.now.instant);
         }
         let Some(replica) = self.replicas.get_mut(&group).filter(|_| !entries.is_empty()) else { return };

@@ -14,9 +14,7 @@ use super::draft::Creations;
 use super::expiry::ExpirySweep;
 use super::idempotency::IdempotencyTable;
 use super::open_transactions::TransactionChange;
-use super::pages::sizes;
 use super::rows::RowWriter;
-use super::scan::list;
 use super::scrub::{self, Scrub, ScrubMark};
 use super::snapshot::Incoming;
 use super::state::{CHECKPOINT_EVERY, ReplicaState};
@@ -26,7 +24,7 @@ use crate::protocol::migration::Departure;
 use crate::protocol::ownership::Ownership;
 use crate::protocol::request::Reply;
 use crate::protocol::restore::RestoreState;
-use crate::protocol::transaction::{ShardRead, ShardReply};
+use crate::protocol::transaction::ShardRead;
 use crate::protocol::watch::Position;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
@@ -303,18 +301,8 @@ impl<S: StateStore> Applier<S> {
     /// Reads several keys between two jobs. `None` if the replica has stopped or left.
     pub fn read_part(&mut self, replica: ReplicaKey, read: &ShardRead, now: Timestamp) -> Option<Result<Reply, StoreError>> {
         let live = self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
-        let reply = match read {
-            ShardRead::Part { part, known } => {
-                Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults).read_part(live, part, *known, now)
-            }
-            // With a position after the release, a watch would never notice it.
-            ShardRead::List(request) if !live.state.ownership.covers(request.slots) => return Some(Ok(live.moved())),
-            ShardRead::List(request) => {
-                self.store.view().and_then(|view| list(&view, replica, &live.state, request)).map(ShardReply::Listed)
-            }
-            ShardRead::Sizes(after) => self.store.view().and_then(|view| sizes(&view, replica, &live.state, after.as_ref())),
-            _ => return None,
-        };
+        let ShardRead::Part { part, known } = read else { return None };
+        let reply = Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults).read_part(live, part, *known, now);
         Some(reply.map(Reply::Shard))
     }
 

@@ -34,7 +34,7 @@ pub use entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations}
 pub use expiry::ExpiredKeys;
 pub use generation::InstallError;
 pub use idempotency::{RECORDS_MAX, RETENTION_MS};
-pub use pages::PageJob;
+pub use pages::{PageJob, PageRead, PageStart};
 pub use read::ReadError;
 pub(crate) use recovery::REPLICA_MARGIN_BITS;
 pub use recovery::{NextControlState, RecoveryJob, VERSION_MARGIN};

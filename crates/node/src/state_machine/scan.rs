@@ -4,10 +4,9 @@
 
 use super::read::{clock_in_force, read_chunks};
 use super::rows::KeyHead;
-use super::state::ReplicaState;
 use crate::protocol::request::{Failure, FailureReason};
 use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
-use crate::protocol::watch::{ChangeKind, KeyChange, ListPage, ListRequest, Listed, Position};
+use crate::protocol::watch::{ChangeKind, KeyChange, ListRequest, Listed};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StoreError, StoreView};
@@ -109,27 +108,6 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
     Ok((chunk, gone))
 }
 
-/// A page of a watch's list. `state` is that of the view.
-pub(super) fn list(view: &dyn StoreView, replica: ReplicaKey, state: &ReplicaState, request: &ListRequest) -> Result<ListPage, StoreError> {
-    let (filter, mut keys) = (&request.filter, Vec::new());
-    let rows = Source::new(view, replica, state.filing(replica), &range_after(filter.range(), request.after.as_ref()));
-    let listed = rows.walk(
-        request.bytes_max as usize,
-        |slot| request.slots.contains(slot),
-        |Row { key, head, inline }| {
-            let value = match (filter.keys_only, head.chunks) {
-                (true, _) => Bytes::new(),
-                (false, 0) => inline,
-                (false, _) => read_chunks(view, rows.filing, &key, head)?,
-            };
-            let bytes = if head.chunks > 0 { value.len() } else { 0 };
-            keys.push(KeyChange { kind: ChangeKind::Create, key, version: head.version, deadline: head.deadline, value });
-            Ok(bytes)
-        },
-    )?;
-    Ok(ListPage { keys, position: Position::of(state.version), listed })
-}
-
 pub(super) fn range_after(range: KeyRange, after: Option<&Key>) -> KeyRange {
     after.map(|key| range.intersection(&range.behind(key.as_bytes()))).unwrap_or(range)
 }
@@ -166,6 +144,23 @@ impl<'a> Source<'a> {
         let row = |rest: &[u8]| layout::data_row(filing.under, filing.generation, RowKind::Key, rest);
         let to = range.end.as_ref().map_or_else(|| layout::prefix_end(&row(&[])), |end| row(end));
         Source { view, replica, filing, clock: Timestamp(0), slots: Slots::ALL, from: row(&range.start), to, ahead: VecDeque::new() }
+    }
+
+    /// The keys of one page, and how far the list has come.
+    pub(super) fn list(&self, request: &ListRequest) -> Result<(Vec<KeyChange>, Listed), StoreError> {
+        let mut keys = Vec::new();
+        let add = |Row { key, head, inline }| {
+            let value = match (request.filter.keys_only, head.chunks) {
+                (true, _) => Bytes::new(),
+                (false, 0) => inline,
+                (false, _) => read_chunks(self.view, self.filing, &key, head)?,
+            };
+            let bytes = if head.chunks > 0 { value.len() } else { 0 };
+            keys.push(KeyChange { kind: ChangeKind::Create, key, version: head.version, deadline: head.deadline, value });
+            Ok(bytes)
+        };
+        let listed = self.walk(request.bytes_max as usize, |slot| request.slots.contains(slot), add)?;
+        Ok((keys, listed))
     }
 
     /// Visits the rows of some slots until the budget is used. Skipped rows count too. `visit` returns the cost beyond the row itself.

@@ -7,11 +7,10 @@ use super::spawn;
 use crate::job_queue::JobQueue;
 use crate::mailbox::{Mailbox, Report};
 use crate::unread_replies::UnreadReplies;
-use flotilla_node::effect::ReadJob;
+use flotilla_node::effect::{RangeJob, ReadJob};
 use flotilla_node::event::StoreEvent;
 use flotilla_node::protocol::request::Reply;
-use flotilla_node::state_machine::ScanJob;
-use flotilla_node::{Event, run_read, run_scan};
+use flotilla_node::{Event, run_range, run_read};
 use flotilla_storage::store::StateStore;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -28,7 +27,7 @@ pub(crate) struct Readers<S> {
     store: S,
     unread: UnreadReplies,
     jobs: JobQueue<ReadJob>,
-    scans: JobQueue<ScanJob>,
+    scans: JobQueue<RangeJob>,
     threads: Vec<JoinHandle<()>>,
     pace: Pace,
 }
@@ -43,7 +42,7 @@ struct Pace {
 impl<S: StateStore> Readers<S> {
     pub(crate) fn start(store: S, mailbox: &Arc<Mailbox>, unread: UnreadReplies) -> Readers<S> {
         let jobs = JobQueue::<ReadJob>::default();
-        let scans = JobQueue::<ScanJob>::default();
+        let scans = JobQueue::<RangeJob>::default();
         let mut threads: Vec<_> = (0..THREADS)
             .map(|_| {
                 let (store, jobs, unread) = (store.clone(), jobs.clone(), unread.clone());
@@ -61,11 +60,10 @@ impl<S: StateStore> Readers<S> {
             })
             .collect();
         threads.extend((0..SCAN_THREADS).map(|_| {
-            let scans = scans.clone();
+            let (scans, unread) = (scans.clone(), unread.clone());
             spawn("scan", Arc::clone(mailbox), move |mailbox| {
                 while let Some(job) = scans.take_one() {
-                    let scanned = run_scan(&job);
-                    mailbox.post(Report::Event(Event::Scanned { part: job.part, scanned }));
+                    run_range(job).into_iter().for_each(|event| mailbox.post(Report::Event(unread.add_event(event))));
                 }
             })
         }));
@@ -86,7 +84,7 @@ impl<S: StateStore> Readers<S> {
     }
 
     /// Passes scans to their threads. The results go to the mailbox.
-    pub(crate) fn run_scans(&self, scans: Vec<ScanJob>) {
+    pub(crate) fn run_scans(&self, scans: Vec<RangeJob>) {
         if !scans.is_empty() {
             self.scans.push_all(scans);
         }

@@ -8,8 +8,7 @@ use crate::job_queue::{JobQueue, Waited};
 use crate::mailbox::{Mailbox, Report};
 use crate::metrics::{Counter, Histogram};
 use crate::unread_replies::UnreadReplies;
-use flotilla_node::Reply;
-use flotilla_node::effect::{ReplyTo, StoreJob};
+use flotilla_node::effect::StoreJob;
 use flotilla_node::event::{Event, StoreEvent};
 use flotilla_node::store_worker::{Checkpoint, StoreWorker};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -137,15 +136,11 @@ impl<S: StateStore> Background<S> {
         self.merges.close();
     }
 
-    fn post(&self, mut event: StoreEvent, mailbox: &Mailbox) {
-        match &mut event {
-            StoreEvent::Failed { disk_full: false, detail, .. } => self.failure.note(detail),
-            // The loop counts the replies to local clients.
-            StoreEvent::PartRead { to: ReplyTo::Local(_), .. } => {}
-            StoreEvent::PartRead { reply, .. } => *reply = self.unread.add_reply(std::mem::replace(reply, Reply::Absent)),
-            _ => {}
+    fn post(&self, event: StoreEvent, mailbox: &Mailbox) {
+        if let StoreEvent::Failed { disk_full: false, detail, .. } = &event {
+            self.failure.note(detail);
         }
-        mailbox.post(Report::Event(Event::Store(event)));
+        mailbox.post(Report::Event(self.unread.add_event(Event::Store(event))));
     }
 }
 
