@@ -371,8 +371,12 @@ impl Reader {
                     // The ids of the other shards' changes should have it already.
                     self.places[at].position = end;
                 }
-                let is_planted = self.node.has_fault(PlantedFault::IdAheadOfEvents);
-                let changes = changes.into_iter().take_while(|(position, _)| *position <= end);
+                changes.retain(|(position, _)| *position <= end);
+                if let Some((position, _)) = changes.last_mut().filter(|_| departure.is_none()) {
+                    // With the newest id, the client needs no `progress` after it.
+                    *position = end;
+                }
+                let (changes, is_planted) = (changes.into_iter(), self.node.has_fault(PlantedFault::IdAheadOfEvents));
                 self.ready.extend(changes.map(|(position, change)| (at, Step::Change(if is_planted { end } else { position }, change))));
                 self.ready.push_back((at, departure.map_or(Step::Advance(end), Step::Move)));
                 if !leads {
