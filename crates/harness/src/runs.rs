@@ -74,7 +74,7 @@ pub const RUNS: &[Run] = &[
     Run {
         name: "split",
         about: "writes while a shard of almost 1 GiB splits",
-        options: "--shards 1 --ballast-keys 980000 --ballast-value-bytes 1024 --keys 10000 --value-bytes 1024 --think-time 0ms --pause 20s \
+        options: "--shards 1 --ballast-keys 980000 --ballast-value-bytes 1024 --keys 10000 --value-bytes 1024 --think-time 0ms --pause 50s \
                   --settle-time-max 9m",
         kind: WithFault(Nodes::Plain, |run| Box::pin(split::inject(run))),
     },

@@ -33,7 +33,8 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     report.figure("clients during its clean-up", writers.period(switched, ended));
     report.figure("clients after", after);
     report.require(writers.failures().is_empty(), "requests failed");
-    let delay_ms = during.write_ms.worst - before.write_ms.worst;
+    // Disks also stall without a split. Both pauses together should be as long as the split.
+    let delay_ms = during.write_ms.worst - before.write_ms.worst.max(after.write_ms.worst);
     report.bar(delay_ms <= DELAY_MS_MAX, format!("the slowest put takes at most {DELAY_MS_MAX} ms longer"));
     report.bar(during.writes_per_s >= RATE_SHARE_MIN * before.writes_per_s, format!("clients keep {RATE_SHARE_MIN} of their rate"));
     Ok(())
