@@ -318,6 +318,9 @@ impl Settings {
             Some(file) if file.as_os_str() == "-" => AuditTarget::StandardOutput,
             file => AuditTarget::File(file.unwrap_or_else(|| data_dir.join("audit.log"))),
         };
+        let value_bytes_max = size("--value-bytes-max", self.value_bytes_max, 8 << 20, 1, VALUE_BYTES_CEILING)?;
+        // Otherwise, each large value would make watches and migrations start over.
+        let history_bytes_min = (2 * value_bytes_max.0).max(1 << 20);
         Ok(ServerConfig {
             audit_log,
             data_dir,
@@ -344,7 +347,7 @@ impl Settings {
             formats: Formats::SUPPORTED,
             certificate_lifetime: certificate_lifetime(self.certificate_lifetime.as_deref().unwrap_or("30d"))?,
             limits: Limits {
-                value_bytes_max: size("--value-bytes-max", self.value_bytes_max, 8 << 20, 1, VALUE_BYTES_CEILING)?,
+                value_bytes_max,
                 requests_max: in_range("--requests-max", self.requests_max.unwrap_or(16_384), 1, 1 << 20)?,
                 request_bytes_max: size("--request-bytes-max", self.request_bytes_max, 256 << 20, 1 << 20, u64::MAX)?,
                 http_connections_max: in_range("--http-connections-max", self.http_connections_max.unwrap_or(16_384), 1, 1 << 20)?,
@@ -353,7 +356,7 @@ impl Settings {
                 link_bytes_max: size("--link-bytes-max", self.link_bytes_max, 64 << 20, 1 << 20, u64::MAX)?,
                 store_cache_bytes: size("--store-cache-bytes", self.store_cache_bytes, 128 << 20, 1 << 20, u64::MAX)?,
                 scrub_bytes_per_second: size("--scrub-bytes-per-second", self.scrub_bytes_per_second, 8 << 20, 0, SCRUB_BYTES_CEILING)?,
-                watch_history_bytes: size("--watch-history-bytes", self.watch_history_bytes, 128 << 20, 1 << 20, u64::MAX)?,
+                watch_history_bytes: size("--watch-history-bytes", self.watch_history_bytes, 128 << 20, history_bytes_min, u64::MAX)?,
             },
         })
     }
@@ -591,6 +594,7 @@ mod tests {
         assert!(error(|s| s.host_names = Some(vec!["db1:7070".to_owned()])).contains("without a port"));
         assert!(error(|s| s.shards = Some(0)).contains("--shards"));
         assert!(error(|s| s.value_bytes_max = Some(ByteSize(65 << 20))).contains("at most 64MiB"));
+        assert!(error(|s| s.watch_history_bytes = Some(ByteSize(8 << 20))).contains("at least 16MiB"));
         for join in ["http://", "nonsense", "http://a:1/path", "http://a:0"] {
             assert!(error(|s| s.join = Some(vec![join.to_owned()])).contains("--join"), "{join}");
         }
