@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// A log job that takes this long, in ticks of a running process, is a stall of the disk: 750 ms.
 const STALL_TICKS: u32 = 25;
+/// After this time, the disk may hang.
+const HANG_TICKS: u32 = 3 * STALL_TICKS;
 /// A process whose timer comes later than this has stood still.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// A second pause within this time marks the node as degraded.
@@ -83,6 +85,11 @@ impl LeaderEligibility {
 
     pub(super) fn own(&self) -> Option<DegradedReason> {
         self.own
+    }
+
+    /// Whether the only problem is a disk that is slow, but makes progress.
+    pub(super) fn has_busy_disk(&self) -> bool {
+        self.own == Some(DegradedReason::SlowDisk) && self.oldest_job.is_none_or(|(_, ticks)| ticks < HANG_TICKS)
     }
 
     /// Checks the signs. Returns why this node should not lead before, and whether the peers must be notified of the present reason.

@@ -206,6 +206,11 @@ impl Peers {
 
     // ---- leader eligibility ----
 
+    /// See [`LeaderEligibility::has_busy_disk`].
+    pub(crate) fn has_busy_disk(&self) -> bool {
+        self.leader_eligibility.has_busy_disk()
+    }
+
     /// Whether a peer is linked and not degraded.
     pub(crate) fn can_lead(&self, node: NodeId, now: Instant) -> bool {
         self.is_linked(node) && self.leader_eligibility.peer(node, now).is_none()

@@ -196,6 +196,10 @@ impl Shards {
             return;
         }
         let can_hand_over = |group: &GroupId| {
+            // Snapshots make disks busy, and the next leader would start this one over.
+            if cx.peers.has_busy_disk() && self.transfers.sending(*group, cx.now.instant).is_some() {
+                return false;
+            }
             let successor = self.best_successor(*group, cx);
             self.is_transfer_due(*group, cx) && successor.is_some_and(|(_, node)| cx.peers.can_lead(node, cx.now.instant))
         };

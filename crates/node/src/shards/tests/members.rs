@@ -29,6 +29,23 @@ fn leadership_is_not_transferred_to_degraded_or_lost_node() {
 }
 
 #[test]
+fn sender_of_a_snapshot_hands_over_only_if_its_disk_hangs() {
+    let ticks_until_transfer = |sends: bool| {
+        let mut test = TestShards::leading(1, 1 << 20);
+        if sends {
+            test.shards.begin_transfer(SHARD.group, ReplicaId(3), &test.cx, &mut test.turn);
+        }
+        let signs = crate::peers::Signs { oldest_log_job: Some(1), ..Default::default() };
+        (0..200).find(|_| {
+            test.cx.peers.watch_own_health(signs, &mut test.turn.effects, test.cx.now);
+            test.shards.hand_over_if_degraded(&test.cx);
+            test.shard().group.is_transferring()
+        })
+    };
+    assert_eq!([false, true].map(ticks_until_transfer), [Some(25), Some(75)]);
+}
+
+#[test]
 fn members_have_left_when_later_entry_is_applied() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.record().leaving = vec![Member { replica: ReplicaId(4), node: NodeId(4) }];
