@@ -152,7 +152,7 @@ pub struct Settings {
     /// Bytes per second that the scrub reads to compare replicas; 0 turns it off [default: 8MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_SCRUB_BYTES_PER_SECOND", help_heading = LIMITS)]
     pub scrub_bytes_per_second: Option<ByteSize>,
-    /// Memory for recent changes. Watches and backups that fall further behind must list their keys again [default: 128MiB].
+    /// Memory for recent changes. Watches, backups and splits that fall further behind start over [default: 128MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_WATCH_HISTORY_BYTES", help_heading = LIMITS)]
     pub watch_history_bytes: Option<ByteSize>,
 }
