@@ -46,7 +46,8 @@ impl GroupId {
 
 impl ShardId {
     pub fn group(self) -> GroupId {
-        GroupId(self.0 + 1)
+        // A damaged id must not panic. No group has the highest number.
+        GroupId(self.0.saturating_add(1))
     }
 }
 
