@@ -202,7 +202,7 @@ fn open_store_blocking(
     data_dir: &DataDir,
     verify_if_failed: bool,
 ) -> Result<(StoreWorker<RecentStore<EngineStore>>, StoredStates), StoreError> {
-    let store = EngineStore::open(&data_dir.store(), EngineOptions { cache_bytes: limits.store_cache_bytes })?;
+    let store = EngineStore::open(&data_dir.store(), EngineOptions { cache_bytes: limits.store_cache_bytes, ..EngineOptions::default() })?;
     if let Some(reason) = data_dir.store_failure().reason().filter(|_| verify_if_failed) {
         tracing::warn!("the store failed when it was last used, so all of it is verified now: {reason}");
         store.verify(&mut Silent)?;

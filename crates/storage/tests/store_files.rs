@@ -156,7 +156,8 @@ fn damaged_table_does_not_end_writes() {
 #[test]
 fn get_reads_few_bytes_if_the_index_exceeds_the_cache() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(folder.path(), EngineOptions { cache_bytes: ByteSize(64 << 10) }).expect("a new store");
+    let store = EngineStore::open(folder.path(), EngineOptions { cache_bytes: ByteSize(64 << 10), ..EngineOptions::default() })
+        .expect("a new store");
     let key = |number: u32| Bytes::from(format!("{number:020}"));
     let mut rows = (0..100_000).map(|number| RowWrite { key: key(number), value: Some(key(number)) });
     store.write_sorted(&mut rows).expect("there is space");
@@ -188,4 +189,74 @@ fn unreadable_store_is_not_damaged() {
     std::os::unix::fs::symlink(&current, &current).expect("a new link");
     let opened = open(folder.path()).map(drop);
     assert!(matches!(opened, Err(StoreError::Io { .. })), "{opened:?}");
+}
+
+const SMALL_TABLE_BYTES: u64 = 32 << 10;
+
+fn open_small(folder: &Path) -> EngineStore {
+    EngineStore::open(folder, EngineOptions { table_bytes: ByteSize(SMALL_TABLE_BYTES), ..EngineOptions::default() }).expect("a store")
+}
+
+/// Writes or deletes rows of 4 KiB, and merges.
+fn change(store: &EngineStore, keys: impl Iterator<Item = u64>, value: Option<u8>) {
+    write(store, keys.map(|key| (format!("{key:04}"), value.map(|byte| vec![byte; 4 << 10]))));
+    while store.merge().expect("valid tables") {}
+}
+
+fn fill(store: &EngineStore, value: u8) {
+    (0..8).for_each(|part| change(store, (part..1000).step_by(8), Some(value)));
+}
+
+fn file_bytes(folder: &Path) -> u64 {
+    files(folder).iter().map(|file| file.metadata().expect("a file").len()).sum()
+}
+
+#[test]
+fn deleted_rows_free_their_space() {
+    let moved_shard: fn(&u64) -> bool = |key| (200..400).contains(key);
+    let split_shard: fn(&u64) -> bool = |key| key % 5 > 0;
+    for is_deleted in [moved_shard, split_shard] {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let store = open_small(folder.path());
+        fill(&store, 1);
+        change(&store, (0..1000).filter(is_deleted), None);
+        let remaining = rows(&store.view().expect("a view")).len() as u64;
+        assert_eq!(remaining, (0..1000).filter(|key| !is_deleted(key)).count() as u64);
+        let bytes = file_bytes(folder.path());
+        assert!(bytes < remaining * 4800, "{bytes} bytes for {remaining} rows");
+    }
+}
+
+#[test]
+fn freeing_space_neither_loses_nor_revives_rows() {
+    let mut rng = Rng::new(5);
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let (store, mut expected) = (open_small(folder.path()), BTreeMap::new());
+    for round in 0..250 {
+        let first = rng.below(120);
+        let keys = (first..first + 1 + rng.below(40)).step_by(1 + rng.below(4) as usize / 3);
+        let value = rng.chance(1, 2).then_some(round);
+        for key in keys.clone().map(|key| format!("{key:04}").into_bytes()) {
+            _ = if let Some(byte) = value { expected.insert(key, byte) } else { expected.remove(&key) };
+        }
+        change(&store, keys, value);
+        let found: BTreeMap<_, _> = rows(&store.view().expect("a view")).into_iter().map(|(key, value)| (key, value[0])).collect();
+        assert_eq!(found, expected, "round {round}");
+    }
+}
+
+#[test]
+fn view_keeps_only_the_files_that_it_reads() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let store = open_small(folder.path());
+    fill(&store, 1);
+    let mut view = store.view().expect("a view");
+    view.keep_only(b"01");
+    (2..5).for_each(|value| fill(&store, value));
+    assert_eq!(rows(&view).iter().filter(|(key, value)| key.starts_with(b"01") && value[0] == 1).count(), 100);
+    let kept = file_bytes(folder.path()) - store.disk_bytes();
+    assert!(kept < 3 << 20, "{kept} bytes");
+    drop(view);
+    while store.merge().expect("valid tables") {}
+    assert!(file_bytes(folder.path()) - store.disk_bytes() < SMALL_TABLE_BYTES);
 }

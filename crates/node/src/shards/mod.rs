@@ -61,7 +61,7 @@ use crate::effect::{Notice, RangeJob, StoreJob};
 use crate::event::StoreEvent;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::ownership::Ownership;
-use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState, Scanned};
+use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState, SWEEP_BYTES, Scanned};
 use crate::turn::{Context, ScanPartRequest, Turn};
 use apply_queue::ApplyQueue;
 use bytes::Bytes;
@@ -227,7 +227,11 @@ impl Shards {
             StoreEvent::Scrubbed { replica, index, step } => self.handle_scrubbed(replica, index, step, cx, turn),
             StoreEvent::ExpiredFound { replica, found } => self.handle_expired_found(replica, found, cx, turn),
             StoreEvent::Viewed { part, shards, view } => self.scans.handle_viewed(part, shards, &view),
-            StoreEvent::SweepUnfinished => self.is_sweep_due = true,
+            StoreEvent::SweepUnfinished => {
+                self.is_sweep_due = true;
+                // The deleted rows free their space after a checkpoint.
+                self.applied_bytes += SWEEP_BYTES;
+            }
             StoreEvent::PageViewed { to, read } => turn.effects.scans.push(RangeJob::Page(to, read)),
             StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
             StoreEvent::Damaged { replica, detail } => self.handle_damaged_rows(replica, &detail, cx, turn),

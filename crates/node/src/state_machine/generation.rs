@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// Rows deleted per batch before a generation is reused.
 const CLEAR_ROWS: usize = 1000;
 /// Reading more at once would delay the writes of all shards.
-const CLEAR_BYTES: usize = 1 << 20;
+pub const SWEEP_BYTES: usize = 1 << 20;
 
 /// Why a snapshot was not installed.
 #[derive(Debug, thiserror::Error)]
@@ -334,7 +334,7 @@ impl<S: StateStore> Applier<S> {
         self.store.view()?.scan(from.unwrap_or(&prefix), &layout::prefix_end(&prefix), &mut |key, value| {
             rows.push(Bytes::copy_from_slice(key));
             bytes += value.len();
-            has_room = rows.len() < count && bytes < CLEAR_BYTES;
+            has_room = rows.len() < count && bytes < SWEEP_BYTES;
             if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         Ok((rows, has_room))

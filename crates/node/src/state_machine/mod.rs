@@ -32,7 +32,7 @@ mod write;
 pub use apply::{Applier, ApplyError, ApplyJob, GroupApplied, GroupApply, StateMachineFaults, StopReason};
 pub use entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
 pub use expiry::ExpiredKeys;
-pub use generation::InstallError;
+pub use generation::{InstallError, SWEEP_BYTES};
 pub use idempotency::{RECORDS_MAX, RETENTION_MS};
 pub use pages::{PageJob, PageRead, PageStart};
 pub use read::ReadError;

@@ -24,6 +24,8 @@ const MERGED_RUNS_MAX: usize = 256;
 const STALL_TIME: Duration = Duration::from_millis(100);
 /// Wait between attempts to write a checkpoint to a full disk.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
+/// A merge also deletes the tables that closed views have used.
+const MERGE_INTERVAL: Duration = Duration::from_secs(10);
 /// For the metric of the store's size.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -109,7 +111,7 @@ impl<S: StateStore> Background<S> {
     }
 
     fn run_merges(&self, mailbox: &Mailbox) {
-        while self.merges.take_one().is_some() {
+        while self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) != Waited::Closed {
             loop {
                 match self.store.merge() {
                     Ok(true) => {}

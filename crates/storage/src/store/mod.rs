@@ -110,7 +110,7 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         true
     }
 
-    /// Does a part of the work that keeps reads fast. Returns whether there may be more of it.
+    /// Does a part of the work that keeps reads fast and frees space. Returns whether there may be more of it.
     fn merge(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
@@ -136,7 +136,7 @@ pub type FallibleRowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<Cont
 
 /// An immutable view of a store.
 pub trait StoreView: Send + Sync + 'static {
-    /// From now on, only rows with this prefix are read. Views that live long then use less memory.
+    /// From now on, only rows with this prefix are read. Views that live long then keep less memory and fewer files.
     fn keep_only(&mut self, _prefix: &[u8]) {}
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;

@@ -1,30 +1,33 @@
-//! The store on disk: one LSM tree (the `lsm-tree` crate). Only this file uses the engine.
+//! The store on disk: one LSM tree (the `lsm-tree` crate). Only this module uses the engine.
 //!
 //! - The Raft log is the write-ahead log, so the engine needs none. Each write adds sorted tables,
 //!   atomically and durably.
 //! - [`StateStore::merge`] merges the tables that pile up. The server calls it on a thread.
 //! - The engine shares our byte strings (its feature `bytes_1`), so rows are not copied.
-//!
-//! The engine trusts its list of tables and may panic if the list is damaged. So
-//! [`EngineStore::open`] first compares it with its checksum.
+
+mod garbage;
+mod tables;
+mod verify;
 
 use super::row_cache::RowCache;
-use super::{RowVisitor, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
+use super::{RowWrite, StateStore, StoreError, WriteBatch};
 use crate::disk::{Disk, DiskError, FileDisk};
-use crate::verify::{Audience, FileUse, Finding, READ_BYTES, Silent};
+use crate::verify::Silent;
 use bytes::Bytes;
 use flotilla_types::ByteSize;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 use lsm_tree::config::PinningPolicy;
-use lsm_tree::table::filter::standard_bloom;
-use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, SeqNo, SequenceNumberCounter, Table, TableId};
-use std::collections::{BTreeMap, BTreeSet};
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, SeqNo, SequenceNumberCounter, Table, TableId};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
-use xxhash_rust::xxh3::Xxh3;
+use tables::Tables;
+use verify::{has_tables, verify_list};
+
+pub use tables::EngineView;
 
 /// A write first merges tables if there are more runs. Reads look into all of them, and the engine
 /// stores their number in one byte.
@@ -33,21 +36,18 @@ const RUNS_END: usize = 250;
 /// A merge ends if less space is free. On a small file system, it is a part of it.
 const MERGE_FREE_BYTES_MIN: u64 = 64 << 20;
 const MERGE_FREE_PART_MIN: u64 = 32;
-/// With less free space, deletes start a merge of all tables. It is slightly more than a node needs to accept puts.
-const LOW_FREE_BYTES: u64 = 300 << 20;
-const LOW_FREE_PART: u64 = 7;
-const TABLE_BYTES: u64 = 64 << 20;
 const TABLES: &str = "tables";
 /// The disk writes each part of this size at once. Otherwise the sync at the end of a table would block those of the Raft log.
 const PART_BYTES: usize = 1 << 20;
 /// The number of the current list of tables, and its checksum.
 const CURRENT: &str = "current";
-const RESEED: &str = "start the node: it sets the damaged store aside and replaces its replicas from other nodes";
 
 #[derive(Clone, Copy, Debug)]
 pub struct EngineOptions {
     /// Three eighths are for single rows, the rest for blocks of tables.
     pub cache_bytes: ByteSize,
+    /// The size of merged tables.
+    pub table_bytes: ByteSize,
 }
 
 /// The store on disk. It closes when the last clone and the last view are dropped.
@@ -56,37 +56,19 @@ pub struct EngineStore(Arc<Engine>);
 
 struct Engine {
     tree: AnyTree,
-    /// Views see all writes with lower numbers.
+    table_bytes: u64,
+    /// The tables have all writes with lower numbers.
     next_number: SequenceNumberCounter,
-    readers: Mutex<Readers>,
+    newest: Mutex<Arc<Tables>>,
     rows: RowCache,
-    merging: Mutex<()>,
-    /// Tables that are or were listed. Views may still use them.
-    listed: Mutex<BTreeSet<TableId>>,
+    merging: Mutex<garbage::Survivors>,
+    writing: Mutex<()>,
+    /// Tables that are listed or that views still use. Dropping the last reference deletes the file, which readers must not wait for.
+    held: Mutex<BTreeMap<TableId, Arc<Table>>>,
     /// Each write and merge reads it, so that no other tables than theirs are unfinished.
     unfinished: RwLock<()>,
     stop: Stop,
     _lock: <FileDisk as Disk>::Lock,
-}
-
-struct Readers {
-    newest: Arc<Tables>,
-    /// The open views by their number, with their count.
-    views: BTreeMap<SeqNo, usize>,
-}
-
-/// Our own list of tables. The engine locks its list while it syncs and deletes files, so reads of single rows avoid that one.
-struct Tables {
-    /// They have all writes with lower numbers.
-    number: SeqNo,
-    /// The newest run first. The tables of a run are sorted and do not overlap.
-    runs: Vec<Vec<Table>>,
-}
-
-/// A view of the store on disk. While it exists, merges keep the rows that it sees.
-pub struct EngineView {
-    engine: Arc<Engine>,
-    tables: Arc<Tables>,
 }
 
 /// Ends the merge that is in progress.
@@ -108,7 +90,7 @@ struct Writeback {
 
 impl Default for EngineOptions {
     fn default() -> EngineOptions {
-        EngineOptions { cache_bytes: ByteSize(32 << 20) }
+        EngineOptions { cache_bytes: ByteSize(32 << 20), table_bytes: ByteSize(64 << 20) }
     }
 }
 
@@ -148,55 +130,34 @@ impl EngineStore {
         // A killed process may have left names that are not durable.
         FileDisk::open(folder.join(TABLES))?.sync_dir()?;
         disk.sync_dir()?;
-        let listed = tree.current_version().iter_tables().map(Table::id).collect();
+        let mut held = BTreeMap::new();
         Ok(EngineStore(Arc::new(Engine {
-            listed: Mutex::new(listed),
+            newest: Mutex::new(Tables::of(&tree, next_number.get(), &mut held)),
+            held: Mutex::new(held),
             unfinished: RwLock::default(),
-            readers: Mutex::new(Readers { newest: Tables::of(&tree, next_number.get()), views: BTreeMap::new() }),
             tree,
+            table_bytes: options.table_bytes.0,
             next_number,
             rows: RowCache::new(options.cache_bytes.0 / 8 * 3),
             merging: Mutex::default(),
+            writing: Mutex::default(),
             stop,
             _lock: lock,
         })))
     }
-
-    /// Compares all files with their checksums. Fails if one is damaged.
-    pub fn verify(&self, audience: &mut dyn Audience) -> Result<(), StoreError> {
-        verify_list(&FileDisk::read_only(&self.0.tree.tree_config().path), audience)?;
-        let folder = FileDisk::read_only(self.0.tree.tree_config().path.join(TABLES));
-        let mut result = Ok(());
-        for table in self.0.tree.current_version().iter_tables() {
-            let name = table.id().to_string();
-            let damage = match checksum(&folder, &name, audience) {
-                Ok((_, checksum)) if checksum == table.checksum().into_u128() => continue,
-                Ok((length, _)) => Finding::damage(folder.path(&name), 0..length, "the table does not match its checksum", RESEED),
-                Err(error) => Finding::unreadable(folder.path(&name), &error),
-            };
-            result = Err(StoreError::Damaged(format!("{}: {}", damage.file, damage.what)));
-            audience.finding(damage);
-        }
-        result
-    }
 }
 
 impl Engine {
-    /// Present and future views see at least the writes before this number.
-    fn oldest_number(&self) -> SeqNo {
-        let readers = lock(&self.readers);
-        readers.views.keys().next().copied().unwrap_or(readers.newest.number)
+    fn tables(&self) -> Arc<Tables> {
+        Arc::clone(&lock(&self.newest))
     }
 
     /// Shows readers the result of a write or a merge. Number and list match, because only one write runs at a time.
     fn publish(&self) {
         // With this lock, an older list cannot replace a newer one.
-        let mut listed = lock(&self.listed);
-        let tables = Tables::of(&self.tree, self.next_number.get());
-        listed.extend(tables.runs.iter().flatten().map(Table::id));
-        let old = std::mem::replace(&mut lock(&self.readers).newest, tables);
-        // This may delete files, so readers must not wait for it.
-        drop(old);
+        let mut held = lock(&self.held);
+        let tables = Tables::of(&self.tree, self.next_number.get(), &mut held);
+        *lock(&self.newest) = tables;
     }
 
     fn error(&self, attempted: &str, error: lsm_tree::Error) -> StoreError {
@@ -238,29 +199,26 @@ impl Engine {
         result
     }
 
+    /// Runs a merge, and deletes the tables that nothing uses any more.
     fn merge(&self, compact: impl FnOnce(SeqNo) -> lsm_tree::Result<()>) -> Result<(), StoreError> {
-        self.change_tables(|| compact(self.oldest_number()).map_err(|error| self.error("merging tables", error)))?;
-        // Otherwise, the merged tables would stay until the next merge.
-        let cleaned = self.tree.get_version_history_lock().maintenance(&self.tree.tree_config().path, self.oldest_number());
-        cleaned.map_err(|error| self.error("removing merged tables", error))
+        // Views have their own tables, so a merge keeps only the newest version of a row.
+        let merged = self.change_tables(|| compact(self.tables().number).map_err(|error| self.error("merging tables", error)));
+        let cleaned = self.tree.get_version_history_lock().maintenance(&self.tree.tree_config().path, self.tables().number);
+        let unused: Vec<_> = lock(&self.held).extract_if(.., |_, table| Arc::strong_count(table) == 1).collect();
+        drop(unused);
+        merged.and(cleaned.map_err(|error| self.error("removing merged tables", error)))
     }
 
-    fn lacks_space(&self) -> bool {
-        FileDisk::read_only(&self.tree.tree_config().path)
-            .space()
-            .is_some_and(|(free, total)| free < LOW_FREE_BYTES.min(total / LOW_FREE_PART))
+    /// Free and total bytes of the disk.
+    fn space(&self) -> Option<(u64, u64)> {
+        FileDisk::read_only(&self.tree.tree_config().path).space()
     }
 
     fn delete_unlisted(&self) -> Result<(), DiskError> {
         let tables = FileDisk::read_only(self.tree.tree_config().path.join(TABLES));
-        let found: BTreeSet<TableId> = tables.list()?.iter().filter_map(|name| name.parse().ok()).collect();
-        let mut listed = lock(&self.listed);
-        for table in found.difference(&listed) {
-            tables.remove(&table.to_string())?;
-        }
-        // The engine deletes the others when no view uses them.
-        listed.retain(|table| found.contains(table));
-        Ok(())
+        let found: Vec<TableId> = tables.list()?.iter().filter_map(|name| name.parse().ok()).collect();
+        let held = lock(&self.held);
+        found.iter().filter(|table| !held.contains_key(table)).try_for_each(|table| tables.remove(&table.to_string()))
     }
 
     fn version_on_disk(&self) -> Result<u64, DiskError> {
@@ -275,7 +233,7 @@ impl StateStore for EngineStore {
     type View = EngineView;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let tables = Arc::clone(&lock(&self.0.readers).newest);
+        let tables = self.0.tables();
         self.0.rows.get(key, tables.number, || tables.get(key))
     }
 
@@ -313,26 +271,30 @@ impl StateStore for EngineStore {
             }
             tables.finish()
         };
+        let _writing = lock(&engine.writing);
         engine.change_tables(|| write().map_err(|error| engine.error("writing tables", error)))
     }
 
     fn has_room(&self, bytes: usize) -> bool {
-        FileDisk::read_only(&self.0.tree.tree_config().path).space().is_none_or(|(free, _)| free >= bytes as u64)
+        self.0.space().is_none_or(|(free, _)| free >= bytes as u64)
     }
 
     fn merge(&self) -> Result<bool, StoreError> {
         let engine = &*self.0;
-        let _merging = lock(&engine.merging);
+        let mut survivors = lock(&engine.merging);
         if engine.stop.is_set() {
             return Ok(false);
         }
         let before = engine.tree.current_version().id();
-        let mut merged = engine.merge(|oldest| engine.tree.compact(Arc::new(Leveled::default()), oldest));
-        let has_more = engine.tree.current_version().id() != before;
-        // Tombstones are small, so they may never reach the rows that they delete. This needs space only for the remaining rows.
-        if !has_more && matches!(merged, Ok(()) | Err(StoreError::DiskFull(_))) && engine.tree.tombstone_count() > 0 && engine.lacks_space()
-        {
-            merged = engine.merge(|oldest| engine.tree.major_compact(TABLE_BYTES, oldest));
+        let strategy = Arc::new(Leveled::default().with_table_target_size(engine.table_bytes));
+        let mut merged = engine.merge(|number| engine.tree.compact(strategy, number));
+        let mut has_more = engine.tree.current_version().id() != before;
+        if matches!(merged, Ok(()) | Err(StoreError::DiskFull(_))) && (!has_more || engine.tree.l0_run_count() < RUNS_MAX / 4) {
+            match engine.collect_garbage(&mut survivors, !has_more) {
+                Ok(false) => {}
+                Ok(true) => (merged, has_more) = (Ok(()), true),
+                Err(error) => merged = Err(error),
+            }
         }
         if engine.stop.is_set() { Ok(false) } else { merged.map(|()| has_more) }
     }
@@ -342,76 +304,11 @@ impl StateStore for EngineStore {
     }
 
     fn view(&self) -> Result<EngineView, StoreError> {
-        let mut readers = lock(&self.0.readers);
-        let tables = Arc::clone(&readers.newest);
-        *readers.views.entry(tables.number).or_default() += 1;
-        Ok(EngineView { engine: Arc::clone(&self.0), tables })
+        Ok(EngineView { tables: self.0.tables(), _engine: Arc::clone(&self.0) })
     }
 
     fn disk_bytes(&self) -> u64 {
-        lock(&self.0.readers).newest.runs.iter().flatten().map(|table| table.metadata.file_size).sum()
-    }
-}
-
-impl Drop for EngineView {
-    fn drop(&mut self) {
-        let views = &mut lock(&self.engine.readers).views;
-        let count = views.get_mut(&self.tables.number).expect("each view is counted");
-        *count -= 1;
-        if *count == 0 {
-            views.remove(&self.tables.number);
-        }
-    }
-}
-
-impl StoreView for EngineView {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.tables.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
-        if from >= to {
-            return Ok(());
-        }
-        visit_rows(self.engine.tree.range(from..to, self.tables.number, None), visit)
-    }
-
-    fn scan_back(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
-        if from >= to {
-            return Ok(());
-        }
-        visit_rows(self.engine.tree.range(from..to, self.tables.number, None).rev(), visit)
-    }
-}
-
-fn visit_rows(rows: impl Iterator<Item = impl Guard>, visit: RowVisitor<'_>) -> Result<(), StoreError> {
-    for row in rows {
-        let (key, value) = row.into_inner().map_err(|error| store_error("reading rows", error))?;
-        if visit(&key, &value).is_break() {
-            break;
-        }
-    }
-    Ok(())
-}
-
-impl Tables {
-    fn of(tree: &AnyTree, number: SeqNo) -> Arc<Tables> {
-        let runs = tree.current_version().iter_levels().flat_map(|level| level.iter()).map(|run| run.to_vec()).collect();
-        Arc::new(Tables { number, runs })
-    }
-
-    /// The engine's memtable is always empty, so the tables have all rows.
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let hash = standard_bloom::Builder::get_hash(key);
-        for run in &self.runs {
-            let table = run.get(run.partition_point(|table| **table.metadata.key_range.max() < *key));
-            if let Some(table) = table.filter(|table| **table.metadata.key_range.min() <= *key)
-                && let Some(row) = table.get(key, self.number, hash).map_err(|error| store_error("reading a row", error))?
-            {
-                return Ok((!row.is_tombstone()).then(|| row.value.into()));
-            }
-        }
-        Ok(None)
+        self.0.tables().bytes()
     }
 }
 
@@ -474,52 +371,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no thread panics with this lock")
 }
 
-/// Whether there are tables in the store.
-fn has_tables(folder: &Path) -> Result<bool, StoreError> {
-    Ok(folder.join(TABLES).is_dir() && !FileDisk::read_only(folder.join(TABLES)).list()?.is_empty())
-}
-
-/// Compares the list of tables with its checksum.
-fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Result<(), StoreError> {
-    let damaged = |what: &str| Err(StoreError::Damaged(format!("{}: {what}", disk.path(CURRENT))));
-    let file = disk.open(CURRENT)?;
-    // The last byte is the kind of the checksum.
-    let mut current = [0; 25];
-    let length = disk.len(&file)?;
-    audience.file(FileUse { file: disk.path(CURRENT), bytes: length, bytes_used: length });
-    if length != current.len() as u64 {
-        return damaged("the file has a wrong length");
-    }
-    disk.read_at(&file, 0, &mut current)?;
-    let (number, expected) = current.split_at(8);
-    let name = format!("v{}", u64::from_le_bytes(number.try_into().expect("the slice has 8 bytes")));
-    if !disk.list()?.contains(&name) {
-        return damaged(&format!("the list of tables {name} does not exist"));
-    }
-    let (_, found) = checksum(disk, &name, audience)?;
-    if *expected != [&found.to_le_bytes()[..], &[0]].concat() {
-        damaged(&format!("the list of tables {name} does not match its checksum"))
-    } else {
-        Ok(())
-    }
-}
-
-/// Length and XXH3-128 of a file.
-fn checksum(disk: &FileDisk, name: &str, audience: &mut dyn Audience) -> Result<(u64, u128), DiskError> {
-    let file = disk.open(name)?;
-    let length = disk.len(&file)?;
-    let (mut hash, mut at, mut bytes) = (Xxh3::new(), 0, Vec::new());
-    while at < length {
-        bytes.resize((length - at).min(READ_BYTES as u64) as usize, 0);
-        disk.read_at(&file, at, &mut bytes)?;
-        hash.update(&bytes);
-        at += bytes.len() as u64;
-        audience.progress(bytes.len() as u64);
-    }
-    audience.file(FileUse { file: disk.path(name), bytes: length, bytes_used: length });
-    Ok((length, hash.digest128()))
-}
-
 fn store_error(attempted: &str, error: lsm_tree::Error) -> StoreError {
     let detail = match &error {
         lsm_tree::Error::ChecksumMismatch { .. } => format!("{attempted}: a block does not match its checksum"),
@@ -547,6 +398,7 @@ mod tests {
     #![expect(clippy::disallowed_methods, reason = "the engine uses real files")]
 
     use super::*;
+    use crate::store::StoreView;
 
     #[test]
     fn get_does_not_wait_for_the_lock_of_the_engine() {

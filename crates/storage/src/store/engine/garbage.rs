@@ -1,0 +1,91 @@
+//! Frees the space of deleted rows (docs/decisions/0029-garbage.md).
+//!
+//! The engine merges tables by their size. Tombstones are small, so they may never reach the rows that they delete.
+
+use super::tables::Tables;
+use super::{Engine, lock};
+use crate::store::StoreError;
+use lsm_tree::{AbstractTree, KeyRange, Table, TableId, UserKey};
+use std::collections::BTreeMap;
+
+/// All tables are merged if deleted rows take this part of them, and the space of this many tables.
+const GARBAGE_PART: u64 = 3;
+const GARBAGE_TABLES_MIN: u64 = 4;
+/// No other merge runs meanwhile. With more remaining rows, writes would have to wait for it.
+const REWRITTEN_BYTES_MAX: u64 = 16 << 30;
+/// With less free space, any delete starts a merge of all tables. It is slightly more than a node needs to accept puts.
+const LOW_FREE_BYTES: u64 = 300 << 20;
+const LOW_FREE_PART: u64 = 7;
+
+/// For mostly deleted tables, a key in their range that still had a row. It saves reading them again.
+#[derive(Default)]
+pub(super) struct Survivors(BTreeMap<TableId, UserKey>);
+
+impl Engine {
+    /// Drops a table whose rows are all deleted. If there is none and no other merge is due, may merge all tables. Returns whether
+    /// it freed anything.
+    pub(super) fn collect_garbage(&self, survivors: &mut Survivors, is_idle: bool) -> Result<bool, StoreError> {
+        let tables = self.tables();
+        let tombstones = tables.only(|table| table.tombstone_count() > 0);
+        survivors.0.retain(|id, _| tables.iter().any(|table| table.id() == *id));
+        let mut garbage = 0;
+        for table in tables.iter().rev() {
+            // A table ends where it is full, so its last row is a sample weighted by size.
+            if tombstones.find(table.metadata.key_range.max())?.is_some_and(|row| row.is_tombstone()) {
+                if survivors.is_dead(table, &tables)? {
+                    return self.drop_tables(&table.metadata.key_range, &tables);
+                }
+                garbage += table.metadata.file_size;
+            }
+        }
+        let (bytes, has_tombstones) = (tables.bytes(), tombstones.bytes() > 0);
+        drop((tables, tombstones));
+        if !is_idle || !has_tombstones || !self.is_rewrite_due(bytes, garbage) {
+            return Ok(false);
+        }
+        self.merge(|number| self.tree.major_compact(self.table_bytes, number)).map(|()| true)
+    }
+
+    fn is_rewrite_due(&self, bytes: u64, garbage: u64) -> bool {
+        let (free, total) = self.space().unwrap_or((u64::MAX, 0));
+        let (low, remaining) = (LOW_FREE_BYTES.min(total / LOW_FREE_PART), bytes - garbage);
+        let margin = GARBAGE_TABLES_MIN * self.table_bytes;
+        // The old tables stay until the end, and the sample may be wrong.
+        if free < low {
+            return remaining < free + margin;
+        }
+        garbage >= margin.max(bytes / GARBAGE_PART) && remaining <= REWRITTEN_BYTES_MAX && free > low + remaining + remaining / 2
+    }
+
+    /// Drops all tables within a range, unless one of them is newer than `examined`.
+    fn drop_tables(&self, range: &KeyRange, examined: &Tables) -> Result<bool, StoreError> {
+        let _writing = lock(&self.writing);
+        let within = |tables: &Tables| tables.iter().filter(|table| range.contains_range(&table.metadata.key_range)).count();
+        if within(&self.tables()) == within(examined) {
+            self.merge(|_| self.tree.drop_range::<&UserKey, _>(range.min()..=range.max()))?;
+        }
+        Ok(true)
+    }
+}
+
+impl Survivors {
+    /// Whether there is no row in the range of a table, neither with nor without the tables within this range.
+    fn is_dead(&mut self, table: &Table, tables: &Tables) -> Result<bool, StoreError> {
+        let range = &table.metadata.key_range;
+        let end = [&**range.max(), &[0]].concat();
+        let first_key = |tables: &Tables, from: &[u8], to: &[u8]| {
+            Ok::<_, StoreError>(tables.rows(from, to).next().transpose()?.map(|row| row.key.user_key))
+        };
+        let others = tables.only(|other| !range.contains_range(&other.metadata.key_range));
+        let last_seen = self.0.get(&table.id()).unwrap_or(range.min()).clone();
+        for (from, to) in [(&*last_seen, &*end), (range.min(), &last_seen)] {
+            for tables in [&others, tables] {
+                if let Some(key) = first_key(tables, from, to)? {
+                    self.0.insert(table.id(), key);
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+}

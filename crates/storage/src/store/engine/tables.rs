@@ -1,0 +1,121 @@
+//! Our own list of tables, which all reads use.
+//!
+//! The engine locks its list while it syncs and deletes files. And while one of its snapshots is open, it keeps every table that was
+//! written since, which can be many times the data.
+
+use super::{Engine, store_error};
+use crate::store::{RowVisitor, StoreError, StoreView};
+use bytes::Bytes;
+use lsm_tree::merge::Merger;
+use lsm_tree::mvcc_stream::MvccStream;
+use lsm_tree::table::filter::standard_bloom;
+use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Table, TableId, UserKey};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+pub(super) struct Tables {
+    /// They have all writes with lower numbers. The engine's memtable is always empty.
+    pub(super) number: SeqNo,
+    /// The newest run first. The tables of a run are sorted and do not overlap.
+    runs: Vec<Vec<Arc<Table>>>,
+}
+
+/// A view of the store on disk. It keeps the files of its tables.
+pub struct EngineView {
+    pub(super) tables: Arc<Tables>,
+    pub(super) _engine: Arc<Engine>,
+}
+
+impl Tables {
+    /// The present tables of the engine. Adds new ones to `held`.
+    pub(super) fn of(tree: &AnyTree, number: SeqNo, held: &mut BTreeMap<TableId, Arc<Table>>) -> Arc<Tables> {
+        let mut hold = |table: &Table| Arc::clone(held.entry(table.id()).or_insert_with(|| Arc::new(table.clone())));
+        let version = tree.current_version();
+        let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.iter().map(&mut hold).collect()).collect();
+        Arc::new(Tables { number, runs })
+    }
+
+    /// The newest first.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Table>> {
+        self.runs.iter().flatten()
+    }
+
+    pub(super) fn only(&self, keep: impl Fn(&Table) -> bool) -> Tables {
+        Tables {
+            number: self.number,
+            runs: self.runs.iter().map(|run| run.iter().filter(|table| keep(table)).cloned().collect()).collect(),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.iter().map(|table| table.metadata.file_size).sum()
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.find(key)?.filter(|row| !row.is_tombstone()).map(|row| row.value.into()))
+    }
+
+    /// The newest value or tombstone of a key.
+    pub(super) fn find(&self, key: &[u8]) -> Result<Option<InternalValue>, StoreError> {
+        let hash = standard_bloom::Builder::get_hash(key);
+        for run in &self.runs {
+            if let Some(table) = overlapping(run, key, key).first()
+                && let Some(row) = table.get(key, self.number, hash).map_err(|error| store_error("reading a row", error))?
+            {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The rows from `from` (inclusive) to `to` (exclusive).
+    pub(super) fn rows(&self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = Result<InternalValue, StoreError>> {
+        let bounds = (Bound::Included(UserKey::from(from)), Bound::Excluded(UserKey::from(to)));
+        let runs = self.runs.iter().filter(|_| from < to).map(|run| {
+            let bounds = bounds.clone();
+            overlapping(run, from, to).iter().flat_map(move |table| table.range(bounds.clone()))
+        });
+        MvccStream::new(Merger::new(runs.collect()))
+            .filter(|row| !row.as_ref().is_ok_and(InternalValue::is_tombstone))
+            .map(|row| row.map_err(|error| store_error("reading rows", error)))
+    }
+}
+
+/// The tables of a run that may have keys from `first` to `last`.
+fn overlapping<'a>(run: &'a [Arc<Table>], first: &[u8], last: &[u8]) -> &'a [Arc<Table>] {
+    let run = &run[run.partition_point(|table| **table.metadata.key_range.max() < *first)..];
+    &run[..run.iter().take_while(|table| **table.metadata.key_range.min() <= *last).count()]
+}
+
+impl StoreView for EngineView {
+    fn keep_only(&mut self, prefix: &[u8]) {
+        let may_have_prefix = |table: &Table| {
+            let (min, max) = (table.metadata.key_range.min(), table.metadata.key_range.max());
+            **max >= *prefix && (**min < *prefix || min.starts_with(prefix))
+        };
+        self.tables = Arc::new(self.tables.only(may_have_prefix));
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.tables.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
+        visit_rows(self.tables.rows(from, to), visit)
+    }
+
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
+        visit_rows(self.tables.rows(from, to).rev(), visit)
+    }
+}
+
+fn visit_rows(rows: impl Iterator<Item = Result<InternalValue, StoreError>>, visit: RowVisitor<'_>) -> Result<(), StoreError> {
+    for row in rows {
+        let row = row?;
+        if visit(&row.key.user_key, &row.value).is_break() {
+            break;
+        }
+    }
+    Ok(())
+}

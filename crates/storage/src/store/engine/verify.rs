@@ -1,0 +1,77 @@
+//! Compares the files of the store with their checksums. The engine trusts its list of tables and may panic if the list is damaged.
+
+use super::{CURRENT, EngineStore, TABLES};
+use crate::disk::{Disk, DiskError, FileDisk};
+use crate::store::StoreError;
+use crate::verify::{Audience, FileUse, Finding, READ_BYTES};
+use lsm_tree::AbstractTree;
+use std::path::Path;
+use xxhash_rust::xxh3::Xxh3;
+
+const RESEED: &str = "start the node: it sets the damaged store aside and replaces its replicas from other nodes";
+
+impl EngineStore {
+    /// Compares all files with their checksums. Fails if one is damaged.
+    pub fn verify(&self, audience: &mut dyn Audience) -> Result<(), StoreError> {
+        verify_list(&FileDisk::read_only(&self.0.tree.tree_config().path), audience)?;
+        let folder = FileDisk::read_only(self.0.tree.tree_config().path.join(TABLES));
+        let mut result = Ok(());
+        for table in self.0.tree.current_version().iter_tables() {
+            let name = table.id().to_string();
+            let damage = match checksum(&folder, &name, audience) {
+                Ok((_, checksum)) if checksum == table.checksum().into_u128() => continue,
+                Ok((length, _)) => Finding::damage(folder.path(&name), 0..length, "the table does not match its checksum", RESEED),
+                Err(error) => Finding::unreadable(folder.path(&name), &error),
+            };
+            result = Err(StoreError::Damaged(format!("{}: {}", damage.file, damage.what)));
+            audience.finding(damage);
+        }
+        result
+    }
+}
+
+/// Whether there are tables in the store.
+pub(super) fn has_tables(folder: &Path) -> Result<bool, StoreError> {
+    Ok(folder.join(TABLES).is_dir() && !FileDisk::read_only(folder.join(TABLES)).list()?.is_empty())
+}
+
+/// Compares the list of tables with its checksum.
+pub(super) fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Result<(), StoreError> {
+    let damaged = |what: &str| Err(StoreError::Damaged(format!("{}: {what}", disk.path(CURRENT))));
+    let file = disk.open(CURRENT)?;
+    // The last byte is the kind of the checksum.
+    let mut current = [0; 25];
+    let length = disk.len(&file)?;
+    audience.file(FileUse { file: disk.path(CURRENT), bytes: length, bytes_used: length });
+    if length != current.len() as u64 {
+        return damaged("the file has a wrong length");
+    }
+    disk.read_at(&file, 0, &mut current)?;
+    let (number, expected) = current.split_at(8);
+    let name = format!("v{}", u64::from_le_bytes(number.try_into().expect("the slice has 8 bytes")));
+    if !disk.list()?.contains(&name) {
+        return damaged(&format!("the list of tables {name} does not exist"));
+    }
+    let (_, found) = checksum(disk, &name, audience)?;
+    if *expected != [&found.to_le_bytes()[..], &[0]].concat() {
+        damaged(&format!("the list of tables {name} does not match its checksum"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Length and XXH3-128 of a file.
+fn checksum(disk: &FileDisk, name: &str, audience: &mut dyn Audience) -> Result<(u64, u128), DiskError> {
+    let file = disk.open(name)?;
+    let length = disk.len(&file)?;
+    let (mut hash, mut at, mut bytes) = (Xxh3::new(), 0, Vec::new());
+    while at < length {
+        bytes.resize((length - at).min(READ_BYTES as u64) as usize, 0);
+        disk.read_at(&file, at, &mut bytes)?;
+        hash.update(&bytes);
+        at += bytes.len() as u64;
+        audience.progress(bytes.len() as u64);
+    }
+    audience.file(FileUse { file: disk.path(name), bytes: length, bytes_used: length });
+    Ok((length, hash.digest128()))
+}
