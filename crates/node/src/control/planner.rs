@@ -262,9 +262,10 @@ impl<'a> Planner<'a> {
 
     fn awaits_splits(&self) -> bool {
         let view = Resharding::new(self.state, self.observed);
-        let can_split = |(shard, _): &(_, _)| self.state.layout.migration_of(*shard).is_some() || view.check_ready(*shard).is_ok();
+        let can_split =
+            |(shard, slots)| self.state.layout.migration_of(shard).is_some() || view.plan_split(shard, slots, Rule::Nodes).is_ok();
         let is_splitting = self.state.layout.migrations.iter().any(|record| record.rule == Rule::Nodes);
-        self.limits.splits_first && (is_splitting || view.wide_shards().iter().any(can_split))
+        self.limits.splits_first && (is_splitting || view.wide_shards().into_iter().any(can_split))
     }
 
     /// The nodes that should have the replicas of each group.

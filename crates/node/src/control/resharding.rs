@@ -71,8 +71,8 @@ pub struct Resharding<'a> {
     nodes: BTreeMap<NodeId, NodeWeight>,
     /// The nodes that lead the source of a migration.
     senders: BTreeSet<NodeId>,
-    /// The node with the least space after the migrations in progress, and the size of the largest shard that fits there.
-    tightest: Option<(u64, NodeId)>,
+    /// The size of the largest shard that fits on each node after the migrations in progress.
+    space: BTreeMap<NodeId, u64>,
     is_restoring: bool,
 }
 
@@ -125,11 +125,11 @@ impl<'a> Resharding<'a> {
         let space = |node: &NodeId| {
             let copies = sources.clone().filter(|(record, _)| state.groups[&record.migration.target.group()].wanted_on(*node).is_some());
             let usable = observed.free_bytes.get(node)?.saturating_sub(RESERVE_BYTES) / SPACE_FACTOR;
-            Some((usable.saturating_sub(copies.map(|(_, report)| report.bytes).sum()), *node))
+            Some((*node, usable.saturating_sub(copies.map(|(_, report)| report.bytes).sum())))
         };
-        let tightest = nodes.keys().filter_map(space).min();
+        let space = nodes.keys().filter_map(space).collect();
         let is_restoring = observed.groups.values().any(|report| report.is_restoring);
-        Resharding { state, observed, slots: state.layout.planned_slots(), nodes, senders, tightest, is_restoring }
+        Resharding { state, observed, slots: state.layout.planned_slots(), nodes, senders, space, is_restoring }
     }
 
     /// The report of a leader that is up, and is not from before a recovery.
@@ -289,7 +289,7 @@ impl<'a> Resharding<'a> {
     }
 
     /// The slots and the report of a shard that can begin a migration, or why it cannot.
-    pub(super) fn check_ready(&self, shard: ShardId) -> Result<(Slots, &'a GroupReport), String> {
+    fn check_ready(&self, shard: ShardId) -> Result<(Slots, &'a GroupReport), String> {
         let wait = |reason: &str| format!("shard {} {reason}: try again later, and see `flotilla cluster status`", shard.0);
         let slots = self.state.slots_if_idle(shard).ok_or_else(|| wait("is in a split, a merge or a recovery"))?;
         let (record, report) = (&self.state.groups[&shard.group()], self.report(shard).ok_or_else(|| wait("has no leader that reports"))?);
@@ -301,14 +301,14 @@ impl<'a> Resharding<'a> {
         if self.is_restoring {
             return Err(wait("waits for a restore"));
         }
-        if let Some((_, node)) = self.tightest.filter(|(bytes, _)| report.bytes > SMALL_BYTES.max(*bytes)) {
-            return Err(format!(
-                "{} lacks the disk space for a copy of shard {}: free some space, or add nodes",
-                self.state.name_of(node),
-                shard.0
-            ));
-        }
         Ok((slots, report))
+    }
+
+    fn check_space(&self, source: ShardId, targets: impl IntoIterator<Item = NodeId>) -> Result<(), String> {
+        let bytes = self.report(source).map_or(0, |report| report.bytes);
+        let full = targets.into_iter().find(|node| self.space.get(node).is_some_and(|space| bytes > SMALL_BYTES.max(*space)));
+        let lacks = |name| format!("{name} lacks the disk space for a copy of shard {}: free some space, or add nodes", source.0);
+        full.map_or(Ok(()), |node| Err(lacks(self.state.name_of(node))))
     }
 
     pub(crate) fn plan_split(&self, source: ShardId, slots: Slots, rule: Rule) -> Result<MigrationPlan, String> {
@@ -317,6 +317,7 @@ impl<'a> Resharding<'a> {
         let present = records.clone().map(|(group, record)| (group, record.wanted().map(|member| member.node).collect()));
         let new: GroupId = ShardId(self.state.layout.next_shard).group();
         let placed = assign(&self.nodes, present.chain([(new, Vec::new())]), self.state.replicas_wanted as usize);
+        self.check_space(source, placed[&new].iter().copied())?;
         // With two nodes, one has all voters, so that the other one may fail.
         let (voters, learners) =
             choose_roles(&GroupRecord { preferred_leader: Some(report.leader), ..GroupRecord::default() }, &placed[&new]);
@@ -342,6 +343,7 @@ impl<'a> Resharding<'a> {
             ));
         }
         let (source, slots, target) = if (report_a.bytes, b) < (report_b.bytes, a) { (a, of_a, b) } else { (b, of_b, a) };
+        self.check_space(source, self.state.groups[&target.group()].wanted().map(|member| member.node))?;
         Ok(MigrationPlan { source, slots, target: Target::Neighbor(target), rule })
     }
 }

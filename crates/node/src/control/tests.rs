@@ -1,6 +1,7 @@
 //! Tests of the control state and its rows.
 
 use super::*;
+use crate::fixtures::report_of;
 use crate::protocol::report::GroupReport;
 use crate::protocol::request::{Formats, NodeProfile};
 use bytes::Bytes;
@@ -37,20 +38,7 @@ fn key(group: u32, replica: u64) -> ReplicaKey {
 /// Of a group that has its desired voters.
 fn report(state: &ControlState, group: u32) -> GroupReport {
     let record = &state.groups[&GroupId(group)];
-    GroupReport {
-        slots: Default::default(),
-        leader: NodeId(1),
-        term: Term(2),
-        membership: Membership::of_voters(record.voters.iter().copied()),
-        change_pending: false,
-        record_epoch: record.epoch,
-        bytes: 0,
-        load: None,
-        scrub: Default::default(),
-        lagging: Vec::new(),
-        sending: None,
-        is_restoring: false,
-    }
+    GroupReport { record_epoch: record.epoch, ..report_of(NodeId(1), Term(2), Membership::of_voters(record.voters.iter().copied())) }
 }
 
 #[test]
@@ -111,20 +99,7 @@ fn grow(nodes: u64, damaged: u32) -> (usize, usize) {
     let mut observed = Observed { damaged: damaged_replicas, ..Observed::default() };
     observed.nodes.extend((1..=nodes).map(|node| (NodeId(node), NodeHealth::Up)));
     for _ in 0..200 {
-        let report = |group: &GroupId| GroupReport {
-            slots: Default::default(),
-            leader: NodeId(1),
-            term: Term(2),
-            membership: actual[group].clone(),
-            change_pending: false,
-            record_epoch: state.groups[group].epoch,
-            bytes: 0,
-            load: None,
-            scrub: Default::default(),
-            lagging: Vec::new(),
-            sending: None,
-            is_restoring: false,
-        };
+        let report = |group: &GroupId| GroupReport { membership: actual[group].clone(), ..report(&state, group.0) };
         observed.groups = state.groups.keys().map(|group| (*group, report(group))).collect();
         plan(&state, &observed, &PlanLimits::default()).iter().for_each(|command| drop(state.apply(command)));
         for (group, record) in state.groups.iter().filter(|(group, _)| !(1..=damaged).contains(&group.0)) {
