@@ -550,6 +550,15 @@ fn results_of_requests_are_deleted_after_retention() {
     assert_eq!(data_rows(at_once.store()), 1, "only the counter");
 }
 
+/// A migration copies the results of one time in one page.
+#[test]
+fn many_results_advance_a_clock_that_stands_still() {
+    let entries: Vec<_> =
+        (1..=30).map(|index| once(index, 10, &Vec::from_iter((0..100).map(|n| (u128::from(index) * 100 + n, 1))))).collect();
+    let mut applier = fresh(SimulatedStore::new(), replica(1, 1));
+    assert_eq!(apply_one(&mut applier, replica(1, 1), &entries).clock, Timestamp(12));
+}
+
 /// An entry with this clock.
 fn at(index: u64, clock: u64, mutations: impl IntoIterator<Item = Mutation>) -> Entry {
     let mut batch = MutationBatch::default();

@@ -30,6 +30,9 @@ pub const RECORDS_MAX: usize = 1 << 18;
 pub(super) const RESULT_BYTES_MAX: usize = 64 << 10;
 /// The table is full when the results of transactions have this many bytes. Those that are already prepared still add theirs.
 const TABLE_BYTES_MAX: usize = 32 << 20;
+/// A record besides the results of a transaction.
+const RECORD_BYTES: usize = 64;
+const BYTES_PER_TIME_MAX: usize = 64 << 10;
 /// Begins the result of a transaction. No result of a mutation begins with it.
 const TRANSACTION: u8 = 0xFF;
 /// The same without slots, from earlier builds.
@@ -160,10 +163,19 @@ impl IdempotencyTable {
                 return (rows, Some(*at));
             }
             let record = &self.records[id];
-            bytes += size_of::<Record>() + record.answer.bytes();
+            bytes += RECORD_BYTES + record.answer.bytes();
             rows.extend(record.answer.concerns(slots).then(|| (*id, encode(record))));
         }
         (rows, None)
+    }
+
+    /// Whether a time has too many records for one page, for example because the clock stands still after a jump.
+    fn is_crowded(&self, at: Timestamp) -> bool {
+        let mut bytes = 0;
+        self.order.range((at, RequestId(0))..).any(|(_, id)| {
+            bytes += RECORD_BYTES + self.records[id].answer.bytes();
+            bytes > BYTES_PER_TIME_MAX
+        })
     }
 
     /// `None` if the id is new and the table has room.
@@ -202,6 +214,9 @@ pub(super) fn fingerprint(mutation: &Mutation) -> u128 {
 
 impl<S: StateStore> Work<'_, S> {
     pub(super) fn record(&mut self, live: &mut Live, id: RequestId, fingerprint: u128, answer: Recorded) {
+        if live.idempotency.is_crowded(live.state.clock) {
+            live.state.clock.0 += 1;
+        }
         self.put_record(live, id, Record { fingerprint, at: live.state.clock, answer });
     }
 
