@@ -11,11 +11,12 @@ pub struct Problem {
     pub code: ErrorCode,
     /// What failed, and the next step.
     pub detail: String,
+    pub retry_after_seconds: Option<u32>,
 }
 
 impl Problem {
     pub fn new(code: ErrorCode, detail: impl Into<String>) -> Problem {
-        Problem { code, detail: detail.into() }
+        Problem { code, detail: detail.into(), retry_after_seconds: code.retry_after_seconds() }
     }
 
     /// `{"status","title","detail","code"}`.

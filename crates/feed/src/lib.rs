@@ -49,6 +49,11 @@ pub trait Gateway {
     /// Whether the shard was removed after a merge.
     fn is_dropped(&self, shard: ShardId) -> bool;
 
+    /// Whether a split or a merge is planned or in progress.
+    fn has_migrations(&self) -> bool {
+        false
+    }
+
     /// The size of the replies for a watch.
     fn page_bytes(&self) -> u32 {
         64 << 10

@@ -11,7 +11,7 @@ use flotilla_node::protocol::migration::Departure;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
 use flotilla_node::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched};
-use flotilla_types::{Instant, Key, NodeId, PlantedFault, ShardId, Slots};
+use flotilla_types::{Instant, Key, NodeId, PlantedFault, ShardId, Slots, Term};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -56,7 +56,7 @@ struct Contact {
     failing_since: Option<Instant>,
     /// A node that does not lead it. If the route still goes there, the shard needs its own request, which finds the leader.
     refused_by: Option<NodeId>,
-    /// A replica has not reached the position. It may not exist.
+    /// The position may not exist: it is from an id, or a replica has not reached it.
     is_in_doubt: bool,
     /// Its list was refused, because slots have left. The history says when.
     has_moved: bool,
@@ -97,7 +97,10 @@ pub(crate) enum Item {
 }
 
 fn unlisted(node: &dyn Gateway, slots: Slots) -> Vec<Place> {
-    node.slots().parts_of(slots).map(|(shard, slots)| Place { slots, shard, position: Position(0), listed: Listed::None }).collect()
+    node.slots()
+        .parts_of(slots)
+        .map(|(shard, slots)| Place { slots, shard, position: Position(0), term: Term(0), listed: Listed::None })
+        .collect()
 }
 
 /// The parts of a range before and after a hole.
@@ -162,7 +165,7 @@ impl Reader {
             self.contacts.push(Contact::default());
             self.ends.iter_mut().for_each(|ends| ends.push(ends[at]));
         }
-        self.places[at] = Place { slots: before.slots.intersection(slots).unwrap_or_default(), shard: target, ..before };
+        self.places[at] = Place { slots: before.slots.intersection(slots).unwrap_or_default(), shard: target, term: Term(0), ..before };
         self.contacts[at] = Contact::default();
         self.page.take_if(|(own, _)| *own == at);
     }
@@ -177,7 +180,10 @@ impl Reader {
 
     /// For a new reader. Returns whether the id is valid.
     pub(crate) fn resume(&mut self, id: &[u8]) -> bool {
-        bookmark::decode(id, self.slots, self.seed).map(|places| self.set_places(places)).is_some()
+        let Some(places) = bookmark::decode(id, self.slots, self.seed) else { return false };
+        self.set_places(places);
+        self.contacts.iter_mut().zip(&self.places).for_each(|(contact, place)| contact.is_in_doubt = place.term > Term(0));
+        true
     }
 
     pub(crate) fn is_synced(&self) -> bool {
@@ -227,7 +233,8 @@ impl Reader {
         let fits = |place: &Place, page: &ListPage| place.listed == Listed::None || place.position == page.position;
         let is_planted = self.node.has_fault(PlantedFault::PageBeforeChanges);
         if let Some((at, page)) = self.page.take_if(|(at, page)| fits(&self.places[*at], page) || is_planted) {
-            self.places[at].position = page.position;
+            let place = &mut self.places[at];
+            (place.position, place.term) = (page.position, if place.position == page.position { place.term } else { Term(0) });
             let steps = page.keys.into_iter().map(Step::List).chain([Step::EndPage(page.listed)]);
             self.ready.extend(steps.map(|step| (at, step)));
         }
@@ -339,7 +346,7 @@ impl Reader {
             Reply::Shard(ShardReply::Listed(page)) if is_ahead_of(page.position) => self.ready.push_back((first, Step::Expire)),
             Reply::Shard(ShardReply::Listed(page)) => (self.contacts[first], self.page) = (Contact::default(), Some((first, page))),
             Reply::Shard(ShardReply::State(state)) => {
-                self.ready.extend(is_ahead_of(state.position).then_some((first, Step::Expire)));
+                self.ready.extend((is_ahead_of(state.position) || place.is_undone(&state)).then_some((first, Step::Expire)));
                 self.contacts[first].is_in_doubt = false;
             }
             Reply::Shard(ShardReply::Watched(shards)) => {
@@ -361,7 +368,8 @@ impl Reader {
                 self.contacts[at].is_in_doubt = true;
                 self.note_failure(at);
             }
-            Watched::Changes { mut changes, end, has_more, leads, departure } => {
+            Watched::Changes { mut changes, end, term, has_more, leads, departure } => {
+                self.places[at].term = term;
                 let end = limit.map_or(end, |limit| limit.min(end));
                 let departure = departure.filter(|departure| departure.position == end);
                 if departure.is_some() && self.node.has_fault(PlantedFault::WatchSkipsToTarget) {

@@ -22,6 +22,7 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
 const CLOCK_ERROR_MS: u64 = 5_000;
 const HAS_KEYS: &str = "the cluster has keys: restore into a new cluster";
 const HAS_BACKUP: &str = "this backup was already restored here: to restore it again, use a new cluster";
+const IS_STUCK: &str = "`cluster recover` has interrupted this restore: restore into a new cluster";
 const HAS_OTHER: &str = "the cluster is restoring another backup: complete that one, or restore into a new cluster";
 
 pub struct Restore {
@@ -48,9 +49,23 @@ impl Restore {
         loop {
             match Restore::try_begin(Rc::clone(&node), backup).await {
                 Err(error) if error.is_moved() && node.now() < deadline => node.sleep_until(node.now() + 5 * RETRY_PAUSE).await,
+                Err(error) if error.is_moved() && Restore::is_stuck(&node).await => return Err(FeedError::NotEmpty(IS_STUCK)),
                 result => return result,
             }
         }
+    }
+
+    /// A migration that is planned just as the shards close waits for the restore. A recovery then makes the restore wait for it.
+    async fn is_stuck(node: &Rc<dyn Gateway>) -> bool {
+        for (shard, _) in node.slots().iter() {
+            if let Reply::Shard(ShardReply::State(state)) = node.read(shard, ShardRead::State(Slots::NONE), TIMEOUT).await
+                && state.is_migrating
+                && state.restore.is_some_and(RestoreState::is_closed)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     async fn try_begin(node: Rc<dyn Gateway>, backup: u64) -> Result<Restore, FeedError> {
@@ -61,6 +76,9 @@ impl Restore {
             blocks: BTreeMap::new(),
         };
         let mut states = restore.states().await?;
+        if restore.node.has_migrations() && states.iter().all(|state| state.keys == 0 && state.restore.is_none()) {
+            return Err(FeedError::Failed(Failure::migrating()));
+        }
         // The step of an interrupted attempt may still arrive. So one shard starts first, and decides which attempt all continue.
         for count in [1, usize::MAX] {
             restore.adopt(&states);
@@ -214,5 +232,76 @@ impl Restore {
             replies.push(reply);
         }
         Ok(replies)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Pending;
+    use flotilla_node::protocol::watch::Position;
+    use flotilla_types::{ClusterId, GroupId, Instant, NodeId, Timestamp};
+    use std::cell::Cell;
+    use std::task::{Context, Poll, Waker};
+
+    /// One empty shard with a planned split. A recovery has released its slots if it is closed.
+    struct Splitting {
+        restore: Option<RestoreState>,
+        now: Cell<Instant>,
+    }
+
+    impl Gateway for Splitting {
+        fn send(&self, request: Request, _: Duration) -> Pending<Reply> {
+            let (position, restore, is_migrating) = (Position(0), self.restore, self.restore.is_some());
+            let Request::ReadShard(_, read) = request else { panic!("the shard must not close") };
+            let state = ShardState {
+                position,
+                oldest: position,
+                terms: Vec::new(),
+                keys: 0,
+                has_locks: false,
+                is_migrating,
+                is_uncounted: false,
+                restore,
+            };
+            let has_moved = is_migrating && *read == ShardRead::State(Slots::ALL);
+            Box::pin(
+                async move { if has_moved { Reply::Failed(Failure::moved(1)) } else { Reply::Shard(ShardReply::State(state.into())) } },
+            )
+        }
+        fn sleep_until(&self, instant: Instant) -> Pending<()> {
+            self.now.set(instant);
+            Box::pin(async {})
+        }
+        fn now(&self) -> Instant {
+            self.now.get()
+        }
+        fn time(&self) -> Timestamp {
+            Timestamp(1)
+        }
+        fn route_of(&self, _: GroupId) -> Option<NodeId> {
+            None
+        }
+        fn cluster(&self) -> ClusterId {
+            ClusterId(1)
+        }
+        fn slots(&self) -> Arc<SlotMap> {
+            SlotMap::even(1).into()
+        }
+        fn is_dropped(&self, _: ShardId) -> bool {
+            false
+        }
+        fn has_migrations(&self) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn restore_waits_for_a_planned_split_and_reports_one_that_blocks_it() {
+        let closed = RestoreState { backup: 7, began: Timestamp(1), block: 1, point: None };
+        for (restore, expected) in [(None, FeedError::Failed(Failure::migrating())), (Some(closed), FeedError::NotEmpty(IS_STUCK))] {
+            let begin = std::pin::pin!(Restore::begin(Rc::new(Splitting { restore, now: Cell::default() }), 7));
+            assert_eq!(begin.poll(&mut Context::from_waker(Waker::noop())).map(Result::err), Poll::Ready(Some(expected)));
+        }
     }
 }

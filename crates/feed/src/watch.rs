@@ -5,7 +5,7 @@ use crate::reader::{Item, PAUSE, Reader};
 use crate::{FeedError, Gateway};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
-use flotilla_types::{Instant, ShardId, Slots};
+use flotilla_types::{Instant, ShardId, Slots, Term};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -75,7 +75,9 @@ impl Watch {
             }
             self.reader.list_again(Slots::ALL);
         };
-        self.reader.places.iter_mut().zip(states).for_each(|(place, state)| (place.position, place.listed) = (state.position, Listed::All));
+        for (place, ShardState { position, terms, .. }) in self.reader.places.iter_mut().zip(states) {
+            (place.position, place.term, place.listed) = (position, terms.last().map_or(Term(0), |(term, _)| *term), Listed::All);
+        }
         Ok(())
     }
 
@@ -85,8 +87,9 @@ impl Watch {
         let states = node.states(self.reader.shards().map(|(shard, _)| (shard, Slots::NONE)), RESUME_TIME_MAX).await;
         let has_expired = |(place, state): (&Place, Result<ShardState, _>)| {
             // The target of a migration reaches the position when it opens.
-            let is_outside =
-                state.is_ok_and(|state| place.position < state.oldest || (place.position > state.position && !state.is_migrating));
+            let is_outside = state.is_ok_and(|state| {
+                place.position < state.oldest || place.is_undone(&state) || (place.position > state.position && !state.is_migrating)
+            });
             place.listed != Listed::None && (is_outside || node.is_dropped(place.shard))
         };
         if self.places().iter().zip(states).any(has_expired) { Err(FeedError::Expired) } else { Ok(()) }

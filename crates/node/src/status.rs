@@ -29,6 +29,9 @@ pub struct ClusterStatus {
     /// Whether `rotate-ca` has added an authority, and not retired the old one yet.
     #[serde(default)]
     pub rotating_ca: bool,
+    /// The restore point of the last complete backup, in Unix time.
+    #[serde(default)]
+    pub last_backup_ms: Option<u64>,
     pub control: ControlStatus,
     /// Members, by name.
     pub nodes: Vec<NodeStatus>,

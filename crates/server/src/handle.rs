@@ -127,6 +127,10 @@ impl Gateway for NodeHandle {
     fn is_dropped(&self, shard: ShardId) -> bool {
         self.with_node(|node| node.control().is_dropped(shard.group()))
     }
+
+    fn has_migrations(&self) -> bool {
+        self.with_node(|node| !node.control().layout.migrations.is_empty())
+    }
 }
 
 impl Shared {

@@ -2,6 +2,7 @@
 
 use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_client::{Client, Method, Request, ResponseStream};
+use flotilla_types::ByteSize;
 use std::time::Duration;
 
 pub(crate) struct Events {
@@ -71,7 +72,7 @@ fn watch_lists_follows_and_resumes_after_a_restart() {
 }
 
 #[test]
-fn foreign_damaged_and_future_ids_get_410() {
+fn foreign_damaged_future_and_undone_ids_get_410() {
     on_one_thread(async |directory| {
         let start_in = async |name| start(config(&directory.path().join(name), |_| ())).await.expect("a start");
         start_in("new").await.stop().await;
@@ -86,6 +87,9 @@ fn foreign_damaged_and_future_ids_get_410() {
         for name in ["old", "other"] {
             let server = start_in(name).await;
             server.ask_until(410, "HEAD", &path, "").await;
+            server.put("a", "another change at the same position").await;
+            server.ask_until(410, "HEAD", &path, "").await;
+            Events::open(&server, &format!("key=a&initial=true&from={}", events.id), None).await.expect("reset").await;
             server.stop().await;
         }
     });
@@ -149,8 +153,13 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
         source.put("d", "it stays open").await;
         source.stop().await;
 
-        let start_target =
-            async || start(config(&directory.path().join("target"), |settings| settings.shards = Some(2))).await.expect("a start");
+        let start_target = async || {
+            start(config(&directory.path().join("target"), |settings| {
+                (settings.shards, settings.value_bytes_max) = (Some(2), Some(ByteSize(1_000)))
+            }))
+            .await
+            .expect("a start")
+        };
         let target = start_target().await;
         assert_eq!(
             target.send("POST", "/v1/restore", &[], &backup[..700_000]).await.problem(),
@@ -167,7 +176,9 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
         tokio::time::timeout(Duration::from_secs(30), reported).await.expect("the status shows it");
         assert_eq!(target.send("POST", "/v1/restore", &[], &backup).await.json()["keys"], 3);
         assert_eq!(target.ask("GET", "/v1/kv", "").await, keys);
-        assert_eq!(target.send("PUT", "/v1/kv/a", &["Idempotency-Key: 1"], "").await.problem().1, "restoring");
+        let retry = target.send("PUT", "/v1/kv/a", &["Idempotency-Key: 1"], "").await;
+        assert_eq!(retry.problem().1, "restoring");
+        assert!(retry.header("retry-after").is_some_and(|seconds| seconds.len() == 3));
         assert!(target.send("PUT", "/v1/kv/a", &[], "").await.json()["version"].as_u64() > Some(1 << 50));
         assert_eq!(target.send("POST", "/v1/restore", &[], &backup).await.status, 409);
         target.stop().await;

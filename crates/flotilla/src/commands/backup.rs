@@ -16,9 +16,12 @@ use std::io::{IsTerminal, Write, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
+use tempfile::NamedTempFile;
 
 /// A node that waits sends an empty block each second.
 const EMPTY_BLOCKS_MAX: u32 = 5;
+const PARTIAL_PREFIX: &str = "flotilla-";
+const PARTIAL_SUFFIX: &str = ".partial";
 
 #[derive(Args, Debug)]
 pub(crate) struct BackupArgs {
@@ -30,6 +33,9 @@ pub(crate) struct BackupArgs {
     /// How long to retry after losing the node.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     retry_for: Duration,
+    /// Print the result as JSON, unless the backup goes to a pipe.
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -41,10 +47,31 @@ pub(super) fn progress_bar(length: Option<u64>, message: &'static str) -> Progre
     ProgressBar::new(length.unwrap_or(u64::MAX)).with_style(style).with_message(message).with_finish(ProgressFinish::AndClear)
 }
 
-pub(super) fn describe(end: &End, bytes: u64) -> String {
+pub(super) fn describe(what: &str, (end, bytes): &(End, u64), json: bool) -> String {
+    if json {
+        return serde_json::json!({"keys": end.keys, "bytes": bytes, "restore_point_ms": end.point.0}).to_string();
+    }
     // Later years have no such format.
     let point = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(end.point.0.min(1 << 47)));
-    format!("{} keys ({}) as of {point} (Unix time {} ms)", HumanCount(end.keys), HumanBytes(bytes), end.point.0)
+    format!("{what} {} keys ({}) as of {point} (Unix time {} ms)", HumanCount(end.keys), HumanBytes(*bytes), end.point.0)
+}
+
+/// Creates a locked file for an incomplete backup, and deletes those of killed commands.
+fn create_partial(directory: &Path) -> std::io::Result<NamedTempFile> {
+    let is_partial = |name: &str| name.starts_with(PARTIAL_PREFIX) && name.ends_with(PARTIAL_SUFFIX);
+    for entry in directory.read_dir().into_iter().flatten().flatten() {
+        // An empty one may not be locked yet.
+        if entry.file_name().to_str().is_some_and(is_partial)
+            && entry.metadata().is_ok_and(|metadata| metadata.len() > 0)
+            && File::open(entry.path()).is_ok_and(|file| file.try_lock().is_ok())
+        {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+    let partial = tempfile::Builder::new().prefix(PARTIAL_PREFIX).suffix(PARTIAL_SUFFIX).tempfile_in(directory)?;
+    // Without locks on this file system, no other command deletes it either.
+    let _ = partial.as_file().try_lock();
+    Ok(partial)
 }
 
 impl BackupArgs {
@@ -61,7 +88,7 @@ impl BackupArgs {
         } else {
             let path = if self.file.is_symlink() { self.file.canonicalize().with_context(context)? } else { self.file.clone() };
             let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            let partial = tempfile::Builder::new().prefix("flotilla-").suffix(".partial").tempfile_in(directory).with_context(context)?;
+            let partial = create_partial(directory).with_context(context)?;
             let interruption = interruption()?;
             let (end, bytes) = tokio::select! {
                 () = interruption.notified() => return Err(anyhow!("interrupted: no backup was written").into()),
@@ -78,7 +105,7 @@ impl BackupArgs {
             partial.as_file().sync_all().with_context(context)?;
             partial.persist(&path).with_context(context)?;
             File::open(directory).and_then(|directory| directory.sync_all()).with_context(context)?;
-            print_line(&format!("saved {}", describe(&end, bytes)))?;
+            print_line(&describe("saved", &(end, bytes), self.json))?;
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -7,7 +7,7 @@ use flotilla_node::status::ClusterStatus;
 use std::time::{Duration, Instant};
 
 /// Watches and backups send something more often.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(12);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(7);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Failover {
@@ -47,6 +47,7 @@ impl Failover {
         match error.downcast_ref() {
             Some(ClientError::Refused(response)) if !matches!(response.status, 408 | 502..=504) => return Err(error),
             None => return Err(error),
+            Some(lost @ ClientError::Disconnected { .. }) if self.failing_since.is_none() => eprintln!("flotilla: {lost}; retrying"),
             Some(_) if self.failing_since.is_none() => eprintln!("flotilla: {error:#}; retrying"),
             Some(_) => {}
         }

@@ -1,9 +1,9 @@
 //! `flotilla get`: prints the bytes of a value.
 
 use super::{CommandError, Target, key_path, print};
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla_api::http::{Item, write_item};
+use flotilla_api::http::{Item, TIMEOUT_MAX, parse_duration, write_item};
 use flotilla_api::{EXPIRES_HEADER, ErrorCode};
 use flotilla_client::{Method, Request};
 use flotilla_types::{Key, Timestamp, Version};
@@ -11,6 +11,7 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
+use std::time::Duration;
 
 #[derive(Args, Debug)]
 pub(crate) struct GetArgs {
@@ -19,6 +20,12 @@ pub(crate) struct GetArgs {
     /// Read from any replica, which may be behind.
     #[arg(long)]
     stale: bool,
+    /// Wait up to this long until the key exists, or has changed (see --since).
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "stale")]
+    wait: Option<Duration>,
+    /// With --wait: the version that you have. If it stays, nothing is printed and the exit code is 1.
+    #[arg(long, value_name = "VERSION", requires = "wait")]
+    since: Option<u64>,
     /// Print a JSON object with key, value, version and expires_at_ms (key_b64 and value_b64 if not UTF-8).
     #[arg(long)]
     json: bool,
@@ -28,9 +35,20 @@ pub(crate) struct GetArgs {
 
 impl GetArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
-        let consistency = if self.stale { "?consistency=stale" } else { "" };
-        let path = key_path("/v1/kv", &self.key)? + consistency;
-        let response = self.target.client().send(&Request::new(Method::GET, path)).await?;
+        let query = match self.wait {
+            Some(wait) => format!("?wait={}ms&timeout={}ms", wait.as_millis(), self.target.timeout.min(TIMEOUT_MAX).as_millis() / 2),
+            None => if self.stale { "?consistency=stale" } else { "" }.to_owned(),
+        };
+        let mut request = Request::new(Method::GET, key_path("/v1/kv", &self.key)? + &query);
+        if let Some(version) = self.since {
+            request = request.header("if-none-match", format!("\"{version}\""));
+        }
+        // The first endpoint gets half of the time.
+        let timeout = self.target.timeout + 2 * self.wait.unwrap_or_default();
+        let response = self.target.client().with_timeout(timeout).send(&request).await?;
+        if response.status == 304 {
+            return Err(anyhow!("the key has not changed").into());
+        }
         if response.problem().is_some_and(|problem| problem.code == ErrorCode::KeyAbsent.as_str()) {
             eprintln!("flotilla: no such key");
             return Ok(ExitCode::from(ErrorCode::KeyAbsent.exit_code()));

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use clap::Args;
 use flotilla_api::http::parse_duration;
 use flotilla_client::{Client, ClientError, Method, Request};
-use flotilla_feed::BlockReader;
+use flotilla_feed::{BlockReader, End};
 use indicatif::ProgressBar;
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{Read, stdin};
 use std::os::fd::AsFd;
@@ -32,6 +33,9 @@ pub(crate) struct RestoreArgs {
     /// How long to retry without progress. A pipe cannot be retried.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     retry_for: Duration,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -46,7 +50,7 @@ struct Source {
 impl RestoreArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         if self.dry_run {
-            print_line(&format!("the backup is intact: {}", self.open("verifying")?.verify()?))?;
+            print_line(&describe("the backup is intact:", &self.open("verifying")?.verify()?, self.json))?;
             return Ok(ExitCode::SUCCESS);
         }
         let can_repeat = self.file != Path::new("-") && self.file.is_file();
@@ -54,20 +58,24 @@ impl RestoreArgs {
             self.open("verifying")?.verify()?;
         }
         let (nodes, interruption) = (Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?, interruption()?);
+        let has_sent = Cell::new(false);
         let result = tokio::select! {
             () = interruption.notified() => Err(anyhow!("interrupted")),
-            result = self.restore(nodes, can_repeat) => result,
+            result = self.restore(nodes, can_repeat, &has_sent) => result,
         };
-        if result.as_ref().is_err_and(
-            |error| !matches!(error.downcast_ref(), Some(ClientError::Refused(response)) if matches!(response.status, 401 | 403 | 409)),
-        ) {
-            eprintln!("flotilla: if the restore has begun, clients get 503 until you run it again with the same backup");
+        let restored = result.map_err(|error| match error.downcast_ref() {
+            Some(ClientError::Refused(response)) if matches!(response.status, 401 | 403 | 409) => error,
+            _ if !has_sent.get() => error,
+            _ => anyhow!("{error:#}\nThe restore may be incomplete. If so, clients get 503 until you run it again with the same backup."),
+        })?;
+        print_line(&describe("restored", &restored, self.json))?;
+        if !self.json {
+            print_line("Requests with an Idempotency-Key are refused until 15 minutes after that time.")?;
         }
-        print_line(&format!("restored {}\nRequests with an Idempotency-Key are refused until 15 minutes after that time.", result?))?;
         Ok(ExitCode::SUCCESS)
     }
 
-    async fn restore(&self, mut nodes: Failover, can_repeat: bool) -> anyhow::Result<String> {
+    async fn restore(&self, mut nodes: Failover, can_repeat: bool, has_sent: &Cell<bool>) -> anyhow::Result<(End, u64)> {
         let mut furthest = 0;
         loop {
             // A pipe must not be spent on a dead node.
@@ -76,7 +84,7 @@ impl RestoreArgs {
                 continue;
             }
             let mut source = self.open("restoring")?;
-            let result = source.send(nodes.client()).await;
+            let result = source.send(nodes.client(), has_sent).await;
             if source.bar.position() > furthest {
                 furthest = source.bar.position();
                 nodes.note_progress();
@@ -109,15 +117,15 @@ impl Source {
         Ok(Some(piece.into()))
     }
 
-    /// Reads the rest, and describes the backup.
-    fn verify(&mut self) -> anyhow::Result<String> {
+    /// Reads the rest. Returns the end of the backup, and its size.
+    fn verify(&mut self) -> anyhow::Result<(End, u64)> {
         while self.next_piece()?.is_some() {}
-        Ok(describe(&self.reader.finish()?, self.bar.position()))
+        Ok((self.reader.finish()?, self.bar.position()))
     }
 
-    async fn send(&mut self, client: &Client) -> anyhow::Result<String> {
+    async fn send(&mut self, client: &Client, has_sent: &Cell<bool>) -> anyhow::Result<(End, u64)> {
         let mut failure = None;
-        let next = async || self.next_piece().map_err(|error| failure = Some(error)).unwrap_or_default();
+        let next = async || self.next_piece().map_err(|error| failure = Some(error)).unwrap_or_default().inspect(|_| has_sent.set(true));
         let response = client.upload(&Request::new(Method::POST, "/v1/restore").endless(), next).await;
         failure.map_or_else(|| response.map_err(anyhow::Error::from), Err)?;
         self.verify()

@@ -52,7 +52,11 @@ fn backup_follows_links_and_does_not_replace_data_with_nothing() {
     let [file, link] = ["file", "link"].map(|name| directory.path().join(name).to_str().expect("text").to_owned());
     std::fs::write(&file, "").and_then(|()| std::os::unix::fs::symlink(&file, &link)).expect("space");
     succeed(&cluster, &["put", "k", &"x".repeat(1_000)]);
-    succeed(&cluster, &["backup", &link]);
+    let leftover = directory.path().join("flotilla-killed.partial");
+    std::fs::write(&leftover, "x").expect("space");
+    assert!(succeed(&cluster, &["backup", &link, "--json"]).contains("\"keys\":1,") && !leftover.exists());
+    assert!(succeed(&cluster, &["cluster", "status"]).contains("last backup: "));
+    assert!(flotilla(&["get", "k", "--wait", "10ms", "--since", "1", "--endpoint", &cluster.endpoints()]).2.contains("has not changed"));
     succeed(&cluster, &["del", "k"]);
     assert!(flotilla(&["backup", &link, "--endpoint", &cluster.endpoints()]).2.contains("was not replaced"));
     assert!(flotilla(&["restore", "--dry-run", &file]).1.contains("intact: 1 keys"));

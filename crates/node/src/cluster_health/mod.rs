@@ -292,6 +292,7 @@ fn summary(evidence: &Evidence, shards: &Shards, level: HealthLevel, can_lose_no
             format!("{} does not reach a quorum, so {down} of {total} shards do not serve here", evidence.name(evidence.seen_by))
         }
         _ if down > 0 => format!("{down} of {total} shards do not serve"),
+        _ if shards.restoring > 0 => "a restore is incomplete".to_owned(),
         0 if shards.unknown > 0 => "the state of some shards is not known yet".to_owned(),
         0 if nodes == 1 && level != HealthLevel::Ok => "this is the only node".to_owned(),
         0 if level != HealthLevel::Ok => "cannot lose another node".to_owned(),

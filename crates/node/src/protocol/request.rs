@@ -204,6 +204,8 @@ pub enum FailureReason {
     Restoring,
     /// The shard does not own a slot. Has the number of its last migration whose slots are released.
     Moved(u64),
+    /// After a restore, requests with an `Idempotency-Key` must wait for this many seconds.
+    Restored(u32),
 }
 
 impl Failure {

@@ -2,7 +2,7 @@
 
 use super::watch::{KeyChange, Position};
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{Timestamp, Version};
+use flotilla_types::{Term, Timestamp, Version};
 
 /// The last restore of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -41,11 +41,13 @@ pub enum RestoreStep {
 }
 
 /// A shard at one moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ShardState {
     pub position: Position,
     /// The start of the leader's history.
     pub oldest: Position,
+    /// The last terms, and a position at or after the start of each.
+    pub terms: Vec<(Term, Position)>,
     pub keys: u64,
     pub has_locks: bool,
     pub is_migrating: bool,

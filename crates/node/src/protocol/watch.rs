@@ -3,7 +3,7 @@
 use super::migration::Departure;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Key, KeyRange, Slots, Timestamp, Version};
+use flotilla_types::{GroupId, Key, KeyRange, Slots, Term, Timestamp, Version};
 
 /// A point in the changes of a shard, the same on all replicas: twice the shard's version counter. An odd position belongs to an
 /// expired key that the next change overwrites. The positions of a slot also rise when it moves to another shard.
@@ -54,9 +54,8 @@ pub struct WatchRequest {
 /// The answer for one shard.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Watched {
-    /// All matching changes up to `end`. They end early if some of the slots have left the shard.
-    Changes { changes: Vec<(Position, KeyChange)>, end: Position, has_more: bool, leads: bool, departure: Option<Departure> },
-
+    /// All matching changes up to `end`. They end early if some of the slots have left the shard. `term` is that of the last applied entry.
+    Changes { changes: Vec<(Position, KeyChange)>, end: Position, term: Term, has_more: bool, leads: bool, departure: Option<Departure> },
     /// The leader's history begins after the position.
     Expired,
     /// The node has no replica whose history has the position.

@@ -3,14 +3,18 @@
 use crate::protocol::migration::Departure;
 use crate::protocol::watch::{Filter, Position, Watched};
 use crate::state_machine::changes::ChangeRun;
-use flotilla_types::{Slot, Slots};
+use flotilla_types::{Slot, Slots, Term};
 use std::collections::VecDeque;
+
+const TERMS_MAX: usize = 16;
 
 /// Invariant: `runs` has all changes after `start`, up to `end`.
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) start: Position,
     pub(super) end: Position,
+    /// The last terms, and a position at or after the start of each.
+    pub(super) terms: Vec<(Term, Position)>,
     runs: VecDeque<ChangeRun>,
     departures: VecDeque<Departure>,
 }
@@ -23,8 +27,13 @@ pub(super) struct Budget {
 }
 
 impl History {
-    pub(super) fn starting_at(start: Position) -> History {
-        History { start, end: start, ..History::default() }
+    pub(super) fn starting_at(start: Position, term: Term) -> History {
+        History { start, end: start, terms: vec![(term, start)], ..History::default() }
+    }
+
+    pub(super) fn add_terms(&mut self, terms: &[(Term, Position)]) {
+        self.terms.extend(terms);
+        self.terms.drain(..self.terms.len().saturating_sub(TERMS_MAX));
     }
 
     pub(super) fn extend(&mut self, runs: Vec<ChangeRun>, departures: Vec<Departure>, end: Position) {
@@ -47,7 +56,7 @@ impl History {
         if !(self.start..=self.end).contains(&after) {
             return if leads && after < self.start { Watched::Expired } else { Watched::Behind };
         }
-        let (mut changes, mut end) = (Vec::new(), after);
+        let (mut changes, mut end, term) = (Vec::new(), after, self.terms.last().map_or(Term(0), |(term, _)| *term));
         let departure =
             self.departures.iter().copied().find(|departure| departure.position > after && departure.slots.intersection(slots).is_some());
         'runs: for run in self.runs.range(self.runs.partition_point(|run| run.last <= after)..) {
@@ -56,7 +65,7 @@ impl History {
                     break 'runs;
                 }
                 if budget.bytes == 0 || budget.changes == 0 {
-                    return Watched::Changes { changes, end, has_more: true, leads, departure: None };
+                    return Watched::Changes { changes, end, term, has_more: true, leads, departure: None };
                 }
                 (end, budget.changes) = (recorded.position, budget.changes - 1);
                 if filter.matches(recorded.key) && slots.contains(Slot::of(recorded.key)) {
@@ -66,6 +75,13 @@ impl History {
                 }
             }
         }
-        Watched::Changes { changes, end: departure.map_or(self.end, |departure| departure.position), has_more: false, leads, departure }
+        Watched::Changes {
+            changes,
+            end: departure.map_or(self.end, |departure| departure.position),
+            term,
+            has_more: false,
+            leads,
+            departure,
+        }
     }
 }

@@ -83,6 +83,8 @@ pub struct GroupApplied {
     pub restore: Option<RestoreState>,
     pub ownership: Ownership,
     pub departures: Vec<Departure>,
+    /// The terms that began in this job, and where.
+    pub terms: Vec<(Term, Position)>,
     /// The control state, if this job changed it.
     pub control: Option<Arc<ControlState>>,
     /// The results of control commands, if they were requested.
@@ -340,6 +342,7 @@ impl<S: StateStore> Applier<S> {
             restore: None,
             ownership: Ownership::default(),
             departures: Vec::new(),
+            terms: Vec::new(),
             control: None,
             control_answers: Vec::new(),
             checkpoint: None,
@@ -364,6 +367,7 @@ impl<S: StateStore> Applier<S> {
             }
             assert!(entry.index == applied.next(), "{replica}: entry {} follows {applied}", entry.index);
             let (index, term) = (entry.index, entry.term);
+            result.terms.extend((term != live.state.applied.1).then(|| (term, Position::of(live.state.version))));
             let before = (work.writer.batch.len(), live.counters());
             live.state.hash = chain_entry(live.state.hash, index, term);
             let mut is_mark = false;

@@ -45,6 +45,6 @@ impl<S: StateStore> Work<'_, S> {
         };
         let seconds = id.and(point.0.saturating_add(RETRY_WINDOW_MS).checked_sub(live.state.clock.0))?.div_ceil(1_000);
         let detail = format!("a restore has dropped the records of Idempotency-Key: such requests work again in {seconds} s");
-        Some(Reply::Failed(Failure::not_applied(FailureReason::Restoring, detail)))
+        Some(Reply::Failed(Failure::not_applied(FailureReason::Restored(seconds.try_into().unwrap_or(u32::MAX)), detail)))
     }
 }

@@ -241,6 +241,7 @@ impl View<'_> {
                 .map(|(shard, rule, median)| HotSlot { slot: median.slot, shard, by: rule.as_str().into(), percent: median.percent })
                 .collect(),
             upgrade: UpgradeStatus::of(control, self.cx.time()),
+            last_backup_ms: Some(control.last_backup.0).filter(|ms| *ms > 0),
             rotating_ca: control.authorities.len() > 1,
             control: ControlStatus {
                 leader: self.reported_leader(GroupId::CONTROL, &observed).map(name),

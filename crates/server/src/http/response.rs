@@ -67,7 +67,7 @@ impl Response {
         let status = StatusCode::from_u16(problem.code.status()).expect("all codes have valid statuses");
         Response {
             outcome: Some(Outcome::NotApplied),
-            retry_after_seconds: problem.code.retry_after_seconds(),
+            retry_after_seconds: problem.retry_after_seconds,
             // Never `Basic`: browsers would then add the credentials to requests of other websites.
             headers: if status == StatusCode::UNAUTHORIZED { &[("www-authenticate", "Bearer")] } else { &[] },
             ..Response::new(status, PROBLEM_CONTENT_TYPE, problem.to_json())
@@ -178,10 +178,13 @@ pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
         FailureReason::ShuttingDown => ErrorCode::ShuttingDown,
         FailureReason::Forbidden => ErrorCode::Forbidden,
         FailureReason::Restoring => ErrorCode::Restoring,
+        FailureReason::Restored(seconds) => {
+            return Problem { retry_after_seconds: Some(seconds), ..Problem::new(ErrorCode::Restoring, detail) };
+        }
         FailureReason::Locked => ErrorCode::Locked,
         FailureReason::TooLarge => ErrorCode::TooLarge,
     };
-    Problem { code, detail }
+    Problem::new(code, detail)
 }
 
 /// An error response as bytes, for connections without a valid request. It has an outcome, because the request may have been a
@@ -189,7 +192,7 @@ pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
 pub(super) fn raw_problem(problem: &Problem) -> Vec<u8> {
     let (json, status) = (problem.to_json(), problem.code.status());
     let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason()).unwrap_or_default();
-    let retry_after = problem.code.retry_after_seconds().map_or_else(String::new, |seconds| format!("retry-after: {seconds}\r\n"));
+    let retry_after = problem.retry_after_seconds.map_or_else(String::new, |seconds| format!("retry-after: {seconds}\r\n"));
     let head = format!(
         "HTTP/1.1 {status} {reason}\r\ncontent-type: {PROBLEM_CONTENT_TYPE}\r\ncontent-length: {}\r\n{OUTCOME_HEADER}: {}\r\n\
          {retry_after}connection: close\r\n\r\n",

@@ -212,7 +212,7 @@ impl RedisServer {
             _ if outcome == Outcome::Unknown => "ERR outcome unknown:",
             FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) | FailureReason::ShuttingDown => "CLUSTERDOWN",
             FailureReason::Overloaded | FailureReason::Locked | FailureReason::Timeout => "TRYAGAIN",
-            FailureReason::Restoring => "LOADING",
+            FailureReason::Restoring | FailureReason::Restored(_) => "LOADING",
             FailureReason::DiskFull => "MISCONF",
             FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => "ERR",
         };

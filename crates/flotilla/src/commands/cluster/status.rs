@@ -68,6 +68,9 @@ fn text(status: &ClusterStatus) -> String {
         lines.push(format!("{} cannot reach the leader of the control group; this is its local view", status.seen_by));
     }
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
+    lines.extend(
+        status.last_backup_ms.map(|ms| format!("last backup: {} ago", HumanDuration(now().saturating_sub(Duration::from_millis(ms))))),
+    );
     if status.rotating_ca {
         lines.push("the old certificate authority is still valid: retire it with `flotilla cluster rotate-ca --finish`".to_owned());
     }
@@ -93,9 +96,12 @@ fn text(status: &ClusterStatus) -> String {
     parts.join("\n")
 }
 
+fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
 fn upgrade_line(upgrade: &UpgradeStatus) -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    match upgrade.earlier_release_until_ms.map(|until| Duration::from_millis(until).saturating_sub(now)) {
+    match upgrade.earlier_release_until_ms.map(|until| Duration::from_millis(until).saturating_sub(now())) {
         _ if !upgrade.waits_for.is_empty() => format!("the upgrade waits for {}", upgrade.waits_for.join(", ")),
         Some(left) => format!(
             "nodes can return to the earlier release for {}: end the upgrade now with `flotilla cluster finish-upgrade`",

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 const RATE_DEFAULT: ByteSize = ByteSize(64 << 20);
 /// A block is sent in parts, so that the rate does not cause long silence after a large value.
-const PART_BYTES_MAX: usize = 512 << 10;
+const PART_BYTES_MAX: u64 = 512 << 10;
 
 pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let rate = request.query.text("bytes_per_second")?.map_or(Ok(RATE_DEFAULT), parse_move_rate);
@@ -80,7 +80,8 @@ impl<B: Backend> Blocks<B> {
             self.unsent = block.encode().into();
         }
         tokio::time::sleep_until(self.due.into()).await;
-        let part = self.unsent.split_to(self.unsent.len().min(PART_BYTES_MAX));
+        let part_bytes = if self.rate == 0 { PART_BYTES_MAX } else { self.rate.min(PART_BYTES_MAX) };
+        let part = self.unsent.split_to(self.unsent.len().min(part_bytes as usize));
         self.due =
             Instant::now().max(self.due + Duration::from_micros((part.len() as u64 * 1_000_000).checked_div(self.rate).unwrap_or(0)));
         add(&self.server.metrics.body_bytes_out, part.len() as u64);
@@ -114,11 +115,6 @@ async fn load<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody, 
         while let Some((block, _)) = reader.next_block().map_err(invalid)? {
             if !request.caller.as_ref().is_some_and(|caller| caller.is_still_admin(&*server.backend)) {
                 return Err(forbidden());
-            }
-            if let Some(bytes) = block.changes.iter().map(|change| change.value.len()).find(|bytes| *bytes > server.options.value_bytes_max)
-            {
-                let detail = format!("the backup has a value of {bytes} bytes: raise --value-bytes-max on all nodes, and restore again");
-                return Err(Problem::new(ErrorCode::TooLarge, detail));
             }
             *outcome = Outcome::Unknown;
             let restore = match &mut restore {
