@@ -191,10 +191,8 @@ fn unreadable_store_is_not_damaged() {
     assert!(matches!(opened, Err(StoreError::Io { .. })), "{opened:?}");
 }
 
-const SMALL_TABLE_BYTES: u64 = 32 << 10;
-
 fn open_small(folder: &Path) -> EngineStore {
-    EngineStore::open(folder, EngineOptions { table_bytes: ByteSize(SMALL_TABLE_BYTES), ..EngineOptions::default() }).expect("a store")
+    EngineStore::open(folder, EngineOptions { table_bytes: ByteSize(32 << 10), ..EngineOptions::default() }).expect("a store")
 }
 
 /// Writes or deletes rows of 4 KiB, and merges.
@@ -258,5 +256,6 @@ fn view_keeps_only_the_files_that_it_reads() {
     assert!(kept < 3 << 20, "{kept} bytes");
     drop(view);
     while store.merge().expect("valid tables") {}
-    assert!(file_bytes(folder.path()) - store.disk_bytes() < SMALL_TABLE_BYTES);
+    let left = file_bytes(folder.path()) - store.disk_bytes();
+    assert!(left < 400 << 10, "{left} bytes: more than the indexes of the tables");
 }

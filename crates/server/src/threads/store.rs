@@ -111,12 +111,14 @@ impl<S: StateStore> Background<S> {
     }
 
     fn run_merges(&self, mailbox: &Mailbox) {
-        while self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) != Waited::Closed {
-            loop {
+        let mut wait = None;
+        while self.merges.take_all(&mut VecDeque::new(), wait) != Waited::Closed {
+            wait = loop {
                 match self.store.merge() {
                     Ok(true) => {}
+                    Ok(false) => break Some(MERGE_INTERVAL),
                     // After the next checkpoint, there may be space.
-                    Ok(false) | Err(StoreError::DiskFull(_)) => break,
+                    Err(StoreError::DiskFull(_)) => break None,
                     Err(StoreError::Damaged(detail)) => {
                         self.failure.note(&detail);
                         return tracing::error!(
@@ -128,7 +130,7 @@ impl<S: StateStore> Background<S> {
                         return self.post(StoreEvent::Failed { replica: None, disk_full: false, detail }, mailbox);
                     }
                 }
-            }
+            };
         }
     }
 

@@ -78,8 +78,11 @@ impl Survivors {
         };
         let others = tables.only(|other| !range.contains_range(&other.metadata.key_range));
         let last_seen = self.0.get(&table.id()).unwrap_or(range.min()).clone();
+        if others.get(&last_seen)?.is_some() {
+            return Ok(false);
+        }
         for (from, to) in [(&*last_seen, &*end), (range.min(), &last_seen)] {
-            for tables in [&others, tables] {
+            for tables in [tables, &others] {
                 if let Some(key) = first_key(tables, from, to)? {
                     self.0.insert(table.id(), key);
                     return Ok(false);

@@ -152,7 +152,7 @@ impl Engine {
         Arc::clone(&lock(&self.newest))
     }
 
-    /// Shows readers the result of a write or a merge. Number and list match, because only one write runs at a time.
+    /// Shows readers the result of a write or a merge.
     fn publish(&self) {
         // With this lock, an older list cannot replace a newer one.
         let mut held = lock(&self.held);

@@ -61,7 +61,7 @@ impl Tables {
         let hash = standard_bloom::Builder::get_hash(key);
         for run in &self.runs {
             if let Some(table) = overlapping(run, key, key).first()
-                && let Some(row) = table.get(key, self.number, hash).map_err(|error| store_error("reading a row", error))?
+                && let Some(row) = table.get(key, SeqNo::MAX, hash).map_err(|error| store_error("reading a row", error))?
             {
                 return Ok(Some(row));
             }
