@@ -46,6 +46,8 @@ pub(super) struct IdempotencyTable {
     records: BTreeMap<RequestId, Record>,
     order: BTreeSet<(Timestamp, RequestId)>,
     bytes: usize,
+    /// The latest time of a record, and the bytes of the records with this time.
+    latest: (Timestamp, usize),
 }
 
 #[derive(Debug)]
@@ -144,6 +146,8 @@ impl IdempotencyTable {
 
     fn insert(&mut self, id: RequestId, record: Record) {
         self.bytes += record.answer.bytes();
+        self.latest = self.latest.max((record.at, 0));
+        self.latest.1 += if record.at == self.latest.0 { RECORD_BYTES + record.answer.bytes() } else { 0 };
         self.order.insert((record.at, id));
         self.records.insert(id, record);
     }
@@ -151,6 +155,7 @@ impl IdempotencyTable {
     fn remove(&mut self, id: RequestId) -> Option<Record> {
         let record = self.records.remove(&id)?;
         self.bytes -= record.answer.bytes();
+        self.latest.1 -= if record.at == self.latest.0 { RECORD_BYTES + record.answer.bytes() } else { 0 };
         self.order.remove(&(record.at, id));
         Some(record)
     }
@@ -171,11 +176,7 @@ impl IdempotencyTable {
 
     /// Whether a time has too many records for one page, for example because the clock stands still after a jump.
     fn is_crowded(&self, at: Timestamp) -> bool {
-        let mut bytes = 0;
-        self.order.range((at, RequestId(0))..).any(|(_, id)| {
-            bytes += RECORD_BYTES + self.records[id].answer.bytes();
-            bytes > BYTES_PER_TIME_MAX
-        })
+        self.latest > (at, BYTES_PER_TIME_MAX)
     }
 
     /// `None` if the id is new and the table has room.
