@@ -2,7 +2,7 @@
 
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::{Listed, Position};
-use flotilla_types::{Key, ShardId, Slots, Term};
+use flotilla_types::{Key, ShardId, Slots, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const FORMAT: u8 = 3;
@@ -14,29 +14,29 @@ pub struct Place {
     /// The shard with their next changes.
     pub shard: ShardId,
     pub position: Position,
-    /// The shard had reached the position by the end of this term. 0 if unknown.
-    pub term: Term,
+    /// The shard had reached the position by this time of its clock. 0 if unknown.
+    pub clock: Timestamp,
     pub listed: Listed,
 }
 
 impl Place {
-    /// Whether a later term began before the position. Then the nodes were rolled back, and use the position for another change.
+    /// Whether the nodes were rolled back, so that the position now stands for another change.
     pub(crate) fn is_undone(&self, state: &ShardState) -> bool {
-        self.term > Term(0) && state.terms.iter().any(|(term, start)| *term > self.term && *start < self.position)
+        self.clock > Timestamp(0) && state.marks.iter().any(|mark| mark.clock > self.clock && mark.position < self.position)
     }
 }
 
 /// `seed` stands for the cluster and the parameters.
 pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
     let lowest = places.iter().filter(|place| place.listed != Listed::None).map(|place| place.position.0).min().unwrap_or(0);
-    let (mut id, mut sorted) = (Vec::with_capacity(20 + 7 * places.len()), Vec::from_iter(places));
+    let (mut id, mut sorted) = (Vec::with_capacity(26 + 6 * places.len()), Vec::from_iter(places));
     sorted.sort_by_key(|place| place.slots);
     id.push(FORMAT);
     put_number(&mut id, lowest);
-    for Place { slots, shard, position, term, listed } in sorted {
+    put_number(&mut id, places.iter().map(|place| place.clock.0).max().unwrap_or(0));
+    for Place { slots, shard, position, clock, listed } in sorted {
         put_number(&mut id, slots.width().into());
-        put_number(&mut id, shard.0.into());
-        put_number(&mut id, term.0);
+        put_number(&mut id, 2 * u64::from(shard.0) + u64::from(clock.0 > 0));
         put_number(&mut id, if *listed == Listed::None { 0 } else { 2 * (position.0 - lowest + 1) + u64::from(*listed != Listed::All) });
         if let Listed::Through(key) = listed {
             put_number(&mut id, key.as_bytes().len() as u64);
@@ -51,11 +51,11 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
 pub(crate) fn decode(id: &[u8], mut open: Slots, seed: u64) -> Option<Vec<Place>> {
     let (body, _) = id.split_last_chunk().filter(|(body, sum)| xxh3_64_with_seed(body, seed).to_le_bytes() == **sum)?;
     let rest = &mut body.strip_prefix(&[FORMAT])?;
-    let (lowest, mut places) = (take_number(rest)?, Vec::new());
+    let (lowest, latest, mut places) = (take_number(rest)?, take_number(rest)?, Vec::new());
     while !open.is_empty() {
         let width = take_number(rest).filter(|width| (1..=open.width().into()).contains(width))? as u16;
-        let shard = ShardId(take_number(rest).filter(|shard| *shard < u32::MAX.into())? as u32);
-        let (term, number) = (Term(take_number(rest)?), take_number(rest)?);
+        let flagged = take_number(rest).filter(|flagged| flagged / 2 < u32::MAX.into())?;
+        let (shard, clock, number) = (ShardId((flagged / 2) as u32), Timestamp(flagged % 2 * latest), take_number(rest)?);
         let listed = match number {
             0 => Listed::None,
             _ if number % 2 == 1 => {
@@ -68,7 +68,7 @@ pub(crate) fn decode(id: &[u8], mut open: Slots, seed: u64) -> Option<Vec<Place>
             slots: Slots { end: open.start + width, ..open },
             shard,
             position: Position(lowest + (number / 2).saturating_sub(1)),
-            term,
+            clock,
             listed,
         });
         open.start += width;
@@ -100,7 +100,7 @@ mod tests {
             slots: Slots { start: shard, end: shard + 1 },
             shard: ShardId(shard.into()),
             position: Position(position),
-            term: Term(3),
+            clock: Timestamp(u64::from(shard % 2)),
             listed,
         };
         let cursor = Listed::Through(Key::new("k").expect("a key"));

@@ -11,7 +11,7 @@ use flotilla_node::protocol::migration::Departure;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
 use flotilla_node::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched};
-use flotilla_types::{Instant, Key, NodeId, PlantedFault, ShardId, Slots, Term};
+use flotilla_types::{Instant, Key, NodeId, PlantedFault, ShardId, Slots, Timestamp};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -99,7 +99,7 @@ pub(crate) enum Item {
 fn unlisted(node: &dyn Gateway, slots: Slots) -> Vec<Place> {
     node.slots()
         .parts_of(slots)
-        .map(|(shard, slots)| Place { slots, shard, position: Position(0), term: Term(0), listed: Listed::None })
+        .map(|(shard, slots)| Place { slots, shard, position: Position(0), clock: Timestamp(0), listed: Listed::None })
         .collect()
 }
 
@@ -128,8 +128,12 @@ impl Reader {
 
     /// Drops all that has not been taken. It is requested again.
     fn set_places(&mut self, places: Vec<Place>) {
+        let is_in_doubt = self.contacts.iter().any(|contact| contact.is_in_doubt);
         (self.contacts, self.places) = (vec![Contact::default(); places.len()], places);
         (self.ends, self.calls, self.page, self.ready) = Default::default();
+        if is_in_doubt {
+            self.doubt_places();
+        }
     }
 
     /// Handles splits and merges that no history shows.
@@ -165,7 +169,8 @@ impl Reader {
             self.contacts.push(Contact::default());
             self.ends.iter_mut().for_each(|ends| ends.push(ends[at]));
         }
-        self.places[at] = Place { slots: before.slots.intersection(slots).unwrap_or_default(), shard: target, term: Term(0), ..before };
+        self.places[at] =
+            Place { slots: before.slots.intersection(slots).unwrap_or_default(), shard: target, clock: Timestamp(0), ..before };
         self.contacts[at] = Contact::default();
         self.page.take_if(|(own, _)| *own == at);
     }
@@ -182,8 +187,17 @@ impl Reader {
     pub(crate) fn resume(&mut self, id: &[u8]) -> bool {
         let Some(places) = bookmark::decode(id, self.slots, self.seed) else { return false };
         self.set_places(places);
-        self.contacts.iter_mut().zip(&self.places).for_each(|(contact, place)| contact.is_in_doubt = place.term > Term(0));
+        self.doubt_places();
         true
+    }
+
+    fn doubt_places(&mut self) {
+        self.contacts.iter_mut().zip(&self.places).for_each(|(contact, place)| contact.is_in_doubt = place.clock > Timestamp(0));
+    }
+
+    /// The caller has compared the place with the state of its shard.
+    pub(crate) fn trust(&mut self, at: usize) {
+        self.contacts[at].is_in_doubt = false;
     }
 
     pub(crate) fn is_synced(&self) -> bool {
@@ -233,8 +247,7 @@ impl Reader {
         let fits = |place: &Place, page: &ListPage| place.listed == Listed::None || place.position == page.position;
         let is_planted = self.node.has_fault(PlantedFault::PageBeforeChanges);
         if let Some((at, page)) = self.page.take_if(|(at, page)| fits(&self.places[*at], page) || is_planted) {
-            let place = &mut self.places[at];
-            (place.position, place.term) = (page.position, if place.position == page.position { place.term } else { Term(0) });
+            (self.places[at].position, self.places[at].clock) = (page.position, page.clock);
             let steps = page.keys.into_iter().map(Step::List).chain([Step::EndPage(page.listed)]);
             self.ready.extend(steps.map(|step| (at, step)));
         }
@@ -368,8 +381,8 @@ impl Reader {
                 self.contacts[at].is_in_doubt = true;
                 self.note_failure(at);
             }
-            Watched::Changes { mut changes, end, term, has_more, leads, departure } => {
-                self.places[at].term = term;
+            Watched::Changes { mut changes, end, clock, has_more, leads, departure } => {
+                self.places[at].clock = clock;
                 let end = limit.map_or(end, |limit| limit.min(end));
                 let departure = departure.filter(|departure| departure.position == end);
                 if departure.is_some() && self.node.has_fault(PlantedFault::WatchSkipsToTarget) {

@@ -257,7 +257,8 @@ mod tests {
             let state = ShardState {
                 position,
                 oldest: position,
-                terms: Vec::new(),
+                clock: Timestamp(1),
+                marks: Vec::new(),
                 keys: 0,
                 has_locks: false,
                 is_migrating,

@@ -5,7 +5,7 @@ use crate::reader::{Item, PAUSE, Reader};
 use crate::{FeedError, Gateway};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
-use flotilla_types::{Instant, ShardId, Slots, Term};
+use flotilla_types::{Instant, ShardId, Slots};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -75,24 +75,30 @@ impl Watch {
             }
             self.reader.list_again(Slots::ALL);
         };
-        for (place, ShardState { position, terms, .. }) in self.reader.places.iter_mut().zip(states) {
-            (place.position, place.term, place.listed) = (position, terms.last().map_or(Term(0), |(term, _)| *term), Listed::All);
+        for (place, ShardState { position, clock, .. }) in self.reader.places.iter_mut().zip(states) {
+            (place.position, place.clock, place.listed) = (position, clock, Listed::All);
         }
         Ok(())
     }
 
     /// A client must learn at the start that its id has expired. Otherwise, it would reconnect forever.
-    async fn check_places(&self) -> Result<(), FeedError> {
-        let node = &self.reader.node;
+    async fn check_places(&mut self) -> Result<(), FeedError> {
+        let node = Rc::clone(&self.reader.node);
         let states = node.states(self.reader.shards().map(|(shard, _)| (shard, Slots::NONE)), RESUME_TIME_MAX).await;
-        let has_expired = |(place, state): (&Place, Result<ShardState, _>)| {
+        for (at, state) in states.into_iter().enumerate() {
+            let place = &self.places()[at];
             // The target of a migration reaches the position when it opens.
-            let is_outside = state.is_ok_and(|state| {
-                place.position < state.oldest || place.is_undone(&state) || (place.position > state.position && !state.is_migrating)
-            });
-            place.listed != Listed::None && (is_outside || node.is_dropped(place.shard))
-        };
-        if self.places().iter().zip(states).any(has_expired) { Err(FeedError::Expired) } else { Ok(()) }
+            let is_outside = |state: &ShardState| {
+                place.position < state.oldest || place.is_undone(state) || (place.position > state.position && !state.is_migrating)
+            };
+            if place.listed != Listed::None && (state.as_ref().is_ok_and(is_outside) || node.is_dropped(place.shard)) {
+                return Err(FeedError::Expired);
+            }
+            if state.is_ok() {
+                self.reader.trust(at);
+            }
+        }
+        Ok(())
     }
 
     pub fn id(&self) -> Vec<u8> {

@@ -128,6 +128,7 @@ mod tests {
         let change = KeyChange { kind: ChangeKind::Create, key, version: Version(1), deadline: None, value: bytes };
         let page = |count| {
             Reply::Shard(ShardReply::Listed(ListPage {
+                clock: Default::default(),
                 keys: vec![change.clone(); count],
                 position: Position(0),
                 listed: Default::default(),

@@ -81,6 +81,8 @@ fn foreign_damaged_future_and_undone_ids_get_410() {
         let mut events = Events::open(&server, "key=a", None).await;
         server.put("a", "1").await;
         events.expect("put").await;
+        let mut list = Events::open(&server, "key=a&initial=true", None).await;
+        list.expect("reset\nput\nsynced").await;
         let path = format!("/v1/watch?key=a&from={}", events.id);
         assert_eq!((server.ask("HEAD", &path, "").await.0, server.ask("HEAD", &path[..path.len() - 2], "").await.0), (200, 410));
         server.stop().await;
@@ -89,7 +91,7 @@ fn foreign_damaged_future_and_undone_ids_get_410() {
             server.ask_until(410, "HEAD", &path, "").await;
             server.put("a", "another change at the same position").await;
             server.ask_until(410, "HEAD", &path, "").await;
-            Events::open(&server, &format!("key=a&initial=true&from={}", events.id), None).await.expect("reset").await;
+            Events::open(&server, &format!("key=a&initial=true&from={}", list.id), None).await.expect("reset").await;
             server.stop().await;
         }
     });

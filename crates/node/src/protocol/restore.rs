@@ -1,8 +1,8 @@
 //! The steps of a restore in one shard. Each names the state that it expects, so repeated and late ones have no effect.
 
-use super::watch::{KeyChange, Position};
+use super::watch::{KeyChange, Mark, Position};
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{Term, Timestamp, Version};
+use flotilla_types::{Timestamp, Version};
 
 /// The last restore of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -46,8 +46,8 @@ pub struct ShardState {
     pub position: Position,
     /// The start of the leader's history.
     pub oldest: Position,
-    /// The last terms, and a position at or after the start of each.
-    pub terms: Vec<(Term, Position)>,
+    pub clock: Timestamp,
+    pub marks: Vec<Mark>,
     pub keys: u64,
     pub has_locks: bool,
     pub is_migrating: bool,

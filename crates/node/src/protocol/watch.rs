@@ -3,12 +3,20 @@
 use super::migration::Departure;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Key, KeyRange, Slots, Term, Timestamp, Version};
+use flotilla_types::{GroupId, Key, KeyRange, Slots, Timestamp, Version};
 
 /// A point in the changes of a shard, the same on all replicas: twice the shard's version counter. An odd position belongs to an
 /// expired key that the next change overwrites. The positions of a slot also rise when it moves to another shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Position(pub u64);
+
+/// At earlier times of its clock, a shard was not beyond the position. Nodes that are rolled back to old copies of their data reuse
+/// positions and terms, but not times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Mark {
+    pub clock: Timestamp,
+    pub position: Position,
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct KeyChange {
@@ -54,8 +62,15 @@ pub struct WatchRequest {
 /// The answer for one shard.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Watched {
-    /// All matching changes up to `end`. They end early if some of the slots have left the shard. `term` is that of the last applied entry.
-    Changes { changes: Vec<(Position, KeyChange)>, end: Position, term: Term, has_more: bool, leads: bool, departure: Option<Departure> },
+    /// All matching changes up to `end`. They end early if some of the slots have left the shard. `clock` is the shard's.
+    Changes {
+        changes: Vec<(Position, KeyChange)>,
+        end: Position,
+        clock: Timestamp,
+        has_more: bool,
+        leads: bool,
+        departure: Option<Departure>,
+    },
     /// The leader's history begins after the position.
     Expired,
     /// The node has no replica whose history has the position.
@@ -78,6 +93,7 @@ pub struct ListRequest {
 pub struct ListPage {
     pub keys: Vec<KeyChange>,
     pub position: Position,
+    pub clock: Timestamp,
     /// It can be beyond the last key, if rows of other slots were skipped.
     pub listed: Listed,
 }

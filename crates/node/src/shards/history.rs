@@ -1,20 +1,21 @@
 //! The recent changes of one replica, in memory.
 
 use crate::protocol::migration::Departure;
-use crate::protocol::watch::{Filter, Position, Watched};
+use crate::protocol::watch::{Filter, Mark, Position, Watched};
 use crate::state_machine::changes::ChangeRun;
-use flotilla_types::{Slot, Slots, Term};
+use flotilla_types::{Slot, Slots, Timestamp};
 use std::collections::VecDeque;
 
-const TERMS_MAX: usize = 16;
+const MARKS_MAX: usize = 16;
 
 /// Invariant: `runs` has all changes after `start`, up to `end`.
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) start: Position,
     pub(super) end: Position,
-    /// The last terms, and a position at or after the start of each.
-    pub(super) terms: Vec<(Term, Position)>,
+    /// The shard's clock at the end.
+    pub(super) clock: Timestamp,
+    pub(super) marks: Vec<Mark>,
     runs: VecDeque<ChangeRun>,
     departures: VecDeque<Departure>,
 }
@@ -27,13 +28,14 @@ pub(super) struct Budget {
 }
 
 impl History {
-    pub(super) fn starting_at(start: Position, term: Term) -> History {
-        History { start, end: start, terms: vec![(term, start)], ..History::default() }
+    pub(super) fn starting_at(start: Position, clock: Timestamp) -> History {
+        History { start, end: start, clock, marks: vec![Mark { clock, position: start }], ..History::default() }
     }
 
-    pub(super) fn add_terms(&mut self, terms: &[(Term, Position)]) {
-        self.terms.extend(terms);
-        self.terms.drain(..self.terms.len().saturating_sub(TERMS_MAX));
+    pub(super) fn advance_clock(&mut self, clock: Timestamp, marks: &[Mark]) {
+        self.clock = clock;
+        self.marks.extend(marks);
+        self.marks.drain(..self.marks.len().saturating_sub(MARKS_MAX));
     }
 
     pub(super) fn extend(&mut self, runs: Vec<ChangeRun>, departures: Vec<Departure>, end: Position) {
@@ -56,7 +58,7 @@ impl History {
         if !(self.start..=self.end).contains(&after) {
             return if leads && after < self.start { Watched::Expired } else { Watched::Behind };
         }
-        let (mut changes, mut end, term) = (Vec::new(), after, self.terms.last().map_or(Term(0), |(term, _)| *term));
+        let (mut changes, mut end, clock) = (Vec::new(), after, self.clock);
         let departure =
             self.departures.iter().copied().find(|departure| departure.position > after && departure.slots.intersection(slots).is_some());
         'runs: for run in self.runs.range(self.runs.partition_point(|run| run.last <= after)..) {
@@ -65,7 +67,7 @@ impl History {
                     break 'runs;
                 }
                 if budget.bytes == 0 || budget.changes == 0 {
-                    return Watched::Changes { changes, end, term, has_more: true, leads, departure: None };
+                    return Watched::Changes { changes, end, clock, has_more: true, leads, departure: None };
                 }
                 (end, budget.changes) = (recorded.position, budget.changes - 1);
                 if filter.matches(recorded.key) && slots.contains(Slot::of(recorded.key)) {
@@ -78,7 +80,7 @@ impl History {
         Watched::Changes {
             changes,
             end: departure.map_or(self.end, |departure| departure.position),
-            term,
+            clock,
             has_more: false,
             leads,
             departure,

@@ -198,7 +198,7 @@ impl Replica {
     pub(super) fn load(&mut self, state: &ReplicaState, now: Instant) {
         (self.applied, self.applied_term) = state.applied;
         (self.keys, self.bytes, self.expiry.clock) = (state.keys, state.bytes, state.clock);
-        (self.history, self.restore) = (History::starting_at(Position::of(state.version), state.applied.1), state.restore);
+        (self.history, self.restore) = (History::starting_at(Position::of(state.version), state.clock), state.restore);
         (self.locks, self.ownership, self.slot_stats) = (Locks::default(), state.ownership.clone(), SlotStats::default());
         state.transactions.iter().for_each(|(id, open)| self.locks.update(id, Some(open), None, now));
     }
@@ -237,11 +237,12 @@ impl Replica {
     pub(super) fn state(&self) -> Box<ShardState> {
         let (position, oldest, has_locks) = (self.history.end, self.history.start, self.locks.holder_count() > 0);
         let (is_migrating, is_uncounted) = (self.ownership.phase != Phase::Idle, self.ownership.is_recovered);
-        let terms = self.history.terms.clone();
+        let (clock, marks) = (self.history.clock, self.history.marks.clone());
         Box::new(ShardState {
             position,
             oldest,
-            terms,
+            clock,
+            marks,
             keys: self.own_keys(),
             has_locks,
             is_migrating,

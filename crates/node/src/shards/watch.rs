@@ -79,8 +79,8 @@ impl Watches {
             _ => self.wake_shard(group, replicas),
         }
         let Some(replica) = replicas.get_mut(&group) else { return };
-        let Some(runs) = runs else { return replica.history = History::starting_at(end, applied.applied.1) };
-        replica.history.add_terms(&applied.terms);
+        let Some(runs) = runs else { return replica.history = History::starting_at(end, applied.clock) };
+        replica.history.advance_clock(applied.clock, &applied.marks);
         for run in &runs {
             let bytes = run.bytes() + RUN_OVERHEAD;
             self.runs.push_back((group, run.last, bytes));

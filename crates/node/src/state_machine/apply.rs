@@ -25,7 +25,7 @@ use crate::protocol::ownership::Ownership;
 use crate::protocol::request::Reply;
 use crate::protocol::restore::RestoreState;
 use crate::protocol::transaction::ShardRead;
-use crate::protocol::watch::Position;
+use crate::protocol::watch::{Mark, Position};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -83,8 +83,8 @@ pub struct GroupApplied {
     pub restore: Option<RestoreState>,
     pub ownership: Ownership,
     pub departures: Vec<Departure>,
-    /// The terms that began in this job, and where.
-    pub terms: Vec<(Term, Position)>,
+    /// The first writes of terms.
+    pub marks: Vec<Mark>,
     /// The control state, if this job changed it.
     pub control: Option<Arc<ControlState>>,
     /// The results of control commands, if they were requested.
@@ -182,6 +182,7 @@ pub(super) struct Live {
     pub(super) idempotency: IdempotencyTable,
     pub(super) expiry: ExpirySweep,
     pub(super) creations: Creations,
+    marked_term: Term,
 }
 
 /// The parts of the state that an entry may change. They are restored if the entry cannot be applied.
@@ -220,6 +221,7 @@ impl Live {
             stopped: None,
             idempotency,
             expiry: ExpirySweep::default(),
+            marked_term: Term(0),
         }
     }
 }
@@ -342,7 +344,7 @@ impl<S: StateStore> Applier<S> {
             restore: None,
             ownership: Ownership::default(),
             departures: Vec::new(),
-            terms: Vec::new(),
+            marks: Vec::new(),
             control: None,
             control_answers: Vec::new(),
             checkpoint: None,
@@ -367,7 +369,6 @@ impl<S: StateStore> Applier<S> {
             }
             assert!(entry.index == applied.next(), "{replica}: entry {} follows {applied}", entry.index);
             let (index, term) = (entry.index, entry.term);
-            result.terms.extend((term != live.state.applied.1).then(|| (term, Position::of(live.state.version))));
             let before = (work.writer.batch.len(), live.counters());
             live.state.hash = chain_entry(live.state.hash, index, term);
             let mut is_mark = false;
@@ -393,6 +394,9 @@ impl<S: StateStore> Applier<S> {
                     }
                 }),
                 EntryKind::Normal => work.apply_mutations(live, index, entry.data, group.answers_wanted).map(|answers| {
+                    if std::mem::replace(&mut live.marked_term, term) != term {
+                        result.marks.push(Mark { clock: live.state.clock, position: Position::of(before.1.version) });
+                    }
                     if group.answers_wanted {
                         result.answers.push((index, term, answers));
                     }

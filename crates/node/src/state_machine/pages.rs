@@ -10,7 +10,7 @@ use crate::protocol::transaction::ShardReply;
 use crate::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Listed, Position};
 use flotilla_storage::store::layout::Filing;
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{Key, KeyRange, PlantedFault, ReplicaKey, Slots};
+use flotilla_types::{Key, KeyRange, PlantedFault, ReplicaKey, Slots, Timestamp};
 use std::sync::Arc;
 
 const SIZES_BYTES: usize = 1 << 20;
@@ -47,7 +47,7 @@ pub struct PageRead {
 
 #[derive(Debug)]
 enum ReadKind {
-    List(ListRequest, Position),
+    List(ListRequest, Position, Timestamp),
     Sizes(Option<Key>),
     /// `open` replaces the end of the page if the list ends.
     Copy {
@@ -75,7 +75,7 @@ impl<S: StateStore> Applier<S> {
         let kind = match job {
             // With a position after the release, a watch would never notice it.
             PageJob::List(request) if !state.ownership.covers(request.slots) => return Some(Ok(PageStart::Done(live.moved()))),
-            PageJob::List(request) => ReadKind::List(request, position),
+            PageJob::List(request) => ReadKind::List(request, position, state.clock),
             PageJob::Sizes(after) => ReadKind::Sizes(after),
             PageJob::Clean { serial, after, bytes_max } => {
                 ReadKind::Clean { serial, after, bytes_max, owned: state.ownership.slots.unwrap_or(Slots::ALL) }
@@ -105,9 +105,9 @@ impl PageRead {
         let rows = |range, after: &Option<Key>| Source::new(&*self.view.0, self.replica, self.filing, &range_after(range, after.as_ref()));
         let list = |request: &ListRequest| rows(request.filter.range(), &request.after).list(request);
         Ok(match self.kind {
-            ReadKind::List(request, position) => {
+            ReadKind::List(request, position, clock) => {
                 let (keys, listed) = list(&request)?;
-                Reply::Shard(ShardReply::Listed(ListPage { keys, position, listed }))
+                Reply::Shard(ShardReply::Listed(ListPage { keys, position, clock, listed }))
             }
             ReadKind::Sizes(after) => {
                 let mut sizes = Vec::new();

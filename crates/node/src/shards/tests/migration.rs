@@ -22,7 +22,7 @@ fn released() -> TestShards {
     let mut test = TestShards::leading(1, 1 << 20);
     test.shard().ownership =
         Ownership { released: MIGRATION.number, phase: Phase::Released(MIGRATION), last_change: Position(10), ..Ownership::of_new_shard() };
-    test.shard().history = History::starting_at(Position(20), Term(1));
+    test.shard().history = History::starting_at(Position(20), Default::default());
     test
 }
 
