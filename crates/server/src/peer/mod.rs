@@ -2,7 +2,7 @@
 //!
 //! A connection carries messages in one direction only, from the node that dialed. So two nodes may dial each other at the
 //! same time, and each side limits only its own queue. Each peer has a main connection, which is always open, and a bulk
-//! connection for snapshots, which closes when idle.
+//! connection for snapshots, which opens with the first one.
 //!
 //! A link is up while both main connections are up: ours and the peer's. If a connection ends or is replaced, the link goes
 //! down first. So the node knows that messages may be lost.

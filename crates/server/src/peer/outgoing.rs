@@ -26,7 +26,6 @@ use tokio::time::timeout;
 /// The first wait between dials. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-const BULK_IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Bytes that a connection writes before it yields to others.
 const WRITE_TURN_BYTES: usize = 1 << 20;
 /// More transfers than a node sends at the same time.
@@ -74,7 +73,6 @@ enum Ended {
     /// The peer closed or reset it, mostly because its process ended.
     ByPeer(String),
     Broken(io::Error),
-    Idle,
 }
 
 impl Drop for Outgoing {
@@ -239,7 +237,6 @@ async fn run(links: Links, shared: Rc<Shared>) {
                     backoff = BACKOFF_MIN;
                 }
                 match ended {
-                    Ended::Idle => false,
                     Ended::ByPeer(reason) => {
                         tracing::debug!(%peer, channel = ?shared.channel, "connection ended by the peer: {reason}");
                         true
@@ -354,7 +351,6 @@ async fn connect(links: &Links, shared: &Shared, address: &PeerAddress) -> Resul
 
 /// Sends until the connection ends.
 async fn serve(shared: &Shared, stream: &TcpStream) -> Ended {
-    let bulk = shared.channel == Channel::Bulk;
     shared.state.borrow_mut().write(&shared.count);
     loop {
         let blocked = {
@@ -371,7 +367,6 @@ async fn serve(shared: &Shared, stream: &TcpStream) -> Ended {
         let ready = tokio::select! {
             ready = stream.ready(interest) => ready,
             () = shared.work.notified() => continue,
-            () = tokio::time::sleep(BULK_IDLE_TIME_MAX), if bulk && !blocked => return Ended::Idle,
         };
         let ready = match ready {
             Ok(ready) => ready,

@@ -157,7 +157,7 @@ async fn blocked_peer(a: &End) -> TcpStream {
 /// Runs a test on one thread, as the server does, with a time limit.
 fn run<F: Future<Output = ()>>(test: impl FnOnce() -> F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let bounded = async { tokio::time::timeout(Duration::from_secs(30), test()).await.expect("the test hangs") };
+    let bounded = async { tokio::time::timeout(Duration::from_secs(90), test()).await.expect("the test hangs") };
     LocalSet::new().block_on(&runtime, bounded);
 }
 
@@ -341,6 +341,22 @@ fn snapshot_transfer_fails_with_its_connection() {
         assert_eq!(b.next().await, "from 1: chunk 9/0");
         b.kill();
         while a.next().await != "from 2: taken 9/0 false" {}
+    });
+}
+
+#[test]
+fn snapshot_transfer_may_take_long() {
+    run(|| async {
+        let (a, b) = linked().await;
+        for number in 0..10 {
+            a.send(&b, &chunk(number));
+            assert_eq!(b.next().await, format!("from 1: chunk 9/{number}"));
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(5)).await;
+            tokio::time::resume();
+        }
+        b.send(&a, &gone(1));
+        assert_eq!(a.next().await, "from 2: gone 1");
     });
 }
 
