@@ -24,14 +24,17 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::time::Duration;
 use tables::Tables;
 use verify::{has_tables, verify_list};
 
 pub use tables::EngineView;
 
-/// A write first merges tables if there are more runs. Reads look into all of them, and the engine
-/// stores their number in one byte.
-const RUNS_MAX: usize = 64;
+/// Reads look into all runs. With more of them, each write pauses for a merge. It must not wait for the end, which can take minutes.
+const RUNS_SLOW: usize = 64;
+const SLOW_PAUSE: Duration = Duration::from_secs(2);
+/// With more, a write first merges tables itself. The engine stores their number in one byte.
+const RUNS_MAX: usize = 220;
 const RUNS_END: usize = 250;
 /// A merge ends if less space is free. On a small file system, it is a part of it.
 const MERGE_FREE_BYTES_MIN: u64 = 64 << 20;
@@ -248,6 +251,10 @@ impl StateStore for EngineStore {
 
     fn write_sorted(&self, rows: &mut dyn Iterator<Item = RowWrite>) -> Result<(), StoreError> {
         let engine = &*self.0;
+        if engine.tree.l0_run_count() >= RUNS_SLOW && engine.merging.try_lock().is_err() {
+            #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
+            std::thread::sleep(SLOW_PAUSE);
+        }
         while engine.tree.l0_run_count() >= RUNS_MAX {
             match self.merge() {
                 Ok(true) => {}
@@ -289,7 +296,7 @@ impl StateStore for EngineStore {
         let strategy = Arc::new(Leveled::default().with_table_target_size(engine.table_bytes));
         let mut merged = engine.merge(|number| engine.tree.compact(strategy, number));
         let mut has_more = engine.tree.current_version().id() != before;
-        if matches!(merged, Ok(()) | Err(StoreError::DiskFull(_))) && (!has_more || engine.tree.l0_run_count() < RUNS_MAX / 4) {
+        if matches!(merged, Ok(()) | Err(StoreError::DiskFull(_))) && (!has_more || engine.tree.l0_run_count() < RUNS_SLOW / 4) {
             match engine.collect_garbage(&mut survivors, !has_more) {
                 Ok(false) => {}
                 Ok(true) => (merged, has_more) = (Ok(()), true),
@@ -408,6 +415,16 @@ mod tests {
         let _syncing = store.0.tree.get_version_history_lock();
         assert_eq!(store.get(b"k").expect("no fault"), Some("v".into()));
         assert_eq!(store.view().and_then(|view| view.get(b"k")).expect("no fault"), Some("v".into()));
+    }
+
+    #[test]
+    fn write_does_not_wait_for_the_end_of_a_long_merge() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
+        let _merging = lock(&store.0.merging);
+        for _ in 0..=RUNS_SLOW {
+            store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
+        }
     }
 
     #[test]
