@@ -72,11 +72,14 @@ impl Router {
 
     /// The leader of a group as far as this node knows, if it is another node.
     pub(crate) fn leader_of(&self, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
+        Router::leader_with(self.hints.get(&group).copied(), group, local, cx)
+    }
+
+    fn leader_with(hint: Option<NodeId>, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
         let is_other = |node: &NodeId| *node != cx.me;
         if let Some(replica) = local(group).filter(|replica| replica.is_initialized) {
             return replica.leader.filter(is_other);
         }
-        let hint = self.hints.get(&group).copied();
         hint.or_else(|| {
             let record = cx.control.groups.get(&group)?;
             let voters = record.voters.iter().map(|member| member.node);
@@ -205,12 +208,13 @@ impl Router {
         }
         match self.linked_leader_of(group, local, cx).filter(|node| may_relay && *node != from) {
             Some(leader) => self.forward(leader, group, waiter, request, local, cx, turn),
-            None => self.refuse_as_not_leader(from, id, group, local, cx, turn),
+            None => Router::refuse_as_not_leader(from, id, group, local, cx, turn),
         }
     }
 
-    fn refuse_as_not_leader(&self, from: NodeId, id: u64, group: GroupId, local: Local, cx: &Context, turn: &mut Turn) {
-        let leader = self.leader_of(group, local, cx);
+    fn refuse_as_not_leader(from: NodeId, id: u64, group: GroupId, local: Local, cx: &Context, turn: &mut Turn) {
+        // Without the hint: two nodes that have lost their replicas could name each other forever.
+        let leader = Router::leader_with(None, group, local, cx);
         let reply = Reply::Failed(Failure::not_applied(FailureReason::NotLeader, NOT_LEADER));
         turn.send(from, PeerMessage::Reply { id, reply, leader });
     }
@@ -269,7 +273,7 @@ impl Router {
         match waiter.to {
             // The new leader is known by the end of the turn.
             ReplyTo::Local(_) | ReplyTo::Task { .. } => self.park(group, waiter, request, Instant::ZERO),
-            ReplyTo::Peer { node, id } => self.refuse_as_not_leader(node, id, group, local, cx, turn),
+            ReplyTo::Peer { node, id } => Router::refuse_as_not_leader(node, id, group, local, cx, turn),
         }
     }
 

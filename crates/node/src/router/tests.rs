@@ -119,6 +119,15 @@ fn forwarded_write_is_not_repeated_after_connection_is_lost() {
 }
 
 #[test]
+fn old_hint_is_not_passed_on() {
+    let mut test = TestRouter::new(None);
+    test.router.hints.insert(SHARD.group, NodeId(4));
+    let forward = Forward { id: 1, expires_in_ms: 1000, group: SHARD.group, term: None, may_relay: false, request: get() };
+    let sent = test.call(0, |router, local, cx, turn| router.handle_forward(NodeId(3), forward, local, cx, turn)).messages;
+    assert!(matches!(sent[..], [(_, PeerMessage::Reply { leader: Some(NodeId(2)), .. })]), "{sent:?}");
+}
+
+#[test]
 fn request_is_not_forwarded_to_lost_node() {
     let mut test = TestRouter::new(None);
     test.router.hints.insert(SHARD.group, NodeId(2));
