@@ -283,7 +283,8 @@ impl StateStore for EngineStore {
     }
 
     fn has_room(&self, bytes: usize) -> bool {
-        self.0.space().is_none_or(|(free, _)| free >= bytes as u64)
+        // The log grows meanwhile. Without any space, even deletes could not be written.
+        self.0.space().is_none_or(|(free, _)| free >= bytes as u64 / 2 * 3)
     }
 
     fn merge(&self) -> Result<bool, StoreError> {
