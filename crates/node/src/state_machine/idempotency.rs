@@ -174,7 +174,7 @@ impl IdempotencyTable {
         (rows, None)
     }
 
-    /// Whether a time has too many records for one page, for example because the clock stands still after a jump.
+    /// Whether too many records share this timestamp. That happens when the clock stalls after a jump.
     fn is_crowded(&self, at: Timestamp) -> bool {
         self.latest > (at, BYTES_PER_TIME_MAX)
     }

@@ -146,7 +146,7 @@ async fn blocked_peer(a: &End) -> TcpStream {
     a.links.set_peers(vec![(NodeId(2), PeerAddress { address, ..a.address.clone() })]);
     let (mut stream, _) = listener.accept().await.expect("a dials");
     handshake::accept(&mut stream).await.expect("a says hello");
-    handshake::answer(&mut stream, &Answer::Accepted { format: 2 }).await.expect("a listens");
+    handshake::answer(&mut stream, &Answer::Accepted { format: LINK_FORMATS.1 }).await.expect("a listens");
     while counted(a).messages_sent == 0 {
         a.links.send(NodeId(2), &gone(0));
         tokio::task::yield_now().await;
@@ -366,10 +366,10 @@ fn handshake_checks_cluster_formats_and_node() {
         let end = End::new(2);
         let usual = hello(&end, 1);
         assert!(refusal(&end, Hello { cluster: ClusterId(8), ..usual.clone() }).await.contains("belongs to cluster"));
-        assert!(refusal(&end, Hello { formats: (3, 4), ..usual.clone() }).await.contains("supports link formats 3 to 4"));
+        assert!(refusal(&end, Hello { formats: (8, 9), ..usual.clone() }).await.contains("supports link formats 8 to 9"));
         assert!(refusal(&end, Hello { to: NodeId(3), ..usual.clone() }).await.contains("at this address, but found node"));
         assert_eq!(dial(&end, &Hello { node: end.node, ..usual.clone() }).await.1, Answer::Yourself);
-        assert!(matches!(dial(&end, &usual).await.1, Answer::Accepted { format: 2 }));
+        assert!(matches!(dial(&end, &usual).await.1, Answer::Accepted { format: 3 }));
         assert_eq!(end.links.refused(), 4);
     });
 }

@@ -69,7 +69,7 @@ impl Engine {
 }
 
 impl Survivors {
-    /// Whether there is no row in the range of a table, neither with nor without the tables within this range.
+    /// Whether the table's key range is empty, and stays empty once the tables inside it are dropped.
     fn is_dead(&mut self, table: &Table, tables: &Tables) -> Result<bool, StoreError> {
         let range = &table.metadata.key_range;
         let end = [&**range.max(), &[0]].concat();
