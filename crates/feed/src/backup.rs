@@ -95,7 +95,7 @@ impl Backup {
                 Some(Item::Synced) => {}
                 None if let Some(end) = self.end()? => break Some(end),
                 None if deadline <= node.now() => break None,
-                None if self.point.is_none() && self.reader.is_synced() && self.next_try <= node.now() => self.try_point().await?,
+                None if self.needs_point() && self.next_try <= node.now() => self.try_point().await?,
                 None => self.reader.fetch(false, deadline).await,
             }
         };
@@ -109,6 +109,10 @@ impl Backup {
         let id = borsh::to_vec(&(&self.progress, self.reader.id())).expect("lengths are below 4 GiB");
         let sequel = end.map_or(Sequel::More { id, keys: self.keys() }, Sequel::End);
         Ok(Block { backup: self.progress.backup, number: self.progress.blocks, ranges_total, discarded, changes, sequel })
+    }
+
+    fn needs_point(&self) -> bool {
+        self.point.is_none() && self.reader.is_synced() && !self.reader.is_in_doubt()
     }
 
     fn keys(&self) -> u64 {

@@ -5,7 +5,7 @@ use flotilla_node::protocol::watch::{Listed, Position};
 use flotilla_types::{Key, ShardId, Slots, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
 
 /// The client has exactly the listed keys of these slots, as of the position. Before the first key, the position has no meaning.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,23 +20,29 @@ pub struct Place {
 }
 
 impl Place {
+    pub(crate) fn is_dated(&self) -> bool {
+        self.clock > Timestamp(0) && self.listed != Listed::None
+    }
+
     /// Whether the nodes were rolled back, so that the position now stands for another change.
     pub(crate) fn is_undone(&self, state: &ShardState) -> bool {
-        self.clock > Timestamp(0) && state.marks.iter().any(|mark| mark.clock > self.clock && mark.position < self.position)
+        self.is_dated() && state.marks.iter().any(|mark| mark.clock > self.clock && mark.position < self.position)
     }
 }
 
 /// `seed` stands for the cluster and the parameters.
 pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
     let lowest = places.iter().filter(|place| place.listed != Listed::None).map(|place| place.position.0).min().unwrap_or(0);
-    let (mut id, mut sorted) = (Vec::with_capacity(26 + 6 * places.len()), Vec::from_iter(places));
+    let latest = places.iter().map(|place| place.clock.0).max().unwrap_or(0);
+    let (mut id, mut sorted) = (Vec::with_capacity(26 + 9 * places.len()), Vec::from_iter(places));
     sorted.sort_by_key(|place| place.slots);
     id.push(FORMAT);
     put_number(&mut id, lowest);
-    put_number(&mut id, places.iter().map(|place| place.clock.0).max().unwrap_or(0));
+    put_number(&mut id, latest);
     for Place { slots, shard, position, clock, listed } in sorted {
         put_number(&mut id, slots.width().into());
-        put_number(&mut id, 2 * u64::from(shard.0) + u64::from(clock.0 > 0));
+        put_number(&mut id, shard.0.into());
+        put_number(&mut id, latest - clock.0);
         put_number(&mut id, if *listed == Listed::None { 0 } else { 2 * (position.0 - lowest + 1) + u64::from(*listed != Listed::All) });
         if let Listed::Through(key) = listed {
             put_number(&mut id, key.as_bytes().len() as u64);
@@ -54,8 +60,8 @@ pub(crate) fn decode(id: &[u8], mut open: Slots, seed: u64) -> Option<Vec<Place>
     let (lowest, latest, mut places) = (take_number(rest)?, take_number(rest)?, Vec::new());
     while !open.is_empty() {
         let width = take_number(rest).filter(|width| (1..=open.width().into()).contains(width))? as u16;
-        let flagged = take_number(rest).filter(|flagged| flagged / 2 < u32::MAX.into())?;
-        let (shard, clock, number) = (ShardId((flagged / 2) as u32), Timestamp(flagged % 2 * latest), take_number(rest)?);
+        let shard = ShardId(take_number(rest).filter(|shard| *shard < u32::MAX.into())? as u32);
+        let (clock, number) = (Timestamp(latest.checked_sub(take_number(rest)?)?), take_number(rest)?);
         let listed = match number {
             0 => Listed::None,
             _ if number % 2 == 1 => {
@@ -100,7 +106,7 @@ mod tests {
             slots: Slots { start: shard, end: shard + 1 },
             shard: ShardId(shard.into()),
             position: Position(position),
-            clock: Timestamp(u64::from(shard % 2)),
+            clock: Timestamp(shard.into()),
             listed,
         };
         let cursor = Listed::Through(Key::new("k").expect("a key"));

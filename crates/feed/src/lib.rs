@@ -14,6 +14,8 @@ mod block;
 mod bookmark;
 mod reader;
 mod restore;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 pub use backup::Backup;

@@ -58,7 +58,7 @@ struct Contact {
     refused_by: Option<NodeId>,
     /// The position may not exist: it is from an id, or a replica has not reached it.
     is_in_doubt: bool,
-    /// Its list was refused, because slots have left. The history says when.
+    /// Its list or check was refused, because slots have left. The history says when.
     has_moved: bool,
 }
 
@@ -128,7 +128,7 @@ impl Reader {
 
     /// Drops all that has not been taken. It is requested again.
     fn set_places(&mut self, places: Vec<Place>) {
-        let is_in_doubt = self.contacts.iter().any(|contact| contact.is_in_doubt);
+        let is_in_doubt = self.is_in_doubt();
         (self.contacts, self.places) = (vec![Contact::default(); places.len()], places);
         (self.ends, self.calls, self.page, self.ready) = Default::default();
         if is_in_doubt {
@@ -192,12 +192,16 @@ impl Reader {
     }
 
     fn doubt_places(&mut self) {
-        self.contacts.iter_mut().zip(&self.places).for_each(|(contact, place)| contact.is_in_doubt = place.clock > Timestamp(0));
+        self.contacts.iter_mut().zip(&self.places).for_each(|(contact, place)| contact.is_in_doubt = place.is_dated());
     }
 
     /// The caller has compared the place with the state of its shard.
     pub(crate) fn trust(&mut self, at: usize) {
         self.contacts[at].is_in_doubt = false;
+    }
+
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.contacts.iter().any(|contact| contact.is_in_doubt)
     }
 
     pub(crate) fn is_synced(&self) -> bool {
@@ -298,7 +302,7 @@ impl Reader {
             };
             let only_follows = place.listed != Listed::None && listing != Some(at);
             if contact.is_in_doubt {
-                self.call(CallKind::Check, route, vec![at], ShardRead::State(place.slots));
+                self.call(CallKind::Check, route, vec![at], ShardRead::State(if contact.has_moved { Slots::NONE } else { place.slots }));
             } else if only_follows || end.is_some() || contact.has_moved || contact.has_more {
                 // A reply must show soon that a shard is back. A client with short connections needs a newer id from each.
                 let waits = may_wait && contact.has_answered && contact.failing_since.is_none();
@@ -359,14 +363,16 @@ impl Reader {
             Reply::Shard(ShardReply::Listed(page)) if is_ahead_of(page.position) => self.ready.push_back((first, Step::Expire)),
             Reply::Shard(ShardReply::Listed(page)) => (self.contacts[first], self.page) = (Contact::default(), Some((first, page))),
             Reply::Shard(ShardReply::State(state)) => {
-                self.ready.extend((is_ahead_of(state.position) || place.is_undone(&state)).then_some((first, Step::Expire)));
+                // The target of a migration reaches the position only when it opens.
+                let is_ahead = is_ahead_of(state.position) && !self.contacts[first].has_moved;
+                self.ready.extend((is_ahead || place.is_undone(&state)).then_some((first, Step::Expire)));
                 self.contacts[first].is_in_doubt = false;
             }
             Reply::Shard(ShardReply::Watched(shards)) => {
                 call.shards.iter().zip(shards).for_each(|(at, watched)| self.handle_watched(*at, watched, call.route, may_wait));
             }
             Reply::Failed(Failure { reason: FailureReason::Moved(_), .. }) if matches!(call.kind, CallKind::List | CallKind::Check) => {
-                (self.contacts[first].is_in_doubt, self.contacts[first].has_moved) = (false, place.listed != Listed::None);
+                self.contacts[first].has_moved = place.listed != Listed::None;
                 self.note_failure(first);
             }
             _ => call.shards.iter().for_each(|at| self.note_failure(*at)),
@@ -378,7 +384,7 @@ impl Reader {
         match watched {
             Watched::Expired => self.ready.push_back((at, Step::Expire)),
             Watched::Behind => {
-                self.contacts[at].is_in_doubt = true;
+                (self.contacts[at].is_in_doubt, self.contacts[at].has_moved) = (true, false);
                 self.note_failure(at);
             }
             Watched::Changes { mut changes, end, clock, has_more, leads, departure } => {

@@ -559,6 +559,13 @@ fn many_results_advance_a_clock_that_stands_still() {
     assert_eq!(apply_one(&mut applier, replica(1, 1), &entries).clock, Timestamp(12));
 }
 
+#[test]
+fn term_is_marked_once_its_leader_knows_the_time() {
+    let entries = [0, 50, 60].into_iter().zip(1..).map(|(clock, index)| at(index, clock, [Mutation::put(key(0), "v")]));
+    let marks = apply_one(&mut fresh(SimulatedStore::new(), replica(1, 1)), replica(1, 1), &Vec::from_iter(entries)).marks;
+    assert_eq!(Vec::from_iter(marks.iter().map(|mark| (mark.clock, mark.position.version()))), [(Timestamp(50), Version(1))]);
+}
+
 /// An entry with this clock.
 fn at(index: u64, clock: u64, mutations: impl IntoIterator<Item = Mutation>) -> Entry {
     let mut batch = MutationBatch::default();

@@ -6,7 +6,7 @@ use crate::state_machine::changes::ChangeRun;
 use flotilla_types::{Slot, Slots, Timestamp};
 use std::collections::VecDeque;
 
-const MARKS_MAX: usize = 16;
+const MARKS_MAX: usize = 32;
 
 /// Invariant: `runs` has all changes after `start`, up to `end`.
 #[derive(Debug, Default)]
@@ -35,7 +35,11 @@ impl History {
     pub(super) fn advance_clock(&mut self, clock: Timestamp, marks: &[Mark]) {
         self.clock = clock;
         self.marks.extend(marks);
-        self.marks.drain(..self.marks.len().saturating_sub(MARKS_MAX));
+        if self.marks.len() > MARKS_MAX {
+            self.marks.drain(..self.marks.len() - MARKS_MAX);
+            // Earlier positions can no longer be checked for a rollback.
+            self.start = self.start.max(self.marks[0].position);
+        }
     }
 
     pub(super) fn extend(&mut self, runs: Vec<ChangeRun>, departures: Vec<Departure>, end: Position) {
@@ -46,7 +50,7 @@ impl History {
 
     pub(super) fn drop_through(&mut self, position: Position) {
         while let Some(run) = self.runs.pop_front_if(|run| run.last <= position) {
-            self.start = run.last;
+            self.start = self.start.max(run.last);
         }
         self.departures.retain(|departure| departure.position > self.start);
         if self.runs.capacity() > 4 * self.runs.len() + 64 {
@@ -85,5 +89,19 @@ impl History {
             leads,
             departure,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_begins_at_its_oldest_mark() {
+        let mut history = History::default();
+        for number in 0..=MARKS_MAX as u64 {
+            history.advance_clock(Timestamp(number), &[Mark { clock: Timestamp(number), position: Position(number) }]);
+        }
+        assert_eq!(history.start, Position(1));
     }
 }

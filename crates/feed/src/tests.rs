@@ -1,0 +1,104 @@
+//! Readers that resume after the nodes were rolled back. The simulation tests all other faults.
+
+use crate::reader::Reader;
+use crate::{Backup, Gateway, Pending, Place, Sequel, Watch, WatchEvent};
+use flotilla_node::keyspace::SlotMap;
+use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_node::protocol::restore::ShardState;
+use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
+use flotilla_node::protocol::watch::{Filter, Listed, Mark, Position};
+use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Slots, Timestamp};
+use std::cell::Cell;
+use std::future::ready;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+const POSITION: Position = Position(10);
+
+/// One shard that was rolled back, and has reached the position again. It only tells its state.
+struct RolledBack {
+    slots: Slots,
+    now: Rc<Cell<Instant>>,
+}
+
+impl Gateway for RolledBack {
+    fn send(&self, request: Request, _timeout: Duration) -> Pending<Reply> {
+        let refusal = |reason| Reply::Failed(Failure::not_applied(reason, ""));
+        let read = if let Request::ReadShard(_, read) = &request { Some(&**read) } else { None };
+        Box::pin(ready(match read {
+            Some(ShardRead::State(slots)) if self.slots.covers(*slots) => Reply::Shard(ShardReply::State(Box::new(ShardState {
+                position: POSITION,
+                oldest: Position(0),
+                clock: Timestamp(2),
+                marks: vec![Mark { clock: Timestamp(2), position: Position(0) }],
+                keys: 0,
+                has_locks: false,
+                is_migrating: false,
+                is_uncounted: false,
+                restore: None,
+            }))),
+            Some(ShardRead::State(_)) => refusal(FailureReason::Moved(0)),
+            _ => refusal(FailureReason::Timeout),
+        }))
+    }
+
+    fn sleep_until(&self, instant: Instant) -> Pending<()> {
+        let now = Rc::clone(&self.now);
+        Box::pin(async move { now.set(instant) })
+    }
+
+    fn now(&self) -> Instant {
+        self.now.get()
+    }
+
+    fn time(&self) -> Timestamp {
+        Timestamp(2)
+    }
+
+    fn route_of(&self, _group: GroupId) -> Option<NodeId> {
+        Some(NodeId(1))
+    }
+
+    fn cluster(&self) -> ClusterId {
+        ClusterId(1)
+    }
+
+    fn slots(&self) -> Arc<SlotMap> {
+        Arc::new(SlotMap::even(1))
+    }
+
+    fn is_dropped(&self, _shard: ShardId) -> bool {
+        false
+    }
+}
+
+/// The node, and an id from before the rollback.
+fn roll_back(slots: Slots) -> (Rc<dyn Gateway>, Vec<u8>) {
+    let node: Rc<dyn Gateway> = Rc::new(RolledBack { slots, now: Rc::default() });
+    let mut reader = Reader::new(Rc::clone(&node), Filter::default(), 1);
+    reader.places = vec![Place { slots: Slots::ALL, shard: ShardId(0), position: POSITION, clock: Timestamp(1), listed: Listed::All }];
+    (node, reader.id())
+}
+
+fn run<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
+    let Poll::Ready(result) = std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())) else { panic!("nothing waits") };
+    result.expect("no error")
+}
+
+#[test]
+fn backup_lists_again_instead_of_ending() {
+    let (node, id) = roll_back(Slots::ALL);
+    let id = borsh::to_vec(&((1u64, 1u64, vec![(0u64, 0u8)]), id)).expect("a short id");
+    let block = run(run(Backup::open(node, 1, Some(&id))).next_block());
+    assert!(matches!(block.sequel, Sequel::More { .. }));
+    assert_eq!(block.discarded, [0]);
+}
+
+#[test]
+fn list_begins_again_although_the_shard_has_split() {
+    let (node, id) = roll_back(Slots { start: 0, end: 8192 });
+    let mut watch = Watch::with_list(node, Filter::default(), Some(&id));
+    assert!((0..3).any(|_| run(watch.next()) == WatchEvent::Reset));
+}
