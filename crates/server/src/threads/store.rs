@@ -111,14 +111,22 @@ impl<S: StateStore> Background<S> {
     }
 
     fn run_merges(&self, mailbox: &Mailbox) {
-        let mut wait = None;
-        while self.merges.take_all(&mut VecDeque::new(), wait) != Waited::Closed {
-            wait = loop {
+        let mut needs_checkpoint = true;
+        loop {
+            match self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) {
+                Waited::Closed => return,
+                Waited::Idle if needs_checkpoint => {
+                    self.store.free_unused();
+                    continue;
+                }
+                Waited::Idle | Waited::Jobs => {}
+            }
+            needs_checkpoint = loop {
                 match self.store.merge() {
                     Ok(true) => {}
-                    Ok(false) => break Some(MERGE_INTERVAL),
+                    Ok(false) => break false,
                     // After the next checkpoint, there may be space.
-                    Err(StoreError::DiskFull(_)) => break None,
+                    Err(StoreError::DiskFull(_)) => break true,
                     Err(StoreError::Damaged(detail)) => {
                         self.failure.note(&detail);
                         return tracing::error!(

@@ -115,6 +115,9 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Deletes the files that only closed views used. A merge does this too.
+    fn free_unused(&self) {}
+
     /// Ends [`StateStore::merge`] early, now and later.
     fn stop_merging(&self) {}
 

@@ -179,6 +179,10 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         self.engine.merge()
     }
 
+    fn free_unused(&self) {
+        self.engine.free_unused();
+    }
+
     fn stop_merging(&self) {
         self.engine.stop_merging();
     }

@@ -30,9 +30,9 @@ use verify::{has_tables, verify_list};
 
 pub use tables::EngineView;
 
-/// Reads look into all runs. With more of them, each write pauses for a merge. It must not wait for the end, which can take minutes.
+/// Reads look into all runs. With more of them, a write waits for the merge, but only one pause per run: a merge can take minutes.
 const RUNS_SLOW: usize = 64;
-const SLOW_PAUSE: Duration = Duration::from_secs(2);
+const SLOW_PAUSE: Duration = Duration::from_millis(100);
 /// With more, a write first merges tables itself. The engine stores their number in one byte.
 const RUNS_MAX: usize = 220;
 const RUNS_END: usize = 250;
@@ -207,9 +207,14 @@ impl Engine {
         // Views have their own tables, so a merge keeps only the newest version of a row.
         let merged = self.change_tables(|| compact(self.tables().number).map_err(|error| self.error("merging tables", error)));
         let cleaned = self.tree.get_version_history_lock().maintenance(&self.tree.tree_config().path, self.tables().number);
+        self.delete_unused();
+        merged.and(cleaned.map_err(|error| self.error("removing merged tables", error)))
+    }
+
+    fn delete_unused(&self) {
+        // The files are deleted after the lock is released.
         let unused: Vec<_> = lock(&self.held).extract_if(.., |_, table| Arc::strong_count(table) == 1).collect();
         drop(unused);
-        merged.and(cleaned.map_err(|error| self.error("removing merged tables", error)))
     }
 
     /// Free and total bytes of the disk.
@@ -251,7 +256,7 @@ impl StateStore for EngineStore {
 
     fn write_sorted(&self, rows: &mut dyn Iterator<Item = RowWrite>) -> Result<(), StoreError> {
         let engine = &*self.0;
-        if engine.tree.l0_run_count() >= RUNS_SLOW && engine.merging.try_lock().is_err() {
+        for _ in (RUNS_SLOW..=engine.tree.l0_run_count()).take_while(|_| engine.merging.try_lock().is_err()) {
             #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
             std::thread::sleep(SLOW_PAUSE);
         }
@@ -305,6 +310,10 @@ impl StateStore for EngineStore {
             }
         }
         if engine.stop.is_set() { Ok(false) } else { merged.map(|()| has_more) }
+    }
+
+    fn free_unused(&self) {
+        self.0.delete_unused();
     }
 
     fn stop_merging(&self) {
@@ -426,6 +435,21 @@ mod tests {
         for _ in 0..=RUNS_SLOW {
             store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
         }
+    }
+
+    #[test]
+    fn tables_of_a_closed_view_are_freed_without_a_merge() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
+        for _ in 0..8 {
+            store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
+        }
+        let (view, files) = (store.view(), || folder.path().join(TABLES).read_dir().expect("a folder").count());
+        while store.merge().expect("no fault") {}
+        let before = files();
+        drop(view);
+        store.free_unused();
+        assert!(files() < before, "{before}");
     }
 
     #[test]
