@@ -25,6 +25,10 @@ fn split_and_merge_change_the_shards_and_keep_the_keys() {
     let (code, _, error) = run(&["cluster", "merge", "0", "1"]);
     assert!(code == 1 && error.contains("only neighbors can merge"), "{error}");
     assert_eq!(cluster.command(&["merge", "s0", "s2"]), "the cluster has 2 shards\n");
+    // The shard that is gone did not merge with this one.
+    let gone = if first_slots()[0].0 == 0 { "2" } else { "0" };
+    let (code, _, error) = run(&["cluster", "merge", gone, "1"]);
+    assert!(code != 0 && error.contains("unknown shard"), "{error}");
 
     assert_eq!(cluster.command(&["split", "--total", "7", "--dry-run"]), "the cluster would have 8 shards\n");
     assert_eq!(cluster.command(&["split", "--total", "4"]), "the cluster has 4 shards\n");

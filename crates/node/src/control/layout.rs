@@ -9,7 +9,7 @@ use crate::protocol::migration::Migration;
 use crate::protocol::ownership::Assignment;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaKey, ShardId, Slots};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Invariant: a shard is in at most one migration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -23,6 +23,9 @@ pub struct Layout {
     pub shards_requested: u32,
     /// The number of past migrations, in the order of [`Rule::ALL`].
     pub ended: [u64; 5],
+    /// The target of each merged shard, until that shard is dropped.
+    #[borsh(deserialize_with = "super::row::read_if_present")]
+    pub merged: BTreeMap<ShardId, ShardId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -166,12 +169,14 @@ impl ControlState {
         let fits =
             |record: &MigrationRecord| (record.migration.number, record.stage, self.epochs_of(record.migration)) == (number, from, epochs);
         let Some(at) = self.layout.migrations.iter().position(fits) else { return ControlAnswer::Unchanged };
-        let Layout { slots, migrations, ended, .. } = &mut self.layout;
+        let Layout { slots, migrations, ended, merged, .. } = &mut self.layout;
+        let Migration { source, target, slots: moved, .. } = migrations[at].migration;
         match from {
             Stage::Planned => migrations[at].stage = Stage::Copying,
             Stage::Copying => {
                 migrations[at].stage = Stage::Cleaning;
-                slots.assign(migrations[at].migration.slots, migrations[at].migration.target);
+                slots.assign(moved, target);
+                merged.extend((!migrations[at].is_split()).then_some((source, target)));
             }
             Stage::Cleaning => ended[migrations.remove(at).rule as usize] += 1,
         }
@@ -185,7 +190,8 @@ impl ControlState {
         if !is_unused || self.groups.remove(&shard.group()).is_none() {
             return ControlAnswer::Unchanged;
         }
-        rows.push(RowKey::Group(shard.group()));
+        self.layout.merged.remove(&shard);
+        rows.extend([RowKey::Header, RowKey::Group(shard.group())]);
         ControlAnswer::LayoutChanged
     }
 }

@@ -36,12 +36,11 @@ impl Review<'_> {
         let task = self.task(control, |record @ MigrationRecord { migration, .. }| {
             !record.is_split() && shards.contains(&migration.source) && shards.contains(&migration.target)
         });
-        let in_use = control.layout.groups_in_use();
-        let has_merged = |shard: &ShardId| shard.0 < control.layout.next_shard && !in_use.contains(&shard.group());
-        shards.iter().filter(|shard| !has_merged(shard)).try_for_each(|shard| self.find_shard(*shard).map(drop))?;
-        if !task.migrations.is_empty() || shards.iter().any(has_merged) {
+        let has_merged = |source: usize, target: usize| control.layout.merged.get(&shards[source]) == Some(&shards[target]);
+        if !task.migrations.is_empty() || has_merged(0, 1) || has_merged(1, 0) {
             return Ok(progress(&task, task.migrations.is_empty()));
         }
+        shards.iter().try_for_each(|shard| self.find_shard(*shard).map(drop))?;
         let plan = Resharding::new(control, &self.observed).plan_merge(shards, Rule::Operator).map_err(refusal)?;
         Ok(Decision::Propose(ControlCommand::StartMigration(plan), Vec::new()))
     }
