@@ -33,7 +33,7 @@ pub(crate) struct BackupArgs {
     /// How long to retry after losing the node.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     retry_for: Duration,
-    /// Print the result as JSON, unless the backup goes to a pipe.
+    /// Print the result as JSON. Ignored if FILE is - or a pipe.
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -82,6 +82,8 @@ impl BackupArgs {
                 return Err(CommandError::Usage("a backup is binary: name a file, or pipe it to another program".to_owned()));
             }
             self.write(stdout().lock()).await?;
+        } else if self.file.as_os_str().as_encoded_bytes().ends_with(b"/") {
+            return Err(CommandError::Usage(format!("{} is a directory: name a file", self.file.display())));
         } else if self.file.exists() && !self.file.is_file() {
             // A named pipe or a device must not be replaced.
             self.write(File::create(&self.file).with_context(context)?).await?;

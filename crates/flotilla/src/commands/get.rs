@@ -23,7 +23,7 @@ pub(crate) struct GetArgs {
     /// Wait up to this long until the key exists, or has changed (see --since).
     #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "stale")]
     wait: Option<Duration>,
-    /// With --wait: the version that you have. If it stays, nothing is printed and the exit code is 1.
+    /// With --wait: wait until the version differs from this one (see --json). Exits with 1 if it does not, and 3 if the key is gone.
     #[arg(long, value_name = "VERSION", requires = "wait")]
     since: Option<u64>,
     /// Print a JSON object with key, value, version and expires_at_ms (key_b64 and value_b64 if not UTF-8).

@@ -202,7 +202,7 @@ impl ImportArgs {
             return print_line(&summary.to_string());
         }
         if expired > 0 {
-            eprintln!("{} keys had expired and were not imported", HumanCount(expired));
+            eprintln!("expired keys skipped: {}", HumanCount(expired));
         } else if self.dry_run && is_complete {
             print_line(&format!("{lines} lines are valid"))?;
         }

@@ -261,3 +261,8 @@ pub(crate) fn print(bytes: &[u8]) -> Result<(), CommandError> {
 pub(crate) fn print_line(line: &str) -> Result<(), CommandError> {
     print(format!("{line}\n").as_bytes())
 }
+
+/// Prints the body of a response as one line.
+pub(crate) fn print_json(body: &[u8]) -> Result<(), CommandError> {
+    print(&[body.trim_ascii_end(), b"\n"].concat())
+}

@@ -66,7 +66,7 @@ impl RestoreArgs {
         let restored = result.map_err(|error| match error.downcast_ref() {
             Some(ClientError::Refused(response)) if matches!(response.status, 401 | 403 | 409) => error,
             _ if !has_sent.get() => error,
-            _ => anyhow!("{error:#}\nThe restore may be incomplete. If so, clients get 503 until you run it again with the same backup."),
+            _ => anyhow!("{error:#}; if the restore has begun, clients get 503 until you run it again with the same backup"),
         })?;
         print_line(&describe("restored", &restored, self.json))?;
         if !self.json {

@@ -55,7 +55,7 @@ fn backup_follows_links_and_does_not_replace_data_with_nothing() {
     let leftover = directory.path().join("flotilla-killed.partial");
     std::fs::write(&leftover, "x").expect("space");
     assert!(succeed(&cluster, &["backup", &link, "--json"]).contains("\"keys\":1,") && !leftover.exists());
-    assert!(succeed(&cluster, &["cluster", "status"]).contains("last backup: "));
+    assert!(succeed(&cluster, &["cluster", "status"]).contains("last backup sent: "));
     assert!(flotilla(&["get", "k", "--wait", "10ms", "--since", "1", "--endpoint", &cluster.endpoints()]).2.contains("has not changed"));
     succeed(&cluster, &["del", "k"]);
     assert!(flotilla(&["backup", &link, "--endpoint", &cluster.endpoints()]).2.contains("was not replaced"));

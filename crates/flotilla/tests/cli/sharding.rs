@@ -17,20 +17,20 @@ fn split_and_merge_change_the_shards_and_keep_the_keys() {
     let plan = wait_for("plan", || Some(run(&["cluster", "split", "0", "--dry-run"])).filter(|output| output.0 == 0)).1;
     assert!(plan.starts_with("slots 4096-8191 would move from s0 to s2") && plan.ends_with("would have 3 shards\n"), "{plan}");
     assert_eq!(first_slots(), [(0, 0), (1, 8192)]);
-    assert_eq!(cluster.command(&["split", "0"]), "the cluster has 3 shards\n");
+    assert_eq!(cluster.command(&["split", "0"]), "slots 4096-8191 moved from s0 to s2\nthe cluster has 3 shards\n");
     assert_eq!(cluster.command(&["split", "0", "--slot", "4096"]), "the cluster has 3 shards\n");
     assert_eq!(first_slots(), [(0, 0), (2, 4096), (1, 8192)]);
 
     cluster.wait_settled();
     let (code, _, error) = run(&["cluster", "merge", "0", "1"]);
     assert!(code == 1 && error.contains("only neighbors can merge"), "{error}");
-    assert_eq!(cluster.command(&["merge", "s0", "s2"]), "the cluster has 2 shards\n");
+    assert!(cluster.command(&["merge", "s0", "s2"]).ends_with("the cluster has 2 shards\n"));
     // The shard that is gone did not merge with this one.
     let gone = if first_slots()[0].0 == 0 { "2" } else { "0" };
     let (code, _, error) = run(&["cluster", "merge", gone, "1"]);
     assert!(code != 0 && error.contains("unknown shard"), "{error}");
 
     assert_eq!(cluster.command(&["split", "--total", "7", "--dry-run"]), "the cluster would have 8 shards\n");
-    assert_eq!(cluster.command(&["split", "--total", "4"]), "the cluster has 4 shards\n");
+    assert!(cluster.command(&["split", "--total", "4"]).ends_with("the cluster has 4 shards\n"));
     assert_eq!(run(&["export"]).1, keys);
 }

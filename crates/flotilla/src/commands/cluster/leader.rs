@@ -1,7 +1,7 @@
 //! `flotilla cluster leader`: moves a shard's leadership to another node.
 
 use super::task::TaskArgs;
-use crate::commands::{CommandError, print, print_line};
+use crate::commands::{CommandError, print_json, print_line};
 use anyhow::Context;
 use clap::Args;
 use flotilla_api::http::encode_segment;
@@ -31,7 +31,7 @@ impl LeaderArgs {
         let parameters = to.map_or_else(String::new, |to| format!("to={}", encode_segment(to.as_bytes())));
         let response = task.repeat(Method::POST, &path, &parameters, |_| ()).await?;
         if task.json {
-            return print(&response.body);
+            return print_json(&response.body);
         }
         let LeaderTask { shard, to, .. } = parse(&response)?;
         print_line(&match response.status {

@@ -2,19 +2,22 @@
 
 use super::table::{cell, short_table};
 use super::task::TaskArgs;
-use crate::commands::{CommandError, print, print_line};
+use crate::commands::{CommandError, print_json, print_line};
 use anyhow::Context;
 use flotilla_client::{Method, Response};
 use flotilla_node::protocol::admin::ReshardTask;
 use flotilla_node::status::MigrationStatus;
 use indicatif::{HumanBytes, HumanDuration};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Requests a split or a merge, and waits for its end.
 pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result<(), CommandError> {
     let bar = task.progress_bar("{msg}");
+    let mut moved = BTreeSet::new();
     let show = |response: &Response| {
         if let Ok(ReshardTask { shards_total, shards_planned, migrations }) = parse(response) {
+            moved.extend(migrations.iter().map(|migration| (migration.slots, migration.source, migration.target)));
             bar.set_message(format!("{}{} now, {shards_planned} planned", migration_table(&migrations), shards(shards_total)));
         }
     };
@@ -22,7 +25,10 @@ pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result
     bar.finish_and_clear();
     let response = response?.context("interrupted: the cluster continues; `flotilla cluster status` shows the progress")?;
     if task.json {
-        return print(&response.body);
+        return print_json(&response.body);
+    }
+    for ([first, last], source, target) in moved {
+        print_line(&format!("slots {first}-{last} moved from {source} to {target}"))?;
     }
     let ReshardTask { shards_total, shards_planned, migrations } = parse(&response)?;
     let verb = if task.dry_run { "would" } else { "will" };

@@ -1,7 +1,7 @@
 //! `flotilla cluster rebalance`: pauses, resumes and limits rebalancing.
 
 use super::task::TaskArgs;
-use crate::commands::{CommandError, print, print_line};
+use crate::commands::{CommandError, print_json, print_line};
 use anyhow::Context;
 use clap::Subcommand;
 use flotilla_api::http::parse_move_rate;
@@ -38,7 +38,7 @@ impl RebalanceCommand {
         };
         let response = task.repeat(Method::POST, "/v1/cluster/rebalance", &parameters, |_| ()).await?;
         if task.json {
-            return print(&response.body);
+            return print_json(&response.body);
         }
         let RebalancingTask { paused, bytes_per_second } = serde_json::from_slice(&response.body).context("invalid response")?;
         let state = if paused { "paused" } else { "on" };

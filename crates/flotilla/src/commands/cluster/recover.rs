@@ -2,7 +2,7 @@
 //!
 //! Without `--plan`, it only shows a plan. `--plan ID` carries out exactly this plan, and fails if the cluster has changed since.
 
-use crate::commands::{CommandError, Target, print, print_line};
+use crate::commands::{CommandError, Target, print, print_json, print_line};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::encode_segment;
@@ -47,7 +47,7 @@ impl RecoverArgs {
             return Ok(());
         };
         let response = self.carry_out(id).await?;
-        if self.json { print(&response.body) } else { print_line(&next_steps(&task)) }
+        if self.json { print_json(&response.body) } else { print_line(&next_steps(&task)) }
     }
 
     /// Repeats the plan until all groups are recovered. The server refuses it if the cluster has changed since.

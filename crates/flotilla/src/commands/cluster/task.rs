@@ -4,7 +4,7 @@
 //! continues the task.
 
 use crate::commands::resume::interruption;
-use crate::commands::{CommandError, Target, print, print_line};
+use crate::commands::{CommandError, Target, print, print_json, print_line};
 use anyhow::Context;
 use clap::Args;
 use flotilla_client::{ClientError, Method, Request, Response};
@@ -40,7 +40,7 @@ impl TaskArgs {
         progress.bar.finish_and_clear();
         let response = response?.context("interrupted: the cluster continues; run the command again to see the progress")?;
         if self.json {
-            return print(&response.body);
+            return print_json(&response.body);
         }
         let task: NodeTask = serde_json::from_slice(&response.body).context("invalid response")?;
         for warning in task.warnings.iter().filter(|warning| !progress.warnings.contains(warning)) {
