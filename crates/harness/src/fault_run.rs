@@ -145,6 +145,7 @@ fn load(options: &Options, cluster: &Cluster) -> anyhow::Result<Load> {
         clients: options.clients,
         keys_per_client: options.keys.div_ceil(options.clients.max(1) as u64),
         think_time: options.think_time,
+        timeout: options.request_timeout,
         value_bytes: options.value_bytes,
         values: values.into(),
         reads: options.reads,

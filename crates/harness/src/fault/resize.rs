@@ -49,7 +49,7 @@ pub async fn inject(run: &mut FaultRun, sizes: &[usize]) -> anyhow::Result<()> {
         let view = run.operator.wait_balanced(size, time_max).await?;
         let moving = run.writers.period(began, ended);
         let after = measure_quiet(run).await;
-        log(&name);
+        log(format!("{name}: slowest put {} ms, {} failed", moving.write_ms.worst, moving.failed));
         run.report.figure(format!("{name}, s"), (ended - began).as_secs_f64());
         // The leaders of a removed or overloaded node may refuse some writes, which the clients repeat.
         let failed_max = if size > count && part_keys == 0 { 0 } else { moving.write_ms.count / 100 };
