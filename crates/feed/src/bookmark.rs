@@ -1,7 +1,7 @@
 //! How far a reader has come in each range of slots, and the id from which any node can continue (docs/formats.md, "Watch ids").
 
 use flotilla_node::protocol::restore::ShardState;
-use flotilla_node::protocol::watch::{Listed, Position};
+use flotilla_node::protocol::watch::{Listed, Mark, Position};
 use flotilla_types::{Key, ShardId, Slots, Timestamp};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -14,7 +14,7 @@ pub struct Place {
     /// The shard with their next changes.
     pub shard: ShardId,
     pub position: Position,
-    /// The shard had reached the position by this time of its clock. 0 if unknown.
+    /// A reading of the shard's clock, at or after the position. 0 if unknown.
     pub clock: Timestamp,
     pub listed: Listed,
 }
@@ -24,9 +24,10 @@ impl Place {
         self.clock > Timestamp(0) && self.listed != Listed::None
     }
 
-    /// Whether the nodes were rolled back, so that the position now stands for another change.
+    /// Whether the nodes were rolled back: the shard's clock never showed this time, or the shard was behind the position after it.
     pub(crate) fn is_undone(&self, state: &ShardState) -> bool {
-        self.is_dated() && state.marks.iter().any(|mark| mark.clock > self.clock && mark.position < self.position)
+        let contradicts = |mark: &Mark| self.clock < mark.clock && (mark.since < self.clock || mark.position < self.position);
+        self.is_dated() && (self.clock > state.clock || state.marks.iter().any(contradicts))
     }
 }
 

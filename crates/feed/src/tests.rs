@@ -17,6 +17,25 @@ use std::time::Duration;
 
 const POSITION: Position = Position(10);
 
+/// A shard at `POSITION` with one mark.
+fn state(since: u64, clock: u64, position: Position) -> ShardState {
+    ShardState {
+        position: POSITION,
+        oldest: Position(0),
+        clock: Timestamp(clock),
+        marks: vec![Mark { since: Timestamp(since), clock: Timestamp(clock), position }],
+        keys: 0,
+        has_locks: false,
+        is_migrating: false,
+        is_uncounted: false,
+        restore: None,
+    }
+}
+
+fn place(clock: u64) -> Place {
+    Place { slots: Slots::ALL, shard: ShardId(0), position: POSITION, clock: Timestamp(clock), listed: Listed::All }
+}
+
 /// One shard that was rolled back, and has reached the position again. It only tells its state.
 struct RolledBack {
     slots: Slots,
@@ -28,17 +47,9 @@ impl Gateway for RolledBack {
         let refusal = |reason| Reply::Failed(Failure::not_applied(reason, ""));
         let read = if let Request::ReadShard(_, read) = &request { Some(&**read) } else { None };
         Box::pin(ready(match read {
-            Some(ShardRead::State(slots)) if self.slots.covers(*slots) => Reply::Shard(ShardReply::State(Box::new(ShardState {
-                position: POSITION,
-                oldest: Position(0),
-                clock: Timestamp(2),
-                marks: vec![Mark { clock: Timestamp(2), position: Position(0) }],
-                keys: 0,
-                has_locks: false,
-                is_migrating: false,
-                is_uncounted: false,
-                restore: None,
-            }))),
+            Some(ShardRead::State(slots)) if self.slots.covers(*slots) => {
+                Reply::Shard(ShardReply::State(Box::new(state(1, 2, Position(0)))))
+            }
             Some(ShardRead::State(_)) => refusal(FailureReason::Moved(0)),
             _ => refusal(FailureReason::Timeout),
         }))
@@ -78,13 +89,21 @@ impl Gateway for RolledBack {
 fn roll_back(slots: Slots) -> (Rc<dyn Gateway>, Vec<u8>) {
     let node: Rc<dyn Gateway> = Rc::new(RolledBack { slots, now: Rc::default() });
     let mut reader = Reader::new(Rc::clone(&node), Filter::default(), 1);
-    reader.places = vec![Place { slots: Slots::ALL, shard: ShardId(0), position: POSITION, clock: Timestamp(1), listed: Listed::All }];
+    reader.places = vec![place(1)];
     (node, reader.id())
 }
 
 fn run<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
     let Poll::Ready(result) = std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())) else { panic!("nothing waits") };
     result.expect("no error")
+}
+
+#[test]
+fn writes_of_a_leader_without_the_time_do_not_hide_a_rollback() {
+    // The copy is from time 3. Writes reached the position before the leader learned that it is 7, or while it still does not know.
+    let undone_at = |state| Vec::from_iter((1..=8).filter(|clock| place(*clock).is_undone(&state)));
+    assert_eq!(undone_at(state(3, 7, POSITION)), [4, 5, 6, 8]);
+    assert_eq!(undone_at(state(3, 3, POSITION)), [4, 5, 6, 7, 8]);
 }
 
 #[test]

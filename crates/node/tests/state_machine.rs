@@ -563,7 +563,7 @@ fn many_results_advance_a_clock_that_stands_still() {
 fn term_is_marked_once_its_leader_knows_the_time() {
     let entries = [0, 50, 60].into_iter().zip(1..).map(|(clock, index)| at(index, clock, [Mutation::put(key(0), "v")]));
     let marks = apply_one(&mut fresh(SimulatedStore::new(), replica(1, 1)), replica(1, 1), &Vec::from_iter(entries)).marks;
-    assert_eq!(Vec::from_iter(marks.iter().map(|mark| (mark.clock, mark.position.version()))), [(Timestamp(50), Version(1))]);
+    assert_eq!(Vec::from_iter(marks.iter().map(|mark| (mark.since.0, mark.clock.0, mark.position.version().0))), [(0, 50, 1)]);
 }
 
 /// An entry with this clock.

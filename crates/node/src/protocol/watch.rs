@@ -10,10 +10,11 @@ use flotilla_types::{GroupId, Key, KeyRange, Slots, Timestamp, Version};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Position(pub u64);
 
-/// At earlier times of its clock, a shard was not beyond the position. Nodes that are rolled back to old copies of their data reuse
-/// positions and terms, but not times.
+/// A shard was at the position when its clock jumped from `since` to `clock`. Nodes that are rolled back to old copies of their data
+/// reuse positions and terms, but not times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Mark {
+    pub since: Timestamp,
     pub clock: Timestamp,
     pub position: Position,
 }

@@ -29,7 +29,7 @@ pub(super) struct Budget {
 
 impl History {
     pub(super) fn starting_at(start: Position, clock: Timestamp) -> History {
-        History { start, end: start, clock, marks: vec![Mark { clock, position: start }], ..History::default() }
+        History { start, end: start, clock, marks: vec![Mark { since: clock, clock, position: start }], ..History::default() }
     }
 
     pub(super) fn advance_clock(&mut self, clock: Timestamp, marks: &[Mark]) {
@@ -100,7 +100,8 @@ mod tests {
     fn history_begins_at_its_oldest_mark() {
         let mut history = History::default();
         for number in 0..=MARKS_MAX as u64 {
-            history.advance_clock(Timestamp(number), &[Mark { clock: Timestamp(number), position: Position(number) }]);
+            let clock = Timestamp(number);
+            history.advance_clock(clock, &[Mark { since: clock, clock, position: Position(number) }]);
         }
         assert_eq!(history.start, Position(1));
     }

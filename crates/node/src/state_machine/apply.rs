@@ -396,7 +396,11 @@ impl<S: StateStore> Applier<S> {
                 EntryKind::Normal => work.apply_mutations(live, index, entry.data, group.answers_wanted).map(|answers| {
                     // A leader that does not know the time yet leaves the clock as it is.
                     if live.state.clock > before.1.clock && std::mem::replace(&mut live.marked_term, term) != term {
-                        result.marks.push(Mark { clock: live.state.clock, position: Position::of(before.1.version) });
+                        result.marks.push(Mark {
+                            since: before.1.clock,
+                            clock: live.state.clock,
+                            position: Position::of(before.1.version),
+                        });
                     }
                     if group.answers_wanted {
                         result.answers.push((index, term, answers));

@@ -9,7 +9,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The lowest and the highest supported link format.
-pub const LINK_FORMATS: (u32, u32) = (4, 4);
+pub const LINK_FORMATS: (u32, u32) = (5, 5);
 
 const MAGIC: &[u8; 8] = b"FLOTLINK";
 const BODY_BYTES_MAX: usize = 1024;

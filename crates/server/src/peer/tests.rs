@@ -369,7 +369,7 @@ fn handshake_checks_cluster_formats_and_node() {
         assert!(refusal(&end, Hello { formats: (8, 9), ..usual.clone() }).await.contains("supports link formats 8 to 9"));
         assert!(refusal(&end, Hello { to: NodeId(3), ..usual.clone() }).await.contains("at this address, but found node"));
         assert_eq!(dial(&end, &Hello { node: end.node, ..usual.clone() }).await.1, Answer::Yourself);
-        assert!(matches!(dial(&end, &usual).await.1, Answer::Accepted { format: 4 }));
+        assert!(matches!(dial(&end, &usual).await.1, Answer::Accepted { format: 5 }));
         assert_eq!(end.links.refused(), 4);
     });
 }
