@@ -19,13 +19,13 @@ use std::time::Duration;
 
 const REQUESTS_MAX: usize = 200_000;
 /// The work of one turn. The rest waits for the next one, so that other clients are served in between.
-const TURN_ANSWERS_MAX: u32 = 18;
+const TURN_ANSWERS_MAX: u32 = 25;
 const TURN_BYTES_MAX: usize = 1 << 20;
 const TURN_CHANGES_MAX: usize = 10_000;
 /// A request itself costs as much as looking at this many changes.
 const REQUEST_CHANGES: usize = 40;
 /// Each answer costs some node a write to a socket. At this pace, thousands of them do not queue up before other requests.
-const ANSWER_INTERVAL: Duration = Duration::from_micros(75);
+const ANSWER_INTERVAL: Duration = Duration::from_micros(60);
 /// Memory of a run besides its bytes.
 const RUN_OVERHEAD: usize = 128;
 
