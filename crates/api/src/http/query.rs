@@ -9,6 +9,7 @@ pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// Ten years of 365 days.
 pub const TTL_MAX: Duration = Duration::from_secs(3650 * 86_400);
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+pub const WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Which replicas may serve a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,9 +69,9 @@ impl Query {
     }
 
     /// # Errors
-    /// If it is not a duration from 1 ms to 10 minutes.
+    /// If it is not a duration from 1 ms to [`WAIT_MAX`].
     pub fn wait(&self) -> Result<Option<Duration>, Problem> {
-        self.value("wait").map(|value| duration("wait", value, Duration::from_secs(600), "10m")).transpose()
+        self.value("wait").map(|value| duration("wait", value, WAIT_MAX, "10m")).transpose()
     }
 
     /// The amount of an increment. The default is 1.

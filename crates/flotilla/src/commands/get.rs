@@ -3,7 +3,7 @@
 use super::{CommandError, Target, key_path, print};
 use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla_api::http::{Item, TIMEOUT_MAX, parse_duration, write_item};
+use flotilla_api::http::{Item, TIMEOUT_MAX, WAIT_MAX, parse_duration, write_item};
 use flotilla_api::{EXPIRES_HEADER, ErrorCode};
 use flotilla_client::{Method, Request};
 use flotilla_types::{Key, Timestamp, Version};
@@ -20,8 +20,8 @@ pub(crate) struct GetArgs {
     /// Read from any replica, which may be behind.
     #[arg(long)]
     stale: bool,
-    /// Wait up to this long until the key exists, or has changed (see --since).
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, conflicts_with = "stale")]
+    /// Wait up to this long (at most 10m) until the key exists, or has changed (see --since).
+    #[arg(long, value_name = "TIME", value_parser = parse_wait, conflicts_with = "stale")]
     wait: Option<Duration>,
     /// With --wait: wait until the version differs from this one (see --json). Exits with 1 if it does not, and 3 if the key is gone.
     #[arg(long, value_name = "VERSION", requires = "wait")]
@@ -31,6 +31,10 @@ pub(crate) struct GetArgs {
     json: bool,
     #[command(flatten)]
     target: Target,
+}
+
+fn parse_wait(text: &str) -> Result<Duration, String> {
+    Some(parse_duration(text)?).filter(|wait| !wait.is_zero() && *wait <= WAIT_MAX).ok_or_else(|| "must be from 1ms to 10m".to_owned())
 }
 
 impl GetArgs {

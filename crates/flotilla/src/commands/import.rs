@@ -128,7 +128,7 @@ impl ImportArgs {
             let _ = tokio::time::timeout(self.target.timeout, import.stop()).await;
         }
         match &mut state_file {
-            Some(state_file) if is_complete => remove(&state_file.path)?,
+            Some(state_file) if is_complete || import.acknowledged_offset() == 0 => remove(&state_file.path)?,
             Some(state_file) => state_file.save(import.acknowledged_offset())?,
             None => {}
         }
