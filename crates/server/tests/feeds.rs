@@ -129,9 +129,13 @@ fn rights_apply_until_the_end_of_a_stream() {
     on_one_thread(async |directory| {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         let token = server.create_user("shop").await;
-        for (method, path) in
-            [("HEAD", "/v1/watch?prefix=r"), ("HEAD", "/v1/watch?key=w/1"), ("GET", "/v1/backup"), ("POST", "/v1/restore")]
-        {
+        for (method, path) in [
+            ("HEAD", "/v1/watch?prefix=r"),
+            ("HEAD", "/v1/watch?key=w/1"),
+            ("GET", "/v1/backup"),
+            ("POST", "/v1/backup"),
+            ("POST", "/v1/restore"),
+        ] {
             assert_eq!(server.send(method, path, &[&format!("Authorization: Bearer {token}")], "").await.status, 403, "{path}");
         }
         let mut events = Events::open(&server, "prefix=r/", Some(&token)).await;
@@ -151,6 +155,7 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
         }
         let (backup, keys) = (source.send("GET", "/v1/backup", &[], "").await.body, source.ask("GET", "/v1/kv", "").await);
         assert!(!source.ask("GET", "/metrics", "").await.1.contains("flotilla_last_backup_timestamp_seconds 0"));
+        assert_eq!(source.ask("POST", "/v1/backup?restore_point_ms=99999999999999", "").await.0, 400);
         assert_eq!(source.send("POST", "/v1/restore", &[], &backup).await.problem(), (409, "not_empty".to_owned(), Some("not-applied")));
         source.put("d", "it stays open").await;
         source.stop().await;

@@ -53,7 +53,8 @@ pub(super) fn describe(what: &str, (end, bytes): &(End, u64), json: bool) -> Str
     }
     // Later years have no such format.
     let point = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(end.point.0.min(1 << 47)));
-    format!("{what} {} keys ({}) as of {point} (Unix time {} ms)", HumanCount(end.keys), HumanBytes(*bytes), end.point.0)
+    let keys = if end.keys == 1 { "key" } else { "keys" };
+    format!("{what} {} {keys} ({}) as of {point} (Unix time {} ms)", HumanCount(end.keys), HumanBytes(*bytes), end.point.0)
 }
 
 /// Creates a locked file for an incomplete backup, and deletes those of killed commands.
@@ -74,19 +75,30 @@ fn create_partial(directory: &Path) -> std::io::Result<NamedTempFile> {
     Ok(partial)
 }
 
+async fn record(nodes: &mut Failover, end: &End) -> anyhow::Result<()> {
+    let request = Request::new(Method::POST, format!("/v1/backup?restore_point_ms={}", end.point.0));
+    while let Err(error) = nodes.client().stream(&request).await {
+        nodes.handle(error.into()).await?;
+    }
+    Ok(())
+}
+
 impl BackupArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         let context = || format!("cannot write {}", self.file.display());
-        if self.file == Path::new("-") {
-            if stdout().is_terminal() {
-                return Err(CommandError::Usage("a backup is binary: name a file, or pipe it to another program".to_owned()));
-            }
-            self.write(stdout().lock()).await?;
-        } else if self.file.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        let is_stdout = self.file == Path::new("-");
+        if is_stdout && stdout().is_terminal() {
+            return Err(CommandError::Usage("a backup is binary: name a file, or pipe it to another program".to_owned()));
+        }
+        if self.file.as_os_str().as_encoded_bytes().ends_with(b"/") {
             return Err(CommandError::Usage(format!("{} is a directory: name a file", self.file.display())));
+        }
+        let mut nodes = Failover::new(&self.target, SILENCE_MAX, self.retry_for).await?;
+        let (end, _) = if is_stdout {
+            self.write(&mut nodes, stdout().lock()).await?
         } else if self.file.exists() && !self.file.is_file() {
             // A named pipe or a device must not be replaced.
-            self.write(File::create(&self.file).with_context(context)?).await?;
+            self.write(&mut nodes, File::create(&self.file).with_context(context)?).await?
         } else {
             let path = if self.file.is_symlink() { self.file.canonicalize().with_context(context)? } else { self.file.clone() };
             let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -94,7 +106,7 @@ impl BackupArgs {
             let interruption = interruption()?;
             let (end, bytes) = tokio::select! {
                 () = interruption.notified() => return Err(anyhow!("interrupted: no backup was written").into()),
-                written = self.write(&partial) => written?,
+                written = self.write(&mut nodes, &partial) => written?,
             };
             // Typing `backup` instead of `restore` must not destroy the last copy of the data.
             if end.keys == 0 && path.metadata().is_ok_and(|old| old.len() > bytes) {
@@ -107,18 +119,23 @@ impl BackupArgs {
             partial.as_file().sync_all().with_context(context)?;
             partial.persist(&path).with_context(context)?;
             File::open(directory).and_then(|directory| directory.sync_all()).with_context(context)?;
-            print_line(&describe("saved", &(end, bytes), self.json))?;
+            let saved = (end, bytes);
+            print_line(&describe("saved", &saved, self.json))?;
+            saved
+        };
+        if let Err(error) = record(&mut nodes, &end).await {
+            eprintln!("flotilla: the backup is complete, but the cluster's status does not show it: {error:#}");
         }
         Ok(ExitCode::SUCCESS)
     }
 
     /// Returns the end of the backup, and its size.
-    async fn write(&self, mut out: impl Write) -> anyhow::Result<(End, u64)> {
-        let mut nodes = Failover::new(&self.target, SILENCE_MAX, self.retry_for).await?;
+    async fn write(&self, nodes: &mut Failover, mut out: impl Write) -> anyhow::Result<(End, u64)> {
         let (mut reader, mut from, bar) = (BlockReader::default(), String::new(), progress_bar(None, "starting"));
         let mut empty_blocks = 0;
         loop {
-            let request = Request::new(Method::GET, format!("/v1/backup?bytes_per_second={}", self.bytes_per_second)).endless();
+            let request =
+                Request::new(Method::GET, format!("/v1/backup?record=false&bytes_per_second={}", self.bytes_per_second)).endless();
             let copy = async {
                 let mut stream = nodes.client().stream(&request.header("last-event-id", &from)).await?;
                 while let Some(part) = stream.next().await? {

@@ -54,10 +54,19 @@ fn backup_follows_links_and_does_not_replace_data_with_nothing() {
     succeed(&cluster, &["put", "k", &"x".repeat(1_000)]);
     let leftover = directory.path().join("flotilla-killed.partial");
     std::fs::write(&leftover, "x").expect("space");
+    assert!(flotilla(&["backup", "/dev/full", "--endpoint", &cluster.endpoints()]).2.contains("cannot write"));
+    assert!(!succeed(&cluster, &["cluster", "status"]).contains("last backup: "));
+    assert!(flotilla(&["backup", &format!("{file}/"), "--endpoint", &cluster.endpoints()]).2.contains("is a directory"));
     assert!(succeed(&cluster, &["backup", &link, "--json"]).contains("\"keys\":1,") && !leftover.exists());
-    assert!(succeed(&cluster, &["cluster", "status"]).contains("last backup sent: "));
+    assert!(succeed(&cluster, &["cluster", "status"]).contains("last backup: "));
     assert!(flotilla(&["get", "k", "--wait", "10ms", "--since", "1", "--endpoint", &cluster.endpoints()]).2.contains("has not changed"));
     succeed(&cluster, &["del", "k"]);
+    let last_backup = || {
+        serde_json::from_str::<serde_json::Value>(&succeed(&cluster, &["cluster", "status", "--json"])).expect("JSON")["last_backup_ms"]
+            .as_u64()
+    };
+    let before = last_backup();
     assert!(flotilla(&["backup", &link, "--endpoint", &cluster.endpoints()]).2.contains("was not replaced"));
-    assert!(flotilla(&["restore", "--dry-run", &file]).1.contains("intact: 1 keys"));
+    assert!(before.is_some() && last_backup() == before, "a backup counts although it failed after its last block");
+    assert!(flotilla(&["restore", "--dry-run", &file]).1.contains("intact: 1 key "));
 }

@@ -173,7 +173,7 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
             let range = parse_filter(query)?.range();
             require(&|rights| rights.allows_range(KeyAccess::Read, &range))
         }
-        Route::Backup | Route::Restore => require(&|_| false),
+        Route::Backup | Route::BackupRecord | Route::Restore => require(&|_| false),
         Route::DeleteRange => {
             let range = parse_range(query)?.unwrap_or_default();
             require(&|rights| rights.allows_range(KeyAccess::Write, &range))

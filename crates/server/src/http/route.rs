@@ -27,6 +27,8 @@ pub(super) enum Route<'a> {
     Watch,
     /// `GET /v1/backup`
     Backup,
+    /// `POST /v1/backup`
+    BackupRecord,
     /// `POST /v1/restore`
     Restore,
     /// `GET /v1/cluster`
@@ -189,7 +191,8 @@ impl<'a> Route<'a> {
             "/v1/txn" => (Route::Transaction, method == Method::POST, "POST"),
             "/v1/restore" => (Route::Restore, method == Method::POST, "POST"),
             "/v1/watch" => (Route::Watch, read, "GET, HEAD"),
-            "/v1/backup" => (Route::Backup, read, "GET, HEAD"),
+            "/v1/backup" if read => (Route::Backup, true, ""),
+            "/v1/backup" => (Route::BackupRecord, method == Method::POST, "GET, HEAD, POST"),
             _ => {
                 if let Some(name) = path.strip_prefix("/v1/cluster/nodes/") {
                     match name.split_once('/') {
@@ -240,7 +243,7 @@ impl<'a> Route<'a> {
             Route::Batch => RouteKind::Batch,
             Route::Transaction => RouteKind::Transaction,
             Route::Watch => RouteKind::Watch,
-            Route::Backup | Route::Restore => RouteKind::Admin,
+            Route::Backup | Route::BackupRecord | Route::Restore => RouteKind::Admin,
             Route::Cluster | Route::Join | Route::Locate(_) | Route::Stats => RouteKind::Cluster,
             Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => RouteKind::Admin,
             Route::ShardSplit(_) | Route::ShardMerge(_) | Route::RequestShards => RouteKind::Admin,
@@ -256,7 +259,8 @@ impl<'a> Route<'a> {
         match self {
             Route::KvGet(_) => Some(&["timeout", "consistency", "wait"]),
             Route::Watch => Some(&["timeout", "key", "prefix", "initial", "keys_only", "from"]),
-            Route::Backup => Some(&["timeout", "bytes_per_second", "from"]),
+            Route::Backup => Some(&["timeout", "bytes_per_second", "from", "record"]),
+            Route::BackupRecord => Some(&["timeout", "restore_point_ms"]),
             Route::Restore => Some(&["timeout"]),
             Route::KvPut(_) => Some(&["timeout", "ttl"]),
             Route::KvIncrement(_) => Some(&["timeout", "by"]),

@@ -69,7 +69,7 @@ fn text(status: &ClusterStatus) -> String {
     }
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
     lines.extend(
-        status.last_backup_ms.map(|ms| format!("last backup sent: {} ago", HumanDuration(now().saturating_sub(Duration::from_millis(ms))))),
+        status.last_backup_ms.map(|ms| format!("last backup: {} ago", HumanDuration(now().saturating_sub(Duration::from_millis(ms))))),
     );
     if status.rotating_ca {
         lines.push("the old certificate authority is still valid: retire it with `flotilla cluster rotate-ca --finish`".to_owned());

@@ -1,4 +1,4 @@
-//! The routes of operators: drain and remove nodes, move leaders, split and merge shards, rebalance, recover,
+//! The routes of operators: drain and remove nodes, move leaders, split and merge shards, rebalance, record a backup, recover,
 //! rotate the certificate authority, finish an upgrade.
 
 use super::unexpected;
@@ -9,9 +9,10 @@ use flotilla_api::http::{decode_segment, parse_move_rate};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
 use flotilla_node::protocol::request::{Reply, Request};
-use flotilla_types::Outcome;
+use flotilla_types::{Outcome, Timestamp};
 use hyper::StatusCode;
 use std::str::FromStr;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// `DELETE /v1/cluster/nodes/{name}`
 pub(super) async fn remove_node<B: Backend>(request: &HttpRequest<'_, B>, name: &str) -> Result<Response, Problem> {
@@ -58,6 +59,16 @@ pub(super) async fn rebalance<B: Backend>(request: &HttpRequest<'_, B>) -> Resul
     let rate = rate.map_err(|wrong| Problem::new(ErrorCode::BadParameter, format!("invalid bytes_per_second: {wrong}")))?;
     let paused = request.query.switch("paused")?;
     run(request, AdminAction::SetRebalancing { paused, bytes_per_second: rate.map(|rate| rate.0) }).await
+}
+
+/// `POST /v1/backup`
+pub(super) async fn record_backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+    let point = Timestamp(parse_number("restore_point_ms", required(request, "restore_point_ms")?)?);
+    // It would silence the alert. The margin is for the clocks of other nodes.
+    if Duration::from_millis(point.0) > UNIX_EPOCH.elapsed().unwrap_or_default() + Duration::from_secs(600) {
+        return Err(Problem::new(ErrorCode::BadParameter, "restore_point_ms is in the future"));
+    }
+    run(request, AdminAction::NoteBackup { point }).await
 }
 
 /// `POST /v1/cluster/recover`

@@ -28,11 +28,12 @@ const PART_BYTES_MAX: u64 = 512 << 10;
 pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let rate = request.query.text("bytes_per_second")?.map_or(Ok(RATE_DEFAULT), parse_move_rate);
     let ByteSize(rate) = rate.map_err(|error| Problem::new(ErrorCode::BadParameter, format!("bytes_per_second: {error}")))?;
+    let records = request.query.switch("record")?.unwrap_or(true);
     let random = random_bytes().map_err(|error| Problem::new(ErrorCode::Internal, format!("no random numbers: {error}")))?;
     let backup =
         Backup::open(request.gateway()?, u64::from_le_bytes(random), request.resume_id().as_deref()).await.map_err(feed_problem)?;
     let (server, caller, deadline) = (Rc::clone(request.server), request.caller.clone().ok_or_else(forbidden)?, request.deadline());
-    let blocks = Blocks { server, caller, deadline, backup, rate, due: Instant::now(), unsent: Bytes::new(), point: None };
+    let blocks = Blocks { server, caller, deadline, backup, rate, records, due: Instant::now(), unsent: Bytes::new(), point: None };
     Ok(Response::stream("application/octet-stream", Box::new(blocks).step()))
 }
 
@@ -43,6 +44,8 @@ struct Blocks<B> {
     backup: Backup,
     /// Bytes per second; 0: no limit.
     rate: u64,
+    /// Whether the backup counts as soon as it is sent.
+    records: bool,
     due: Instant,
     unsent: Bytes,
     /// Set with the last block.
@@ -55,7 +58,7 @@ impl<B: Backend> Blocks<B> {
             let server = Rc::clone(&self.server);
             match server.until(self.deadline, self.next_part()).await.flatten() {
                 Ok(bytes) if let Some(point) = self.point.filter(|_| self.unsent.is_empty()) => {
-                    Step { bytes, next: Next::Flush(Box::pin(note_backup(server, point))) }
+                    Step { bytes, next: if self.records { Next::Flush(Box::pin(note_backup(server, point))) } else { Next::End } }
                 }
                 Ok(bytes) => Step { bytes, next: Next::Step(self.step()) },
                 // Without a reason, the client continues at another node.

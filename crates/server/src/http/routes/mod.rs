@@ -50,6 +50,7 @@ pub(super) async fn respond<B: Backend>(
         Route::Transaction => Box::pin(transaction::transaction(request, body)).await,
         Route::Watch => Box::pin(watch::watch(request)).await,
         Route::Backup => Box::pin(backup::backup(request)).await,
+        Route::BackupRecord => Box::pin(admin::record_backup(request)).await,
         Route::Restore => Box::pin(backup::restore(request, body)).await,
         Route::Cluster => Box::pin(cluster::status(request)).await,
         Route::Locate(key) => cluster::locate(request, key),
