@@ -557,6 +557,10 @@ fn many_results_advance_a_clock_that_stands_still() {
         (1..=30).map(|index| once(index, 10, &Vec::from_iter((0..100).map(|n| (u128::from(index) * 100 + n, 1))))).collect();
     let mut applier = fresh(SimulatedStore::new(), replica(1, 1));
     assert_eq!(apply_one(&mut applier, replica(1, 1), &entries).clock, Timestamp(12));
+
+    let untimed = Vec::from_iter((1..=30).map(|index| once(index, 0, &Vec::from_iter((0..100).map(|n| (u128::from(index) * 100 + n, 1))))));
+    let applied = apply_one(&mut fresh(SimulatedStore::new(), replica(1, 1)), replica(1, 1), &untimed);
+    assert!(applied.clock > Timestamp(0) && applied.marks.is_empty(), "the term's mark is for the leader's time");
 }
 
 #[test]

@@ -93,6 +93,10 @@ fn foreign_damaged_future_and_undone_ids_get_410() {
             server.ask_until(410, "HEAD", &path, "").await;
             Events::open(&server, &format!("key=a&initial=true&from={}", list.id), None).await.expect("reset").await;
             server.stop().await;
+
+            let server = start_in(name).await;
+            server.ask_until(410, "HEAD", &path, "").await;
+            server.stop().await;
         }
     });
 }
@@ -154,6 +158,7 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
             source.put(key, &"x".repeat(300_000)).await;
         }
         let (backup, keys) = (source.send("GET", "/v1/backup", &[], "").await.body, source.ask("GET", "/v1/kv", "").await);
+        assert_eq!(source.ask("POST", "/v1/backup?restore_point_ms=0", "").await.0, 200);
         assert!(!source.ask("GET", "/metrics", "").await.1.contains("flotilla_last_backup_timestamp_seconds 0"));
         assert_eq!(source.ask("POST", "/v1/backup?restore_point_ms=99999999999999", "").await.0, 400);
         assert_eq!(source.send("POST", "/v1/restore", &[], &backup).await.problem(), (409, "not_empty".to_owned(), Some("not-applied")));

@@ -29,7 +29,8 @@ pub(super) struct Budget {
 
 impl History {
     pub(super) fn starting_at(start: Position, clock: Timestamp) -> History {
-        History { start, end: start, clock, marks: vec![Mark { since: clock, clock, position: start }], ..History::default() }
+        // Earlier marks are gone, so no earlier time can be trusted.
+        History { start, end: start, clock, marks: vec![Mark { since: Timestamp(0), clock, position: start }], ..History::default() }
     }
 
     pub(super) fn advance_clock(&mut self, clock: Timestamp, marks: &[Mark]) {

@@ -393,9 +393,9 @@ impl<S: StateStore> Applier<S> {
                         result.control_answers.push((index, term, answer));
                     }
                 }),
-                EntryKind::Normal => work.apply_mutations(live, index, entry.data, group.answers_wanted).map(|answers| {
-                    // A leader that does not know the time yet leaves the clock as it is.
-                    if live.state.clock > before.1.clock && std::mem::replace(&mut live.marked_term, term) != term {
+                EntryKind::Normal => work.apply_mutations(live, index, entry.data, group.answers_wanted).map(|(leader_clock, answers)| {
+                    // A new leader may not know the time yet.
+                    if leader_clock > before.1.clock && std::mem::replace(&mut live.marked_term, term) != term {
                         result.marks.push(Mark {
                             since: before.1.clock,
                             clock: live.state.clock,

@@ -13,7 +13,7 @@ use crate::protocol::request::Reply;
 use bytes::Bytes;
 use flotilla_storage::store::StateStore;
 use flotilla_storage::store::layout::RowKind;
-use flotilla_types::{Change, Key, LogIndex, Mutation, PlantedFault};
+use flotilla_types::{Change, Key, LogIndex, Mutation, PlantedFault, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -78,13 +78,14 @@ impl<'a, S: StateStore> Work<'a, S> {
         Ok(applied.answer)
     }
 
+    /// Also returns the leader's clock.
     pub(super) fn apply_mutations(
         &mut self,
         live: &mut Live,
         index: LogIndex,
         data: Bytes,
         answers_wanted: bool,
-    ) -> Result<Vec<Reply>, EntryError> {
+    ) -> Result<(Timestamp, Vec<Reply>), EntryError> {
         let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
         let mut mutations = Mutations::decode(data).map_err(stop)?;
         live.state.clock = live.state.clock.max(mutations.clock());
@@ -99,7 +100,7 @@ impl<'a, S: StateStore> Work<'a, S> {
                 answers.push(answer);
             }
         }
-        Ok(answers)
+        Ok((mutations.clock(), answers))
     }
 
     /// Applies a mutation with a request id only once.
