@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 use tempfile::NamedTempFile;
+use tokio::time::timeout;
 
 /// A node that waits sends an empty block each second.
 const EMPTY_BLOCKS_MAX: u32 = 5;
@@ -33,6 +34,9 @@ pub(crate) struct BackupArgs {
     /// How long to retry after losing the node.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     retry_for: Duration,
+    /// Do not count it as the cluster's last backup. Use this if a later step can fail, such as an upload.
+    #[arg(long)]
+    no_record: bool,
     /// Print the result as JSON. Ignored if FILE is - or a pipe.
     #[arg(long)]
     json: bool,
@@ -94,9 +98,10 @@ impl BackupArgs {
             return Err(CommandError::Usage(format!("{} is a directory: name a file", self.file.display())));
         }
         let mut nodes = Failover::new(&self.target, SILENCE_MAX, self.retry_for).await?;
-        let (end, _) = if is_stdout {
+        let is_stream = is_stdout || (self.file.exists() && !self.file.is_file());
+        let saved = if is_stdout {
             self.write(&mut nodes, stdout().lock()).await?
-        } else if self.file.exists() && !self.file.is_file() {
+        } else if is_stream {
             // A named pipe or a device must not be replaced.
             self.write(&mut nodes, File::create(&self.file).with_context(context)?).await?
         } else {
@@ -119,12 +124,15 @@ impl BackupArgs {
             partial.as_file().sync_all().with_context(context)?;
             partial.persist(&path).with_context(context)?;
             File::open(directory).and_then(|directory| directory.sync_all()).with_context(context)?;
-            let saved = (end, bytes);
-            print_line(&describe("saved", &saved, self.json))?;
-            saved
+            (end, bytes)
         };
-        if let Err(error) = record(&mut nodes, &end).await {
-            eprintln!("flotilla: the backup is complete, but the cluster's status does not show it: {error:#}");
+        if !self.no_record
+            && let Err(error) = timeout(self.target.timeout, record(&mut nodes, &saved.0)).await.context("no answer").flatten()
+        {
+            eprintln!("flotilla: the backup is complete, but the cluster's status may not show it: {error:#}");
+        }
+        if !is_stream {
+            print_line(&describe("saved", &saved, self.json))?;
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -55,6 +55,7 @@ fn backup_follows_links_and_does_not_replace_data_with_nothing() {
     let leftover = directory.path().join("flotilla-killed.partial");
     std::fs::write(&leftover, "x").expect("space");
     assert!(flotilla(&["backup", "/dev/full", "--endpoint", &cluster.endpoints()]).2.contains("cannot write"));
+    succeed(&cluster, &["backup", "/dev/null", "--no-record"]);
     assert!(!succeed(&cluster, &["cluster", "status"]).contains("last backup: "));
     assert!(flotilla(&["backup", &format!("{file}/"), "--endpoint", &cluster.endpoints()]).2.contains("is a directory"));
     assert!(succeed(&cluster, &["backup", &link, "--json"]).contains("\"keys\":1,") && !leftover.exists());

@@ -55,7 +55,8 @@ impl<'a> Review<'a> {
             AdminAction::Undrain { node } => self.decide_undrain(node),
             AdminAction::MoveLeader { shard, to } => self.decide_leader(*shard, to.as_deref()),
             AdminAction::SetRebalancing { paused, bytes_per_second } => Ok(self.decide_rebalancing(*paused, *bytes_per_second)),
-            AdminAction::NoteBackup { point } if *point == self.cx.control.last_backup => {
+            // An older one counts only if the last one is from a wrong clock.
+            AdminAction::NoteBackup { point } if (*point..=self.cx.time().max(*point)).contains(&self.cx.control.last_backup) => {
                 Ok(Decision::Answer(reply(AdminStatus::Done, "{}")))
             }
             AdminAction::NoteBackup { point } => Ok(Decision::Propose(ControlCommand::NoteBackup { point: *point }, Vec::new())),

@@ -12,7 +12,7 @@ use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{Outcome, Timestamp};
 use hyper::StatusCode;
 use std::str::FromStr;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 /// `DELETE /v1/cluster/nodes/{name}`
 pub(super) async fn remove_node<B: Backend>(request: &HttpRequest<'_, B>, name: &str) -> Result<Response, Problem> {
@@ -63,12 +63,13 @@ pub(super) async fn rebalance<B: Backend>(request: &HttpRequest<'_, B>) -> Resul
 
 /// `POST /v1/backup`
 pub(super) async fn record_backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
-    let point = Timestamp(parse_number("restore_point_ms", required(request, "restore_point_ms")?)?);
-    // It would silence the alert. The margin is for the clocks of other nodes.
-    if Duration::from_millis(point.0) > UNIX_EPOCH.elapsed().unwrap_or_default() + Duration::from_secs(600) {
+    let point: u64 = parse_number("restore_point_ms", required(request, "restore_point_ms")?)?;
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    // Other clocks may be a little ahead.
+    if point > now + 600_000 {
         return Err(Problem::new(ErrorCode::BadParameter, "restore_point_ms is in the future"));
     }
-    run(request, AdminAction::NoteBackup { point }).await
+    run(request, AdminAction::NoteBackup { point: Timestamp(point.min(now)) }).await
 }
 
 /// `POST /v1/cluster/recover`
