@@ -189,9 +189,11 @@ impl<'a> Source<'a> {
     fn read_ahead(&mut self, reverse: bool, (rows_max, bytes_max): (usize, usize)) -> Result<(), StoreError> {
         let (view, ahead, clock, slots) = (self.view, &mut self.ahead, self.clock, self.slots);
         let (mut failed, mut bytes, mut last) = (None, 0, None);
-        let mut visit = |row_key: &[u8], row: &[u8]| match read_row(row_key, row) {
-            Ok(found) if found.head.is_expired(clock) || !slots.has_key(&found.key) => ControlFlow::Continue(()),
-            Ok(found) => {
+        let is_own = |row_key: &[u8]| slots.contains(Slot::of(&row_key[KEY_AT..]));
+        let mut visit = |row_key: &[u8], row: &[u8]| match is_own(row_key).then(|| read_row(row_key, row)).transpose() {
+            Ok(None) => ControlFlow::Continue(()),
+            Ok(Some(found)) if found.head.is_expired(clock) => ControlFlow::Continue(()),
+            Ok(Some(found)) => {
                 bytes += row_key.len() + row.len();
                 ahead.push_back(found);
                 if ahead.len() < rows_max && bytes < bytes_max {
