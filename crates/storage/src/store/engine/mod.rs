@@ -428,13 +428,16 @@ mod tests {
     }
 
     #[test]
-    fn write_does_not_wait_for_the_end_of_a_long_merge() {
+    fn writes_slow_down_during_a_long_merge_but_do_not_wait_for_its_end() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
         let _merging = lock(&store.0.merging);
-        for _ in 0..=RUNS_SLOW {
-            store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
-        }
+        let write =
+            || store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
+        (0..RUNS_SLOW + 2).for_each(|_| write());
+        let began = std::time::Instant::now();
+        write();
+        assert!(began.elapsed() >= 3 * SLOW_PAUSE);
     }
 
     #[test]
