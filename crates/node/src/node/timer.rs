@@ -1,0 +1,114 @@
+//! The periodic work of the node: ticks, reports, and moving groups towards the control state.
+
+use super::{Node, TICK};
+use crate::effect::StoreJob;
+use crate::peers::Signs;
+use crate::protocol::message::PeerMessage;
+use crate::protocol::report::Report;
+use crate::protocol::request::Reply;
+use std::time::Duration;
+
+/// How often the node compares its groups with the control state.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often each node reports, and the control group's leader plans.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Node {
+    pub(super) fn handle_timer(&mut self) {
+        let now = self.cx.now.instant;
+        if now < self.next_tick {
+            return;
+        }
+        // Only ticks of a planned sleep count. After a pause, the waiting events come first, and missed ticks are dropped.
+        let missed = (now.saturating_since(self.next_tick).as_nanos() / TICK.as_nanos()).min(self.idle_ticks.into()) as u32;
+        self.next_tick = (self.next_tick + TICK * (missed + 1)).max(now + TICK / 2);
+        self.watch_own_health();
+        if std::mem::take(&mut self.report_is_due) {
+            self.report();
+        }
+        self.answer_status_requests();
+        self.release_held();
+        let Node { cx, turn, router, shards, .. } = self;
+        shards.tick(missed as usize, cx, turn);
+        self.idle_ticks = if now > self.busy_until { shards.idle_ticks(cx) as u32 } else { 0 };
+        router.tick(&|group| shards.local(group), cx, turn);
+        self.coordinator.tick(&|group| router.route_of(group, &|group| shards.local(group), cx).is_some(), cx, turn);
+        cx.peers.advance_time(&cx.control, cx.now);
+        if shards.is_heartbeat_tick(cx) {
+            cx.peers.send_clock(&cx.control, &mut turn.effects, cx.now);
+        }
+        self.deliver();
+        if now >= self.next_reconcile {
+            self.next_reconcile = now + RECONCILE_INTERVAL;
+            self.reconcile();
+        }
+        if now >= self.next_report {
+            self.next_report = now + REPORT_INTERVAL;
+            self.report();
+            let Node { cx, turn, shards, cluster, .. } = self;
+            cluster.plan(&shards.control_group(), cx, turn);
+            turn.effects.store.push(StoreJob::Sweep);
+        }
+    }
+
+    /// Looks for losses, and moves the groups towards their desired members and leaders.
+    fn reconcile(&mut self) {
+        let Node { cx, turn, shards, cluster, .. } = self;
+        cx.peers.watch(&cx.control, cx.is_shutting_down, &mut turn.effects, cx.now.instant);
+        cluster.watch(&shards.control_group(), cx, turn);
+        shards.reconcile(cluster.control_copy.confirmed(cx.now.instant), cx, turn);
+        self.deliver();
+        if self.cx.is_shutting_down {
+            self.hand_over(); // A transfer may have failed, or this node was elected again.
+        }
+    }
+
+    /// Sends a report to the voters of the control group.
+    fn report(&mut self) {
+        let Node { cx, turn, shards, cluster, figures, .. } = self;
+        if shards.control_group().is_current {
+            shards.replace_hidden_replicas(cx, turn);
+        }
+        shards.measure_load(cx);
+        let report = Report { figures: figures.clone(), ..shards.report(cx) };
+        let encoded = report.encode();
+        for voter in cx.control.planners() {
+            if voter == cx.me {
+                cluster.add_own_report(report.clone(), cx);
+            } else if cx.peers.is_linked(voter) {
+                turn.send(voter, PeerMessage::Report(encoded.clone()));
+            }
+        }
+    }
+
+    fn answer_status_requests(&mut self) {
+        let due = self.cluster.take_status_requests(&self.cx);
+        if due.is_empty() {
+            return;
+        }
+        let json = self.view().cluster_status().to_json();
+        for waiter in due {
+            self.turn.answer(waiter.to, Reply::Status(json.clone()));
+        }
+    }
+
+    fn watch_own_health(&mut self) {
+        let Node { cx, turn, shards, .. } = self;
+        let signs = Signs {
+            planned_sleep: TICK * self.idle_ticks,
+            oldest_log_job: shards.oldest_log_job(),
+            has_full_disk: shards.has_full_disk(),
+            is_shutting_down: cx.is_shutting_down,
+        };
+        cx.peers.watch_own_health(signs, &mut turn.effects, cx.now);
+    }
+
+    /// Hands over all leaderships before the process ends.
+    pub(super) fn hand_over(&mut self) {
+        self.cx.is_shutting_down = true;
+        // This goes first. Otherwise, the new leaders would hand the leaderships back.
+        self.watch_own_health();
+        self.shards.hand_over_all(&self.cx);
+        self.report();
+    }
+}
