@@ -203,5 +203,5 @@ fn check_expiry(dir: &Path, first: &str, last: &str) {
     let (code, _, error) = flotilla(&["import", &path, "--endpoint", first]);
     assert!(code == 1 && error.contains("line 1: unknown field `ttl`"), "{error}");
     std::fs::remove_file(&path).expect("the file");
-    std::fs::remove_file(format!("{path}.import")).expect("the file");
+    assert!(!Path::new(&format!("{path}.import")).exists(), "there is nothing to continue");
 }
