@@ -161,6 +161,9 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
         assert_eq!(source.ask("POST", "/v1/backup?restore_point_ms=0", "").await.0, 200);
         assert!(!source.ask("GET", "/metrics", "").await.1.contains("flotilla_last_backup_timestamp_seconds 0"));
         assert_eq!(source.ask("POST", "/v1/backup?restore_point_ms=99999999999999", "").await.0, 400);
+        let ahead = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs() + 500;
+        assert_eq!(source.ask("POST", &format!("/v1/backup?restore_point_ms={ahead}000"), "").await.0, 200);
+        assert!(!source.ask("GET", "/metrics", "").await.1.contains(&format!("flotilla_last_backup_timestamp_seconds {ahead}")));
         assert_eq!(source.send("POST", "/v1/restore", &[], &backup).await.problem(), (409, "not_empty".to_owned(), Some("not-applied")));
         source.put("d", "it stays open").await;
         source.stop().await;

@@ -70,4 +70,8 @@ fn backup_follows_links_and_does_not_replace_data_with_nothing() {
     assert!(flotilla(&["backup", &link, "--endpoint", &cluster.endpoints()]).2.contains("was not replaced"));
     assert!(before.is_some() && last_backup() == before, "a backup counts although it failed after its last block");
     assert!(flotilla(&["restore", "--dry-run", &file]).1.contains("intact: 1 key "));
+
+    let full = std::fs::File::create("/dev/full").expect("a device");
+    let status = Command::new(binary()).args(["backup", &format!("{file}2"), "--endpoint", &cluster.endpoints()]).stdout(full).status();
+    assert!(!status.expect("the binary runs").success() && last_backup() > before, "a stored backup counts, even if printing fails");
 }
