@@ -1,7 +1,7 @@
 //! The apply thread runs the jobs of the store in order. It merges consecutive apply jobs, so that they share one batch. Checkpoints and
 //! merges of tables have a thread each.
 
-use super::{Watch, Worker, spawn};
+use super::{Watch, Worker, lower_priority, spawn};
 use crate::clock::Clock;
 use crate::data_dir::StoreFailure;
 use crate::job_queue::{JobQueue, Waited};
@@ -111,6 +111,7 @@ impl<S: StateStore> Background<S> {
     }
 
     fn run_merges(&self, mailbox: &Mailbox) {
+        lower_priority();
         let mut needs_checkpoint = true;
         loop {
             match self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) {

@@ -2,6 +2,7 @@
 //! would delay heartbeats until leaders change.
 
 use super::TlsError;
+use crate::threads::lower_priority;
 use rustls::ServerConfig;
 use std::io;
 use std::sync::Arc;
@@ -14,8 +15,6 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
-/// On a busy core, the thread gets a third as much time as the node's thread.
-const NICENESS: libc::c_int = 5;
 
 /// Chooses the configuration for the server name that a client requests. `None` closes the connection.
 type ChooseConfig = dyn Fn(Option<&str>) -> Option<Arc<ServerConfig>> + Send + Sync;
@@ -53,10 +52,4 @@ impl Acceptor {
         task.spawn_on(handshake, &self.thread);
         tokio::time::timeout(HANDSHAKE_TIME_MAX, task.join_next()).await?.expect("there is one task")?
     }
-}
-
-#[expect(unsafe_code, reason = "std cannot set the priority of a thread")]
-fn lower_priority() {
-    // SAFETY: the call uses no memory. On Linux, it affects only this thread.
-    unsafe { libc::nice(NICENESS) };
 }
