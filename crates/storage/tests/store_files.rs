@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "the engine uses real files")]
 
 use bytes::Bytes;
-use flotilla_storage::store::{EngineOptions, EngineStore, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
+use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
 use flotilla_storage::verify::Silent;
 use flotilla_types::{ByteSize, Rng};
 use std::collections::BTreeMap;
@@ -248,7 +248,7 @@ fn view_keeps_only_the_files_that_it_reads() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let store = open_small(folder.path());
     fill(&store, 1);
-    let mut view = store.view().expect("a view");
+    let mut view = RecentStore::new(store.clone()).view().expect("a view");
     view.keep_only(b"01");
     (2..5).for_each(|value| fill(&store, value));
     assert_eq!(rows(&view).iter().filter(|(key, value)| key.starts_with(b"01") && value[0] == 1).count(), 100);

@@ -207,6 +207,7 @@ impl<V: StoreView> StoreView for RecentView<V> {
         for layer in &mut self.layers {
             layer.keep_only(prefix);
         }
+        self.engine.keep_only(prefix);
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

@@ -33,6 +33,8 @@ pub use tables::EngineView;
 /// Reads look into all runs. With more of them, a write waits for the merge, but only one pause per run: a merge can take minutes.
 const RUNS_SLOW: usize = 64;
 const SLOW_PAUSE: Duration = Duration::from_millis(100);
+/// The apply thread may wait for two writes in a row. After 30 s, the server treats the disk as stuck.
+const PAUSES_MAX: usize = 100;
 /// With more, a write first merges tables itself. The engine stores their number in one byte.
 const RUNS_MAX: usize = 220;
 const RUNS_END: usize = 250;
@@ -256,7 +258,7 @@ impl StateStore for EngineStore {
 
     fn write_sorted(&self, rows: &mut dyn Iterator<Item = RowWrite>) -> Result<(), StoreError> {
         let engine = &*self.0;
-        for _ in (RUNS_SLOW..=engine.tree.l0_run_count()).take_while(|_| engine.merging.try_lock().is_err()) {
+        for _ in (0..pause_count(engine.tree.l0_run_count())).take_while(|_| engine.merging.try_lock().is_err()) {
             #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
             std::thread::sleep(SLOW_PAUSE);
         }
@@ -384,6 +386,10 @@ impl CompactionFilter for MergeWatch {
     }
 }
 
+fn pause_count(runs: usize) -> usize {
+    (runs + 1).saturating_sub(RUNS_SLOW).min(PAUSES_MAX)
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no thread panics with this lock")
 }
@@ -438,6 +444,7 @@ mod tests {
         let began = std::time::Instant::now();
         write();
         assert!(began.elapsed() >= 3 * SLOW_PAUSE);
+        assert!(SLOW_PAUSE * pause_count(RUNS_MAX) as u32 <= Duration::from_secs(10));
     }
 
     #[test]
