@@ -20,9 +20,6 @@ use flotilla_storage::verify::Silent;
 use flotilla_types::{ClusterId, NodeId, Rng};
 use tokio::net::TcpListener;
 
-/// Spare segments of the log may take one part in this many of the disk.
-const SPARE_DISK_PART: u64 = 64;
-
 /// A node that can run: its data, log and store.
 pub(crate) struct OpenedNode {
     pub(crate) data: NodeData,
@@ -172,24 +169,21 @@ async fn open_log(limits: &Limits, data_dir: &DataDir, progress: &StartProgress)
     off_loop(move || open_log_blocking(&limits, &data_dir)).await
 }
 
-fn log_options(log_bytes_max: u64, disk_bytes: u64) -> LogOptions {
-    let usual = LogOptions::default();
-    let segment_count_max = (log_bytes_max / usual.segment_bytes).max(2);
-    // A purge frees several segments at once, and writes wait while one is deleted or created. So a large disk keeps them all.
-    let affordable = (disk_bytes / SPARE_DISK_PART / usual.segment_bytes).min(segment_count_max);
-    LogOptions { segment_count_max, spare_count_max: usual.spare_count_max.max(affordable as usize), ..usual }
-}
-
 fn open_log_blocking(limits: &Limits, data_dir: &DataDir) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
     let disk = FileDisk::open(data_dir.log()).map_err(ServerError::Disk)?;
-    let options = log_options(limits.log_bytes_max.0, disk.space().map_or(0, |(_, total)| total));
-    RaftLog::open(disk, options).map_err(|error| match error {
+    let usual = LogOptions::default();
+    let segment_count_max = (limits.log_bytes_max.0 / usual.segment_bytes).max(2);
+    // A purge frees several segments at once, and writes wait while one is deleted or created. So all are kept while there is space.
+    let options = LogOptions { segment_count_max, spare_count_max: segment_count_max as usize, ..usual };
+    let (mut log, recovered) = RaftLog::open(disk, options).map_err(|error| match error {
         LogError::Disk(DiskError::Locked { .. }) => ServerError::Mismatch(format!(
             "data directory {} is in use by another process: each node needs its own",
             data_dir.path().display()
         )),
         error => ServerError::Log(error),
-    })
+    })?;
+    log.trim_spares(log.free_bytes());
+    Ok((log, recovered))
 }
 
 fn write(log: &mut RaftLog<FileDisk>, batch: &LogBatch) -> Result<(), ServerError> {
@@ -221,14 +215,4 @@ fn open_store_blocking(
         ApplyError::Store(error) => error,
         ApplyError::FailedBefore => unreachable!("the store has no earlier job"),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_large_disk_keeps_many_spare_segments() {
-        assert_eq!([1, 16, 1_000].map(|gib| log_options(512 << 20, gib << 30).spare_count_max), [2, 4, 8]);
-    }
 }

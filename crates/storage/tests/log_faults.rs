@@ -219,6 +219,22 @@ fn large_entry_does_not_keep_later_segments() {
 }
 
 #[test]
+fn spare_files_are_deleted_as_the_disk_fills() {
+    let disk = SimulatedDisk::new();
+    let (mut log, _) = RaftLog::open(disk.clone(), LogOptions { spare_count_max: 8, ..options() }).expect("a new log");
+    append(&mut log, vec![created(1)]);
+    (1..=200).for_each(|index| append(&mut log, vec![entries(1, vec![entry(index, 1, 500)])]));
+    append(&mut log, vec![purge(1, 200)]);
+    log.sync().expect("the disk works");
+    let spares_with = |free_segments| {
+        log.trim_spares(free_segments * options().segment_bytes);
+        disk.list().expect("the disk works").iter().filter(|name| name.ends_with(".spare")).count()
+    };
+    assert_eq!([1_000, 64, 0].map(spares_with), [8, 4, 2]);
+    (201..=400).for_each(|index| append(&mut log, vec![entries(1, vec![entry(index, 1, 500)])]));
+}
+
+#[test]
 fn only_one_process_can_open_the_log() {
     let disk = SimulatedDisk::new();
     let (first, _) = open(&disk);

@@ -231,8 +231,11 @@ impl Trial<'_> {
         }
         ensure!(found == [("PUT", 507), ("POST", 507), ("GET", 200), ("DELETE", 200)], "statuses on a full disk: {found:?}");
         cluster.kill(&[0]);
+        let spares: Vec<_> = (1_000..1_004).map(|number| spec.data_dir.join(format!("log/{number:016x}.spare"))).collect();
+        spares.iter().try_for_each(|spare| fs::File::create(spare)?.set_len(64 << 20))?;
         cluster.launch(0)?;
         cluster.wait_ready(0).await?;
+        ensure!(spares.iter().filter(|spare| spare.exists()).count() <= 2, "the log keeps more than two spare files on a full disk");
         // The first request may fail because its connection was closed.
         status("GET", "key-1").await;
         ensure!(status("GET", "key-1").await == 200, "a read failed after a restart on a full disk");

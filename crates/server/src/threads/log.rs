@@ -22,8 +22,8 @@ use std::time::Duration;
 const IDLE_TIME: Duration = Duration::from_millis(20);
 /// Wait between attempts to write to a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
-/// For the metrics of the log.
-const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
+/// For the metrics of the log, and for checks of the free space.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Each sync changes the recent average by one part in this many.
 const SYNCS_AVERAGED: u64 = 32;
 
@@ -80,15 +80,25 @@ fn run(
     mailbox: &Mailbox,
     numbers: &LogNumbers,
 ) -> Result<(), LogError> {
-    let mut published = clock.instant();
+    let mut checked = clock.instant();
     let mut jobs = VecDeque::new();
     let mut unsealed = false;
     // The error of the first job if the disk is full.
     let mut full: Option<LogError> = None;
     let mut was_full = false;
     loop {
-        let patience = if full.is_some() { Some(FULL_PAUSE) } else { unsealed.then_some(IDLE_TIME) };
-        match (queue.take_all(&mut jobs, patience), full.take()) {
+        if clock.instant().saturating_since(checked) >= CHECK_INTERVAL {
+            checked = watch.begin(clock);
+            numbers.publish(&log);
+            log.trim_spares(log.free_bytes());
+            watch.end();
+        }
+        let patience = match (&full, unsealed) {
+            (Some(_), _) => FULL_PAUSE,
+            (None, true) => IDLE_TIME,
+            (None, false) => CHECK_INTERVAL,
+        };
+        match (queue.take_all(&mut jobs, Some(patience)), full.take()) {
             (Waited::Jobs, _) => {}
             (Waited::Idle, Some(_)) => {}
             (Waited::Closed, Some(error)) => return Err(error),
@@ -124,13 +134,8 @@ fn run(
             if must_sync {
                 let began = clock.instant();
                 log.sync()?;
-                let ended = clock.instant();
-                numbers.record_sync(ended.saturating_since(began));
+                numbers.record_sync(clock.instant().saturating_since(began));
                 unsealed = true;
-                if ended.saturating_since(published) >= PUBLISH_INTERVAL {
-                    published = ended;
-                    numbers.publish(&log);
-                }
             }
             mailbox.post(Report::Event(Event::LogSynced { job }));
         }

@@ -97,7 +97,7 @@ impl<J, N> Drop for Worker<J, N> {
     }
 }
 
-/// Makes the calling thread yield to those that clients wait for.
+/// Lowers the priority of the calling thread.
 #[expect(unsafe_code, reason = "std cannot set the priority of a thread")]
 pub(crate) fn lower_priority() {
     // SAFETY: the call uses no memory. On Linux, it affects only this thread.

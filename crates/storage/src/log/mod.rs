@@ -51,7 +51,7 @@ pub use recovery::{Damage, Recovered, RecoveredReplica};
 pub use replay::stated_bytes;
 pub use verify::{LogReport, verify};
 
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, FileDisk};
 use flotilla_types::ReplicaKey;
 use roll::Spares;
 use segment::BATCH_HEADER_BYTES;
@@ -145,6 +145,13 @@ pub struct LogStats {
     pub bytes_appended: u64,
     /// Bytes of entries that were moved out of old segments.
     pub bytes_moved: u64,
+}
+
+impl RaftLog<FileDisk> {
+    /// Zero if the file system does not report its space.
+    pub fn free_bytes(&self) -> u64 {
+        self.disk.space().map_or(0, |(free, _)| free)
+    }
 }
 
 impl<D: Disk> RaftLog<D> {

@@ -11,6 +11,9 @@ const FILL_STEP_BYTES: u64 = 1 << 20;
 /// Appended bytes between two steps. The first segment of a new log has a quarter of the usual
 /// size. So the first spare file is complete when the first segment is full.
 const FILL_EVERY_BYTES: u64 = FILL_STEP_BYTES / 4;
+/// Spare files may use one part in this many of the free space, but some are always kept.
+const SPARE_FREE_PART: u64 = 16;
+const SPARES_KEPT: usize = 2;
 /// The largest record of moved entries.
 const MOVED_RECORD_BYTES: usize = 256 << 10;
 
@@ -160,6 +163,14 @@ impl<D: Disk> RaftLog<D> {
             let steps = appended / FILL_EVERY_BYTES;
             drop(self.fill_spare(steps.saturating_mul(FILL_STEP_BYTES)));
         }
+    }
+
+    /// Deletes the spare files that exceed their part of the free space.
+    pub fn trim_spares(&mut self, free_bytes: u64) {
+        let count_max = usize::try_from(free_bytes / SPARE_FREE_PART / self.options.segment_bytes).unwrap_or(usize::MAX);
+        let excess = self.spares.ready.len().saturating_sub(count_max.max(SPARES_KEPT));
+        // If that fails, the next start finds the file.
+        self.spares.ready.drain(..excess).for_each(|name| drop(self.disk.remove(&name)));
     }
 
     /// Removes the oldest segments that are no longer needed. Must follow a sync, which makes the
