@@ -132,9 +132,9 @@ impl Node {
         Ok(node)
     }
 
-    /// Sets what the next reports say about the process.
-    pub fn set_figures(&mut self, figures: Figures) {
-        self.figures = figures;
+    /// What the next reports say about the process.
+    pub fn figures_mut(&mut self) -> &mut Figures {
+        &mut self.figures
     }
 
     // ---- events ----

@@ -165,9 +165,8 @@ impl Backend for NodeBackend {
     fn set_figures(&self, figures: Figures) {
         let Some(node) = self.node.get() else { return };
         let memory_bytes = resident_bytes().unwrap_or_default();
-        let disk_free_bytes = node.0.disk_space.get().map(|space| space.free);
-        let figures = Figures { version: env!("CARGO_PKG_VERSION").to_owned(), memory_bytes, disk_free_bytes, ..figures };
-        node.with_node(|node| node.set_figures(figures));
+        let figures = Figures { version: env!("CARGO_PKG_VERSION").to_owned(), memory_bytes, ..figures };
+        node.with_node(|node| *node.figures_mut() = Figures { disk_free_bytes: node.figures_mut().disk_free_bytes, ..figures });
     }
 
     fn write_metrics(&self, exposition: &mut Exposition) {

@@ -46,6 +46,8 @@ impl<S: StateStore> Driver<S> {
         let shared = Rc::clone(&self.shared);
         let (mut timer_due, mut check_due) = (shared.clock.instant(), shared.clock.instant());
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
+        // The first report must have the free space. Otherwise a split could choose this node although its disk is full.
+        self.check()?;
         while !shared.is_stopped.get() {
             tokio::select! {
                 biased;
@@ -179,6 +181,7 @@ impl<S: StateStore> Driver<S> {
             self.shared.inbox.push(Event::DiskRoom { is_low });
         }
         self.shared.disk_space.set(self.disk_space.found());
+        self.shared.node.borrow_mut().figures_mut().disk_free_bytes = self.disk_space.found().map(|space| space.free);
         let now = self.shared.clock.instant();
         for (name, watch) in [("log", self.log.watch()), ("apply", self.store.watch())] {
             let busy = watch.busy(now);

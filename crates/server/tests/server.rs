@@ -44,6 +44,11 @@ fn restarted_node_keeps_its_data() {
         assert_eq!(again.started.kind, StartKind::Restarted);
         assert_eq!((again.started.node, again.started.cluster, &again.started.name), (before.node, before.cluster, &before.name));
         again.ask_until(200, "GET", "/readyz", "").await;
+        // Splits rely on the free space in the first report.
+        let has_report = |status: &ClusterStatus| {
+            status.nodes[0].figures.as_ref().inspect(|figures| assert!(figures.disk_free_bytes.is_some(), "{figures:?}")).is_some()
+        };
+        until(&[&again], has_report).await;
         assert_eq!(again.ask("GET", "/v1/kv/a", "").await, (200, "1".to_owned()));
         assert_eq!(again.ask("GET", "/v1/kv/n", "").await, (200, "2".to_owned()));
         assert_eq!(again.ask("GET", "/v1/kv/for-a-while", "").await.0, 404);
