@@ -102,8 +102,8 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     let view = operator.wait_balanced(options.nodes, options.settle_time_max).await?;
 
     let mut rng = Rng::new(options.seed);
-    let recorders = Recorders::start(cluster.addresses(), &mut rng);
-    let tellers = Tellers::start(options.tellers, cluster.addresses(), &mut rng);
+    let recorders = Recorders::start(cluster.addresses(), options.history_timeout, &mut rng);
+    let tellers = Tellers::start(options.tellers, cluster.addresses(), options.history_timeout, &mut rng);
     let writers = Writers::start(load(&options, &cluster)?);
     let has_clients = view.shards.iter().all(|shard| writers.clients_in(shard.slots).next().is_some());
     anyhow::ensure!(has_clients, "some of the {} shards have no client: raise --clients", view.shards_total);
@@ -145,7 +145,6 @@ fn load(options: &Options, cluster: &Cluster) -> anyhow::Result<Load> {
         clients: options.clients,
         keys_per_client: options.keys.div_ceil(options.clients.max(1) as u64),
         think_time: options.think_time,
-        timeout: options.request_timeout,
         value_bytes: options.value_bytes,
         values: values.into(),
         reads: options.reads,

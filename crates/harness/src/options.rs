@@ -52,9 +52,9 @@ pub struct Options {
     /// Pause of a client between a response and its next request.
     #[arg(long, value_parser = parse_duration, default_value = "20ms")]
     pub think_time: Duration,
-    /// Timeout of the clients that write. Raise it if a disk that all nodes share hangs for longer.
-    #[arg(long, value_parser = parse_duration, default_value = "10s")]
-    pub request_timeout: Duration,
+    /// Timeout of the clients that record a history; transactions get at least 3 s. A short one leaves more outcomes unknown.
+    #[arg(long, value_parser = parse_duration, default_value = "1s")]
+    pub history_timeout: Duration,
     /// Keys written before the run, so that there is data to move.
     #[arg(long, default_value_t = 0)]
     pub ballast_keys: u64,

@@ -68,7 +68,7 @@ pub const RUNS: &[Run] = &[
         name: "grow",
         about: "1 to 3 to 5 to 7 to 3 nodes while gigabytes are loaded (apt)",
         options: "--nodes 1 --load-mib 4096 --ballast-value-bytes 32768 --real-data --clients 24 --think-time 100ms --bytes-per-second 0 \
-                  --settle-time-max 10m",
+                  --history-timeout 10s --settle-time-max 20m",
         kind: WithFault(Nodes::Plain, |run| Box::pin(resize::inject(run, &[3, 5, 7, 3]))),
     },
     Run {

@@ -5,3 +5,31 @@ pub mod packages;
 pub mod recorders;
 pub mod tellers;
 pub mod writers;
+
+use flotilla_client::Response;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+
+/// Counts failed requests by their status or error.
+#[derive(Default)]
+struct Failures(RefCell<BTreeMap<String, u64>>);
+
+impl Failures {
+    fn add(&self, kind: String) {
+        *self.0.borrow_mut().entry(kind).or_default() += 1;
+    }
+
+    fn add_if_failed(&self, response: &io::Result<Response>) {
+        match response {
+            // An absent key and a false condition are answers.
+            Ok(Response { status: 200..300 | 404 | 412, .. }) => {}
+            Ok(response) => self.add(response.status.to_string()),
+            Err(error) => self.add(error.kind().to_string()),
+        }
+    }
+
+    fn counts(&self) -> BTreeMap<String, u64> {
+        self.0.borrow().clone()
+    }
+}

@@ -1,6 +1,7 @@
 //! Clients that record all their requests. They send the same kinds of requests as the clients of the simulator, to a few shared keys:
 //! reads, conditional writes, keys that expire, and increments that are sent again with the same `Idempotency-Key`.
 
+use super::Failures;
 use crate::check::history::check;
 use crate::node_client::NodeClient;
 use crate::report::Report;
@@ -21,7 +22,6 @@ use tokio::task::JoinSet;
 
 const CLIENTS: u32 = 12;
 const THINK_TIME: Duration = Duration::from_millis(20);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time in which all nodes must serve all keys after the fault.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -49,10 +49,12 @@ pub struct Recorders {
 
 struct Shared {
     addresses: RefCell<Vec<SocketAddr>>,
+    timeout: Duration,
     stop: Cell<bool>,
     began: Instant,
     workload: RefCell<Workload>,
     history: RefCell<History>,
+    failures: Failures,
     /// Responses that do not fit their request.
     faults: RefCell<Vec<String>>,
     last_success: Cell<Instant>,
@@ -61,10 +63,12 @@ struct Shared {
 
 impl Recorders {
     /// Must be called inside a `LocalSet`.
-    pub fn start(addresses: Vec<SocketAddr>, rng: &mut Rng) -> Recorders {
+    pub fn start(addresses: Vec<SocketAddr>, timeout: Duration, rng: &mut Rng) -> Recorders {
         let shared = Rc::new(Shared {
             addresses: RefCell::new(addresses),
+            timeout,
             stop: Cell::default(),
+            failures: Failures::default(),
             began: Instant::now(),
             workload: RefCell::new(Workload::new(CONFIG)),
             history: RefCell::default(),
@@ -91,7 +95,7 @@ impl Recorders {
         let deadline = Instant::now() + RECOVERY_TIME_MAX;
         let (mut survivors, mut counters) = (Survivors::new(), Counters::new());
         for address in addresses {
-            let mut node = NodeClient::new(*address, REQUEST_TIMEOUT);
+            let mut node = NodeClient::new(*address, shared.timeout);
             for &key in &keys {
                 match shared.read_final(&mut node, key, deadline).await {
                     Some(Final::Counter(value)) => {
@@ -108,6 +112,7 @@ impl Recorders {
         let operations = history.operations();
         check(operations, &survivors, &counters, late_max, report);
         report.figure("recorded requests", operations.len());
+        report.figure("recorded requests that failed", shared.failures.counts());
         report.figure("recorded writes with unknown outcome", operations.iter().filter(|one| one.answer == Answer::Unknown).count());
         report.figure("longest time without a served request, s", shared.longest_outage.get().as_secs_f64());
         report.require(operations.iter().any(|operation| workload.is_repeated(operation.call)), "no increment was sent twice");
@@ -124,8 +129,9 @@ enum Final {
 
 impl Shared {
     async fn run(self: Rc<Shared>, client: u32, mut rng: Rng) {
-        let address = |rng: &mut Rng| *rng.pick(&self.addresses.borrow()).expect("there are nodes");
-        let mut node = NodeClient::new(address(&mut rng), REQUEST_TIMEOUT);
+        let pick = |rng: &mut Rng| *rng.pick(&self.addresses.borrow()).expect("there are nodes");
+        let mut address = pick(&mut rng);
+        let mut node = NodeClient::new(address, self.timeout);
         while !self.stop.get() {
             let (key, call) = self.workload.borrow_mut().choose(&mut rng);
             // The HTTP API has no such condition for deletes.
@@ -133,8 +139,9 @@ impl Shared {
                 continue;
             }
             let answer = self.send(&mut node, client, key, call).await;
-            if !is_served(answer) || rng.chance(1, 50) {
-                node.set_address(address(&mut rng));
+            if !is_served(answer) || rng.chance(1, 50) || !self.addresses.borrow().contains(&address) {
+                address = pick(&mut rng);
+                node.set_address(address);
             }
             tokio::time::sleep(THINK_TIME).await;
         }
@@ -171,10 +178,11 @@ impl Shared {
             Call::Delete { guard } => ("DELETE", format!("{name}?"), condition(guard), None),
             Call::Increment { id } => ("POST", format!("{name}/incr?"), format!("idempotency-key: {id}\r\n"), None),
         };
-        let path = format!("/v1/kv/{path}timeout={}ms", REQUEST_TIMEOUT.as_millis());
+        let path = format!("/v1/kv/{path}timeout={}ms", self.timeout.as_millis());
         let body = value.map(|value| self.workload.borrow().bytes(value)).unwrap_or_default();
         let operation = self.history.borrow_mut().invoke(client, key, call, now());
         let response = node.exchange_with(method, &path, &headers, &body).await;
+        self.failures.add_if_failed(&response);
         let answer = interpret(&mut self.workload.borrow_mut(), key, call, response).unwrap_or_else(|fault| {
             self.faults.borrow_mut().push(format!("{method} {path}: {fault}"));
             Answer::Unknown

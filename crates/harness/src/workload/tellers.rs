@@ -1,5 +1,6 @@
 //! Clients that send the transactions of the simulator's bank to `/v1/txn`. Their history must be strictly serializable.
 
+use super::Failures;
 use crate::node_client::NodeClient;
 use crate::progress::wait_for;
 use crate::report::{Report, Summary};
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 const THINK_TIME: Duration = Duration::from_millis(40);
-const TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// Time in which a key must be served after the fault.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -31,18 +32,19 @@ pub struct Tellers {
 #[derive(Default)]
 struct Shared {
     addresses: RefCell<Vec<SocketAddr>>,
+    timeout: Duration,
     stop: Cell<bool>,
     bank: RefCell<Bank>,
     times_ms: RefCell<Vec<f64>>,
-    failures: Cell<u64>,
+    failures: Failures,
     faults: RefCell<Vec<String>>,
 }
 
 impl Tellers {
     /// Must be called inside a `LocalSet`.
-    pub fn start(count: usize, addresses: Vec<SocketAddr>, rng: &mut Rng) -> Tellers {
-        let (shared, mut tasks, began) =
-            (Rc::new(Shared { addresses: addresses.into(), ..Shared::default() }), JoinSet::new(), Instant::now());
+    pub fn start(count: usize, addresses: Vec<SocketAddr>, timeout: Duration, rng: &mut Rng) -> Tellers {
+        let shared = Rc::new(Shared { addresses: addresses.into(), timeout: timeout.max(TIMEOUT_MIN), ..Shared::default() });
+        let (mut tasks, began) = (JoinSet::new(), Instant::now());
         (0..count).for_each(|_| _ = tasks.spawn_local(Rc::clone(&shared).run(began, rng.fork())));
         Tellers { shared, tasks }
     }
@@ -57,7 +59,7 @@ impl Tellers {
         if self.tasks.join_all().await.is_empty() {
             return;
         }
-        let (bank, mut node, mut values) = (self.shared.bank.take(), NodeClient::new(address, TIMEOUT), BTreeMap::new());
+        let (bank, mut node, mut values) = (self.shared.bank.take(), NodeClient::new(address, self.shared.timeout), BTreeMap::new());
         for key in bank.keys() {
             let read =
                 async || node.get(key.as_bytes()).await.map(|value| values.insert(key.clone(), value.unwrap_or_default().into())).is_ok();
@@ -66,7 +68,8 @@ impl Tellers {
             }
         }
         report.figure("time of transactions, ms", Summary::of(self.shared.times_ms.take()));
-        let verdict = format!("{} wrote, {} failed, strictly serializable", bank.committed(), self.shared.failures.get());
+        report.figure("transactions that failed", self.shared.failures.counts());
+        let verdict = format!("{} wrote, strictly serializable", bank.committed());
         report.case("transactions", bank.check(values).map(|()| verdict).map_err(anyhow::Error::msg));
         report.require(bank.committed() > 0, "no transaction was committed");
         report.add_faults(self.shared.faults.take());
@@ -76,22 +79,24 @@ impl Tellers {
 impl Shared {
     async fn run(self: Rc<Shared>, began: Instant, mut rng: Rng) {
         let now = || Moment(began.elapsed().as_nanos() as u64);
-        let address = |rng: &mut Rng| *rng.pick(&self.addresses.borrow()).expect("there are nodes");
-        let (mut node, path) = (NodeClient::new(address(&mut rng), TIMEOUT), format!("/v1/txn?timeout={}ms", TIMEOUT.as_millis()));
+        let pick = |rng: &mut Rng| *rng.pick(&self.addresses.borrow()).expect("there are nodes");
+        let mut address = pick(&mut rng);
+        let (mut node, path) = (NodeClient::new(address, self.timeout), format!("/v1/txn?timeout={}ms", self.timeout.as_millis()));
         while !self.stop.get() {
             let (order, sent) = (self.bank.borrow_mut().choose_transaction(true, now(), &mut rng), Instant::now());
             let transaction = order.request.transaction().expect("it is one");
             let headers = transaction.request_id.map_or_else(String::new, |id| format!("idempotency-key: {id}\r\n"));
             let response = node.exchange_with("POST", &path, &headers, body_of(transaction).to_string().as_bytes()).await;
+            self.failures.add_if_failed(&response);
             let reply = response.ok().map(|response| reply_of(&response));
             self.times_ms.borrow_mut().push(sent.elapsed().as_secs_f64() * 1e3);
             self.faults
                 .borrow_mut()
                 .extend(self.bank.borrow_mut().answer(order, reply.as_ref(), 1, now()).err().map(|fault| fault.to_string()));
             let has_failed = !matches!(reply, Some(Reply::Transaction(_)));
-            self.failures.set(self.failures.get() + u64::from(has_failed));
-            if has_failed || rng.chance(1, 50) {
-                node.set_address(address(&mut rng));
+            if has_failed || rng.chance(1, 50) || !self.addresses.borrow().contains(&address) {
+                address = pick(&mut rng);
+                node.set_address(address);
             }
             tokio::time::sleep(THINK_TIME).await;
         }

@@ -3,6 +3,7 @@
 //! Each client has its own keys, so it knows their values. If the outcome of a write is unknown, the client does not write that key
 //! again. The keys of a client are usually in one slot, so its gaps are those of one shard, also while shards split and merge.
 
+use super::Failures;
 use crate::check::values::{Expected, ExpectedKeys};
 use crate::node_client::{NodeClient, WriteError};
 use crate::progress::wait_for;
@@ -72,7 +73,7 @@ struct Shared {
     expected: RefCell<HashMap<KeyName, Expected>>,
     samples: RefCell<Vec<Sample>>,
     acknowledged: Cell<u64>,
-    failures: RefCell<BTreeMap<String, u64>>,
+    failures: Failures,
     faults: RefCell<Vec<String>>,
 }
 
@@ -154,7 +155,7 @@ impl Writers {
             expected: RefCell::default(),
             samples: RefCell::default(),
             acknowledged: Cell::default(),
-            failures: RefCell::default(),
+            failures: Failures::default(),
             faults: RefCell::default(),
             load,
         });
@@ -174,7 +175,7 @@ impl Writers {
 
     /// Failed requests by reason.
     pub fn failures(&self) -> BTreeMap<String, u64> {
-        self.shared.failures.borrow().clone()
+        self.shared.failures.counts()
     }
 
     pub fn load(&self) -> &Load {
@@ -217,7 +218,7 @@ impl Writers {
         self.tasks.join_all().await;
         let shared = &*self.shared;
         let expected = shared.expected.take().into_iter().map(|(name, expected)| (shared.key(name), expected)).collect();
-        Written { acknowledged: shared.acknowledged.get(), failures: shared.failures.take(), expected, faults: shared.faults.take() }
+        Written { acknowledged: shared.acknowledged.get(), failures: shared.failures.counts(), expected, faults: shared.faults.take() }
     }
 }
 
@@ -236,7 +237,7 @@ impl Shared {
         let at = Instant::now();
         self.samples.borrow_mut().push(Sample { at, time: at - sent, client, is_read, is_served: failure.is_none() });
         if let Some(failure) = failure {
-            *self.failures.borrow_mut().entry(failure).or_default() += 1;
+            self.failures.add(failure);
         }
     }
 
