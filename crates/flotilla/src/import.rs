@@ -6,7 +6,7 @@
 use crate::item::is_temporary;
 use anyhow::anyhow;
 use flotilla_api::http::PutOp;
-use flotilla_client::{Client, ClientError, Endpoint, Method, Request};
+use flotilla_client::{Authorities, Client, ClientError, Endpoint, Method, Request};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -21,6 +21,7 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub struct ImportPlan {
     pub endpoints: Vec<Endpoint>,
+    pub authorities: Option<Authorities>,
     /// Limits each batch.
     pub timeout: Duration,
     /// The number of batches in flight.
@@ -237,7 +238,8 @@ impl ImportPlan {
         }
         body.extend_from_slice(b"]}\n");
         let request = Request::new(Method::POST, "/v1/batch").header("content-type", "application/json").body(body);
-        let response = Client::new(self.endpoints.clone(), self.timeout).send(&request).await.and_then(|response| response.into_success());
+        let client = Client::new(self.endpoints.clone(), self.timeout).with_authorities(self.authorities.clone());
+        let response = client.send(&request).await.and_then(|response| response.into_success());
         let response = response.map_err(|error| match error {
             ClientError::Refused(response) if !is_temporary(response.status) => {
                 BatchError::Permanent(ClientError::Refused(response).into())
@@ -317,7 +319,7 @@ mod tests {
 
     fn import(endpoint: Endpoint, only_absent: bool) -> Import {
         let (timeout, retry_for) = (Duration::from_secs(20), Duration::from_secs(60));
-        Import::new(ImportPlan { endpoints: vec![endpoint], timeout, lanes: 1, retry_for, only_absent }, 0)
+        Import::new(ImportPlan { endpoints: vec![endpoint], authorities: None, timeout, lanes: 1, retry_for, only_absent }, 0)
     }
 
     fn run(test: impl Future<Output = ()>) {

@@ -114,6 +114,7 @@ impl ImportArgs {
         }
         let plan = ImportPlan {
             endpoints: self.target.endpoints(),
+            authorities: self.target.authorities(),
             timeout: self.target.timeout,
             lanes: usize::from(self.jobs),
             retry_for: self.retry_for,

@@ -52,14 +52,19 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
     let authority = elsewhere.path().join("ca.pem");
     let pem = wait_for("authority", || block_on(flotilla_client::Client::new(vec![first.endpoint()], WAIT_MAX).get("/ca.pem")).ok());
     std::fs::write(&authority, pem).expect("a writable directory");
-    let https = |ca: &[&str]| {
+    let https = |arguments: &[&str], ca: bool| {
         let url = format!("https://{}", first.http);
         let mut command = Command::new(binary());
-        command.args(["get", "shop/1", "--endpoint", &url]).args(ca).env("FLOTILLA_TOKEN", &admin);
-        command.output().expect("the binary runs").stdout
+        command.args(arguments).args(["--endpoint", &url]).env("FLOTILLA_TOKEN", &admin).current_dir(&elsewhere);
+        command.envs(ca.then_some(("FLOTILLA_CA", &authority))).output().expect("the binary runs")
     };
-    wait_for("certificate", || (https(&["--ca", &authority.to_string_lossy()]) == b"v").then_some(()));
-    assert_eq!(https(&[]), b"", "the authority is unknown");
+    wait_for("certificate", || (https(&["get", "shop/1"], true).stdout == b"v").then_some(()));
+    assert_eq!(https(&["get", "shop/1"], false).stdout, b"", "the authority is unknown");
+    // These commands have their own clients.
+    for command in ["scan", "export keys", "import keys --retry-for 5s", "backup all", "bench put -c 1 --keys 10 --duration 100ms"] {
+        let output = https(&Vec::from_iter(command.split(' ')), true);
+        assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+    }
 
     let (_, rotated) = remote(Some(&admin), &["user", "rotate", "shop"]);
     for token in [&rotated, &shop] {

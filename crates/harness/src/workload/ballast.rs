@@ -25,8 +25,9 @@ fn value(number: u64, bytes: usize) -> Vec<u8> {
 
 pub async fn write(cluster: &Cluster, keys: u64, value_bytes: usize, report: &mut Report) -> anyhow::Result<()> {
     let began = Instant::now();
-    let endpoints = (0..cluster.size()).map(|node| cluster.spec(node).endpoint()).collect();
-    let mut import = Import::new(ImportPlan { endpoints, timeout: TIMEOUT, lanes: 8, retry_for: TIMEOUT, only_absent: false }, 0);
+    let endpoints = (0..cluster.size()).map(|node| cluster.endpoint(node)).collect();
+    let mut import =
+        Import::new(ImportPlan { endpoints, authorities: None, timeout: TIMEOUT, lanes: 8, retry_for: TIMEOUT, only_absent: false }, 0);
     for number in 0..keys {
         let put = Put { offset: number, line: number + 1, key: key(number), value: value(number, value_bytes), expires_at_ms: None };
         import.put(put, number + 1).await.context("writing the ballast")?;
