@@ -6,7 +6,10 @@ use bytes::Bytes;
 use flotilla_node::boot::{self, Identity};
 use flotilla_node::check;
 use flotilla_node::control::{ControlCommand, ControlState, NodeState, RecoveredGroup, Recovery};
+use flotilla_node::protocol::migration::Migration;
+use flotilla_node::protocol::ownership::Assignment;
 use flotilla_node::protocol::request::NodeProfile;
+use flotilla_node::protocol::watch::Position;
 use flotilla_node::state_machine::GENESIS_START;
 use flotilla_node::state_machine::check::RowCheck;
 use flotilla_node::state_machine::{
@@ -19,7 +22,7 @@ use flotilla_storage::store::layout::{self, CHUNK_BYTES, Filing};
 use flotilla_storage::store::{SimulatedStore, StateStore};
 use flotilla_types::{
     ClusterId, Entry, EntryKind, GroupId, HardState, Instant, Key, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId, ReplicaKey,
-    Rng, Term, Timestamp, Version,
+    Rng, ShardId, Slots, Term, Timestamp, Version,
 };
 use std::sync::Arc;
 
@@ -152,6 +155,21 @@ fn shard_without_replicas_restarts_empty_with_higher_versions() {
     holds(applier.store(), new, &state, []);
 }
 
+#[test]
+fn versions_continue_above_those_of_a_restore_that_the_replica_missed() {
+    let (old, now) = (replica(1, 5), Timestamp(1_800_000_000_000));
+    let state = applied(old, 1).recover(RecoveryJob { now, ..job(Some(old), replica(1, 1 << 20), Vec::new()) }).unwrap().unwrap();
+    assert!(state.version.0 > now.0 * 1_000, "{}", state.version);
+}
+
+#[test]
+fn target_keeps_its_copy_if_the_source_restarts_empty() {
+    let migration = Migration { number: 5, source: ShardId(0), target: ShardId(1), slots: Slots::ALL };
+    let assignment = Some(Assignment { slots: Slots::ALL, epoch: 9, migration: Some(migration) });
+    let source = open(SimulatedStore::new()).recover(RecoveryJob { assignment, ..job(None, replica(1, 1 << 20), Vec::new()) });
+    assert!(!source.unwrap().unwrap().ownership.has_changes_after(Position(7), migration));
+}
+
 fn profile(name: &str) -> NodeProfile {
     NodeProfile::new(name, "", &format!("{name}:1"))
 }
@@ -227,10 +245,21 @@ fn control_group_applies_its_recovery_in_the_same_batch() {
     let (_, states) = Applier::open(store, StateMachineFaults::default()).unwrap();
     assert_eq!(states[&new].control.as_deref(), Some(&*after), "the new state is stored");
 
+    let before_recovery = || {
+        let (mut applier, members) = (open(SimulatedStore::new()), Membership::of_voters([Member { replica: old.replica, node: NODE }]));
+        let state = ReplicaState { control: Some(Arc::new(control.clone())), applied: GENESIS_START, ..ReplicaState::new(members) };
+        applier.create(old, state).unwrap();
+        applier
+    };
+    // An earlier recovery, which took the same replica id, was never committed.
+    let shard = RecoveredGroup { group: GroupId(1), from: None, ..recovery.groups[0] };
+    let earlier = ControlCommand::Recover(Recovery { groups: vec![shard], epoch_floor: 0, ..recovery.clone() });
+    let entries = vec![tail.clone(), Entry { index: LogIndex(3), data: earlier.encode(), ..tail.clone() }];
+    let state = before_recovery().recover(RecoveryJob { entries, ..recovery_job(recovery.clone(), None) }).unwrap().unwrap();
+    assert_eq!((state.applied.0, state.control), (LogIndex(2), Some(after)));
+
     // A refused command changes nothing.
-    let mut applier = open(SimulatedStore::new());
-    let members = Membership::of_voters([Member { replica: old.replica, node: NODE }]);
-    applier.create(old, ReplicaState { control: Some(Arc::new(control)), applied: GENESIS_START, ..ReplicaState::new(members) }).unwrap();
+    let mut applier = before_recovery();
     let rows = applier.store().rows();
     let refused = applier.recover(recovery_job(Recovery { removed: vec![NodeId(3)], ..recovery }, None)).unwrap();
     assert!(refused.as_ref().is_err_and(|why| why.contains("unknown node")), "{refused:?}");

@@ -97,7 +97,8 @@ impl ControlCopy {
     ) -> Option<ControlState> {
         match ControlState::decode(bytes) {
             Ok(copy) if copy.cluster == cx.control.cluster => {
-                let is_recovered = copy.epoch >= cx.control.epoch + EPOCH_MARGIN;
+                // This cluster may have made more changes since the recovery than the other node.
+                let is_recovered = copy.epoch >= cx.control.epoch + EPOCH_MARGIN / 2;
                 if is_recovered && !self.believes(from, control, cx) {
                     return None;
                 }

@@ -132,6 +132,7 @@ fn recovery_is_followed_once_the_control_group_stays_silent() {
 fn node_that_was_recovered_apart_is_never_followed() {
     let mut test = TestCluster::new();
     let recovered = test.recovered();
+    test.cx.control.epoch += 100;
     let mut is_blamed = false;
     for seconds in 1..20 {
         assert!(!test.at(seconds).receive_copy(&recovered));

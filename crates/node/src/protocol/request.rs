@@ -3,6 +3,7 @@
 use super::access::TokenHash;
 use super::admin::{AdminReply, AdminRequest};
 use super::migration::{MigrationStep, PageEnd};
+use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
 use super::transaction::{Prepare, ShardRead, ShardReply, Step};
 use super::watch::{KeyChange, Watched};
@@ -304,7 +305,7 @@ impl Request {
 
     /// Whether it belongs to a restore or a copy, which can wait for space.
     pub(crate) fn copies_rows(&self) -> bool {
-        matches!(self, Request::Step(_, step) if matches!(**step, Step::Restore(_)))
+        matches!(self, Request::Step(_, step) if matches!(**step, Step::Restore(RestoreStep::Start { .. } | RestoreStep::Load { .. })))
             || matches!(self.migration_step(), Some(MigrationStep::Load(page)) if matches!(page.end, PageEnd::Copied(..)))
     }
 

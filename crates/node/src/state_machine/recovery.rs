@@ -1,4 +1,4 @@
-//! Restarts a group that lost its quorum (record 0017): its last replica, or an empty one, becomes the only voter.
+//! Restarts a group that lost its quorum (decision 17): its last replica, or an empty one, becomes the only voter.
 //!
 //! This is one store batch. The rows stay where they are, and the state of the new replica refers to them. So the size of
 //! the shard does not matter, and after a crash either the old or the new replica exists.
@@ -64,19 +64,27 @@ impl<S: StateStore> Applier<S> {
 
     fn recover_replica(&mut self, from: ReplicaKey, job: RecoveryJob) -> Result<Result<ReplicaState, String>, ApplyError> {
         let RecoveryJob { to, node, mut entries, control, now, assignment, .. } = job;
-        loop {
+        let control = loop {
             // If the replica stopped, its memory may be ahead of its rows.
             self.writer.batch.truncate(0);
             self.replicas.insert(from, generation::read_replica(&self.store, from)?);
             let tail = GroupApply { replica: from, entries: entries.clone(), memberships: Vec::new(), answers_wanted: false };
             let applied = self.apply_group(tail, u64::MAX, &mut false)?;
             match applied.stopped {
-                None => break,
+                None => {
+                    let was = &self.replicas[&from].state.control;
+                    match control.as_ref().map(|control| after_recovery(was.clone(), control)).transpose() {
+                        Ok(control) => break control,
+                        // The plan does not know these entries. One may be an earlier recovery that was never committed.
+                        Err(_) if !entries.is_empty() => _ = entries.pop(),
+                        Err(why) => return Ok(Err(why)),
+                    }
+                }
                 // No better replica is left. Continue without the entry that needs a damaged row, and without later ones.
                 Some(StopReason::Damaged(_)) => entries.retain(|entry| entry.index <= applied.applied.0),
                 Some(reason) => return Ok(Err(format!("{from} cannot apply the rest of its log: {reason}"))),
             }
-        }
+        };
         let Live { state, prefix, idempotency, .. } = self.replicas.remove(&from).expect("its entries were just applied");
         let mut state = ReplicaState { filed_under: Some(state.filing(from).under.replica), ..first_state(state, to, node) };
         assign(&mut state, to, assignment, now);
@@ -84,13 +92,7 @@ impl<S: StateStore> Applier<S> {
         for key in state.control.iter().flat_map(|control| control.row_keys()) {
             state.hash = self.writer.delete_row(&prefix, layout::RowKind::Control, &key.encode(), state.hash);
         }
-        if let Some(control) = control {
-            let was = state.control.take();
-            match after_recovery(was, control) {
-                Ok(control) => state.control = Some(Arc::new(control)),
-                Err(why) => return Ok(Err(why)),
-            }
-        }
+        state.control = control.or(state.control);
         if let Some(control) = &state.control {
             for key in control.row_keys() {
                 let value = control.encode_row(key).expect("row_keys lists rows that exist");
@@ -114,13 +116,12 @@ impl<S: StateStore> Applier<S> {
         let RecoveryJob { to, node, control, now, assignment, .. } = job;
         let blank = ReplicaState { applied: GENESIS_START, ..ReplicaState::new(Membership::default()) };
         let mut state = first_state(blank, to, node);
-        state.version.0 += versions_until(now);
         assign(&mut state, to, assignment, now);
-        if let Some(control) = control {
-            match after_recovery(None, control) {
-                Ok(control) => state.control = Some(Arc::new(control)),
-                Err(why) => return Ok(Err(why)),
-            }
+        // The target of a migration may have the only copy of the moving slots. It must not start over.
+        state.ownership.last_change = Position(0);
+        match control.map(|control| after_recovery(None, &control)).transpose() {
+            Ok(control) => state.control = control,
+            Err(why) => return Ok(Err(why)),
         }
         self.create(to, state.clone())?;
         self.store.persist()?;
@@ -139,9 +140,9 @@ fn versions_until(now: Timestamp) -> u64 {
 }
 
 fn assign(state: &mut ReplicaState, to: ReplicaKey, assignment: Option<Assignment>, now: Timestamp) {
-    let Some(assignment) = assignment else { return };
-    // The replica may be from before it took over the versions of another shard.
+    // The replica may be from before a restore or a migration raised the versions.
     state.version.0 = state.version.0.max(version_floor(to.replica) + versions_until(now));
+    let Some(assignment) = assignment else { return };
     state.ownership = std::mem::take(&mut state.ownership).after_recovery(assignment, Position::of(state.version));
 }
 
@@ -156,17 +157,17 @@ fn first_state(state: ReplicaState, to: ReplicaKey, node: NodeId) -> ReplicaStat
 /// Half of all versions, so that many recoveries cannot use up the versions.
 const VERSION_FLOOR_MAX: u64 = 1 << 52;
 
-fn after_recovery(was: Option<Arc<ControlState>>, control: NextControlState) -> Result<ControlState, String> {
+fn after_recovery(was: Option<Arc<ControlState>>, control: &NextControlState) -> Result<Arc<ControlState>, String> {
     let NextControlState { copy, command } = control;
-    let latest = match (was, copy) {
+    let latest = match (was, copy.clone()) {
         (Some(was), Some(copy)) if copy.epoch > was.epoch => copy,
         (Some(was), _) => was,
         (None, Some(copy)) => copy,
         (None, None) => return Err("no node has a control state".to_owned()),
     };
     let mut control = Arc::unwrap_or_clone(latest);
-    match control.apply(&command).answer {
+    match control.apply(command).answer {
         ControlAnswer::Refused(refusal) => Err(format!("the control state refuses the recovery: {refusal}")),
-        _ => Ok(control),
+        _ => Ok(Arc::new(control)),
     }
 }

@@ -158,6 +158,7 @@ fn results(task: &RecoveryTask) -> Vec<String> {
 fn next_steps(task: &RecoveryTask) -> String {
     format!(
         "every group has a quorum again; start new nodes with --join to restore the missing replicas\n\
+         if you deleted users or revoked tokens recently, do it again: the recovery may have undone it\n\
          do not start {} again: delete their data directories, then run `flotilla cluster status`",
         if task.removed.is_empty() { "the removed nodes".to_owned() } else { task.removed.join(", ") }
     )
