@@ -1,7 +1,7 @@
 //! Carries out the steps of [`Boot`] with real files and connections.
 
 use crate::config::{Limits, REPLICAS_DEFAULT, SHARDS_DEFAULT, ServerConfig};
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, random_bytes};
 use crate::error::chain;
 use crate::join::{self, ClusterInfo, Seeds};
 use crate::loopback::LoopbackConflict;
@@ -173,8 +173,10 @@ fn open_log_blocking(limits: &Limits, data_dir: &DataDir) -> Result<(RaftLog<Fil
     let disk = FileDisk::open(data_dir.log()).map_err(ServerError::Disk)?;
     let usual = LogOptions::default();
     let segment_count_max = (limits.log_bytes_max.0 / usual.segment_bytes).max(2);
+    let secret = random_bytes().map_err(|source| ServerError::System { attempted: "read random bytes", source })?;
+    let first_segment = (u64::from_le_bytes(secret) >> 17 << 16) + 1;
     // A purge frees several segments at once, and writes wait while one is deleted or created. So all are kept while there is space.
-    let options = LogOptions { segment_count_max, spare_count_max: segment_count_max as usize, ..usual };
+    let options = LogOptions { segment_count_max, spare_count_max: segment_count_max as usize, first_segment, ..usual };
     let (mut log, recovered) = RaftLog::open(disk, options).map_err(|error| match error {
         LogError::Disk(DiskError::Locked { .. }) => ServerError::Mismatch(format!(
             "data directory {} is in use by another process: each node needs its own",

@@ -173,6 +173,7 @@ pub struct Scenario {
     /// Larger messages have a separate stream, so that small ones can overtake them.
     pub small_bytes_max: usize,
     /// Latency of a synced log write.
+                first_segment: 1 + (seed << 32),
     pub disk: Latency,
     /// Latency of a store job.
     pub store: Latency,

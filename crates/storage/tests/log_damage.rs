@@ -5,7 +5,7 @@
 use crate::log_model::{append, created, entries, entry, key, open, options, sealed_log};
 use bytes::Bytes;
 use flotilla_storage::disk::{Disk, SimulatedDisk};
-use flotilla_storage::log::{LogError, LogRecord, RaftLog, Recovered};
+use flotilla_storage::log::{LogError, LogOptions, LogRecord, RaftLog, Recovered};
 use flotilla_types::{ReplicaKey, Rng};
 
 #[test]
@@ -132,6 +132,23 @@ fn missing_segment_is_damage() {
         let (_, recovered) = open(&disk);
         assert!(recovered.replicas[&key(1)].is_lost, "segment {number}");
         assert!(recovered.damage.iter().any(|damage| damage.replicas == [key(1)]), "{:?}", recovered.damage);
+    }
+}
+
+/// A reused file has old values after the end of the log. A client can write one that looks like a batch with a high sync mark.
+#[test]
+fn value_poses_as_a_batch_only_if_it_has_the_segment_number() {
+    for (first_segment, is_fooled) in [(1, true), (0x5ec2_e700_0001, false)] {
+        let (disk, options) = (SimulatedDisk::new(), LogOptions { first_segment, ..options() });
+        drop(RaftLog::open(disk.clone(), options.clone()).expect("a new log"));
+        // Length, offset, segment in two halves, sync mark and run.
+        let fields = [32_u32, 4096, 1, 0, 4096, 1].map(u32::to_le_bytes).concat();
+        let forged = [&0xF107_B47C_u32.to_le_bytes()[..], &crc32c::crc32c(&fields).to_le_bytes(), &fields].concat();
+        let name = format!("{first_segment:016x}.log");
+        let mut content = disk.content(&name).expect("an existing file");
+        content[4096..][..forged.len()].copy_from_slice(&forged);
+        disk.put(&name, &content);
+        assert_eq!(!RaftLog::open(disk, options).is_ok_and(|(_, recovered)| recovered.damage.is_empty()), is_fooled);
     }
 }
 

@@ -36,7 +36,9 @@ fn check_finds_damage_and_changes_nothing() {
     assert_eq!((code, summary["keys"].as_u64(), summary["damages"].as_u64()), (0, Some(10), Some(0)), "{json}");
     assert_eq!(files(&data_dir), before);
 
-    let (segment, current) = (data_dir.join("log/0000000000000001.log"), data_dir.join("store/current"));
+    let segment = before.iter().map(|file| file.0.clone()).find(|path| path.to_string_lossy().ends_with("0001.log")).expect("a segment");
+    assert!(!segment.ends_with("0000000000000001.log"), "clients must not guess its number");
+    let current = data_dir.join("store/current");
     flip_bit(&segment, 200);
     flip_bit(&current, 9);
     std::fs::write(data_dir.join("flotilla-data"), "flotilla data-dir, format 9\n").expect("writable");

@@ -81,7 +81,7 @@ pub(super) fn open<D: Disk>(disk: D, options: LogOptions) -> Result<(RaftLog<D>,
     };
     adopt_spares(&mut log, &names)?;
     if numbers.is_empty() {
-        log.begin_segment(1, 0, 0)?;
+        log.begin_segment(log.options.first_segment, 0, 0)?;
         return Ok((log, Recovered::default()));
     }
     let mut replay = Replay::default();
