@@ -4,123 +4,77 @@ use crate::history::Moment;
 use std::fmt::Write;
 use std::time::Duration;
 
-/// A fault that the simulation injects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(usize)]
-pub enum Fault {
-    Crash,
-    /// All machines lose power at once.
-    PowerCut,
-    /// A process stops for a time.
-    Pause,
-    /// Two groups of nodes cannot reach each other.
-    Partition,
-    /// One direction between two nodes is cut.
-    OneWayCut,
-    /// One node cannot reach any other.
-    Isolation,
-    /// Links drop Raft messages.
-    Loss,
-    /// Links are slow.
-    Delay,
-    /// Connections break. Raft messages of the old connection arrive again on the new one.
-    Reconnect,
-    /// The disk of a Raft log is slow or blocked.
-    SlowDisk,
-    /// A state store is slow or blocked.
-    SlowStore,
-    /// Monotonic clocks run too fast or too slow, and wall clocks jump.
-    Clock,
-    /// A data directory is lost, and a new node replaces the old one.
-    Wipe,
-    /// A bit flips in a log or in a stored row.
-    BitFlip,
-    /// Nodes join under load.
-    Growth,
-    /// An operator drains or removes a node, moves a leader or pauses rebalancing.
-    Operator,
+flotilla_types::listed_enum! {
+    /// A fault that the simulation injects.
+    pub enum Fault {
+        Crash,
+        /// All machines lose power at once.
+        PowerCut,
+        /// A process stops for a time.
+        Pause,
+        /// Two groups of nodes cannot reach each other.
+        Partition,
+        /// One direction between two nodes is cut.
+        OneWayCut,
+        /// One node cannot reach any other.
+        Isolation,
+        /// Links drop Raft messages.
+        Loss,
+        /// Links are slow.
+        Delay,
+        /// Connections break. Raft messages of the old connection arrive again on the new one.
+        Reconnect,
+        /// The disk of a Raft log is slow or blocked.
+        SlowDisk,
+        /// A state store is slow or blocked.
+        SlowStore,
+        /// Monotonic clocks run too fast or too slow, and wall clocks jump.
+        Clock,
+        /// A data directory is lost, and a new node replaces the old one.
+        Wipe,
+        /// A bit flips in a log or in a stored row.
+        BitFlip,
+        /// Nodes join under load.
+        Growth,
+        /// An operator drains or removes a node, moves a leader or pauses rebalancing.
+        Operator,
+    }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(usize)]
-pub enum Capability {
-    Get,
-    Put,
-    Delete,
-    /// A write was refused because its condition was false.
-    Guard,
-    /// A repeated increment got the answer of the first one.
-    Repeat,
-    /// A key with a TTL was read after it had expired.
-    Expiry,
-    /// A node answered a forwarded request.
-    Forward,
-    Election,
-    /// The members of a group changed.
-    Membership,
-    Snapshot,
-    Purge,
-    /// A process ended during a checkpoint.
-    CheckpointCrash,
-    /// The disk was full during a checkpoint.
-    CheckpointFull,
-    Scan,
-    Transaction,
-    /// All replicas of a shard were compared and were equal.
-    Scrub,
-    /// A process restarted with its data.
-    Recovery,
-    Join,
-    /// A node was removed and learned of it.
-    Removal,
-    /// A shard released slots.
-    Migration,
-}
-
-impl Fault {
-    pub const ALL: [Fault; 16] = [
-        Fault::Crash,
-        Fault::PowerCut,
-        Fault::Pause,
-        Fault::Partition,
-        Fault::OneWayCut,
-        Fault::Isolation,
-        Fault::Loss,
-        Fault::Delay,
-        Fault::Reconnect,
-        Fault::SlowDisk,
-        Fault::SlowStore,
-        Fault::Clock,
-        Fault::Wipe,
-        Fault::BitFlip,
-        Fault::Growth,
-        Fault::Operator,
-    ];
-}
-
-impl Capability {
-    pub const ALL: [Capability; 20] = [
-        Capability::Get,
-        Capability::Put,
-        Capability::Delete,
-        Capability::Guard,
-        Capability::Repeat,
-        Capability::Expiry,
-        Capability::Forward,
-        Capability::Election,
-        Capability::Membership,
-        Capability::Snapshot,
-        Capability::Purge,
-        Capability::CheckpointCrash,
-        Capability::CheckpointFull,
-        Capability::Scan,
-        Capability::Transaction,
-        Capability::Scrub,
-        Capability::Recovery,
-        Capability::Join,
-        Capability::Removal,
-        Capability::Migration,
-    ];
+flotilla_types::listed_enum! {
+    pub enum Capability {
+        Get,
+        Put,
+        Delete,
+        /// A write was refused because its condition was false.
+        Guard,
+        /// A repeated increment got the answer of the first one.
+        Repeat,
+        /// A key with a TTL was read after it had expired.
+        Expiry,
+        /// A node answered a forwarded request.
+        Forward,
+        Election,
+        /// The members of a group changed.
+        Membership,
+        Snapshot,
+        Purge,
+        /// A process ended during a checkpoint.
+        CheckpointCrash,
+        /// The disk was full during a checkpoint.
+        CheckpointFull,
+        Scan,
+        Transaction,
+        /// All replicas of a shard were compared and were equal.
+        Scrub,
+        /// A process restarted with its data.
+        Recovery,
+        Join,
+        /// A node was removed and learned of it.
+        Removal,
+        /// A shard released slots.
+        Migration,
+    }
 }
 
 /// Capabilities count for a fault until this time after its end.

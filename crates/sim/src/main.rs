@@ -168,7 +168,7 @@ fn run_moves(
 ) -> ExitCode {
     let letters = |case: &Case| case.victims.iter().map(|participant| participant.letter()).collect::<String>();
     let chosen = |case: &Case| {
-        phase.as_ref().is_none_or(|name| case.phase.name() == name) && victims.as_ref().is_none_or(|chosen| letters(case) == *chosen)
+        phase.as_ref().is_none_or(|name| case.phase.name() == *name) && victims.as_ref().is_none_or(|chosen| letters(case) == *chosen)
     };
     let cases: Vec<Case> = moves::cases(&moves::victim_sets(), seeds).into_iter().filter(chosen).collect();
     if cases.is_empty() {

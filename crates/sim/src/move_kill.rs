@@ -14,74 +14,37 @@ use flotilla_types::{EntryKind, GroupId, MemberStep, MembershipChange, NodeId, R
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The phases of a move, in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
-    /// The control group's leader has applied the new desired members.
-    Desired,
-    /// The group's leader has applied the change that adds the target as a learner.
-    LearnerAdded,
-    /// The source of the snapshot sends the first chunk, which is not the last.
-    FirstChunk,
-    /// It sends a chunk that is neither the first nor the last.
-    MiddleChunk,
-    /// It sends the last chunk.
-    LastChunk,
-    /// The target's log has the record `installing`, but has not synced it.
-    Installing,
-    /// The target's store has switched to the new rows. Its log has no record of that yet.
-    Switched,
-    /// The target's log has the record `installed`, but has not synced it.
-    Installed,
-    /// The target has applied all entries that are committed on the leader.
-    CaughtUp,
-    /// The leader's log has the joint membership change, but has not synced it.
-    JointProposed,
-    /// The leader has applied the joint change.
-    JointApplied,
-    /// The leader's log has the change that leaves the joint configuration, but has not synced it.
-    LeavingJoint,
-    /// The leader has applied a configuration without the source.
-    SourceRemoved,
-    /// The control group's leader has applied the removal of the source.
-    Confirmed,
-}
-
-impl Phase {
-    pub const ALL: [Phase; 14] = [
-        Phase::Desired,
-        Phase::LearnerAdded,
-        Phase::FirstChunk,
-        Phase::MiddleChunk,
-        Phase::LastChunk,
-        Phase::Installing,
-        Phase::Switched,
-        Phase::Installed,
-        Phase::CaughtUp,
-        Phase::JointProposed,
-        Phase::JointApplied,
-        Phase::LeavingJoint,
-        Phase::SourceRemoved,
-        Phase::Confirmed,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Phase::Desired => "desired",
-            Phase::LearnerAdded => "learner added",
-            Phase::FirstChunk => "first chunk",
-            Phase::MiddleChunk => "middle chunk",
-            Phase::LastChunk => "last chunk",
-            Phase::Installing => "installing",
-            Phase::Switched => "switched",
-            Phase::Installed => "installed",
-            Phase::CaughtUp => "caught up",
-            Phase::JointProposed => "joint proposed",
-            Phase::JointApplied => "joint applied",
-            Phase::LeavingJoint => "leaving joint",
-            Phase::SourceRemoved => "source removed",
-            Phase::Confirmed => "confirmed",
-        }
+flotilla_types::listed_enum! {
+    /// The phases of a move, in order.
+    pub enum Phase {
+        /// The control group's leader has applied the new desired members.
+        Desired,
+        /// The group's leader has applied the change that adds the target as a learner.
+        LearnerAdded,
+        /// The source of the snapshot sends the first chunk, which is not the last.
+        FirstChunk,
+        /// It sends a chunk that is neither the first nor the last.
+        MiddleChunk,
+        /// It sends the last chunk.
+        LastChunk,
+        /// The target's log has the record `installing`, but has not synced it.
+        Installing,
+        /// The target's store has switched to the new rows. Its log has no record of that yet.
+        Switched,
+        /// The target's log has the record `installed`, but has not synced it.
+        Installed,
+        /// The target has applied all entries that are committed on the leader.
+        CaughtUp,
+        /// The leader's log has the joint membership change, but has not synced it.
+        JointProposed,
+        /// The leader has applied the joint change.
+        JointApplied,
+        /// The leader's log has the change that leaves the joint configuration, but has not synced it.
+        LeavingJoint,
+        /// The leader has applied a configuration without the source.
+        SourceRemoved,
+        /// The control group's leader has applied the removal of the source.
+        Confirmed,
     }
 }
 

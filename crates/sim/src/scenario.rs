@@ -10,80 +10,43 @@ use flotilla_storage::log::LogOptions;
 use flotilla_types::{PlantedFault, Rng};
 use std::time::Duration;
 
-/// A kind of scenario. Each tests one mechanism in particular.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Family {
-    /// All faults.
-    Mixed,
-    /// All machines lose power repeatedly.
-    PowerCuts,
-    /// Tests votes and terms: many crashes and elections.
-    Elections,
-    /// One node starts alone and others join, with crashes in between.
-    LoneVoter,
-    /// Tests reads: hot keys, new leaders and slow links.
-    Reads,
-    /// Bits flip on disks.
-    Damage,
-    /// Data directories are lost, one after the other.
-    Wipes,
-    /// Tests snapshots: short logs and slow followers.
-    Snapshots,
-    /// Tests forwarded requests: connections break often.
-    Forwarding,
-    /// Clients repeat increments with idempotency keys, also after snapshots and elections.
-    Retries,
-    /// Operators drain and remove nodes, and new nodes join.
-    Members,
-    /// The same with TLS: a link needs both nodes to list each other. Nodes are cut off for long, while others are replaced.
-    Keys,
-    /// Transactions over several shards, with snapshots, moves and broken connections.
-    Transactions,
-    /// Watches and backups with short histories, then a restore into another cluster.
-    Feeds,
-    /// All of that while shards split and merge.
-    Split,
+flotilla_types::listed_enum! {
+    /// A kind of scenario. Each tests one mechanism in particular.
+    pub enum Family {
+        /// All faults.
+        Mixed,
+        /// All machines lose power repeatedly.
+        PowerCuts,
+        /// Tests votes and terms: many crashes and elections.
+        Elections,
+        /// One node starts alone and others join, with crashes in between.
+        LoneVoter,
+        /// Tests reads: hot keys, new leaders and slow links.
+        Reads,
+        /// Bits flip on disks.
+        Damage,
+        /// Data directories are lost, one after the other.
+        Wipes,
+        /// Tests snapshots: short logs and slow followers.
+        Snapshots,
+        /// Tests forwarded requests: connections break often.
+        Forwarding,
+        /// Clients repeat increments with idempotency keys, also after snapshots and elections.
+        Retries,
+        /// Operators drain and remove nodes, and new nodes join.
+        Members,
+        /// The same with TLS: a link needs both nodes to list each other. Nodes are cut off for long, while others are replaced.
+        Keys,
+        /// Transactions over several shards, with snapshots, moves and broken connections.
+        Transactions,
+        /// Watches and backups with short histories, then a restore into another cluster.
+        Feeds,
+        /// All of that while shards split and merge.
+        Split,
+    }
 }
 
 impl Family {
-    pub fn name(self) -> &'static str {
-        match self {
-            Family::Mixed => "mixed",
-            Family::PowerCuts => "power-cuts",
-            Family::Elections => "elections",
-            Family::LoneVoter => "lone-voter",
-            Family::Reads => "reads",
-            Family::Damage => "damage",
-            Family::Wipes => "wipes",
-            Family::Snapshots => "snapshots",
-            Family::Forwarding => "forwarding",
-            Family::Retries => "retries",
-            Family::Members => "members",
-            Family::Keys => "keys",
-            Family::Transactions => "transactions",
-            Family::Feeds => "feeds",
-            Family::Split => "split",
-        }
-    }
-
-    pub const ALL: [Family; 15] = [
-        Family::Mixed,
-        Family::PowerCuts,
-        Family::Elections,
-        Family::LoneVoter,
-        Family::Reads,
-        Family::Damage,
-        Family::Wipes,
-        Family::Snapshots,
-        Family::Forwarding,
-        Family::Retries,
-        Family::Members,
-        Family::Keys,
-        Family::Transactions,
-        Family::Feeds,
-        Family::Split,
-    ];
-
     /// The family in which a planted bug causes violations most often.
     pub fn of(fault: PlantedFault) -> Family {
         match fault {
@@ -173,7 +136,6 @@ pub struct Scenario {
     /// Larger messages have a separate stream, so that small ones can overtake them.
     pub small_bytes_max: usize,
     /// Latency of a synced log write.
-                first_segment: 1 + (seed << 32),
     pub disk: Latency,
     /// Latency of a store job.
     pub store: Latency,
@@ -211,6 +173,7 @@ impl Scenario {
                 segment_bytes: 1 << rng.between(16, 19),
                 segment_count_max: rng.between(2, 8),
                 spare_count_max: rng.below(3) as usize,
+                first_segment: 1 + (seed << 32),
                 cuts_below_sync_mark: plant == Some(PlantedFault::CutBelowSyncMark),
             },
             workload: draw_workload(&mut rng),

@@ -63,7 +63,7 @@ fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
         let searches = PlantedFault::ALL.map(|fault| scope.spawn(move || find(fault)));
         searches.into_iter().map(|search| search.join().expect("each planted bug is found")).collect()
     });
-    let families: BTreeSet<&str> = outcomes.iter().map(|outcome| outcome.family.name()).collect();
+    let families: BTreeSet<String> = outcomes.iter().map(|outcome| outcome.family.name()).collect();
     assert_eq!(families.len(), Family::ALL.len(), "only {families:?} ran");
     let mut seeds = 0..MORE_SEEDS_MAX;
     loop {

@@ -172,13 +172,6 @@ fn get_reads_few_bytes_if_the_index_exceeds_the_cache() {
     assert!((bytes_read() - before) / 100 < 32 << 10);
 }
 
-#[test]
-fn store_of_an_older_version_is_refused() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    std::fs::create_dir(folder.path().join("keyspaces")).expect("a writable directory");
-    assert!(matches!(open(folder.path()).map(drop), Err(StoreError::Format(_))));
-}
-
 /// A symlink loop also works for root, unlike missing permissions.
 #[test]
 fn unreadable_store_is_not_damaged() {

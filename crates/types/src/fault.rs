@@ -1,237 +1,123 @@
 //! Bugs that the simulation plants, one at a time, to prove that its checkers find them.
 
-/// A planted bug, or damage that the nodes must repair.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PlantedFault {
-    /// The node reports log writes as synced before they are.
-    AcknowledgeBeforeSync,
-    /// The log does not contain term and vote.
-    VoteNotPersisted,
-    /// A lone voter sends messages before their term or vote is synced.
-    LoneVoterSendsBeforeSync,
-    /// A leader serves reads before it committed an entry of its own term.
-    ReadBeforeOwnTermEntry,
-    /// A leadership check confirms a read that arrived after the check started.
-    ReadAnsweredByEarlierRound,
-    /// A leader serves reads without checking that it still leads.
-    ReadFromFormerLeader,
-    /// The log is purged before the checkpoint with the entries is finished.
-    PurgeBeforeCheckpoint,
-    /// A crash during a checkpoint leaves new state rows with old data rows.
-    TornCheckpoint,
-    /// After a restart, the node applies the last applied entries again.
-    ApplyTwiceAfterRestart,
-    /// Recovery truncates the log at the first bad record, even below the sync mark.
-    CutBelowSyncMark,
-    /// A wiped or damaged replica returns under its old replica id.
-    ReseedUnderOldReplicaId,
-    /// A replica acknowledges a snapshot before its rows are durable.
-    SnapshotSwitchedBeforeDurable,
-    /// A node resends a forwarded write whose reply was lost.
-    ForwardedWriteSentAgain,
-    /// A snapshot does not contain the table of idempotency keys.
-    TableNotInSnapshot,
-    /// A put keeps the deadline of the old value.
-    PutKeepsDeadline,
-    /// A delete whose condition is false deletes the key anyway.
-    RefusedDeleteDeletes,
-    /// A replica that moved away stays on its node.
-    RemovedReplicaStays,
-    /// Nodes still accept the key of a removed node.
-    RemovedKeyAccepted,
-    /// A coordinator aborts a transaction because a participant does not answer.
-    AbortOnSilence,
-    /// A shard prepares a transaction after it has answered that it never will.
-    LatePrepare,
-    /// The row of a committed transaction is deleted while another shard is still prepared.
-    DeleteEarly,
-    /// The rows of a transaction are deleted while its coordinator may still ask for the outcome.
-    DeleteBeforeAnswer,
-    /// A prepare is sent again after silence.
-    ResendPrepare,
-    /// A transaction waits for the locks of its shards in any order.
-    UnorderedWaits,
-    /// A get does not wait for a prepared transaction.
-    ReadIgnoresLock,
-    /// A scan does not wait for a prepared transaction.
-    ScanIgnoresLock,
-    /// A snapshot does not contain the rows of transactions.
-    RowsNotInSnapshot,
-    /// An expired key is deleted although a prepared transaction uses it.
-    KeyExpiresWhileLocked,
-    /// A transaction with a known idempotency key runs again.
-    RetryIgnoresRecord,
-    /// A watch request waits although the history has changes for it.
-    WaitWithoutCheck,
-    /// A watch starts at the position of a leader that no quorum has confirmed.
-    StartNotConfirmed,
-    /// Changes of listed keys are skipped until the list of their shard is complete.
-    ListedChangesSkipped,
-    /// A page of a list is sent without the changes up to its position.
-    PageBeforeChanges,
-    /// A history answers for positions before its start.
-    HistoryClaimsMore,
-    /// The id of an event covers later events of the same reply.
-    IdAheadOfEvents,
-    /// A restore point comes from one reading of the shards.
-    OneReading,
-    /// A restore point does not wait for prepared transactions.
-    PreparedIgnored,
-    /// A backup keeps the earlier keys of a shard whose position has expired.
-    ExpiredKeysKept,
-    /// A backup has changes from after its restore point.
-    ChangesAfterPoint,
-    /// A shard loads the blocks of a restore in any order.
-    BlocksNotChecked,
-    /// A shard accepts writes while it is restored.
-    WriteDuringRestore,
-    /// A restore does not raise the version counter.
-    VersionNotRaised,
-    /// The target of a migration opens before the source has released the slots.
-    OpenWithoutRelease,
-    /// A target does not take over the source's version counter.
-    VersionNotCopied,
-    /// A target that copies again keeps the rows of its first try.
-    OldRowsKept,
-    /// A shard applies writes for slots that it does not own.
-    SlotsNotChecked,
-    /// A scan returns rows of slots that the shard does not own.
-    ScanShowsForeignRows,
-    /// A migration leaves the results of idempotent requests behind.
-    ResultsNotCopied,
-    /// A source releases slots with keys of prepared transactions.
-    ReleaseIgnoresLocks,
-    /// A watch continues at the target before it has read up to the release.
-    WatchSkipsToTarget,
-    /// A new shard has a single voter when it takes over the slots.
-    OpenWithFewerVoters,
-    /// The store of one replica loses a row. Not a bug of the node, which must repair it.
-    RowLost,
-    /// A row of one replica and its checksum change. The node must repair this too.
-    RowChanged,
+crate::listed_enum! {
+    /// A planted bug, or damage that the nodes must repair.
+    pub enum PlantedFault {
+        /// The node reports log writes as synced before they are.
+        AcknowledgeBeforeSync,
+        /// The log does not contain term and vote.
+        VoteNotPersisted,
+        /// A lone voter sends messages before their term or vote is synced.
+        LoneVoterSendsBeforeSync,
+        /// A leader serves reads before it committed an entry of its own term.
+        ReadBeforeOwnTermEntry,
+        /// A leadership check confirms a read that arrived after the check started.
+        ReadAnsweredByEarlierRound,
+        /// A leader serves reads without checking that it still leads.
+        ReadFromFormerLeader,
+        /// The log is purged before the checkpoint with the entries is finished.
+        PurgeBeforeCheckpoint,
+        /// A crash during a checkpoint leaves new state rows with old data rows.
+        TornCheckpoint,
+        /// After a restart, the node applies the last applied entries again.
+        ApplyTwiceAfterRestart,
+        /// Recovery truncates the log at the first bad record, even below the sync mark.
+        CutBelowSyncMark,
+        /// A wiped or damaged replica returns under its old replica id.
+        ReseedUnderOldReplicaId,
+        /// A replica acknowledges a snapshot before its rows are durable.
+        SnapshotSwitchedBeforeDurable,
+        /// A node resends a forwarded write whose reply was lost.
+        ForwardedWriteSentAgain,
+        /// A snapshot does not contain the table of idempotency keys.
+        TableNotInSnapshot,
+        /// A put keeps the deadline of the old value.
+        PutKeepsDeadline,
+        /// A delete whose condition is false deletes the key anyway.
+        RefusedDeleteDeletes,
+        /// A replica that moved away stays on its node.
+        RemovedReplicaStays,
+        /// Nodes still accept the key of a removed node.
+        RemovedKeyAccepted,
+        /// A coordinator aborts a transaction because a participant does not answer.
+        AbortOnSilence,
+        /// A shard prepares a transaction after it has answered that it never will.
+        LatePrepare,
+        /// The row of a committed transaction is deleted while another shard is still prepared.
+        DeleteEarly,
+        /// The rows of a transaction are deleted while its coordinator may still ask for the outcome.
+        DeleteBeforeAnswer,
+        /// A prepare is sent again after silence.
+        ResendPrepare,
+        /// A transaction waits for the locks of its shards in any order.
+        UnorderedWaits,
+        /// A get does not wait for a prepared transaction.
+        ReadIgnoresLock,
+        /// A scan does not wait for a prepared transaction.
+        ScanIgnoresLock,
+        /// A snapshot does not contain the rows of transactions.
+        RowsNotInSnapshot,
+        /// An expired key is deleted although a prepared transaction uses it.
+        KeyExpiresWhileLocked,
+        /// A transaction with a known idempotency key runs again.
+        RetryIgnoresRecord,
+        /// A watch request waits although the history has changes for it.
+        WaitWithoutCheck,
+        /// A watch starts at the position of a leader that no quorum has confirmed.
+        StartNotConfirmed,
+        /// Changes of listed keys are skipped until the list of their shard is complete.
+        ListedChangesSkipped,
+        /// A page of a list is sent without the changes up to its position.
+        PageBeforeChanges,
+        /// A history answers for positions before its start.
+        HistoryClaimsMore,
+        /// The id of an event covers later events of the same reply.
+        IdAheadOfEvents,
+        /// A restore point comes from one reading of the shards.
+        OneReading,
+        /// A restore point does not wait for prepared transactions.
+        PreparedIgnored,
+        /// A backup keeps the earlier keys of a shard whose position has expired.
+        ExpiredKeysKept,
+        /// A backup has changes from after its restore point.
+        ChangesAfterPoint,
+        /// A shard loads the blocks of a restore in any order.
+        BlocksNotChecked,
+        /// A shard accepts writes while it is restored.
+        WriteDuringRestore,
+        /// A restore does not raise the version counter.
+        VersionNotRaised,
+        /// The target of a migration opens before the source has released the slots.
+        OpenWithoutRelease,
+        /// A target does not take over the source's version counter.
+        VersionNotCopied,
+        /// A target that copies again keeps the rows of its first try.
+        OldRowsKept,
+        /// A shard applies writes for slots that it does not own.
+        SlotsNotChecked,
+        /// A scan returns rows of slots that the shard does not own.
+        ScanShowsForeignRows,
+        /// A migration leaves the results of idempotent requests behind.
+        ResultsNotCopied,
+        /// A source releases slots with keys of prepared transactions.
+        ReleaseIgnoresLocks,
+        /// A watch continues at the target before it has read up to the release.
+        WatchSkipsToTarget,
+        /// A new shard has a single voter when it takes over the slots.
+        OpenWithFewerVoters,
+        /// The store of one replica loses a row. Not a bug of the node, which must repair it.
+        RowLost,
+        /// A row of one replica and its checksum change. The node must repair this too.
+        RowChanged,
+    }
 }
 
 impl PlantedFault {
     /// Whether planted bugs take effect. Only the simulation enables the feature, so the compiler removes them from releases.
     pub const ENABLED: bool = cfg!(feature = "planted-bugs");
 
-    pub const ALL: [PlantedFault; 53] = [
-        PlantedFault::AcknowledgeBeforeSync,
-        PlantedFault::VoteNotPersisted,
-        PlantedFault::LoneVoterSendsBeforeSync,
-        PlantedFault::ReadBeforeOwnTermEntry,
-        PlantedFault::ReadAnsweredByEarlierRound,
-        PlantedFault::ReadFromFormerLeader,
-        PlantedFault::PurgeBeforeCheckpoint,
-        PlantedFault::TornCheckpoint,
-        PlantedFault::ApplyTwiceAfterRestart,
-        PlantedFault::CutBelowSyncMark,
-        PlantedFault::ReseedUnderOldReplicaId,
-        PlantedFault::SnapshotSwitchedBeforeDurable,
-        PlantedFault::ForwardedWriteSentAgain,
-        PlantedFault::TableNotInSnapshot,
-        PlantedFault::PutKeepsDeadline,
-        PlantedFault::RefusedDeleteDeletes,
-        PlantedFault::RemovedReplicaStays,
-        PlantedFault::RemovedKeyAccepted,
-        PlantedFault::AbortOnSilence,
-        PlantedFault::LatePrepare,
-        PlantedFault::DeleteEarly,
-        PlantedFault::DeleteBeforeAnswer,
-        PlantedFault::ResendPrepare,
-        PlantedFault::UnorderedWaits,
-        PlantedFault::ReadIgnoresLock,
-        PlantedFault::ScanIgnoresLock,
-        PlantedFault::RowsNotInSnapshot,
-        PlantedFault::KeyExpiresWhileLocked,
-        PlantedFault::RetryIgnoresRecord,
-        PlantedFault::WaitWithoutCheck,
-        PlantedFault::StartNotConfirmed,
-        PlantedFault::ListedChangesSkipped,
-        PlantedFault::PageBeforeChanges,
-        PlantedFault::HistoryClaimsMore,
-        PlantedFault::IdAheadOfEvents,
-        PlantedFault::OneReading,
-        PlantedFault::PreparedIgnored,
-        PlantedFault::ExpiredKeysKept,
-        PlantedFault::ChangesAfterPoint,
-        PlantedFault::BlocksNotChecked,
-        PlantedFault::WriteDuringRestore,
-        PlantedFault::VersionNotRaised,
-        PlantedFault::OpenWithoutRelease,
-        PlantedFault::VersionNotCopied,
-        PlantedFault::OldRowsKept,
-        PlantedFault::SlotsNotChecked,
-        PlantedFault::ScanShowsForeignRows,
-        PlantedFault::ResultsNotCopied,
-        PlantedFault::ReleaseIgnoresLocks,
-        PlantedFault::WatchSkipsToTarget,
-        PlantedFault::OpenWithFewerVoters,
-        PlantedFault::RowLost,
-        PlantedFault::RowChanged,
-    ];
-
     /// Whether this is damage that the nodes must repair, not a bug of theirs.
     pub fn is_to_be_healed(self) -> bool {
         matches!(self, PlantedFault::RowLost | PlantedFault::RowChanged)
-    }
-
-    /// The name on the simulation's command line.
-    pub fn name(self) -> &'static str {
-        match self {
-            PlantedFault::AcknowledgeBeforeSync => "acknowledge-before-sync",
-            PlantedFault::VoteNotPersisted => "vote-not-persisted",
-            PlantedFault::LoneVoterSendsBeforeSync => "lone-voter-sends-before-sync",
-            PlantedFault::ReadBeforeOwnTermEntry => "read-before-own-term-entry",
-            PlantedFault::ReadAnsweredByEarlierRound => "read-answered-by-earlier-round",
-            PlantedFault::ReadFromFormerLeader => "read-from-former-leader",
-            PlantedFault::PurgeBeforeCheckpoint => "purge-before-checkpoint",
-            PlantedFault::TornCheckpoint => "torn-checkpoint",
-            PlantedFault::ApplyTwiceAfterRestart => "apply-twice-after-restart",
-            PlantedFault::CutBelowSyncMark => "cut-below-sync-mark",
-            PlantedFault::ReseedUnderOldReplicaId => "reseed-under-old-replica-id",
-            PlantedFault::SnapshotSwitchedBeforeDurable => "snapshot-switched-before-durable",
-            PlantedFault::ForwardedWriteSentAgain => "forwarded-write-sent-again",
-            PlantedFault::TableNotInSnapshot => "table-not-in-snapshot",
-            PlantedFault::PutKeepsDeadline => "put-keeps-deadline",
-            PlantedFault::RefusedDeleteDeletes => "refused-delete-deletes",
-            PlantedFault::RemovedReplicaStays => "removed-replica-stays",
-            PlantedFault::RemovedKeyAccepted => "removed-key-accepted",
-            PlantedFault::AbortOnSilence => "abort-on-silence",
-            PlantedFault::LatePrepare => "late-prepare",
-            PlantedFault::DeleteEarly => "delete-early",
-            PlantedFault::DeleteBeforeAnswer => "delete-before-answer",
-            PlantedFault::ResendPrepare => "resend-prepare",
-            PlantedFault::UnorderedWaits => "unordered-waits",
-            PlantedFault::ReadIgnoresLock => "read-ignores-lock",
-            PlantedFault::ScanIgnoresLock => "scan-ignores-lock",
-            PlantedFault::RowsNotInSnapshot => "rows-not-in-snapshot",
-            PlantedFault::KeyExpiresWhileLocked => "key-expires-while-locked",
-            PlantedFault::RetryIgnoresRecord => "retry-ignores-record",
-            PlantedFault::WaitWithoutCheck => "wait-without-check",
-            PlantedFault::StartNotConfirmed => "start-not-confirmed",
-            PlantedFault::ListedChangesSkipped => "listed-changes-skipped",
-            PlantedFault::PageBeforeChanges => "page-before-changes",
-            PlantedFault::HistoryClaimsMore => "history-claims-more",
-            PlantedFault::IdAheadOfEvents => "id-ahead-of-events",
-            PlantedFault::OneReading => "one-reading",
-            PlantedFault::PreparedIgnored => "prepared-ignored",
-            PlantedFault::ExpiredKeysKept => "expired-keys-kept",
-            PlantedFault::ChangesAfterPoint => "changes-after-point",
-            PlantedFault::BlocksNotChecked => "blocks-not-checked",
-            PlantedFault::WriteDuringRestore => "write-during-restore",
-            PlantedFault::VersionNotRaised => "version-not-raised",
-            PlantedFault::OpenWithoutRelease => "open-without-release",
-            PlantedFault::VersionNotCopied => "version-not-copied",
-            PlantedFault::OldRowsKept => "old-rows-kept",
-            PlantedFault::SlotsNotChecked => "slots-not-checked",
-            PlantedFault::ScanShowsForeignRows => "scan-shows-foreign-rows",
-            PlantedFault::ResultsNotCopied => "results-not-copied",
-            PlantedFault::ReleaseIgnoresLocks => "release-ignores-locks",
-            PlantedFault::WatchSkipsToTarget => "watch-skips-to-target",
-            PlantedFault::OpenWithFewerVoters => "open-with-fewer-voters",
-            PlantedFault::RowLost => "row-lost",
-            PlantedFault::RowChanged => "row-changed",
-        }
     }
 }

@@ -8,6 +8,7 @@ mod fault;
 mod id;
 mod key;
 mod key_range;
+mod listed;
 mod membership;
 mod mutation;
 mod outcome;

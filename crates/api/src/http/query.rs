@@ -2,7 +2,6 @@
 
 use super::path::percent_decode;
 use crate::{ErrorCode, Problem};
-use flotilla_types::ByteSize;
 use std::time::Duration;
 
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -93,16 +92,6 @@ impl Query {
             Some(b"false" | b"0") => Ok(Some(false)),
             Some(_) => Err(Problem::new(ErrorCode::BadParameter, format!("{name} must be true or false"))),
         }
-    }
-
-    /// A number of bytes, such as `64MiB`.
-    ///
-    /// # Errors
-    /// If the size is invalid.
-    pub fn size(&self, name: &str) -> Result<Option<ByteSize>, Problem> {
-        let Some(value) = self.value(name) else { return Ok(None) };
-        let size = std::str::from_utf8(value).map_err(|_| "not UTF-8".to_owned()).and_then(str::parse);
-        size.map(Some).map_err(|why| Problem::new(ErrorCode::BadParameter, format!("{name}: {why}")))
     }
 
     /// # Errors

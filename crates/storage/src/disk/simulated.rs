@@ -44,9 +44,7 @@ struct Inner {
     locked: bool,
     capacity: Option<u64>,
     full_after: Option<u64>,
-    fail_syncs: u64,
     fail_sync_dir: bool,
-    ignore_sync: bool,
     calls: u64,
     fail_call: Option<u64>,
 }
@@ -139,18 +137,9 @@ impl SimulatedDisk {
         self.inner().full_after = bytes;
     }
 
-    pub fn fail_syncs(&self, count: u64) {
-        self.inner().fail_syncs = count;
-    }
-
     /// Whether the next `sync_dir` fails.
     pub fn fail_sync_dir(&self, fail: bool) {
         self.inner().fail_sync_dir = fail;
-    }
-
-    /// A planted bug: syncs succeed without doing anything.
-    pub fn ignore_sync(&self, ignore: bool) {
-        self.inner().ignore_sync = ignore;
     }
 
     /// The call with this number fails (see [`SimulatedDisk::calls`]). A failed write writes half
@@ -184,7 +173,6 @@ impl Inner {
     fn end_process(&mut self) {
         self.epoch += 1;
         self.locked = false;
-        self.fail_syncs = 0;
         self.fail_sync_dir = false;
         self.fail_call = None;
         self.full_after = None;
@@ -362,18 +350,13 @@ impl Disk for SimulatedDisk {
         let mut disk = self.inner();
         let path = disk.name_of(file.id);
         let failed = disk.call("sync", &path);
-        if failed.is_err() || disk.fail_syncs > 0 {
-            disk.fail_syncs = disk.fail_syncs.saturating_sub(1);
-            disk.file(file, "sync")?.fail_sync();
-            failed?;
-            return Err(injected("sync", &path));
-        }
-        let ignore = disk.ignore_sync;
         let content = disk.file(file, "sync")?;
-        if !ignore {
-            content.sync();
+        if failed.is_ok() {
+            content.sync()
+        } else {
+            content.fail_sync()
         }
-        Ok(())
+        failed
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
@@ -382,11 +365,11 @@ impl Disk for SimulatedDisk {
         if std::mem::take(&mut disk.fail_sync_dir) {
             return Err(injected("sync directory", "."));
         }
-        if !disk.ignore_sync {
-            disk.durable_names = disk.names.clone();
-            disk.name_changes.clear();
-            disk.drop_unnamed_files();
-        }
+
+        disk.durable_names = disk.names.clone();
+        disk.name_changes.clear();
+        disk.drop_unnamed_files();
+
         Ok(())
     }
 

@@ -115,7 +115,6 @@ pub struct RaftLog<D: Disk> {
     /// Offset of each record in `buffer`; `None` if the record is skipped.
     record_offsets: Vec<Option<u32>>,
     append_count: u64,
-    sync_count: u64,
     bytes_appended: u64,
     bytes_moved: u64,
 }
@@ -136,15 +135,8 @@ pub struct LogStats {
     pub segment_count: u64,
     /// Number of the newest segment.
     pub segment: u64,
-    /// Offset of the next batch in the newest segment.
-    pub position: u64,
-    /// The newest segment is synced up to here.
-    pub synced: u64,
-    /// A replica that needs the oldest segment, and the number of that segment.
-    pub oldest_pinned: Option<(ReplicaKey, u64)>,
     /// Batches.
     pub append_count: u64,
-    pub sync_count: u64,
     pub bytes_appended: u64,
     /// Bytes of entries that were moved out of old segments.
     pub bytes_moved: u64,
@@ -210,7 +202,6 @@ impl<D: Disk> RaftLog<D> {
         self.check_poison()?;
         if self.synced < self.records_end {
             self.sync_newest()?;
-            self.sync_count += 1;
             self.drop_unneeded()?;
             self.prepare_spare();
         }
@@ -246,11 +237,7 @@ impl<D: Disk> RaftLog<D> {
             bytes_live: self.state.live.total(),
             segment_count: self.segments.len() as u64,
             segment: self.number(),
-            position: u64::from(self.position),
-            synced: u64::from(self.synced),
-            oldest_pinned: self.state.oldest_pin().map(|(segment, key)| (key, segment)),
             append_count: self.append_count,
-            sync_count: self.sync_count,
             bytes_appended: self.bytes_appended,
             bytes_moved: self.bytes_moved,
         }

@@ -224,12 +224,8 @@ fn put_install(snapshot: &InstallRecord, out: &mut Vec<u8>) {
     out.put_u32_le(snapshot.generation);
 }
 
-fn entries_len(entries: &[Entry]) -> usize {
+pub(super) fn entries_len(entries: &[Entry]) -> usize {
     PREFIX_BYTES + 16 + entries.iter().map(|entry| ENTRY_HEAD_BYTES + entry.data.len()).sum::<usize>()
-}
-
-pub(super) fn moved_len(entries: &[Entry]) -> usize {
-    entries_len(entries)
 }
 
 /// Appends a record that repeats `entries`, so that an old segment can be removed.

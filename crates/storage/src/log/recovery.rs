@@ -75,7 +75,6 @@ pub(super) fn open<D: Disk>(disk: D, options: LogOptions) -> Result<(RaftLog<D>,
         buffer: Vec::new(),
         record_offsets: Vec::new(),
         append_count: 0,
-        sync_count: 0,
         bytes_appended: 0,
         bytes_moved: 0,
     };

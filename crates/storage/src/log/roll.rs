@@ -246,7 +246,7 @@ impl<D: Disk> RaftLog<D> {
             let end = run.take_while(|extent| extent.place.segment == segment).last().map_or(front.end(), super::state::Extent::end);
             let limit = MOVED_RECORD_BYTES.min(*budget);
             let entries = self.read_range(key, front.first..end, limit)?;
-            let bytes = segment::padded(segment::BATCH_HEADER_BYTES as usize + record::moved_len(&entries)) as usize;
+            let bytes = segment::padded(segment::BATCH_HEADER_BYTES as usize + record::entries_len(&entries)) as usize;
             if bytes > *room || *budget == 0 {
                 return Ok(false);
             }

@@ -280,11 +280,4 @@ impl State {
         }
         self.tombstones.insert(key);
     }
-
-    /// The oldest needed segment, and a replica that needs it.
-    pub(super) fn oldest_pin(&self) -> Option<(u64, ReplicaKey)> {
-        let oldest = self.live.oldest()?;
-        let pins = |replica: &Replica| replica.extents.iter().any(|extent| extent.place.segment == oldest);
-        self.replicas.iter().find(|(_, replica)| pins(replica)).map(|(key, _)| (oldest, *key))
-    }
 }

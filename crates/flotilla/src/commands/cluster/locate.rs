@@ -1,7 +1,7 @@
 //! `flotilla cluster locate`: shows where a key is stored.
 
-use super::{ShowArgs, print_json};
-use crate::commands::{CommandError, key_path, print_line};
+use super::ShowArgs;
+use crate::commands::{CommandError, key_path, print_json, print_line};
 use anyhow::Context;
 use clap::Args;
 use flotilla_node::status::Location;

@@ -19,7 +19,7 @@ pub(super) mod status;
 mod table;
 mod task;
 
-use super::{CommandError, Target, print, print_line};
+use super::{CommandError, Target, print};
 use clap::{Args, Subcommand};
 use std::process::ExitCode;
 
@@ -110,8 +110,4 @@ impl ClusterArgs {
         }
         Ok(ExitCode::SUCCESS)
     }
-}
-
-fn print_json(body: &[u8]) -> Result<(), CommandError> {
-    print_line(String::from_utf8_lossy(body).trim_end())
 }

@@ -1,8 +1,8 @@
 //! `flotilla cluster nodes`: lists the nodes.
 
+use super::ShowArgs;
 use super::table::{cell, header, table};
-use super::{ShowArgs, print_json};
-use crate::commands::{CommandError, print};
+use crate::commands::{CommandError, print, print_json};
 use flotilla_node::status::{ClusterStatus, NodeStatus};
 use flotilla_types::ByteSize;
 

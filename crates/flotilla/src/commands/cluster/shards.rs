@@ -1,8 +1,8 @@
 //! `flotilla cluster shards`: lists the shards.
 
+use super::ShowArgs;
 use super::table::{cell, header, table};
-use super::{ShowArgs, print_json};
-use crate::commands::{CommandError, print};
+use crate::commands::{CommandError, print, print_json};
 use flotilla_node::status::{ClusterStatus, ReplicaStatus, ShardStatus};
 use indicatif::HumanBytes;
 

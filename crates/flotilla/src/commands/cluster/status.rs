@@ -1,10 +1,10 @@
 //! `flotilla cluster status`: shows the health, the nodes, and the moves and migrations in progress.
 
+use super::ShowArgs;
 use super::migrations::migration_table;
 use super::nodes::node_table;
 use super::table::{cell, short_table};
-use super::{ShowArgs, print_json};
-use crate::commands::{CommandError, print};
+use crate::commands::{CommandError, print, print_json};
 use anyhow::Context;
 use clap::Args;
 use flotilla_node::status::{ClusterStatus, HotSlot, MoveStatus, UpgradeStatus};

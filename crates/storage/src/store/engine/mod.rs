@@ -108,9 +108,6 @@ impl EngineStore {
             error => error.into(),
         })?;
         let names = disk.list()?;
-        if names.iter().any(|name| name == "keyspaces") {
-            return Err(StoreError::Format("a development version before 0.2 wrote it, and it cannot be converted".to_owned()));
-        }
         match names.iter().any(|name| name == CURRENT) {
             true => verify_list(&disk, &mut Silent)?,
             false if has_tables(folder)? => return Err(StoreError::Damaged(format!("the file {} is missing", disk.path(CURRENT)))),

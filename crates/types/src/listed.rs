@@ -1,0 +1,21 @@
+//! Enums with a list of their variants.
+
+/// Defines an enum without fields, with `ALL` and `name`.
+#[macro_export]
+macro_rules! listed_enum {
+    ($(#[$meta:meta])* pub enum $name:ident { $($(#[$doc:meta])* $variant:ident,)* }) => {
+        $(#[$meta])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum $name { $($(#[$doc])* $variant,)* }
+
+        impl $name {
+            pub const ALL: [$name; [$($name::$variant),*].len()] = [$($name::$variant),*];
+
+            /// `PowerCut` has the name `power-cut`.
+            pub fn name(self) -> String {
+                let with_dash = |letter: char| letter.is_uppercase().then_some('-').into_iter().chain(letter.to_lowercase());
+                format!("{self:?}").chars().flat_map(with_dash).skip(1).collect()
+            }
+        }
+    };
+}
