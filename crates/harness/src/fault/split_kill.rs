@@ -15,8 +15,6 @@ use std::time::{Duration, Instant};
 
 const PHASES: [&str; 4] = ["planned", "copying", "switching", "cleaning"];
 const ROLES: [Role; 3] = [Role::Source, Role::Target, Role::Control];
-/// After this many rounds, a node is killed outside a migration.
-const ROUNDS_PER_COMPARISON: usize = 4;
 /// Bar: gaps relative to those outside a migration. It exceeds 1 because election timeouts are random.
 const GAP_FACTOR_MAX: f64 = 1.5;
 /// By then, the responses that were in flight at a kill have arrived.
@@ -51,10 +49,9 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         }
         let is_done = |view: &ClusterStatus| view.is_settled() && view.shards_total == shards;
         view = run.operator.wait_until(time_max, is_done).await.with_context(|| format!("round {round}: the {kind} does not end"))?;
-        if round % ROUNDS_PER_COMPARISON == 0 {
-            let victim = run.rng.pick(&view.shards).and_then(|shard| shard.leader.clone()).expect("settled shards have leaders");
-            outside.push(kill(run, &victim).await?);
-        }
+        // As many kills outside a migration: the longest gap grows with their number.
+        let victim = run.rng.pick(&view.shards).and_then(|shard| shard.leader.clone()).expect("settled shards have leaders");
+        outside.push(kill(run, &victim).await?);
     }
     let (report, during, outside) = (&mut run.report, Summary::of(during), Summary::of(outside));
     report.require(2 * during.count > run.options.rounds, format!("only {} kills hit a migration", during.count));
