@@ -35,6 +35,40 @@ fn retry_gets_the_first_response_after_a_restart() {
 }
 
 #[test]
+fn retry_does_not_revive_an_expired_key() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        let put = async || server.send("PUT", "/v1/kv/a?ttl=100ms", &["Idempotency-Key: 1"], "").await.json()["version"].as_u64();
+        let version = put().await.expect("it is written");
+        server.ask_until(404, "GET", "/v1/kv/a", "").await;
+        assert_eq!((put().await, server.ask("GET", "/v1/kv/a", "").await.0), (Some(version), 404));
+        server.stop().await;
+    });
+}
+
+/// The version of a lock is its fencing token.
+#[test]
+fn holder_of_an_expired_lock_cannot_write() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        let lock = async |ttl: &str| {
+            server.send("PUT", &format!("/v1/kv/lock?ttl={ttl}"), &["If-None-Match: *"], "").await.json()["version"].clone()
+        };
+        let write = async |token: &Value, value| {
+            send(&server, &[], &json!({"if": [{"key": "lock", "version": token}], "then": [put("data", value)]})).await.1["succeeded"]
+                .clone()
+        };
+        let old = lock("100ms").await;
+        server.ask_until(404, "GET", "/v1/kv/lock", "").await;
+        assert_eq!(write(&old, "late").await, false);
+        let new = lock("1h").await;
+        assert_eq!([write(&new, "new").await, write(&old, "late").await], [true, false]);
+        assert_eq!(server.read("data").await, "new");
+        server.stop().await;
+    });
+}
+
+#[test]
 fn rights_and_limits_apply_to_conditions_and_both_branches() {
     on_one_thread(async |directory| {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");

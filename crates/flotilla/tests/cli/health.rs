@@ -44,6 +44,24 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
 }
 
 #[test]
+fn new_cluster_can_lose_a_node_as_soon_as_its_status_says_so() {
+    let mut cluster = Cluster::start_with(1, &[]);
+    let put = |cluster: &Cluster, key: &str| flotilla(&["put", key, key, "--endpoint", &cluster.endpoints()]).0 == 0;
+    let keys = Vec::from_iter((0..30).map(|number| format!("k{number}")));
+    assert!(keys.iter().all(|key| put(&cluster, key)));
+    cluster.add("n2");
+    cluster.add("n3");
+    cluster.wait_for_health(|health| health.can_lose_nodes == 1);
+    // The node that had the only replicas.
+    cluster.nodes[0].1.kill();
+    for key in &keys {
+        let get = || Some(flotilla(&["get", key, "--endpoint", &cluster.endpoints()])).filter(|(code, ..)| *code != 1);
+        assert_eq!(wait_for("a leader", get).1.trim_end(), key);
+        wait_for("a write", || put(&cluster, key).then_some(()));
+    }
+}
+
+#[test]
 fn status_reports_missing_replicas_of_removed_node() {
     let mut cluster = Cluster::start_with(4, &["--shards", "64"]);
     cluster.nodes[3].1.kill();

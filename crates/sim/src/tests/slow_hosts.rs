@@ -1,5 +1,6 @@
-//! Slow snapshots while a cluster grows, and a blocked disk: neither may delay writes or fill the memory.
+//! Slow snapshots while a cluster grows, a blocked disk, and a long pause.
 
+use super::{GROUP, leader, seconds};
 use crate::history::{Answer, Moment};
 use crate::scenario::{Family, Latency, Scenario};
 use crate::trace::Lines;
@@ -28,6 +29,21 @@ fn run_until_placed(world: &mut World) {
     while !verdict::is_placed(world) {
         world.run_until(world.now + Duration::from_millis(200));
         assert!(world.now < Moment(0) + Duration::from_secs(300), "not all replicas exist yet");
+    }
+}
+
+#[test]
+fn leader_that_sleeps_for_a_minute_and_wakes_in_another_hour_loses_nothing() {
+    for (seed, offset_ms) in [(1, 3_600_000), (2, -3_600_000)] {
+        let mut scenario = Scenario::draw(seed, None, Some(Family::Reads));
+        (scenario.hosts, scenario.grows, scenario.replicas, scenario.fault_time) = (3, false, 3, seconds(90));
+        scenario.faults = Vec::new();
+        let mut world = World::new(seed, scenario, Lines::Dropped);
+        world.run_until(world.now + seconds(15));
+        let sleeper = leader(&world, GROUP).expect("no fault so far");
+        world.hosts[sleeper].paused_until = world.now + seconds(60);
+        world.hosts[sleeper].clock.set_wall_offset(offset_ms);
+        assert_eq!(world.run(), None, "seed {seed}");
     }
 }
 
