@@ -1,9 +1,11 @@
 //! A cluster of node processes.
 
+use crate::operator::Operator;
 use crate::programs::flotilla_command;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
-use flotilla_client::Client;
+use flotilla_api::Token;
+use flotilla_client::{Client, Endpoint, Method, Request};
 use flotilla_node::status::ClusterStatus;
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -20,13 +22,15 @@ pub struct Cluster {
     nodes: Vec<(NodeSpec, Option<NodeProcess>)>,
     /// Nodes that ended without a signal, with their last output.
     unexpected_ends: Vec<String>,
+    /// Of an administrator, if the nodes require credentials.
+    pub token: Option<Token>,
 }
 
 impl Cluster {
     /// Starts the nodes, and waits until each shard has its replicas.
     pub async fn start(binary: &Path, specs: Vec<NodeSpec>) -> anyhow::Result<Cluster> {
         let nodes = specs.into_iter().map(|spec| (spec, None)).collect();
-        let mut cluster = Cluster { binary: binary.to_owned(), nodes, unexpected_ends: Vec::new() };
+        let mut cluster = Cluster { binary: binary.to_owned(), nodes, unexpected_ends: Vec::new(), token: None };
         cluster.launch_missing().await?;
         Ok(cluster)
     }
@@ -37,6 +41,11 @@ impl Cluster {
 
     pub fn binary(&self) -> &Path {
         &self.binary
+    }
+
+    /// Applies to each node at its next start.
+    pub fn set_binary(&mut self, binary: PathBuf) {
+        self.binary = binary;
     }
 
     /// The directory of all data and output.
@@ -77,8 +86,32 @@ impl Cluster {
         self.nodes.iter().filter_map(|(_, process)| process.as_ref().map(NodeProcess::id)).collect()
     }
 
+    pub fn endpoint(&self, node: usize) -> Endpoint {
+        self.spec(node).endpoint().with_token(self.token.clone())
+    }
+
     pub fn client(&self) -> Client {
-        Client::new(self.nodes.iter().map(|(spec, _)| spec.endpoint()).collect(), Duration::from_secs(5))
+        Client::new((0..self.size()).map(|node| self.endpoint(node)).collect(), Duration::from_secs(5))
+    }
+
+    pub fn operator(&self) -> Operator {
+        Operator::new(self.addresses()).with_token(self.token.as_ref())
+    }
+
+    pub async fn create_user(&self, user: &serde_json::Value) -> anyhow::Result<Token> {
+        let response = self.client().send(&Request::new(Method::POST, "/v1/users").body(user.to_string())).await?.into_success()?;
+        let response: serde_json::Value = serde_json::from_slice(&response.body)?;
+        Ok(Token::unchecked(response["token"].as_str().context("the user has no token")?)?)
+    }
+
+    /// Runs a command of `flotilla`, which must succeed.
+    pub async fn run(&self, arguments: &[&str]) -> anyhow::Result<()> {
+        let mut command = flotilla_command(&self.binary);
+        command.args(arguments).args(["--endpoint", &self.endpoints()]);
+        command.envs(self.token.as_ref().map(|token| ("FLOTILLA_TOKEN", token.as_str())));
+        let output = tokio::task::spawn_blocking(move || command.output()).await??;
+        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
     }
 
     /// Adds a node and starts it.
@@ -227,7 +260,7 @@ mod tests {
     fn process_that_ended_before_its_kill_is_reported() {
         let directory = tempfile::tempdir().expect("a directory");
         let nodes = loopback_specs(directory.path(), 1).expect("free ports").into_iter().map(|spec| (spec, None)).collect();
-        let mut cluster = Cluster { binary: "false".into(), nodes, unexpected_ends: Vec::new() };
+        let mut cluster = Cluster { binary: "false".into(), nodes, unexpected_ends: Vec::new(), token: None };
         cluster.launch(0).expect("it starts");
         while !cluster.has_ended(0) {
             std::thread::yield_now();

@@ -9,6 +9,7 @@ use std::path::Path;
 
 pub const HTTP_PORT: u16 = 7070;
 const PEER_PORT: u16 = 7071;
+const REDIS_PORT: u16 = 6380;
 
 /// Packets that are dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +77,8 @@ impl Networks {
         let spec = |node: usize| {
             let join = if node == 0 { Vec::new() } else { vec![at(0, HTTP_PORT)] };
             let mut spec = NodeSpec::new(&format!("n{}", node + 1), directory, at(node, HTTP_PORT), at(node, PEER_PORT), join);
-            spec.flags = flags(&["--insecure"]);
+            spec.resp = Some(at(node, REDIS_PORT));
+            spec.flags = flags(&["--insecure", "--certificate-lifetime=1m"]);
             spec.wrapper = self.wrapper(node).map(Into::into).to_vec();
             spec
         };

@@ -2,6 +2,7 @@
 
 use crate::node_client::NodeClient;
 use anyhow::{Context, bail};
+use flotilla_api::Token;
 use flotilla_client::Response;
 use flotilla_node::status::{ClusterStatus, NodeStatus, ShardStatus};
 use std::net::SocketAddr;
@@ -15,11 +16,16 @@ pub struct Operator {
     addresses: Vec<SocketAddr>,
     /// Node of the next request.
     next: usize,
+    headers: String,
 }
 
 impl Operator {
     pub fn new(addresses: Vec<SocketAddr>) -> Operator {
-        Operator { addresses, next: 0 }
+        Operator { addresses, next: 0, headers: String::new() }
+    }
+
+    pub fn with_token(self, token: Option<&Token>) -> Operator {
+        Operator { headers: token.map(|token| format!("authorization: Bearer {}\r\n", token.as_str())).unwrap_or_default(), ..self }
     }
 
     pub fn addresses(&self) -> &[SocketAddr] {
@@ -32,7 +38,7 @@ impl Operator {
         let path = format!("{path}{}timeout={}ms", if path.contains('?') { '&' } else { '?' }, REQUEST_TIMEOUT.as_millis());
         for _ in 0..self.addresses.len() {
             let mut client = NodeClient::new(self.addresses[self.next % self.addresses.len()], REQUEST_TIMEOUT);
-            match client.exchange(method, &path, b"").await {
+            match client.exchange_with(method, &path, &self.headers, b"").await {
                 Ok(response) if !matches!(response.status, 500 | 503 | 504) => return Ok(response),
                 Ok(response) => last = response.error_text(),
                 Err(error) => last = error.to_string(),

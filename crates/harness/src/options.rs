@@ -1,5 +1,6 @@
 //! Options of all runs.
 
+use crate::scenario::pairs::{self, Event};
 use clap::Parser;
 use flotilla_api::http::parse_duration;
 use std::path::PathBuf;
@@ -82,6 +83,12 @@ pub struct Options {
     /// Include starts that take a minute (`starts`).
     #[arg(long)]
     pub slow: bool,
+    /// Run only these, such as split+damage,growth+restart (`pairs`).
+    #[arg(long, value_parser = pairs::parse, value_delimiter = ',')]
+    pub pairs: Vec<[Event; 2]>,
+    /// The binary of the previous release, from which upgrades start (`pairs`).
+    #[arg(long, value_name = "FILE")]
+    pub previous: Option<PathBuf>,
     /// Save screenshots here (`dashboard`).
     #[arg(long, value_name = "DIR")]
     pub screenshots: Option<PathBuf>,

@@ -4,7 +4,9 @@ use crate::fault::{Fault, churn, clocks, damage, hot_slot, isolate, kill, moves,
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
-use crate::scenario::{bulk, compare_etcd, compare_redis, dashboard, idle, mass_expiry, pressure, redis_pressure, scan, starts, watchers};
+use crate::scenario::{
+    bulk, compare_etcd, compare_redis, dashboard, idle, mass_expiry, pairs, pressure, redis_pressure, scan, starts, watchers,
+};
 use anyhow::bail;
 use clap::Parser;
 use std::pin::Pin;
@@ -74,7 +76,7 @@ pub const RUNS: &[Run] = &[
     Run {
         name: "split",
         about: "writes while a shard of almost 1 GiB splits",
-        options: "--shards 1 --ballast-keys 980000 --ballast-value-bytes 1024 --keys 10000 --value-bytes 1024 --think-time 0ms --pause 50s \
+        options: "--shards 1 --ballast-keys 980000 --ballast-value-bytes 1024 --keys 10000 --value-bytes 1024 --think-time 0ms --pause 75s \
                   --settle-time-max 9m",
         kind: WithFault(Nodes::Plain, |run| Box::pin(split::inject(run))),
     },
@@ -113,6 +115,12 @@ pub const RUNS: &[Run] = &[
         about: "restart of one node and of all, with many keys",
         options: "--ballast-keys 1000000 --keys 10000",
         kind: WithFault(Nodes::Plain, |run| Box::pin(restart::inject(run))),
+    },
+    Run {
+        name: "pairs",
+        about: "each pair of events, such as a split and a full disk, under clients that use all features (root)",
+        options: "",
+        kind: Custom(|context, report| Box::pin(pairs::run(context, report))),
     },
     Run {
         name: "mass-expiry",

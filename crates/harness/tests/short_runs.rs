@@ -71,6 +71,14 @@ fn churn() {
     }
 }
 
+/// Each event once.
+#[test]
+fn pairs() {
+    if has_root_and(&DISK_PROGRAMS) {
+        expect_no_faults("pairs --pairs restore+restart,growth+damage,shrink+upgrade,move+tls-renewal,split+full-disk,split+lost-quorum");
+    }
+}
+
 #[test]
 fn power() {
     if has_root_and(&DISK_PROGRAMS) {

@@ -1,4 +1,4 @@
-//! Cuts all nodes, or one, from power: unsynced data is lost. `crates/sim` simulates disks that lie about syncs.
+//! Cuts all nodes, or one, from power: unsynced data is lost.
 //!
 //! With `no_sync`, syncs do nothing once the nodes serve. The run must then find lost writes.
 

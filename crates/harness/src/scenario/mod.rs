@@ -7,6 +7,7 @@ pub mod compare_redis;
 pub mod dashboard;
 pub mod idle;
 pub mod mass_expiry;
+pub mod pairs;
 pub mod pressure;
 pub mod redis_pressure;
 pub mod scan;

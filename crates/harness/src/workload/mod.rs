@@ -4,6 +4,7 @@ pub mod ballast;
 pub mod packages;
 pub mod recorders;
 pub mod tellers;
+pub mod witness;
 pub mod writers;
 
 use flotilla_client::Response;

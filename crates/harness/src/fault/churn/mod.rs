@@ -8,6 +8,7 @@ mod world;
 use crate::fault_run::FaultRun;
 use crate::operator::Operator;
 use crate::progress::log;
+use crate::workload::witness::{Witness, create_user};
 use anyhow::{Context, ensure};
 use std::time::{Duration, Instant};
 use world::World;
@@ -17,6 +18,9 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let FaultRun { options, cluster, networks, rng, report, .. } = run;
     ensure!(cluster.size() > operators::NODES_MIN, "expected more than {} nodes", operators::NODES_MIN);
+    std::fs::write(cluster.directory().join("ca.pem"), cluster.client().get("/ca.pem").await?)?;
+    let witness = Witness::new(cluster, create_user(cluster).await?, true)?;
+    let observers = witness.begin().await?;
     let world = World::new(cluster, networks.as_ref().context("the nodes need their own networks")?);
     let pause_ms_max = options.pause.as_millis() as u64;
     let [rng1, rng2, rng3, rng4, rng5] = std::array::from_fn(|_| rng.fork());
@@ -38,9 +42,11 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         anyhow::Ok(Instant::now())
     };
     let operators = async { tokio::try_join!(operators::run(&world, pause_ms_max, rng3), operators::run(&world, pause_ms_max, rng4)) };
-    let ((), healed, ..) = tokio::try_join!(watch, faults, operators, operators::reshard(&world, pause_ms_max, rng5))?;
+    let all = async { tokio::try_join!(watch, faults, operators, operators::reshard(&world, pause_ms_max, rng5)) };
+    let ((), healed, ..) = witness.during(all).await?;
     wait_balanced(&world, healed + options.settle_time_max).await?;
     report.figure("balanced after the last fault, s", healed.elapsed().as_secs_f64());
+    report.case("witness", witness.end(observers).await);
 
     let events = world.events.take();
     for name in nodes::EVENTS {

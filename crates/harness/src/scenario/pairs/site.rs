@@ -1,0 +1,142 @@
+//! The cluster of one pair: five nodes that require credentials and use TLS with each other.
+
+use super::Event;
+use crate::cluster::{Cluster, START_TIME_MAX, flags, redis_specs};
+use crate::disks::LoopDisk;
+use crate::node_client::NodeClient;
+use crate::operator::Operator;
+use crate::options::RunContext;
+use crate::progress::wait_for;
+use crate::report::Report;
+use crate::workload::ballast;
+use crate::workload::witness::{Witness, create_user};
+use anyhow::Context;
+use flotilla::local_cluster::NodeSpec;
+use flotilla_api::Token;
+use flotilla_client::Response;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+
+pub(super) const NODES: usize = 5;
+/// For growth, and for the successors of lost nodes.
+const SPARE_NODES: usize = 3;
+/// More than the buffers between a backup and its reader hold.
+pub(super) const BALLAST_KEYS: u64 = 3_000;
+pub(super) const BALLAST_VALUE_BYTES: usize = 4 << 10;
+const DISK_BYTES: u64 = 1 << 30;
+
+pub(super) struct Site {
+    // Dropped before its disk.
+    pub(super) cluster: Cluster,
+    _disk: Option<LoopDisk>,
+    pub(super) operator: Operator,
+    /// The cluster may start with `previous`, and is upgraded to `current`.
+    pub(super) previous: PathBuf,
+    pub(super) current: PathBuf,
+    /// Nodes that give away their replicas.
+    pub(super) leaving: Vec<usize>,
+    /// Nodes that were removed or lost.
+    pub(super) gone: Vec<usize>,
+    spares: Vec<NodeSpec>,
+    user: Token,
+}
+
+impl Site {
+    pub(super) async fn start(context: &RunContext, directory: &Path, pair: [Event; 2]) -> anyhow::Result<Site> {
+        let mut spares = redis_specs(directory, NODES + SPARE_NODES)?;
+        spares.iter_mut().for_each(|spec| spec.flags = flags(&["--log-level=info"]));
+        let mut first = spares.remove(0);
+        first.flags.push(format!("--shards={}", 2 * NODES).into());
+        let mut disk = None;
+        if pair.contains(&Event::FullDisk) {
+            disk = Some(LoopDisk::create(&directory.join("n1.img"), &directory.join("n1.disk"), DISK_BYTES)?);
+            first.data_dir = directory.join("n1.disk/data");
+        }
+        let current = context.binary.clone();
+        let previous = context.options.previous.clone().filter(|_| pair.contains(&Event::Upgrade)).unwrap_or_else(|| current.clone());
+        let mut cluster = Cluster::start(&previous, vec![first]).await?;
+        let user = create_user(&cluster).await?;
+        cluster.token = Some(cluster.create_user(&json!({"name": "admin", "admin": true})).await?);
+        cluster.stop_one(0);
+        cluster.spec_mut(0).flags.push("--require-credentials".into());
+        cluster.launch_missing().await?;
+
+        let operator = cluster.operator();
+        let mut site = Site { cluster, _disk: disk, operator, previous, current, leaving: Vec::new(), gone: Vec::new(), spares, user };
+        for _ in 1..NODES {
+            site.add_node().await?;
+        }
+        site.settle().await?;
+        let is_rotating = pair.contains(&Event::TlsRenewal);
+        if is_rotating {
+            // Clients get both authorities before the nodes switch.
+            site.send("POST", "/v1/cluster/authority", &[200]).await?;
+        }
+        if !pair.contains(&Event::Restore) {
+            ballast::write(&site.cluster, BALLAST_KEYS, BALLAST_VALUE_BYTES, &mut Report::default()).await?;
+        }
+        std::fs::write(directory.join("ca.pem"), site.authorities(if is_rotating { 2 } else { 1 }).await?)?;
+        // So slow that a copy lasts until its event ends.
+        site.send("POST", "/v1/cluster/rebalance?bytes_per_second=64KiB", &[200]).await?;
+        Ok(site)
+    }
+
+    pub(super) fn witness(&self, repeats_writes: bool) -> anyhow::Result<Witness> {
+        Witness::new(&self.cluster, self.user.clone(), repeats_writes)
+    }
+
+    /// Repeats a request until it has one of these statuses.
+    pub(super) async fn send(&mut self, method: &str, path: &str, statuses: &[u16]) -> anyhow::Result<Response> {
+        self.operator.send_until(method, path, statuses, START_TIME_MAX).await
+    }
+
+    /// Waits until `/ca.pem` has this many certificates.
+    pub(super) async fn authorities(&self, count: usize) -> anyhow::Result<Vec<u8>> {
+        let mut pem = Vec::new();
+        let has_all = async || {
+            pem = self.cluster.client().get("/ca.pem").await.unwrap_or_default().into();
+            String::from_utf8_lossy(&pem).matches("BEGIN").count() == count
+        };
+        wait_for("the authorities", START_TIME_MAX, has_all).await.map(|()| pem)
+    }
+
+    pub(super) async fn add_node(&mut self) -> anyhow::Result<()> {
+        let response: Value = serde_json::from_slice(&self.send("POST", "/v1/cluster/join-tokens", &[200]).await?.body)?;
+        let mut spec = self.spares.remove(0);
+        spec.flags.extend(flags(&["--require-credentials", "--join-token", response["token"].as_str().context("no join token")?]));
+        self.cluster.add(spec)?;
+        self.operator = self.cluster.operator();
+        self.cluster.wait_ready(self.cluster.size() - 1).await
+    }
+
+    pub(super) fn members(&self) -> Vec<usize> {
+        (0..self.cluster.size()).filter(|node| !self.gone.contains(node)).collect()
+    }
+
+    pub(super) async fn restart(&mut self, node: usize, binary: PathBuf) -> anyhow::Result<()> {
+        self.cluster.stop_one(node);
+        self.cluster.set_binary(binary);
+        self.cluster.launch(node)?;
+        self.wait_started(node).await
+    }
+
+    /// Waits until the node checks credentials, or has ended on a full disk. It is not ready before its slow copies end.
+    pub(super) async fn wait_started(&mut self, node: usize) -> anyhow::Result<()> {
+        let mut client = NodeClient::new(self.cluster.spec(node).http, START_TIME_MAX);
+        let is_done = async || {
+            self.cluster.has_ended(node) || client.exchange("GET", "/v1/cluster", b"").await.is_ok_and(|response| response.status == 401)
+        };
+        wait_for("the start of a node", START_TIME_MAX, is_done).await
+    }
+
+    pub(super) async fn copy_at_full_speed(&mut self) -> anyhow::Result<()> {
+        self.send("POST", "/v1/cluster/rebalance?bytes_per_second=0", &[200]).await.map(drop)
+    }
+
+    /// Waits until all members are up, and all data is in place.
+    pub(super) async fn settle(&mut self) -> anyhow::Result<()> {
+        self.copy_at_full_speed().await?;
+        let count = self.members().len();
+        self.operator.wait_until(START_TIME_MAX, |view| view.is_settled() && view.members().count() == count).await.map(drop)
+    }
+}

@@ -1,0 +1,297 @@
+//! One client that uses all features together, over TLS and with limited rights.
+//!
+//! In each round, it counts up two keys in a transaction with an `Idempotency-Key`, reads them over the Redis protocol, sets a key that
+//! expires, and asks for a forbidden one. Meanwhile, `flotilla watch` follows its keys, and `flotilla backup` is half done.
+
+use crate::cluster::{Cluster, START_TIME_MAX, redis_specs};
+use crate::progress::wait_for;
+use anyhow::{Context, bail, ensure};
+use flotilla::local_cluster::{NodeSpec, spawn_bound};
+use flotilla_api::Token;
+use flotilla_client::{Authorities, Client, Connection, Endpoint, Method, Request, Response, encode_command};
+use serde_json::{Value, json};
+use std::cell::{Cell, OnceCell};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+use tokio::sync::{Mutex, MutexGuard};
+
+/// They are in different shards.
+const COUNTERS: [&str; 2] = ["witness/a", "witness/b"];
+const LASTING: &str = "witness/lasting";
+const FORBIDDEN: &str = "secret";
+const TIMEOUT: Duration = Duration::from_secs(3);
+const THINK_TIME: Duration = Duration::from_millis(50);
+/// Nodes remember a request for 15 minutes.
+const REPEAT_TIME_MAX: Duration = Duration::from_mins(10);
+/// Replies after which a Redis client tries again.
+const TRANSIENT: [&str; 4] = ["-CLUSTERDOWN", "-TRYAGAIN", "-MISCONF", "-ERR outcome unknown"];
+
+pub struct Witness {
+    binary: PathBuf,
+    directory: PathBuf,
+    nodes: Vec<NodeSpec>,
+    authorities: Authorities,
+    user: Token,
+    admin: Option<Token>,
+    /// A restored cluster refuses an `Idempotency-Key` at first.
+    repeats_writes: bool,
+    began: Instant,
+    /// Of `LASTING`, in Unix milliseconds.
+    deadline: String,
+    /// Completed rounds, and the value of the counters.
+    count: Cell<u64>,
+    first_response: OnceCell<Value>,
+    /// Selects the node of a request.
+    turn: Cell<usize>,
+    in_round: Mutex<()>,
+}
+
+/// The processes of the watch and the backup.
+pub struct Observers {
+    watch: Child,
+    backup: Child,
+}
+
+impl Drop for Observers {
+    fn drop(&mut self) {
+        for child in [&mut self.watch, &mut self.backup] {
+            let _ = child.kill().and_then(|()| child.wait());
+        }
+    }
+}
+
+pub async fn create_user(cluster: &Cluster) -> anyhow::Result<Token> {
+    cluster.create_user(&json!({"name": "witness", "read": ["witness/"], "write": ["witness/"]})).await
+}
+
+impl Witness {
+    /// The directory of the cluster must have its `ca.pem`.
+    pub fn new(cluster: &Cluster, user: Token, repeats_writes: bool) -> anyhow::Result<Witness> {
+        Ok(Witness {
+            binary: cluster.binary().to_owned(),
+            directory: cluster.directory().to_owned(),
+            nodes: (0..cluster.size()).map(|node| cluster.spec(node).clone()).collect(),
+            authorities: Authorities::from_pem(&fs::read(cluster.directory().join("ca.pem"))?).map_err(anyhow::Error::msg)?,
+            user,
+            admin: cluster.token.clone(),
+            repeats_writes,
+            began: Instant::now(),
+            deadline: (std::time::UNIX_EPOCH.elapsed()? + Duration::from_hours(100)).as_millis().to_string(),
+            count: Cell::new(0),
+            first_response: OnceCell::new(),
+            turn: Cell::new(0),
+            in_round: Mutex::new(()),
+        })
+    }
+
+    /// Makes the first round, and starts the observers.
+    pub async fn begin(&self) -> anyhow::Result<Observers> {
+        ensure!(self.redis(&[&["SET", LASTING, "", "PXAT", &self.deadline]]).await? == ["+OK"], "cannot set {LASTING}");
+        self.round().await?;
+        let spawn = |arguments: &[&str], token: Option<&Token>, output: Stdio| {
+            let mut command = crate::programs::flotilla_command(&self.binary);
+            let urls: Vec<_> = self.nodes.iter().map(|node| format!("https://{}", node.http)).collect();
+            command.args(arguments).args(["--endpoint", &urls.join(",")]).env("FLOTILLA_CA", self.directory.join("ca.pem"));
+            command.envs(token.map(|token| ("FLOTILLA_TOKEN", token.as_str())));
+            spawn_bound(command.stdout(output).stderr(File::create(self.directory.join(format!("{}.output", arguments[0])))?))
+        };
+        let events = File::create(self.directory.join("events"))?;
+        let mut observers = Observers {
+            watch: spawn(&["watch", "--prefix=witness/", "--initial", "--json"], Some(&self.user), events.into())?,
+            backup: spawn(&["backup", "-"], self.admin.as_ref(), Stdio::piped())?,
+        };
+        // Nobody reads the rest until the end.
+        let start = observers.backup.stdout.as_mut().expect("it is piped").take(1);
+        ensure!(io::copy(&mut { start }, &mut File::create(self.directory.join("witness.backup"))?)? == 1, self.output_of("backup"));
+        wait_for("the start of the watch", START_TIME_MAX, async || self.watched().is_ok_and(|(keys, _)| !keys.is_empty())).await?;
+        Ok(observers)
+    }
+
+    /// Makes rounds, from the first one until `work` is done.
+    pub async fn during<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        let is_done = Cell::new(false);
+        let rounds = async {
+            while !is_done.get() {
+                if self.count.get() > 0 {
+                    self.round().await.with_context(|| format!("round {}", self.count.get() + 1))?;
+                }
+                tokio::time::sleep(THINK_TIME).await;
+            }
+            Ok(())
+        };
+        let work = async {
+            let result = work.await?;
+            self.next_round().await?;
+            is_done.set(true);
+            anyhow::Ok(result)
+        };
+        Ok(tokio::try_join!(work, rounds)?.0)
+    }
+
+    /// Waits for a round that begins after this call.
+    pub async fn next_round(&self) -> anyhow::Result<()> {
+        let count = self.count.get() + 2;
+        wait_for("a round of the witness", 2 * START_TIME_MAX, async || self.count.get() >= count).await
+    }
+
+    /// Returns when all replicas have the counters. No round begins until the guard is dropped.
+    pub async fn pause_when_replicated(&self) -> anyhow::Result<MutexGuard<'_, ()>> {
+        let guard = self.in_round.lock().await;
+        for (node, key) in self.nodes.iter().flat_map(|node| COUNTERS.map(|key| (node, key))) {
+            let (client, path) = (self.client(node)?, format!("/v1/kv/{key}?consistency=stale"));
+            let has_it = async || match client.get(&path).await {
+                Ok(value) => value == self.count.get().to_string(),
+                Err(error) => matches!(error, flotilla_client::ClientError::Connect { .. }),
+            };
+            wait_for("the counters on all replicas", START_TIME_MAX, has_it).await?;
+        }
+        Ok(guard)
+    }
+
+    /// Checks what the watch has seen. Completes the backup, restores it on a new node, and checks that.
+    pub async fn end(&self, mut observers: Observers) -> anyhow::Result<String> {
+        let count = self.count.get().to_string();
+        let expected = BTreeMap::from([(COUNTERS[0], &*count), (COUNTERS[1], &count), (LASTING, "")].map(|(k, v)| (k.into(), v.into())));
+        let has_all = async || self.watched().ok().is_none_or(|(keys, _)| keys == expected);
+        let waited = wait_for("the last events", START_TIME_MAX, has_all).await;
+        let (keys, resets) = self.watched()?;
+        waited.with_context(|| format!("the watch has {keys:?} after round {count}; {}", self.output_of("watch")))?;
+
+        let file = self.directory.join("witness.backup");
+        io::copy(observers.backup.stdout.as_mut().expect("it is piped"), &mut File::options().append(true).open(&file)?)?;
+        ensure!(observers.backup.wait()?.success(), self.output_of("backup"));
+        fs::create_dir(self.directory.join("restored"))?;
+        let restored = Cluster::start(&self.binary, redis_specs(&self.directory.join("restored"), 1)?).await?;
+        restored.run(&["restore", &file.to_string_lossy()]).await?;
+        let replies = exchange(restored.spec(0).resp, None, &self.reads()).await?;
+        self.check_reads(&replies, self.count.get()).context("the restored backup")?;
+        Ok(format!("{count} rounds, {resets} resets of the watch"))
+    }
+
+    async fn round(&self) -> anyhow::Result<()> {
+        let _guard = self.in_round.lock().await;
+        let count = self.count.get() + 1;
+        // If a retry were applied again, its condition would be false.
+        let response = self.count_up(count).await?;
+        ensure!(response["succeeded"] == true, "the transaction failed: {response}");
+        let first = self.first_response.get_or_init(|| response);
+        if self.repeats_writes && self.began.elapsed() < REPEAT_TIME_MAX {
+            let again = self.count_up(1).await?;
+            ensure!(again == *first, "the first transaction returned {first}, and its retry {again}");
+        }
+        let brief = format!("witness/brief/{count}");
+        let others: [&[&str]; 2] = [&["SET", &brief, "", "PX", "200"], &["PEXPIRE", FORBIDDEN, "1"]];
+        let replies = self.redis(&[&self.reads()[..], &others].concat()).await?;
+        self.check_reads(&replies, count)?;
+        ensure!(replies[2] == "+OK" && replies[3].starts_with("-NOPERM"), "{others:?}: {replies:?}");
+        let response = self.send(&Request::new(Method::PUT, format!("/v1/kv/{FORBIDDEN}"))).await?;
+        ensure!(response.status == 403, "a forbidden put got {}", response.status);
+        self.count.set(count);
+        Ok(())
+    }
+
+    async fn count_up(&self, count: u64) -> anyhow::Result<Value> {
+        let check =
+            |key| if count == 1 { json!({"key": key, "exists": false}) } else { json!({"key": key, "value": (count - 1).to_string()}) };
+        let body = json!({"if": COUNTERS.map(check), "then": COUNTERS.map(|key| json!({"put": {"key": key, "value": count.to_string()}}))});
+        let mut request = Request::new(Method::POST, "/v1/txn").body(body.to_string());
+        if self.repeats_writes {
+            request = request.header("idempotency-key", count.to_string());
+        }
+        Ok(serde_json::from_slice(&self.send(&request).await?.into_success()?.body)?)
+    }
+
+    fn reads(&self) -> [&'static [&'static str]; 2] {
+        [&["MGET", COUNTERS[0], COUNTERS[1]], &["PEXPIRETIME", LASTING]]
+    }
+
+    fn check_reads(&self, replies: &[String], count: u64) -> anyhow::Result<()> {
+        let value = format!("${} {count}", count.to_string().len());
+        let expected = [format!("*2 {value} {value}"), format!(":{}", self.deadline)];
+        ensure!(replies[..2] == expected, "expected {expected:?}, but read {replies:?}");
+        Ok(())
+    }
+
+    fn next_node(&self) -> &NodeSpec {
+        &self.nodes[self.turn.replace(self.turn.get() + 1) % self.nodes.len()]
+    }
+
+    fn client(&self, node: &NodeSpec) -> anyhow::Result<Client> {
+        let endpoint: Endpoint = format!("https://{}", node.http).parse().map_err(anyhow::Error::msg)?;
+        Ok(Client::new(vec![endpoint.with_token(Some(self.user.clone()))], TIMEOUT).with_authorities(Some(self.authorities.clone())))
+    }
+
+    /// Repeats a request at one node after the other, until it has a final response.
+    async fn send(&self, request: &Request) -> anyhow::Result<Response> {
+        retry(async || match self.client(self.next_node())?.send(request).await? {
+            response if matches!(response.status, 503 | 504 | 507) => bail!(response.error_text()),
+            response => Ok(response),
+        })
+        .await
+    }
+
+    /// The same for Redis commands.
+    async fn redis(&self, commands: &[&[&str]]) -> anyhow::Result<Vec<String>> {
+        retry(async || {
+            let mut replies =
+                exchange(self.next_node().resp, Some(&self.authorities), &[&[&["AUTH", self.user.as_str()][..]], commands].concat())
+                    .await?;
+            ensure!(!replies.iter().any(|reply| TRANSIENT.iter().any(|error| reply.starts_with(error))), "{replies:?}");
+            Ok(replies.split_off(1))
+        })
+        .await
+    }
+
+    /// The keys that the watch has seen so far, and how often it had to list them again. Fails if a counter skips or repeats a value.
+    fn watched(&self) -> anyhow::Result<(BTreeMap<String, String>, usize)> {
+        let (mut keys, mut lists) = (BTreeMap::<String, String>::new(), 0_usize);
+        for line in fs::read_to_string(self.directory.join("events"))?.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+            let event: Value = serde_json::from_str(line)?;
+            let [name, key, value] = ["event", "key", "value"].map(|field| event[field].as_str().unwrap_or_default());
+            match name {
+                "reset" => (keys, lists) = (BTreeMap::new(), lists + 1),
+                "expire" => ensure!(keys.remove(key).is_some(), "the watch has an expiry without a put: {line}"),
+                "put" => {
+                    if let Some(old) = keys.insert(key.to_owned(), value.to_owned()).filter(|_| COUNTERS.contains(&key)) {
+                        ensure!(old.parse::<u64>()? + 1 == value.parse::<u64>()?, "the watch has {key} = {value} after {old}");
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok((keys, lists.saturating_sub(1)))
+    }
+
+    fn output_of(&self, command: &str) -> String {
+        format!("{command} printed: {}", fs::read_to_string(self.directory.join(format!("{command}.output"))).unwrap_or_default())
+    }
+}
+
+async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let began = Instant::now();
+    loop {
+        match attempt().await {
+            Err(_) if began.elapsed() < START_TIME_MAX => tokio::time::sleep(THINK_TIME).await,
+            result => return result,
+        }
+    }
+}
+
+/// Sends Redis commands on a new connection. Each reply is one line.
+async fn exchange(address: Option<SocketAddr>, authorities: Option<&Authorities>, commands: &[&[&str]]) -> anyhow::Result<Vec<String>> {
+    let exchange = async {
+        let mut connection = Connection::open_with(address.context("the node has no Redis listener")?, authorities).await?;
+        let mut replies = Vec::new();
+        for command in commands {
+            connection.send(&encode_command(command)).await?;
+            replies.push(String::from_utf8_lossy(connection.read_redis_reply().await?).trim_end().replace("\r\n", " "));
+        }
+        Ok(replies)
+    };
+    tokio::time::timeout(TIMEOUT, exchange).await?
+}
