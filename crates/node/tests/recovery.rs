@@ -254,9 +254,9 @@ fn control_group_applies_its_recovery_in_the_same_batch() {
     // An earlier recovery, which took the same replica id, was never committed.
     let shard = RecoveredGroup { group: GroupId(1), from: None, ..recovery.groups[0] };
     let earlier = ControlCommand::Recover(Recovery { groups: vec![shard], epoch_floor: 0, ..recovery.clone() });
-    let entries = vec![tail.clone(), Entry { index: LogIndex(3), data: earlier.encode(), ..tail.clone() }];
+    let entries = vec![Entry { data: earlier.encode(), ..tail.clone() }, Entry { index: LogIndex(3), ..tail.clone() }];
     let state = before_recovery().recover(RecoveryJob { entries, ..recovery_job(recovery.clone(), None) }).unwrap().unwrap();
-    assert_eq!((state.applied.0, state.control), (LogIndex(2), Some(after)));
+    assert_eq!((state.applied.0, state.control), (LogIndex(3), Some(after)), "the later entry is kept");
 
     // A refused command changes nothing.
     let mut applier = before_recovery();

@@ -75,9 +75,10 @@ impl<S: StateStore> Applier<S> {
                     let was = &self.replicas[&from].state.control;
                     match control.as_ref().map(|control| after_recovery(was.clone(), control)).transpose() {
                         Ok(control) => break control,
-                        // The plan does not know these entries. One may be an earlier recovery that was never committed.
-                        Err(_) if !entries.is_empty() => _ = entries.pop(),
-                        Err(why) => return Ok(Err(why)),
+                        Err(why) => match entries.iter_mut().rfind(|entry| may_block_recovery(entry)) {
+                            Some(entry) => entry.data = Bytes::new(),
+                            None => return Ok(Err(why)),
+                        },
                     }
                 }
                 // No better replica is left. Continue without the entry that needs a damaged row, and without later ones.
@@ -127,6 +128,11 @@ impl<S: StateStore> Applier<S> {
         self.store.persist()?;
         Ok(Ok(state))
     }
+}
+
+/// The plan does not know entries that no node has applied. These can take its replica ids or remove its voters.
+fn may_block_recovery(entry: &Entry) -> bool {
+    matches!(ControlCommand::decode(entry.data.clone()), Ok(ControlCommand::Recover(_) | ControlCommand::RemoveNode { .. }))
 }
 
 /// An empty replica does not know the highest version of its shard, but its id counts the recoveries.
