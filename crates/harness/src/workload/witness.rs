@@ -3,12 +3,14 @@
 //! In each round, it counts up two keys in a transaction with an `Idempotency-Key`, reads them over the Redis protocol, sets a key that
 //! expires, and asks for a forbidden one. Meanwhile, `flotilla watch` follows its keys, and `flotilla backup` is half done.
 
+use super::ballast;
 use crate::cluster::{Cluster, START_TIME_MAX, redis_specs};
 use crate::progress::wait_for;
 use anyhow::{Context, bail, ensure};
 use flotilla::local_cluster::{NodeSpec, spawn_bound};
 use flotilla_api::Token;
 use flotilla_client::{Authorities, Client, Connection, Endpoint, Method, Request, Response, encode_command};
+use flotilla_types::Key;
 use serde_json::{Value, json};
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
@@ -63,6 +65,11 @@ impl Drop for Observers {
             let _ = child.kill().and_then(|()| child.wait());
         }
     }
+}
+
+/// The slot of a counter.
+pub fn counter_slot() -> u16 {
+    Key::new(COUNTERS[0]).expect("a short key").slot().0
 }
 
 pub async fn create_user(cluster: &Cluster) -> anyhow::Result<Token> {
@@ -140,9 +147,9 @@ impl Witness {
     }
 
     /// Returns when all replicas have the counters. No round begins until the guard is dropped.
-    pub async fn pause_when_replicated(&self) -> anyhow::Result<MutexGuard<'_, ()>> {
+    pub async fn pause_when_replicated(&self, cluster: &Cluster) -> anyhow::Result<MutexGuard<'_, ()>> {
         let guard = self.in_round.lock().await;
-        for (node, key) in self.nodes.iter().flat_map(|node| COUNTERS.map(|key| (node, key))) {
+        for (node, key) in (0..cluster.size()).flat_map(|node| COUNTERS.map(|key| (cluster.spec(node), key))) {
             let (client, path) = (self.client(node)?, format!("/v1/kv/{key}?consistency=stale"));
             let has_it = async || match client.get(&path).await {
                 Ok(value) => value == self.count.get().to_string(),
@@ -153,8 +160,8 @@ impl Witness {
         Ok(guard)
     }
 
-    /// Checks what the watch has seen. Completes the backup, restores it on a new node, and checks that.
-    pub async fn end(&self, mut observers: Observers) -> anyhow::Result<String> {
+    /// Checks what the watch has seen. Completes the backup, restores it on a new node, and checks it with the ballast.
+    pub async fn end(&self, mut observers: Observers, ballast_keys: u64, value_bytes: usize) -> anyhow::Result<String> {
         let count = self.count.get().to_string();
         let expected = BTreeMap::from([(COUNTERS[0], &*count), (COUNTERS[1], &count), (LASTING, "")].map(|(k, v)| (k.into(), v.into())));
         let has_all = async || self.watched().ok().is_none_or(|(keys, _)| keys == expected);
@@ -170,6 +177,7 @@ impl Witness {
         restored.run(&["restore", &file.to_string_lossy()]).await?;
         let replies = exchange(restored.spec(0).resp, None, &self.reads()).await?;
         self.check_reads(&replies, self.count.get()).context("the restored backup")?;
+        ballast::verify(&restored, ballast_keys, value_bytes).await.context("the restored backup")?;
         Ok(format!("{count} rounds, {resets} resets of the watch"))
     }
 

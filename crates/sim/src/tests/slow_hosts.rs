@@ -37,12 +37,14 @@ fn leader_that_sleeps_for_a_minute_and_wakes_in_another_hour_loses_nothing() {
     for (seed, offset_ms) in [(1, 3_600_000), (2, -3_600_000)] {
         let mut scenario = Scenario::draw(seed, None, Some(Family::Reads));
         (scenario.hosts, scenario.grows, scenario.replicas, scenario.fault_time) = (3, false, 3, seconds(90));
-        scenario.faults = Vec::new();
+        (scenario.faults, scenario.workload.ttl_percent) = (Vec::new(), 12);
         let mut world = World::new(seed, scenario, Lines::Dropped);
         world.run_until(world.now + seconds(15));
         let sleeper = leader(&world, GROUP).expect("no fault so far");
         world.hosts[sleeper].paused_until = world.now + seconds(60);
         world.hosts[sleeper].clock.set_wall_offset(offset_ms);
+        world.run_until(world.now + seconds(30));
+        assert_ne!(leader(&world, GROUP), Some(sleeper), "seed {seed}");
         assert_eq!(world.run(), None, "seed {seed}");
     }
 }

@@ -46,7 +46,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let ((), healed, ..) = witness.during(all).await?;
     wait_balanced(&world, healed + options.settle_time_max).await?;
     report.figure("balanced after the last fault, s", healed.elapsed().as_secs_f64());
-    report.case("witness", witness.end(observers).await);
+    report.case("witness", witness.end(observers, options.ballast_keys, options.ballast_value_bytes).await);
 
     let events = world.events.take();
     for name in nodes::EVENTS {

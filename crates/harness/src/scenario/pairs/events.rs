@@ -2,15 +2,14 @@
 
 use super::site::{BALLAST_KEYS, BALLAST_VALUE_BYTES, NODES, Site};
 use crate::cluster::{Cluster, START_TIME_MAX, loopback_specs};
-use crate::operator::split_path;
 use crate::programs;
 use crate::progress::wait_for;
 use crate::report::Report;
 use crate::workload::ballast;
-use crate::workload::witness::Witness;
+use crate::workload::witness::{Witness, counter_slot};
 use anyhow::{Context, bail, ensure};
 use flotilla_client::{Authorities, Connection, Method, Request};
-use flotilla_node::status::{ClusterStatus, ShardStatus};
+use flotilla_node::status::ShardStatus;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -27,6 +26,7 @@ pub enum Event {
     Shrink,
     /// n4 is drained.
     Move,
+    /// A counter of the witness moves to a new shard.
     Split,
     /// All nodes switch to certificates of a new authority.
     TlsRenewal,
@@ -60,7 +60,8 @@ impl Event {
                 site.send("POST", "/v1/cluster/nodes/n4/drain", &[200, 202]).await?;
             }
             Event::Split => {
-                let path = split_path(&site.operator.view().await?.shards[0]);
+                let shard = site.operator.view().await?.shards.into_iter().find(has_counter).context("no shard has the counter")?;
+                let path = format!("/v1/shards/{}/split?slot={}", shard.id.0, counter_slot());
                 site.send("POST", &path, &[200, 202]).await?;
             }
             Event::TlsRenewal => renew_certificates(site).await?,
@@ -73,15 +74,12 @@ impl Event {
                 site.cluster.stop_one(0);
                 flip_bit(&site.cluster.spec(0).data_dir.join("log"))?;
                 site.cluster.launch(0)?;
-                let output = &site.cluster.spec(0).output;
-                let is_found = async || fs::read_to_string(output).is_ok_and(|text| text.contains(" is damaged "));
-                wait_for("a report of the damage", START_TIME_MAX, is_found).await?;
+                wait_for_output(site, " is damaged ").await?;
             }
             Event::FullDisk => {
                 // The blocks that it got stay allocated.
                 ensure!(programs::run("fallocate", &["-l", "2GiB", &filler(site).to_string_lossy()]).is_err(), "the disk is too large");
-                let free = |view: &ClusterStatus| view.node("n1")?.figures.as_ref()?.disk_free_bytes;
-                site.operator.wait_until(START_TIME_MAX, |view| free(view).is_none_or(|bytes| bytes < 100 << 20)).await?;
+                wait_for_output(site, "the disk is ").await?;
             }
             Event::LostQuorum => lose_quorum(site, witness.context("a restore cannot survive this")?).await?,
             Event::Restart => site.cluster.kill(&site.members()),
@@ -138,6 +136,15 @@ impl Event {
     }
 }
 
+fn has_counter(shard: &ShardStatus) -> bool {
+    (shard.slots[0]..=shard.slots[1]).contains(&counter_slot())
+}
+
+async fn wait_for_output(site: &Site, words: &str) -> anyhow::Result<()> {
+    let is_found = async || fs::read_to_string(&site.cluster.spec(0).output).is_ok_and(|text| text.contains(words));
+    wait_for(&format!("n1 prints {words:?}"), START_TIME_MAX, is_found).await
+}
+
 fn backup_file(site: &Site) -> PathBuf {
     site.cluster.directory().join("ballast.backup")
 }
@@ -187,9 +194,11 @@ async fn lose_quorum(site: &mut Site, witness: &Witness) -> anyhow::Result<()> {
         let mut nodes = (1..NODES).filter(|node| !site.leaving.contains(node)).filter(votes);
         Some(vec![nodes.next()?, nodes.next()?])
     };
-    site.gone = site.operator.clone().view().await?.shards.iter().find_map(victims).context("no shard has two such voters")?;
+    let mut shards = site.operator.clone().view().await?.shards;
+    shards.sort_by_key(|shard| !has_counter(shard));
+    site.gone = shards.iter().find_map(victims).context("no shard has two such voters")?;
     // A recovery loses the writes that only the lost nodes have.
-    let _pause = witness.pause_when_replicated().await?;
+    let _pause = witness.pause_when_replicated(&site.cluster).await?;
     site.cluster.kill(&site.gone);
     Ok(())
 }

@@ -61,10 +61,14 @@ async fn test(site: &mut Site, pair: [Event; 2]) -> anyhow::Result<String> {
         anyhow::Ok(observers)
     };
     let observers = witness.during(events).await?;
-    let seen = witness.end(observers).await?;
+    let seen = witness.end(observers, BALLAST_KEYS, BALLAST_VALUE_BYTES).await?;
     ballast::verify(&site.cluster, BALLAST_KEYS, BALLAST_VALUE_BYTES).await?;
     let ends = site.cluster.stop();
     ensure!(ends.is_empty(), "{ends:?}");
+    // Events restart nodes that have ended.
+    for spec in (0..site.cluster.size()).map(|node| site.cluster.spec(node)) {
+        ensure!(!std::fs::read_to_string(&spec.output)?.contains("panicked"), "{} panicked", spec.name);
+    }
     Ok(seen)
 }
 
