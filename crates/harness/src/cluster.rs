@@ -101,7 +101,12 @@ impl Cluster {
     pub async fn create_user(&self, user: &serde_json::Value) -> anyhow::Result<Token> {
         let response = self.client().send(&Request::new(Method::POST, "/v1/users").body(user.to_string())).await?.into_success()?;
         let response: serde_json::Value = serde_json::from_slice(&response.body)?;
-        Ok(Token::unchecked(response["token"].as_str().context("the user has no token")?)?)
+        let token = Token::unchecked(response["token"].as_str().context("the user has no token")?)?;
+        // The other nodes learn of it a little later.
+        for address in self.addresses() {
+            Operator::new(vec![address]).with_token(Some(&token)).send_until("GET", "/v1/cluster", &[200], START_TIME_MAX).await?;
+        }
+        Ok(token)
     }
 
     /// Runs a command of `flotilla`, which must succeed.
