@@ -39,6 +39,7 @@ fn leader_that_sleeps_for_a_minute_and_wakes_in_another_hour_loses_nothing() {
         (scenario.hosts, scenario.grows, scenario.replicas, scenario.fault_time) = (3, false, 3, seconds(90));
         (scenario.faults, scenario.workload.ttl_percent) = (Vec::new(), 12);
         let mut world = World::new(seed, scenario, Lines::Dropped);
+        world.healed = true;
         world.run_until(world.now + seconds(15));
         let sleeper = leader(&world, GROUP).expect("no fault so far");
         world.hosts[sleeper].paused_until = world.now + seconds(60);
