@@ -1,5 +1,5 @@
 //! Checks rules that the compiler cannot check: dependencies between crates and between parts of
-//! the node, the deterministic core, module docs, and links in the code tour.
+//! the node, the deterministic core, module docs, and links from the docs to functions.
 
 use anyhow::{Context, Result, bail};
 use std::fs;
@@ -96,7 +96,9 @@ pub(crate) fn run() -> Result<()> {
         }
     }
     check_parts(&root.join("crates/node/src"), &mut errors)?;
-    check_links(&root.join("docs/code-tour.md"), &mut errors)?;
+    for page in ["code-tour.md", "reliability.md", "testing.md"] {
+        check_links(&root.join("docs").join(page), &mut errors)?;
+    }
     check_tests(&root.join("crates"), &mut errors)?;
     let mut files = Vec::new();
     collect(&root.join("crates"), &mut files)?;
