@@ -142,11 +142,11 @@ fn value_poses_as_a_batch_only_if_it_has_the_segment_number() {
         let (disk, options) = (SimulatedDisk::new(), LogOptions { first_segment, ..options() });
         drop(RaftLog::open(disk.clone(), options.clone()).expect("a new log"));
         // Length, offset, segment in two halves, sync mark and run.
-        let fields = [32_u32, 4096, 1, 0, 4096, 1].map(u32::to_le_bytes).concat();
+        let fields = [32_u32, 2048, 1, 0, 2048, 1].map(u32::to_le_bytes).concat();
         let forged = [&0xF107_B47C_u32.to_le_bytes()[..], &crc32c::crc32c(&fields).to_le_bytes(), &fields].concat();
         let name = format!("{first_segment:016x}.log");
         let mut content = disk.content(&name).expect("an existing file");
-        content[4096..][..forged.len()].copy_from_slice(&forged);
+        content[2048..][..forged.len()].copy_from_slice(&forged);
         disk.put(&name, &content);
         assert_eq!(!RaftLog::open(disk, options).is_ok_and(|(_, recovered)| recovered.damage.is_empty()), is_fooled);
     }
