@@ -73,6 +73,10 @@ impl Backend for NodeBackend {
         self.node.get()?.with_node(|node| node.view().user_of(token))
     }
 
+    fn may_lack_users(&self) -> bool {
+        self.node.get().is_none_or(|node| node.with_node(|node| node.view().may_lack_users()))
+    }
+
     fn epoch(&self) -> u64 {
         self.node.get().map_or(0, |node| node.with_node(|node| node.control().epoch))
     }

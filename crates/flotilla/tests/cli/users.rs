@@ -2,6 +2,7 @@
 
 use super::{WAIT_MAX, binary, block_on, wait_for};
 use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
+use flotilla_client::{Client, Method, Request};
 use std::path::Path;
 use std::process::Command;
 
@@ -50,7 +51,7 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
 
     // The token must not cross the network as plain text.
     let authority = elsewhere.path().join("ca.pem");
-    let pem = wait_for("authority", || block_on(flotilla_client::Client::new(vec![first.endpoint()], WAIT_MAX).get("/ca.pem")).ok());
+    let pem = wait_for("authority", || block_on(Client::new(vec![first.endpoint()], WAIT_MAX).get("/ca.pem")).ok());
     std::fs::write(&authority, pem).expect("a writable directory");
     let https = |arguments: &[&str], ca: bool| {
         let url = format!("https://{}", first.http);
@@ -85,4 +86,24 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
     process.kill();
     let output = Command::new(binary()).args(["get", "a", "--timeout", "1s"]).env("XDG_RUNTIME_DIR", dir.path()).output();
     assert!(!String::from_utf8_lossy(&output.expect("the binary runs").stderr).contains(&url));
+}
+
+#[test]
+fn restarted_node_does_not_call_a_token_invalid_before_it_has_caught_up() {
+    let mut cluster = super::Cluster::start(3);
+    cluster.nodes[2].1.kill();
+    // A request that fails during the election may still create its user.
+    let mut names = (0..).map(|number| format!("u{number}"));
+    let token = wait_for("token", || {
+        let (code, token, _) = super::flotilla(&["user", "create", &names.next()?, "--endpoint", &cluster.endpoints()]);
+        (code == 0).then_some(token)
+    });
+    cluster.nodes[..2].iter_mut().for_each(|(_, process)| process.kill());
+    cluster.restart(2);
+    let client = Client::new(vec![cluster.nodes[2].0.endpoint()], WAIT_MAX);
+    let request = Request::new(Method::GET, "/v1/cluster").header("authorization", format!("Bearer {}", token.trim()));
+    let ask = || block_on(client.send(&request)).ok().inspect(|response| assert_ne!(response.status, 401));
+    wait_for("refusal", || ask().filter(|response| response.error_text().contains("cannot verify the credentials")));
+    (0..2).for_each(|node| cluster.restart(node));
+    wait_for("success", || ask().filter(|response| response.status == 200));
 }

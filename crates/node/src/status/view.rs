@@ -52,6 +52,11 @@ impl View<'_> {
         self.cluster.control_copy.misses_leader(&self.shards.control_group(), self.cx)
     }
 
+    /// Whether it may lack users that are not new: it has just started, or is cut off.
+    pub fn may_lack_users(&self) -> bool {
+        !self.shards.has_caught_up(self.cx) || self.is_lost()
+    }
+
     /// The time by the clocks of the nodes; 0 while it is not known.
     pub fn time(&self) -> Timestamp {
         self.cx.time()

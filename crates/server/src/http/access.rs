@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 /// A connection remembers the rights of its last credentials until the epoch changes, or for this time, because tokens expire.
 const REMEMBERED_TIME: Duration = Duration::from_secs(1);
+pub(crate) const USERS_UNKNOWN: &str = "this node cannot verify the credentials: it has just started, or is cut off; try again shortly";
 
 /// Who sends a request.
 #[derive(Debug)]
@@ -116,7 +117,9 @@ fn identify<B: Backend>(server: &HttpServer<B>, header: Option<&HeaderValue>, cl
         }
         (token, "unknown token: it was revoked, or belongs to another cluster")
     };
-    let (name, rights) = server.backend.user_of(hash).ok_or_else(|| unauthorized(unknown))?;
+    let Some((name, rights)) = server.backend.user_of(hash) else {
+        return Err(if server.backend.may_lack_users() { Problem::new(ErrorCode::NotReady, USERS_UNKNOWN) } else { unauthorized(unknown) });
+    };
     Ok(Caller { rights, user: Some((name, hash)), kind: CallerKind::Client })
 }
 

@@ -43,6 +43,11 @@ pub trait Backend: 'static {
         None
     }
 
+    /// Whether unknown credentials may be valid.
+    fn may_lack_users(&self) -> bool {
+        false
+    }
+
     /// Changes whenever users, tokens or members may have changed.
     fn epoch(&self) -> u64 {
         0

@@ -25,6 +25,7 @@ mod route;
 mod routes;
 mod stream;
 
+pub(crate) use access::USERS_UNKNOWN;
 pub use backend::Backend;
 pub use options::HttpOptions;
 pub use routes::{join, join_tokens_json, users_json};

@@ -2,6 +2,7 @@
 
 use super::RedisServer;
 use crate::audit::AuditLine;
+use crate::http::USERS_UNKNOWN;
 use crate::metrics::increment;
 use flotilla_api::Token;
 use flotilla_api::redis::{Call, Credentials, KeyspaceCall, Value};
@@ -72,6 +73,7 @@ impl<'a> Access<'a> {
                 self.rights();
                 Ok(())
             }
+            (None, _) if token.is_some() && self.may_lack_users() => Err(users_unknown()),
             _ => {
                 self.refusals += 1;
                 Err(self.refuse("auth", 401, "WRONGPASS invalid username-password pair or user is disabled."))
@@ -80,10 +82,15 @@ impl<'a> Access<'a> {
     }
 
     pub(super) fn check_user(&mut self, command: &str) -> Result<(), Value> {
-        if self.token.or(self.client_key).is_none() {
+        let has_credentials = self.token.or(self.client_key).is_some();
+        if !has_credentials {
             increment(&self.server.options.redis.without_credentials);
         }
-        if self.rights().is_some() { Ok(()) } else { Err(self.refuse(command, 401, "NOAUTH Authentication required.")) }
+        match self.rights().is_some() {
+            true => Ok(()),
+            false if has_credentials && self.may_lack_users() => Err(users_unknown()),
+            false => Err(self.refuse(command, 401, "NOAUTH Authentication required.")),
+        }
     }
 
     pub(super) fn check_call(&mut self, command: &str, call: &Call) -> Result<(), Value> {
@@ -118,6 +125,10 @@ impl<'a> Access<'a> {
         }
     }
 
+    fn may_lack_users(&self) -> bool {
+        self.server.node.with_node(|node| node.view().may_lack_users())
+    }
+
     fn refuse(&self, command: &str, status: u16, error: &str) -> Value {
         self.audit(command, status);
         Value::Error(error.to_owned())
@@ -139,4 +150,8 @@ impl<'a> Access<'a> {
             if matches!(status, 401 | 403) { audit.add_refusal(line) } else { audit.add(line) }
         }
     }
+}
+
+fn users_unknown() -> Value {
+    Value::Error(format!("LOADING {USERS_UNKNOWN}"))
 }
