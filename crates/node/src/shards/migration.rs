@@ -18,8 +18,8 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
-/// Each try reads a page, and uses up the rate limit that moves need to free the disk.
-const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
+/// After a full or damaged disk. Each try reads a page, and uses up the rate limit that moves need to repair or free the disk.
+const DISK_PAUSE: Duration = Duration::from_secs(1);
 /// Between two tries to release. Each can delay writes.
 const RELEASE_PAUSE: Duration = Duration::from_secs(2);
 /// While the node has clients, a shard rests twice as long as its last page took, but not longer than this.
@@ -143,7 +143,7 @@ impl Shards {
                 _ => (2 * (now - migrator.asked_at)).min(REST_MAX),
             };
         match reply {
-            Reply::Failed(Failure { reason: FailureReason::DiskFull, .. }) => migrator.next_at = now + DISK_FULL_PAUSE,
+            Reply::Failed(Failure { reason: FailureReason::DiskFull | FailureReason::Damaged, .. }) => migrator.next_at = now + DISK_PAUSE,
             Reply::Failed(_) => migrator.next_at = now + RETRY_PAUSE,
             Reply::Shard(ShardReply::Sizes(rows, cursor)) => replica.slot_stats.add_sizes(rows, cursor, replica.bytes),
             Reply::Shard(ShardReply::Page(page)) => {

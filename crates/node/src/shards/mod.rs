@@ -235,6 +235,10 @@ impl Shards {
             StoreEvent::PageViewed { to, read } => turn.effects.scans.push(RangeJob::Page(to, read)),
             StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
             StoreEvent::Damaged { replica, detail } => self.handle_damaged_rows(replica, &detail, cx, turn),
+            StoreEvent::KeysLost { replica, keys } => {
+                let line = format!("{replica} was recovered with damaged rows: its split or merge loses the moving keys {keys}");
+                turn.notify(Notice::error(line).of_replica(replica));
+            }
             StoreEvent::Failed { replica, detail, disk_full } => {
                 let what = replica.map_or_else(|| "the store".to_owned(), |key| format!("the store, at {key},"));
                 turn.effects.fatal = Some(match disk_full {

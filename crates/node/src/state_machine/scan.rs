@@ -178,7 +178,7 @@ impl<'a> Source<'a> {
                 if budget > 0 {
                     return Ok(ControlFlow::Continue(()));
                 }
-                listed = Listed::Through(read_row(row_key, row)?.key);
+                listed = Listed::Through(read_key(row_key)?);
                 Ok(ControlFlow::Break(()))
             })?;
         }
@@ -226,6 +226,9 @@ impl<'a> Source<'a> {
 
 fn read_row(row_key: &[u8], row: &[u8]) -> Result<Row, StoreError> {
     let (head, inline) = KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], Bytes::copy_from_slice(row))?;
-    let key = Key::new(Bytes::copy_from_slice(&row_key[KEY_AT..])).map_err(|error| StoreError::Damaged(format!("key row: {error}")))?;
-    Ok(Row { key, head, inline })
+    Ok(Row { key: read_key(row_key)?, head, inline })
+}
+
+fn read_key(row_key: &[u8]) -> Result<Key, StoreError> {
+    Key::new(Bytes::copy_from_slice(&row_key[KEY_AT..])).map_err(|error| StoreError::Damaged(format!("key row: {error}")))
 }

@@ -1,8 +1,9 @@
 //! Three of five machines are lost permanently. An operator recovers the groups from the remaining replicas, while the remaining
 //! machines lose power repeatedly.
 
+use super::{request, seconds, three_voters};
 use crate::history::{KeyNumber, Moment};
-use crate::host::Process;
+use crate::host::{FlippedRow, Process};
 use crate::network::HostNumber;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
@@ -10,12 +11,12 @@ use crate::verdict::views;
 use crate::workload::Workload;
 use crate::world::{Load, SimEvent, World};
 use bytes::Bytes;
-use flotilla_node::Reply;
 use flotilla_node::control::ShardRules;
 use flotilla_node::keyspace::shard_of;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest, AdminStatus};
 use flotilla_node::state_machine::{VERSION_MARGIN, read};
-use flotilla_types::{GroupId, ReplicaKey, Rng, Version};
+use flotilla_node::{Event, Reply, Request};
+use flotilla_types::{GroupId, Key, Mutation, ReplicaKey, Rng, Version};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -241,5 +242,45 @@ fn each_slot_has_one_owner_after_recovery_during_migrations() {
         recover_with_power_cuts(&mut test);
         hosts.iter().for_each(|victim| test.world.empty_data_dir(*victim));
         replace_lost_machines(&mut test, hosts);
+    }
+}
+
+/// A full disk stops a split. Then two of three machines are lost, and the last one has a damaged row.
+#[test]
+fn split_ends_after_recovery_without_the_damaged_key() {
+    let mut test = Test { world: three_voters(1, None), rng: Rng::new(1), survivors: vec![0, 0] };
+    let keys = Vec::from_iter((0..20).map(|number| Key::new(format!("{{moving}}{number:02}")).expect("a short key")));
+    let ask = |test: &mut Test, what| request(&mut test.world, 0, what, seconds(2));
+    for key in &keys {
+        assert!(matches!(ask(&mut test, Request::Write(Mutation::put(key.clone(), "v"))), Some(Reply::Written(_))));
+    }
+    let action = AdminAction::Split { shard: 0, slot: Some(keys[0].slot().0) };
+    test.world.send_operator_request(0, AdminRequest { action, dry_run: false, token: None });
+    (0..3).for_each(|host| test.world.deliver(host, Event::DiskRoom { is_low: true }));
+    test.run(seconds(5));
+    (1..3).for_each(|host| test.world.kill(host, true));
+    test.world.persist_store(0);
+    let store = test.world.hosts[0].store.engine();
+    let (key, good) = store.rows().into_iter().find(|(row, _)| row.ends_with(keys[7].as_bytes())).expect("it was written");
+    let bad = Bytes::from_static(b"damaged");
+    store.tamper(&key, Some(bad.clone()));
+    test.world.hosts[0].flipped_rows.push(FlippedRow { key, good, bad });
+    test.run(seconds(10));
+    let (_, plan) = test.recover(0, None).expect("a plan");
+    test.world.hashes = Default::default();
+    test.recover(0, plan["plan"].as_str());
+    test.run(seconds(10));
+
+    // The copy must not use the reserve of the disk: a node without any space exits.
+    let Some(Reply::Status(status)) = ask(&mut test, Request::ClusterStatus) else { panic!("no status") };
+    assert!(String::from_utf8_lossy(&status).contains("disk space on n1"), "{status:?}");
+    test.world.deliver(0, Event::DiskRoom { is_low: false });
+    test.run(seconds(5));
+    for (number, key) in keys.into_iter().enumerate() {
+        let reply = ask(&mut test, Request::Get { key });
+        assert!(
+            matches!((&reply, number == 7), (Some(Reply::Absent), true) | (Some(Reply::Value { .. }), false)),
+            "key {number}: {reply:?}"
+        );
     }
 }

@@ -4,7 +4,8 @@ use super::*;
 use crate::effect::StoreJob;
 use crate::protocol::migration::{Copied, Migration, PageRequest, Phase};
 use crate::protocol::ownership::Ownership;
-use crate::protocol::transaction::{Part, Prepare, TransactionId};
+use crate::protocol::restore::{RestoreState, RestoreStep};
+use crate::protocol::transaction::{Part, Prepare, Step, TransactionId};
 use crate::protocol::watch::{Listed, Position};
 use crate::shards::history::History;
 use crate::state_machine::PageJob;
@@ -65,4 +66,17 @@ fn recovered_source_ends_its_transactions_before_the_target_opens() {
     let part = Part { transaction: Transaction::of(vec![Operation::Write(Mutation::put(key(), "v"))]), fingerprint: 0, value_bytes_max: 0 };
     test.shard().locks.lock(&Prepare { id, participants: Vec::new(), part, may_wait: false }, at(0).instant);
     assert!(!lets_target_open(&mut test, 10));
+}
+
+#[test]
+fn low_disk_stops_the_rows_of_a_restore_but_not_its_end() {
+    let mut test = TestShards::leading(1, 1 << 20);
+    let expected = RestoreState { backup: 1, began: Default::default(), block: 0, point: None };
+    test.shards.handle_disk_room(true, &mut test.turn);
+    let is_refused = |step| {
+        test.serve(1, SHARD.group, Request::Step(SHARD.group, Step::Restore(step).into()), 9);
+        !test.shard().clients.has_pending()
+    };
+    let steps = [RestoreStep::Load { expected, block: 1, changes: Vec::new() }, RestoreStep::Cancel { expected }];
+    assert_eq!(steps.map(is_refused), [true, false]);
 }
