@@ -13,9 +13,9 @@
 use crate::tls::{NodeKey, TlsError};
 use flotilla_node::protocol::request::Formats;
 use flotilla_types::Rng;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 const MARKER: &str = "flotilla-data";
@@ -56,9 +56,7 @@ impl DataDir {
     /// # Errors
     /// If the directory has other content, a format that is not supported, or cannot be used.
     pub fn open(path: &Path, supported: Formats, new: u32) -> Result<DataDir, DataDirError> {
-        // It has all keys, and the private key of the cluster's authority.
-        let create = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        create.map_err(failed("create the data directory", path))?;
+        fs::create_dir_all(path).map_err(failed("create the data directory", path))?;
         let marker = path.join(MARKER);
         let format = match fs::read(&marker) {
             Ok(text) => {
@@ -81,6 +79,11 @@ impl DataDir {
             }
             Err(error) => return Err(failed("read", &marker)(error)),
         };
+        // It has all keys, and the private key of the cluster's authority. A mounted volume may have another owner.
+        let is_public = || fs::metadata(path).is_ok_and(|metadata| metadata.mode() & 0o001 != 0);
+        if fs::set_permissions(path, Permissions::from_mode(0o700)).is_err() && is_public() {
+            tracing::warn!("other users can read the data and the private keys: run `chmod o= {}`", path.display());
+        }
         Ok(DataDir { path: path.to_owned(), format })
     }
 
@@ -316,10 +319,12 @@ mod tests {
     }
 
     #[test]
-    fn new_volume_counts_as_empty() {
+    fn new_volume_counts_as_empty_and_becomes_private() {
         let volume = directory();
+        fs::set_permissions(&volume, Permissions::from_mode(0o755)).expect("our directory");
         fs::create_dir(volume.path().join("lost+found")).expect("a writable directory");
         assert!(open(volume.path()).is_ok());
+        assert_eq!(fs::metadata(&volume).expect("it exists").mode() & 0o777, 0o700);
     }
 
     #[test]

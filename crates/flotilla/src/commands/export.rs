@@ -15,6 +15,7 @@ use indicatif::{HumanBytes, HumanCount, ProgressBar};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{BufWriter, IsTerminal, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -105,7 +106,8 @@ fn open_partial(partial: &Path, state_path: &Path, state: &ExportState, request:
         None => {
             // Before the partial file, which must never exist without it.
             save(state_path, state)?;
-            File::create(partial).with_context(|| format!("cannot create {}", partial.display()))
+            let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(partial);
+            file.with_context(|| format!("cannot create {}", partial.display()))
         }
     }
 }
