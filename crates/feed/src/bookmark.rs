@@ -54,8 +54,8 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
     id
 }
 
-/// The places must add up to `open`.
-pub(crate) fn decode(id: &[u8], mut open: Slots, seed: u64) -> Option<Vec<Place>> {
+/// The places must add up to `open`. Clients can forge ids, and each place costs requests, so there must not be many more than `shards`.
+pub(crate) fn decode(id: &[u8], mut open: Slots, shards: u32, seed: u64) -> Option<Vec<Place>> {
     let (body, _) = id.split_last_chunk().filter(|(body, sum)| xxh3_64_with_seed(body, seed).to_le_bytes() == **sum)?;
     let rest = &mut body.strip_prefix(&[FORMAT])?;
     let (lowest, latest, mut places) = (take_number(rest)?, take_number(rest)?, Vec::new());
@@ -80,7 +80,7 @@ pub(crate) fn decode(id: &[u8], mut open: Slots, seed: u64) -> Option<Vec<Place>
         });
         open.start += width;
     }
-    Some(places)
+    (places.len() <= 4 * shards as usize + 64).then_some(places)
 }
 
 fn put_number(out: &mut Vec<u8>, mut number: u64) {
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_intact_id_with_the_same_seed_decodes() {
+    fn damaged_foreign_and_oversized_ids_do_not_decode() {
         let place = |shard, position, listed| Place {
             slots: Slots { start: shard, end: shard + 1 },
             shard: ShardId(shard.into()),
@@ -112,8 +112,10 @@ mod tests {
         };
         let cursor = Listed::Through(Key::new("k").expect("a key"));
         let places = vec![place(0, 7, Listed::All), place(1, (1 << 54) - 1, cursor), place(2, 7, Listed::None)];
-        let (id, read) = (encode(&places, 1), |id: &[u8], seed| decode(id, Slots { start: 0, end: 3 }, seed));
+        let (id, read) = (encode(&places, 1), |id: &[u8], seed| decode(id, Slots { start: 0, end: 3 }, 3, seed));
         assert_eq!((read(&id, 1), read(&id, 2)), (Some(places), None));
         assert!((0..id.len()).all(|length| read(&id[..length], 1).is_none()));
+        let many = encode(&Vec::from_iter((0..100).map(|shard| place(shard, 7, Listed::All))), 1);
+        assert_eq!([6, 48].map(|shards| decode(&many, Slots { start: 0, end: 100 }, shards, 1).is_some()), [false, true]);
     }
 }

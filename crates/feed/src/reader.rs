@@ -185,7 +185,7 @@ impl Reader {
 
     /// For a new reader. Returns whether the id is valid.
     pub(crate) fn resume(&mut self, id: &[u8]) -> bool {
-        let Some(places) = bookmark::decode(id, self.slots, self.seed) else { return false };
+        let Some(places) = bookmark::decode(id, self.slots, self.node.slots().shard_count(), self.seed) else { return false };
         self.set_places(places);
         self.doubt_places();
         true
