@@ -191,7 +191,7 @@ impl Settings {
             certificate: self.tls_cert.zip(self.tls_key).map(|(certificate, private_key)| CertificateFiles { certificate, private_key }),
             require_credentials,
             requires_tls: !is_open(http_addr),
-            accepts_plain_links: is_insecure || (is_open(peer_addr) && !require_credentials),
+            accepts_plain_links: is_open(peer_addr) && !require_credentials,
             prints_secrets: false,
             replace: self.replace.unwrap_or(false),
             shards,
@@ -395,6 +395,7 @@ mod tests {
         assert_eq!(security(&|_| ()), (false, false, true));
         assert_eq!(security(&|s| s.require_credentials = Some(true)), (true, false, false), "a plain link needs no credentials");
         assert_eq!(security(&|s| s.http_addr = Some("192.0.2.1:7070".to_owned())), (true, true, false), "--peer-addr has the same host");
+        assert_eq!(security(&|s| (s.insecure, s.require_credentials) = (Some(true), Some(true))), (true, false, false));
         assert_eq!(security(&|s| s.peer_addr = Some("192.0.2.1:7071".to_owned())), (false, false, false));
         assert_eq!(security(&|s| (s.insecure, s.http_addr) = (Some(true), Some("192.0.2.1:7070".to_owned()))), (false, false, true));
     }
