@@ -28,6 +28,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
@@ -78,6 +80,10 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         }
         if is_write(&parts.method) {
             check_origin(&parts.headers, host)?;
+        }
+        // Browsers send no `Origin` for scripts and images.
+        if parts.headers.get(SEC_FETCH_SITE).is_some_and(|site| site == "cross-site" || site == "same-site") && !route.is_public() {
+            return Err(Problem::new(ErrorCode::CrossOrigin, "other websites may not use this node"));
         }
         let query = match (route.parameters(), parts.uri.query()) {
             (Some(allowed), query @ Some(_)) => Query::parse(query, allowed)?,

@@ -116,6 +116,9 @@ fn requests_for_unknown_host_names_are_refused() {
             let refused = send(method, "kv.example:7070", "Origin: http://evil.example\r\n").await;
             assert_eq!(refused.problem(), (403, "cross_origin".to_owned(), Some("not-applied")), "{method}");
         }
+        assert_eq!(send("GET", "kv.example:7070", "Sec-Fetch-Site: cross-site\r\n").await.problem().1, "cross_origin");
         assert_eq!(server.node.seen.borrow().len(), seen);
+        let value = send("GET", "kv.example:7070", "Sec-Fetch-Site: same-origin\r\n").await;
+        assert_eq!((value.status, value.header("x-content-type-options")), (200, Some("nosniff")));
     });
 }

@@ -28,7 +28,9 @@ pub(super) fn response(reply: Reply, condition: &Condition) -> Response {
             // RFC 9110, section 13.2.2: `If-Match` comes first.
             let if_match = Condition { if_match: condition.if_match.clone(), if_none_match: None };
             let response = if condition.is_always() || condition.holds(Some(version)) {
-                Response::new(StatusCode::OK, "application/octet-stream", value)
+                // Otherwise a website could run the value as a script.
+                let headers = &[("x-content-type-options", "nosniff")];
+                Response { headers, ..Response::new(StatusCode::OK, "application/octet-stream", value) }
             } else if if_match.holds(Some(version)) {
                 Response::empty(StatusCode::NOT_MODIFIED)
             } else {
