@@ -95,7 +95,7 @@ impl Facts {
 }
 
 impl NodeFacts {
-    /// Such as `0.1.0 (format 1)`. `None` while the node starts.
+    /// Such as `0.2.0 (format 1)`. `None` while the node starts.
     fn version(&self) -> Option<String> {
         let labels = self.metrics.keys().find_map(|series| series.strip_prefix("flotilla_build_info{"))?;
         let mut values = labels.split('"').skip(1).step_by(2);
