@@ -1,28 +1,7 @@
 //! The table of all errors: code, HTTP status, exit code, advice and title.
 
-/// What a client should do about a failure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Advice {
-    /// Try again, after `Retry-After` if present. A write with an unknown outcome may then be applied twice.
-    Retry,
-    /// Change the request, or the state that it depends on.
-    Fix,
-    /// An operator must act, or the feature does not exist.
-    GiveUp,
-}
-
-impl Advice {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Advice::Retry => "retry",
-            Advice::Fix => "fix",
-            Advice::GiveUp => "give up",
-        }
-    }
-}
-
 macro_rules! error_codes {
-    ($($(#[doc = $doc:literal])* $name:ident = $code:literal, $status:literal, exit $exit:literal, $advice:ident, $title:literal;)+) => {
+    ($($(#[doc = $doc:literal])* $name:ident = $code:literal, $status:literal, exit $exit:literal, $advice:literal, $title:literal;)+) => {
         /// A kind of error. Clients rely on the codes, so they are never renamed and never change their meaning.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum ErrorCode {
@@ -45,8 +24,9 @@ macro_rules! error_codes {
                 match self { $(ErrorCode::$name => $exit),+ }
             }
 
-            pub const fn advice(self) -> Advice {
-                match self { $(ErrorCode::$name => Advice::$advice),+ }
+            /// What a client should do.
+            pub const fn advice(self) -> &'static str {
+                match self { $(ErrorCode::$name => $advice),+ }
             }
 
             /// The `title` of the problem document.
@@ -60,89 +40,89 @@ macro_rules! error_codes {
 // code, HTTP status, exit code, advice, title.
 error_codes! {
     /// The request is not valid HTTP.
-    MalformedRequest = "malformed_request", 400, exit 2, Fix, "Malformed request";
-    KeyEmpty = "key_empty", 400, exit 2, Fix, "Empty key";
+    MalformedRequest = "malformed_request", 400, exit 2, "fix", "Malformed request";
+    KeyEmpty = "key_empty", 400, exit 2, "fix", "Empty key";
     /// A `%` in a path or query is not followed by two hexadecimal digits.
-    BadEncoding = "bad_encoding", 400, exit 2, Fix, "Bad percent-encoding";
+    BadEncoding = "bad_encoding", 400, exit 2, "fix", "Bad percent-encoding";
     /// The route does not have this query parameter.
-    UnknownParameter = "unknown_parameter", 400, exit 2, Fix, "Unknown query parameter";
-    RepeatedParameter = "repeated_parameter", 400, exit 2, Fix, "Repeated query parameter";
+    UnknownParameter = "unknown_parameter", 400, exit 2, "fix", "Unknown query parameter";
+    RepeatedParameter = "repeated_parameter", 400, exit 2, "fix", "Repeated query parameter";
     /// The value of a query parameter is malformed or out of range.
-    BadParameter = "bad_parameter", 400, exit 2, Fix, "Bad query parameter";
+    BadParameter = "bad_parameter", 400, exit 2, "fix", "Bad query parameter";
     /// An `If-Match` or `If-None-Match` header is malformed.
-    BadCondition = "bad_condition", 400, exit 2, Fix, "Malformed condition";
+    BadCondition = "bad_condition", 400, exit 2, "fix", "Malformed condition";
     /// The `Idempotency-Key` is empty, too long or repeated.
-    BadIdempotencyKey = "bad_idempotency_key", 400, exit 2, Fix, "Bad Idempotency-Key";
+    BadIdempotencyKey = "bad_idempotency_key", 400, exit 2, "fix", "Bad Idempotency-Key";
     /// The body does not have the format of the route.
-    BadBody = "bad_body", 400, exit 2, Fix, "Malformed body";
+    BadBody = "bad_body", 400, exit 2, "fix", "Malformed body";
     /// The connection ended before the body was complete.
-    BodyCutShort = "body_cut_short", 400, exit 1, Retry, "Incomplete body";
+    BodyCutShort = "body_cut_short", 400, exit 1, "retry", "Incomplete body";
     /// The node accepts only encrypted connections.
-    TlsRequired = "tls_required", 400, exit 2, Fix, "HTTPS required";
+    TlsRequired = "tls_required", 400, exit 2, "fix", "HTTPS required";
     /// A backup is damaged or incomplete, or does not fit this cluster.
-    BadBackup = "bad_backup", 400, exit 1, Fix, "Invalid backup";
+    BadBackup = "bad_backup", 400, exit 1, "fix", "Invalid backup";
     /// The request needs credentials, or has invalid ones.
-    Unauthorized = "unauthorized", 401, exit 1, Fix, "Credentials required";
+    Unauthorized = "unauthorized", 401, exit 1, "fix", "Credentials required";
     /// The user may not do this.
-    Forbidden = "forbidden", 403, exit 1, Fix, "Not allowed";
+    Forbidden = "forbidden", 403, exit 1, "fix", "Not allowed";
     /// The request comes from a web page of another origin.
-    CrossOrigin = "cross_origin", 403, exit 1, GiveUp, "Request from another origin";
-    KeyAbsent = "key_absent", 404, exit 3, Fix, "No such key";
-    NoRoute = "no_route", 404, exit 1, Fix, "No such path";
-    NodeAbsent = "node_absent", 404, exit 1, Fix, "No such node";
-    ShardAbsent = "shard_absent", 404, exit 1, Fix, "No such shard";
-    UserAbsent = "user_absent", 404, exit 1, Fix, "No such user";
+    CrossOrigin = "cross_origin", 403, exit 1, "give up", "Request from another origin";
+    KeyAbsent = "key_absent", 404, exit 3, "fix", "No such key";
+    NoRoute = "no_route", 404, exit 1, "fix", "No such path";
+    NodeAbsent = "node_absent", 404, exit 1, "fix", "No such node";
+    ShardAbsent = "shard_absent", 404, exit 1, "fix", "No such shard";
+    UserAbsent = "user_absent", 404, exit 1, "fix", "No such user";
     /// The `Allow` header lists the methods of the path.
-    MethodNotAllowed = "method_not_allowed", 405, exit 2, Fix, "Method not allowed";
+    MethodNotAllowed = "method_not_allowed", 405, exit 2, "fix", "Method not allowed";
     /// The rest of the request did not arrive in time.
-    RequestStalled = "request_stalled", 408, exit 1, Retry, "Request stalled";
+    RequestStalled = "request_stalled", 408, exit 1, "retry", "Request stalled";
     /// Another node or user has this name.
-    NameTaken = "name_taken", 409, exit 1, Fix, "Name taken";
+    NameTaken = "name_taken", 409, exit 1, "fix", "Name taken";
     /// The cluster cannot connect to the address of the joining node.
-    AddressUnreachable = "address_unreachable", 409, exit 1, Fix, "Address unreachable";
+    AddressUnreachable = "address_unreachable", 409, exit 1, "fix", "Address unreachable";
     /// The operation would lose data, a quorum or the ability to fail over. The detail names a safe alternative.
-    UnsafeStep = "unsafe_step", 409, exit 1, Fix, "Unsafe step refused";
+    UnsafeStep = "unsafe_step", 409, exit 1, "fix", "Unsafe step refused";
     /// The value cannot be incremented because it is not an integer.
-    NotAnInteger = "not_an_integer", 409, exit 1, Fix, "Not an integer";
+    NotAnInteger = "not_an_integer", 409, exit 1, "fix", "Not an integer";
     /// The sum does not fit into a signed 64-bit integer.
-    IncrementOverflow = "increment_overflow", 409, exit 1, Fix, "Increment would overflow";
+    IncrementOverflow = "increment_overflow", 409, exit 1, "fix", "Increment would overflow";
     /// A restore needs a cluster without keys.
-    NotEmpty = "not_empty", 409, exit 1, Fix, "Cluster not empty";
+    NotEmpty = "not_empty", 409, exit 1, "fix", "Cluster not empty";
     /// The changes after the id of a watch are no longer known.
-    Compacted = "compacted", 410, exit 1, Fix, "Id too old";
+    Compacted = "compacted", 410, exit 1, "fix", "Id too old";
     /// The version of the key does not meet the condition.
-    ConditionFailed = "condition_failed", 412, exit 1, Fix, "Condition failed";
+    ConditionFailed = "condition_failed", 412, exit 1, "fix", "Condition failed";
     /// The value or body is larger than the limit.
-    TooLarge = "too_large", 413, exit 1, Fix, "Value too large";
-    KeyTooLong = "key_too_long", 414, exit 2, Fix, "Key too long";
+    TooLarge = "too_large", 413, exit 1, "fix", "Value too large";
+    KeyTooLong = "key_too_long", 414, exit 2, "fix", "Key too long";
     /// The `Host` header does not name this node.
-    UnknownHost = "unknown_host", 421, exit 2, Fix, "Unknown host";
+    UnknownHost = "unknown_host", 421, exit 2, "fix", "Unknown host";
     /// An earlier request with different content had the same `Idempotency-Key`.
-    IdempotencyKeyReused = "idempotency_key_reused", 422, exit 1, Fix, "Idempotency-Key reused";
+    IdempotencyKeyReused = "idempotency_key_reused", 422, exit 1, "fix", "Idempotency-Key reused";
     /// The headers have too many bytes or fields.
-    HeadersTooLarge = "headers_too_large", 431, exit 1, Fix, "Header too large";
+    HeadersTooLarge = "headers_too_large", 431, exit 1, "fix", "Header too large";
     /// A bug in the server. Its log has details.
-    Internal = "internal", 500, exit 1, GiveUp, "Internal error";
+    Internal = "internal", 500, exit 1, "give up", "Internal error";
     /// Stored bytes failed their checksum.
-    Damaged = "damaged", 500, exit 1, GiveUp, "Stored data is damaged";
+    Damaged = "damaged", 500, exit 1, "give up", "Stored data is damaged";
     /// Documented, but not built in this release.
-    NotBuilt = "not_built", 501, exit 1, GiveUp, "Not built yet";
+    NotBuilt = "not_built", 501, exit 1, "give up", "Not built yet";
     /// The node has too many requests in flight.
-    Overloaded = "overloaded", 503, exit 1, Retry, "Over capacity";
+    Overloaded = "overloaded", 503, exit 1, "retry", "Over capacity";
     /// The shard cannot store more results of requests with an `Idempotency-Key`.
-    IdempotencyTableFull = "idempotency_table_full", 503, exit 1, Retry, "Too many Idempotency-Keys";
+    IdempotencyTableFull = "idempotency_table_full", 503, exit 1, "retry", "Too many Idempotency-Keys";
     /// A transaction did not release the key in time.
-    Locked = "locked", 503, exit 1, Retry, "Key locked";
-    Restoring = "restoring", 503, exit 1, Retry, "Refused because of a restore";
+    Locked = "locked", 503, exit 1, "retry", "Key locked";
+    Restoring = "restoring", 503, exit 1, "retry", "Refused because of a restore";
     /// The shard has no reachable leader, or no quorum.
-    NoQuorum = "no_quorum", 503, exit 1, Retry, "No quorum";
+    NoQuorum = "no_quorum", 503, exit 1, "retry", "No quorum";
     /// The node does not know the leaders of its shards yet.
-    NotReady = "not_ready", 503, exit 1, Retry, "Not ready";
-    ShuttingDown = "shutting_down", 503, exit 1, Retry, "Shutting down";
+    NotReady = "not_ready", 503, exit 1, "retry", "Not ready";
+    ShuttingDown = "shutting_down", 503, exit 1, "retry", "Shutting down";
     /// If it was a write, `Flotilla-Outcome` says whether it may have been applied.
-    Timeout = "timeout", 504, exit 1, Retry, "Timeout";
+    Timeout = "timeout", 504, exit 1, "retry", "Timeout";
     /// Reads and deletes may still work.
-    DiskFull = "disk_full", 507, exit 1, Fix, "Disk full";
+    DiskFull = "disk_full", 507, exit 1, "fix", "Disk full";
 }
 
 impl ErrorCode {
@@ -158,7 +138,7 @@ impl ErrorCode {
     pub fn markdown_table() -> String {
         let mut table = String::from("| code | status | exit | advice | meaning |\n|---|---|---|---|---|\n");
         for code in ErrorCode::ALL {
-            let advice = code.advice().as_str();
+            let advice = code.advice();
             table += &format!("| `{}` | {} | {} | {advice} | {} |\n", code.as_str(), code.status(), code.exit_code(), code.title());
         }
         table

@@ -10,7 +10,7 @@ mod problem;
 pub mod redis;
 mod token;
 
-pub use error_code::{Advice, ErrorCode};
+pub use error_code::ErrorCode;
 pub use openapi::OPENAPI;
 pub use outcome::{EXPIRES_HEADER, LAG_HEADER, OUTCOME_HEADER, parse_outcome};
 pub use problem::{CONTENT_TYPE as PROBLEM_CONTENT_TYPE, Problem};

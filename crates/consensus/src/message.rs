@@ -35,7 +35,6 @@ pub enum MessageKind {
     CampaignNow = 10,
 }
 
-const FLAG_REJECT: u8 = 1;
 /// Entries stay in memory for minutes. As a slice, a small one would keep a whole socket buffer alive.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
@@ -148,7 +147,7 @@ impl Message {
                 }
             }
             MessageKind::AppendAnswer => {
-                out.put_u8(if m.reject { FLAG_REJECT } else { 0 });
+                out.write_bool(m.reject);
                 out.put_u64_le(m.index);
                 out.put_u64_le(m.commit);
                 if m.reject {
@@ -166,7 +165,7 @@ impl Message {
                 out.put_i64_le(m.priority);
             }
             MessageKind::PreVoteAnswer | MessageKind::VoteAnswer => {
-                out.put_u8(if m.reject { FLAG_REJECT } else { 0 });
+                out.write_bool(m.reject);
                 out.put_u64_le(m.commit);
                 out.put_u64_le(m.commit_term);
             }
@@ -209,7 +208,7 @@ impl Message {
                 m.entries = entries.into();
             }
             MessageKind::AppendAnswer => {
-                m.reject = flags(reader)?;
+                m.reject = reader.bool("flags")?;
                 m.index = reader.u64("index")?;
                 m.commit = reader.u64("commit")?;
                 if m.reject {
@@ -229,7 +228,7 @@ impl Message {
                 m.priority = reader.u64("priority")? as i64;
             }
             MessageKind::PreVoteAnswer | MessageKind::VoteAnswer => {
-                m.reject = flags(reader)?;
+                m.reject = reader.bool("flags")?;
                 m.commit = reader.u64("commit")?;
                 m.commit_term = reader.u64("term of the commit")?;
             }
@@ -246,14 +245,6 @@ impl Message {
             MessageKind::CampaignNow => {}
         }
         Ok(Message(m))
-    }
-}
-
-fn flags(reader: &mut Reader) -> Result<bool, DecodeError> {
-    match reader.u8("flags")? {
-        0 => Ok(false),
-        FLAG_REJECT => Ok(true),
-        other => Err(DecodeError::Invalid("flags", u64::from(other))),
     }
 }
 

@@ -7,7 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a measurement ends when it cannot go on")]
 
 use bytes::Bytes;
-use flotilla_node::state_machine::{Applier, ApplyJob, GroupApply, MutationBatch, ReplicaState, StateMachineFaults, read};
+use flotilla_node::state_machine::{Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults, read};
 use flotilla_storage::store::layout::Filing;
 use flotilla_storage::store::{EngineOptions, EngineStore, StateStore, StoreView, layout};
 use flotilla_types::{
@@ -48,8 +48,8 @@ fn run(name: &str, replicas: usize, mutations_each: usize) {
     let value = Bytes::from_static(&[7; 100]);
     let jobs = MUTATIONS / (replicas * mutations_each);
     let mut batch = MutationBatch::default();
-    let mut job = |index: u64| ApplyJob {
-        groups: (0..replicas)
+    let mut job = |index: u64| -> Vec<_> {
+        (0..replicas)
             .map(|number| {
                 for _ in 0..mutations_each {
                     batch.push(&Mutation::put(key(rng.below(KEYS)), value.clone()));
@@ -58,14 +58,14 @@ fn run(name: &str, replicas: usize, mutations_each: usize) {
                 let entry = Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Normal, data };
                 GroupApply { replica: replica(number), entries: vec![entry], memberships: vec![], answers_wanted: true }
             })
-            .collect(),
+            .collect()
     };
     // The first tenth warms up; making the jobs is not measured.
     let warm = jobs / 10;
     for index in 0..warm {
         applier.apply(job(index as u64 + 1)).unwrap();
     }
-    let prepared: Vec<ApplyJob> = (warm..jobs).map(|index| job(index as u64 + 1)).collect();
+    let prepared: Vec<_> = (warm..jobs).map(|index| job(index as u64 + 1)).collect();
     let (wall, thread, process) = (Instant::now(), cpu_ns("/proc/thread-self/schedstat"), process_cpu_ns());
     for job in prepared {
         std::hint::black_box(applier.apply(job).unwrap());

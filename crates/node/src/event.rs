@@ -116,12 +116,7 @@ pub enum StoreEvent {
         step: crate::state_machine::ScrubStep,
     },
     /// The store is damaged, or an I/O operation failed.
-    Failed {
-        /// `None`: the whole store.
-        replica: Option<ReplicaKey>,
-        detail: String,
-        disk_full: bool,
-    },
+    Failed { detail: String, disk_full: bool },
 }
 
 /// One chunk of an outgoing snapshot.

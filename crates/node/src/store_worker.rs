@@ -5,7 +5,7 @@ use crate::effect::{RangeJob, ReadJob, StoreJob};
 use crate::event::{Event, SnapshotRead, StoreEvent};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::state_machine::{
-    Applier, ApplyError, ApplyJob, InstallError, PageStart, ReplicaState, SharedView, SnapshotReader, StateMachineFaults, read, run_scan,
+    Applier, ApplyError, InstallError, PageStart, ReplicaState, SharedView, SnapshotReader, StateMachineFaults, read, run_scan,
 };
 use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{Persist, StateStore, StoreError};
@@ -38,7 +38,7 @@ impl<S: StateStore> StoreWorker<S> {
     /// If the store cannot be read.
     pub fn open(store: S, fault: Option<PlantedFault>) -> Result<(StoreWorker<S>, StoredStates), ApplyError> {
         let fault = fault.filter(|_| PlantedFault::ENABLED);
-        let faults = StateMachineFaults { planted: fault, ..StateMachineFaults::default() };
+        let faults = StateMachineFaults { planted: fault };
         let not_in_snapshot = match fault {
             Some(PlantedFault::TableNotInSnapshot) => Some(RowKind::Idempotency),
             Some(PlantedFault::RowsNotInSnapshot) => Some(RowKind::Transaction),
@@ -81,7 +81,7 @@ impl<S: StateStore> StoreWorker<S> {
 
     fn try_run(&mut self, job: StoreJob) -> Result<Option<StoreEvent>, ApplyError> {
         Ok(match job {
-            StoreJob::Apply(groups) => Some(StoreEvent::Applied(self.applier.apply(ApplyJob { groups })?)),
+            StoreJob::Apply(groups) => Some(StoreEvent::Applied(self.applier.apply(groups)?)),
             StoreJob::Persist => self.begin_checkpoint().run(),
             StoreJob::Create { replica, state } => {
                 self.applier.create(replica, *state)?;
@@ -240,7 +240,7 @@ fn accepted<T>(result: Result<T, InstallError>) -> Result<Option<T>, ApplyError>
 
 fn failed(error: &ApplyError) -> StoreEvent {
     let disk_full = matches!(error, ApplyError::Store(StoreError::DiskFull(_)));
-    StoreEvent::Failed { replica: None, disk_full, detail: describe(error) }
+    StoreEvent::Failed { disk_full, detail: describe(error) }
 }
 
 fn describe(error: &dyn std::error::Error) -> String {
@@ -271,7 +271,7 @@ fn read_reply<S: StateStore>(store: &S, job: &ReadJob, damage: &mut Option<Store
         Ok(None) => Reply::Absent,
         Err(error) => {
             let detail = format!("reading {} from {}: {}", job.key, job.replica, describe(&error));
-            if let read::ReadError::Store(StoreError::Damaged(_)) = error {
+            if let StoreError::Damaged(_) = error {
                 *damage = Some(StoreEvent::Damaged { replica: job.replica, detail: detail.clone() });
             }
             return Reply::Failed(Failure::not_applied(FailureReason::Damaged, detail));

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use flotilla_node::state_machine::check::RowCheck;
-use flotilla_node::state_machine::{Applier, ApplyJob, GroupApply, MutationBatch, ReplicaState, StateMachineFaults};
+use flotilla_node::state_machine::{Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults};
 use flotilla_storage::store::layout::{self, CHUNK_BYTES};
 use flotilla_storage::store::{SimulatedStore, StateStore, StoreView};
 use flotilla_types::{
@@ -46,7 +46,7 @@ fn rows() -> Rows {
     let after = [Mutation::put(key("longer"), long[..CHUNK_BYTES].to_vec()), Mutation::new(key("short"), Change::Delete)];
     let after = entry(2, 2000, &after);
     let group = |replica, entries| GroupApply { replica, entries, memberships: vec![], answers_wanted: false };
-    applier.apply(ApplyJob { groups: vec![group(REPLICA, vec![fill(1), after]), group(gone, vec![fill(1)])] }).unwrap();
+    applier.apply(vec![group(REPLICA, vec![fill(1), after]), group(gone, vec![fill(1)])]).unwrap();
     applier.destroy(gone).unwrap();
     let mut rows = Rows::new();
     let visit = &mut |key: &[u8], value: &[u8]| {

@@ -64,7 +64,7 @@ impl Group {
 
     fn change(&mut self, change: &MembershipChange, wanted: &GroupRecord) {
         let before = self.membership.clone();
-        self.membership = apply(&before, change);
+        self.membership = before.after(change);
         let now = &self.membership;
         assert!(now.voters.len() >= before.voters.len().min(wanted.voters.len()), "{before:?} to {now:?}: too few voters");
         assert!(now.voters.keys().all(|r| self.with_data.contains(r)), "{now:?}: a voter lacks the data");
@@ -74,39 +74,6 @@ impl Group {
         assert!(before.is_joint() || !now.is_joint() || now.outgoing == before.voters);
         assert!(now.role_of(self.leader).is_some_and(|role| role == flotilla_types::Role::Voter), "the leader removed itself");
     }
-}
-
-/// Applies a change as Raft does.
-fn apply(before: &Membership, change: &MembershipChange) -> Membership {
-    let mut m = before.clone();
-    if change.steps.is_empty() {
-        assert!(m.is_joint(), "there is nothing to leave");
-        m.outgoing.clear();
-        m.learners.append(&mut m.learners_next);
-        return m;
-    }
-    assert!(!m.is_joint(), "a change in a joint configuration");
-    if change.steps.len() > 1 {
-        m.outgoing = m.voters.clone();
-    }
-    for step in &change.steps {
-        match step {
-            MemberStep::AddVoter(member) => {
-                m.learners.remove(&member.replica);
-                m.voters.insert(member.replica, member.node);
-            }
-            MemberStep::AddLearner(member) => {
-                m.voters.remove(&member.replica);
-                let later = m.outgoing.contains_key(&member.replica);
-                if later { &mut m.learners_next } else { &mut m.learners }.insert(member.replica, member.node);
-            }
-            MemberStep::Remove(replica) => {
-                m.voters.remove(replica);
-                m.learners.remove(replica);
-            }
-        }
-    }
-    m
 }
 
 fn profile(name: &str, zone: &str, weight: u32) -> NodeProfile {
@@ -240,10 +207,7 @@ impl Cluster {
         let mut busy = !commands.is_empty();
         for command in commands {
             let applied = self.state.apply(&command);
-            assert!(
-                matches!(applied.answer, ControlAnswer::GroupSet { .. } | ControlAnswer::NodeUpdated { .. }),
-                "{command:?}: {applied:?}"
-            );
+            assert!(matches!(applied.answer, ControlAnswer::Accepted), "{command:?}: {applied:?}");
             writeln!(out, "plan {}", self.show(&command)).expect("a string takes all");
         }
         for (id, group) in &mut self.groups {
@@ -325,7 +289,7 @@ impl goldenscript::Runner for Script {
                     .state
                     .apply(&ControlCommand::AddNode { node: node(&joiner)?, profile: profile(&held, &zone, weight), replaces })
                     .answer;
-                if !matches!(answer, ControlAnswer::NodeAdded { .. }) {
+                if !matches!(answer, ControlAnswer::Accepted) {
                     writeln!(out, "{answer:?}")?;
                 }
             }

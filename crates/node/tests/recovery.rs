@@ -1,4 +1,4 @@
-//! Restarts a group with its last replica (decision 17).
+//! Restarts a group with its last replica (record 0017).
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -6,22 +6,20 @@ use bytes::Bytes;
 use flotilla_node::boot::{self, Identity};
 use flotilla_node::check;
 use flotilla_node::control::{ControlCommand, ControlState, NodeState, RecoveredGroup, Recovery};
-use flotilla_node::effect::RangeJob;
-use flotilla_node::protocol::migration::{Copied, Migration, Pace, PageEnd};
+use flotilla_node::protocol::migration::Migration;
 use flotilla_node::protocol::ownership::Assignment;
 use flotilla_node::protocol::request::NodeProfile;
-use flotilla_node::protocol::transaction::ShardReply;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::state_machine::GENESIS_START;
 use flotilla_node::state_machine::check::RowCheck;
 use flotilla_node::state_machine::{
-    Applier, ApplyJob, GroupApply, MutationBatch, NextControlState, PageJob, RecoveryJob, ReplicaState, SnapshotReader, StateMachineFaults,
+    Applier, ApplyJob, GroupApply, MutationBatch, NextControlState, RecoveryJob, ReplicaState, SnapshotReader, StateMachineFaults,
     VERSION_MARGIN, read,
 };
-use flotilla_node::{Event, Node, NodeConfig, Now, Reply, ReplyTo, StoreEvent, StoreJob, StoreWorker, Ticket, run_range};
+use flotilla_node::{Node, NodeConfig, Now, StoreJob};
 use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
 use flotilla_storage::store::layout::{self, CHUNK_BYTES, Filing};
-use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
+use flotilla_storage::store::{SimulatedStore, StateStore};
 use flotilla_types::{
     ClusterId, Entry, EntryKind, GroupId, HardState, Instant, Key, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId, ReplicaKey,
     Rng, ShardId, Slots, Term, Timestamp, Version,
@@ -266,53 +264,4 @@ fn control_group_applies_its_recovery_in_the_same_batch() {
     let refused = applier.recover(recovery_job(Recovery { removed: vec![NodeId(3)], ..recovery }, None)).unwrap();
     assert!(refused.as_ref().is_err_and(|why| why.contains("unknown node")), "{refused:?}");
     assert_eq!(applier.store().rows(), rows);
-}
-
-#[test]
-#[expect(clippy::disallowed_methods, reason = "only real files have blocks")]
-fn recovered_source_copies_the_keys_around_a_damaged_block() {
-    let (folder, old, new) = (tempfile::tempdir().unwrap(), replica(1, 1), replica(1, 1 << 20));
-    let open = || StoreWorker::open(EngineStore::open(folder.path(), EngineOptions::default()).unwrap(), None).unwrap().0;
-    let (mut worker, numbers) = (open(), (1_000..9_000).step_by(2));
-    let migration = Migration { number: 5, source: ShardId(0), target: ShardId(1), slots: Slots::ALL };
-    let assignment = Some(Assignment { slots: Slots::ALL, epoch: 9, migration: Some(migration) });
-    let entries = numbers.clone().zip(1..).map(|(number, index)| Entry { index: LogIndex(index), ..put(number) }).collect();
-    worker.run(StoreJob::Create { replica: old, state: Box::new(ReplicaState::new(Membership::default())) });
-    worker.run(StoreJob::Recover(Box::new(RecoveryJob { assignment, ..job(Some(old), new, entries) })));
-    drop(worker);
-    let tables = std::fs::read_dir(folder.path().join("tables")).unwrap().map(|entry| entry.unwrap().path());
-    let table = tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
-    let mut bytes = std::fs::read(&table).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    std::fs::write(&table, bytes).unwrap();
-
-    let (mut worker, mut copied, mut keys, mut losses) = (open(), Some(Copied::default()), Vec::new(), Vec::new());
-    while let Some(from) = copied.take() {
-        let job = PageJob::Copy {
-            serial: 0,
-            slots: Slots::ALL,
-            changes: Vec::new(),
-            copied: from,
-            pace: Pace::Urgent,
-            may_open: true,
-            bytes_max: 1 << 20,
-        };
-        let viewed = worker.run(StoreJob::ReadPage { to: ReplyTo::Local(Ticket(1)), replica: new, job: Box::new(job) });
-        let Some(StoreEvent::PageViewed { to, read }) = viewed else { panic!("{viewed:?}") };
-        for event in run_range(RangeJob::Page(to, read)) {
-            match event {
-                Event::Store(StoreEvent::KeysLost { keys, .. }) => losses.push(keys),
-                Event::Store(StoreEvent::PartRead { reply: Reply::Shard(ShardReply::Page(page)), .. }) => {
-                    keys.extend(page.changes.into_iter().map(|change| change.key));
-                    copied = if let PageEnd::Copied(next, _) = page.end { Some(next) } else { None };
-                }
-                event => panic!("{event:?}"),
-            }
-        }
-    }
-    let missing = Vec::from_iter(numbers.filter(|number| keys.binary_search(&key(*number)).is_err()));
-    assert!((1..400).contains(&missing.len()) && keys.len() + missing.len() == 4_000, "{missing:?}");
-    let range = format!("after \"key{}\" through \"key{}\"", missing[0] - 2, missing[missing.len() - 1]);
-    assert!(matches!(&losses[..], [loss] if loss.starts_with(&range)), "{range}: {losses:?}");
 }

@@ -7,7 +7,7 @@ use flotilla_node::protocol::scan::{PageFill, ScanRequest};
 use flotilla_node::router::merge;
 use flotilla_node::run_scan;
 use flotilla_node::state_machine::ScanJob;
-use flotilla_node::state_machine::{Applier, ApplyJob, GroupApply, MutationBatch, ReplicaState, SharedView, StateMachineFaults};
+use flotilla_node::state_machine::{Applier, GroupApply, MutationBatch, ReplicaState, SharedView, StateMachineFaults};
 use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX};
 use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
 use flotilla_types::{
@@ -38,7 +38,7 @@ fn fill<S: StateStore>(store: S, keys: &BTreeMap<Vec<u8>, usize>) -> Applier<S> 
         let data = batch.finish(Timestamp(1));
         let entries = vec![Entry { index: LogIndex(1), term: Term(1), kind: EntryKind::Normal, data }];
         let group = GroupApply { replica: shard(number), entries, memberships: vec![], answers_wanted: false };
-        applier.apply(ApplyJob { groups: vec![group] }).unwrap();
+        applier.apply(vec![group]).unwrap();
     }
     applier
 }
@@ -155,7 +155,7 @@ fn expired_keys_are_skipped() {
         assert!(mutations.iter().all(|mutation| batch.push(mutation)));
         let entries = vec![Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Normal, data: batch.finish(Timestamp(clock)) }];
         let group = GroupApply { replica: shard(0), entries, memberships: vec![], answers_wanted: false };
-        applier.apply(ApplyJob { groups: vec![group] }).unwrap();
+        applier.apply(vec![group]).unwrap();
         let ask = ask(KeyRange::default(), (9, 1 << 20), false);
         let (chunk, _) = run_scan(&job(applier.store(), &ask, 0..SHARDS)).unwrap();
         chunk.items.iter().map(|item| item.key.as_bytes()[0]).collect::<Vec<u8>>()

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use flotilla_node::state_machine::{
-    Applier, ApplyJob, GroupApplied, GroupApply, MutationBatch, ReplicaState, ScrubMark, ScrubStep, SnapshotReader, StateMachineFaults,
+    Applier, GroupApplied, GroupApply, MutationBatch, ReplicaState, ScrubMark, ScrubStep, SnapshotReader, StateMachineFaults,
 };
 use flotilla_storage::store::layout::{self, CHECKSUM_BYTES, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
@@ -45,7 +45,7 @@ fn applier<S: StateStore>(store: S, replicas: &[ReplicaKey]) -> Applier<S> {
 
 fn apply<S: StateStore>(applier: &mut Applier<S>, groups: Vec<(ReplicaKey, Vec<Entry>)>) -> Vec<GroupApplied> {
     let group = |(replica, entries)| GroupApply { replica, entries, memberships: vec![], answers_wanted: true };
-    applier.apply(ApplyJob { groups: groups.into_iter().map(group).collect() }).unwrap()
+    applier.apply(groups.into_iter().map(group).collect()).unwrap()
 }
 
 /// Reads a view to its end. Returns the last result and the number of steps.

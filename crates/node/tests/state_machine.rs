@@ -7,8 +7,8 @@ use flotilla_node::Reply;
 use flotilla_node::control::{ControlAnswer, ControlCommand, ControlState};
 use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::state_machine::{
-    Applier, ApplyError, ApplyJob, CHECKPOINT_EVERY, ChunkError, ENTRY_KEYS_MAX, GroupApplied, GroupApply, InstallError, MutationBatch,
-    RETENTION_MS, ReplicaState, SnapshotReader, StateMachineFaults, StopReason, read,
+    Applier, ApplyError, CHECKPOINT_EVERY, ChunkError, ENTRY_KEYS_MAX, GroupApplied, GroupApply, InstallError, MutationBatch, RETENTION_MS,
+    ReplicaState, SnapshotReader, StateMachineFaults, StopReason, read,
 };
 use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX};
 use flotilla_storage::store::simulated::{InjectedFault, SimulatedView};
@@ -16,14 +16,14 @@ use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, Simulated
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{
     Change, ClusterId, Condition, Entry, EntryKind, GroupId, Key, LogIndex, Match, Member, Membership, Mutation, MutationResult, NodeId,
-    PlantedFault, ReplicaId, ReplicaKey, RequestId, Rng, Term, Timestamp, Ttl, Version, WriteRefusal,
+    ReplicaId, ReplicaKey, RequestId, Rng, Term, Timestamp, Ttl, Version, WriteRefusal,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const NO_FAULTS: StateMachineFaults = StateMachineFaults { planted: None, applied_index_apart: false, conditions_ignored: false };
+const NO_FAULTS: StateMachineFaults = StateMachineFaults { planted: None };
 const SIZES: [usize; 6] = [0, 5, INLINE_VALUE_BYTES_MAX, INLINE_VALUE_BYTES_MAX + 1, CHUNK_BYTES + 1, 3 * CHUNK_BYTES];
 
 #[derive(Clone, Debug)]
@@ -87,8 +87,8 @@ fn put(index: u64, number: u8, size: usize) -> Entry {
     entry(index, &[Op { key: number, change: Edit::Put(size % SIZES.len()), condition: Condition::ALWAYS }])
 }
 
-fn job(replica: ReplicaKey, entries: &[Entry]) -> ApplyJob {
-    ApplyJob { groups: vec![GroupApply { replica, entries: entries.to_vec(), memberships: vec![], answers_wanted: true }] }
+fn job(replica: ReplicaKey, entries: &[Entry]) -> Vec<GroupApply> {
+    vec![GroupApply { replica, entries: entries.to_vec(), memberships: vec![], answers_wanted: true }]
 }
 
 /// Makes all applied entries durable, and returns their indexes.
@@ -451,7 +451,7 @@ fn unknown_entry_stops_only_its_replica() {
     let mut bad = put(2, 1, 1).data.to_vec();
     bad.push(200);
     let mut both = job(a, &[put(1, 0, 1), normal(2, bad.into()), put(3, 2, 1)]);
-    both.groups.extend(job(b, &[put(1, 0, 1)]).groups);
+    both.extend(job(b, &[put(1, 0, 1)]));
     let results = applier.apply(both).unwrap();
     let source = DecodeError::Invalid("mutation kind", 200);
     assert_eq!(results[0].stopped, Some(StopReason::UnknownEntry { index: LogIndex(2), source }));
@@ -736,32 +736,6 @@ fn different_states_have_different_digests() {
 }
 
 #[test]
-fn planted_bugs_have_an_effect() {
-    let a = replica(1, 1);
-    let run = |faults: StateMachineFaults| {
-        let (mut applier, _) = Applier::open(SimulatedStore::new(), faults).unwrap();
-        applier.create(a, ReplicaState::new(membership())).unwrap();
-        let exists = Condition { if_match: Some(Match::Any), if_none_match: None };
-        let refused = entry(2, &[Op { key: 1, change: Edit::Put(1), condition: exists }]);
-        apply_one(&mut applier, a, &[put(1, 0, 1), refused, put(3, 0, 2)]);
-        // Without the last batch, which may contain only the state row.
-        let store = applier.store().crash_keeping(applier.store().unpersisted() - usize::from(faults.applied_index_apart));
-        let (mut applier, states) = Applier::open(store, faults).unwrap();
-        let applied = states[&a].applied.0.0 as usize;
-        apply_one(&mut applier, a, &[put(1, 0, 1), entry(2, &[]), put(3, 0, 2)][applied..]);
-        let (version, value) = read::get(applier.store(), a, first_filing(a), &key(0)).unwrap().unwrap();
-        (version, value.len(), applier.state(a).unwrap().keys)
-    };
-    let right = run(NO_FAULTS);
-    assert_eq!(right, (Version(2), SIZES[2], 1));
-    if PlantedFault::ENABLED {
-        assert_ne!(run(StateMachineFaults { planted: Some(PlantedFault::ApplyTwiceAfterRestart), ..NO_FAULTS }), right);
-    }
-    assert_ne!(run(StateMachineFaults { applied_index_apart: true, ..NO_FAULTS }), right);
-    assert_ne!(run(StateMachineFaults { conditions_ignored: true, ..NO_FAULTS }), right);
-}
-
-#[test]
 fn store_error_stops_applier() {
     for (fault, full) in [(InjectedFault::DiskFull, true), (InjectedFault::Device, false)] {
         let a = replica(1, 1);
@@ -804,7 +778,7 @@ fn control_state_survives_restarts_and_snapshots() {
     let result = apply_one(&mut applier, a, &[normal(1, Bytes::new()), normal(2, add(20).encode()), normal(3, add(21).encode())]);
     let mut expected = control;
     let answers: Vec<_> = (20..22).map(|n| (LogIndex(n - 18), Term(1), expected.apply(&add(n)).answer)).collect();
-    assert_eq!(answers[0].2, ControlAnswer::NodeAdded { node: NodeId(20) });
+    assert_eq!(answers[0].2, ControlAnswer::Accepted);
     assert_eq!(result.control_answers, answers);
     assert_eq!(result.control.as_deref(), Some(&expected));
     let (_, states) = Applier::open(applier.store().clone(), NO_FAULTS).unwrap();
@@ -829,7 +803,7 @@ fn memberships_are_stored_with_their_entry() {
     let mut next = membership();
     next.learners.insert(ReplicaId(8), NodeId(8));
     let mut job = job(a, &[change, put(2, 0, 0)]);
-    job.groups[0].memberships = vec![(LogIndex(1), next.clone())];
+    job[0].memberships = vec![(LogIndex(1), next.clone())];
     applier.apply(job).unwrap();
     let (_, states) = Applier::open(applier.store().clone(), NO_FAULTS).unwrap();
     assert_eq!(states[&a].membership, next);

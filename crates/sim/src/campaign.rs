@@ -105,6 +105,15 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
 
 /// Runs seeds on several threads. `done` gets each result and returns whether to continue. The results are in the order of the seeds.
 pub fn run_seeds(seeds: Range<u64>, variant: Variant, jobs: usize, done: impl Fn(&Outcome) -> bool + Sync) -> Vec<Outcome> {
+    in_parallel(seeds, jobs, |seed| run_seed(seed, variant, Lines::Dropped), done)
+}
+
+pub(crate) fn in_parallel<T: Send>(
+    seeds: Range<u64>,
+    jobs: usize,
+    run: impl Fn(u64) -> T + Sync,
+    done: impl Fn(&T) -> bool + Sync,
+) -> Vec<T> {
     let next = AtomicU64::new(seeds.start);
     let outcomes = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
@@ -115,9 +124,9 @@ pub fn run_seeds(seeds: Range<u64>, variant: Variant, jobs: usize, done: impl Fn
                     if seed >= seeds.end {
                         return;
                     }
-                    let outcome = run_seed(seed, variant, Lines::Dropped);
+                    let outcome = run(seed);
                     let continues = done(&outcome);
-                    outcomes.lock().expect("no thread panics while it has the lock").push(outcome);
+                    outcomes.lock().expect("no thread panics while it has the lock").push((seed, outcome));
                     if !continues {
                         next.store(seeds.end, Ordering::Relaxed);
                     }
@@ -126,6 +135,6 @@ pub fn run_seeds(seeds: Range<u64>, variant: Variant, jobs: usize, done: impl Fn
         }
     });
     let mut outcomes = outcomes.into_inner().expect("no thread panics while it has the lock");
-    outcomes.sort_by_key(|outcome| outcome.seed);
-    outcomes
+    outcomes.sort_by_key(|(seed, _)| *seed);
+    outcomes.into_iter().map(|(_, outcome)| outcome).collect()
 }

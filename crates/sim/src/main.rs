@@ -3,7 +3,7 @@
 
 use clap::{Parser, Subcommand};
 use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed, run_seeds};
-use flotilla_sim::checkers::{checker_of, is_found};
+use flotilla_sim::checkers::{is_found, planted};
 use flotilla_sim::coverage::{Coverage, SEEDS_MIN};
 use flotilla_sim::fleet::{FleetSize, incidents, resharding};
 use flotilla_sim::moves::{self, Case};
@@ -210,8 +210,7 @@ fn run_moves(
 
 fn run_resharding(seeds: Range<u64>, filter: &str) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
-    let scenarios = resharding::SCENARIOS.into_iter().chain([("planning-time", resharding::planning_time as _)]);
-    for (name, scenario) in scenarios.filter(|(name, _)| name.contains(filter)) {
+    for (name, scenario) in resharding::SCENARIOS.into_iter().filter(|(name, _)| name.contains(filter)) {
         for seed in seeds.clone() {
             print!("{name:<16}seed {seed}");
             for figure in scenario(seed) {
@@ -305,11 +304,11 @@ fn exit_code(variant: Variant, outcomes: &[Outcome]) -> ExitCode {
     let failed: Vec<u64> = outcomes.iter().filter(|outcome| is_failure(outcome, variant)).map(|outcome| outcome.seed).collect();
     match (fault_to_find(variant), failed.first()) {
         (Some(fault), None) => {
-            eprintln!("the checker of {} did not find the planted bug {}", checker_of(fault), fault.name());
+            eprintln!("the checker of {} did not find the planted bug {}", planted(fault).1, fault.name());
             ExitCode::FAILURE
         }
         (Some(fault), Some(seed)) => {
-            println!("the checker of {} found the planted bug {} in seed {seed}", checker_of(fault), fault.name());
+            println!("the checker of {} found the planted bug {} in seed {seed}", planted(fault).1, fault.name());
             ExitCode::SUCCESS
         }
         (None, Some(_)) => {

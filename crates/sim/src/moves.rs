@@ -6,7 +6,7 @@
 //! drained node must be empty, and no replica or abandoned snapshot may remain. The checks of any other run apply too. A case in which no
 //! node died fails.
 
-use crate::campaign::guarded;
+use crate::campaign::{guarded, in_parallel};
 use crate::checkers::Violation;
 use crate::history::Moment;
 use crate::move_kill::{KillState, MoveKill, Participant, Phase};
@@ -17,8 +17,6 @@ use crate::world::{Load, World};
 use flotilla_node::protocol::admin::AdminAction;
 use flotilla_types::{GroupId, NodeId, PlantedFault};
 use std::fmt::Write;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// One run.
@@ -39,8 +37,6 @@ pub struct CaseOutcome {
     pub died: usize,
     /// Time from the deaths until the move was finished and all nodes were back.
     pub recovered: Duration,
-    /// The lines of the trace, if they were kept.
-    pub lines: Vec<String>,
 }
 
 /// Time limit for everything before the deaths.
@@ -112,29 +108,20 @@ fn try_case(case: &Case, attempt: u64, plant: Option<PlantedFault>, lines: Lines
         _ => (0, world.now),
     };
     let recovered = world.recovered_at.map_or(Duration::ZERO, |at| at.since(killed));
-    CaseOutcome { case: case.clone(), violation, died, recovered, lines: world.trace.lines().to_vec() }
+    CaseOutcome { case: case.clone(), violation, died, recovered }
 }
 
 /// Runs cases on several threads. The outcomes have the order of the cases.
 pub fn run_cases(cases: &[Case], plant: Option<PlantedFault>, jobs: usize, done: impl Fn(&CaseOutcome) + Sync) -> Vec<CaseOutcome> {
-    let next = AtomicUsize::new(0);
-    let outcomes = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..jobs.max(1) {
-            scope.spawn(|| {
-                loop {
-                    let place = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(case) = cases.get(place) else { return };
-                    let outcome = run_case(case, plant, Lines::Dropped);
-                    done(&outcome);
-                    outcomes.lock().expect("no thread panics with this lock").push((place, outcome));
-                }
-            });
-        }
-    });
-    let mut outcomes = outcomes.into_inner().expect("no thread panicked with this lock");
-    outcomes.sort_by_key(|(place, _)| *place);
-    outcomes.into_iter().map(|(_, outcome)| outcome).collect()
+    in_parallel(
+        0..cases.len() as u64,
+        jobs,
+        |at| run_case(&cases[at as usize], plant, Lines::Dropped),
+        |outcome| {
+            done(outcome);
+            true
+        },
+    )
 }
 
 impl World {

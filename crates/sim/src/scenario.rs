@@ -46,63 +46,6 @@ flotilla_types::listed_enum! {
     }
 }
 
-impl Family {
-    /// The family in which a planted bug causes violations most often.
-    pub fn of(fault: PlantedFault) -> Family {
-        match fault {
-            PlantedFault::AcknowledgeBeforeSync => Family::PowerCuts,
-            PlantedFault::VoteNotPersisted => Family::Elections,
-            PlantedFault::LoneVoterSendsBeforeSync => Family::LoneVoter,
-            PlantedFault::ReadBeforeOwnTermEntry | PlantedFault::ReadAnsweredByEarlierRound | PlantedFault::ReadFromFormerLeader => {
-                Family::Reads
-            }
-            PlantedFault::ApplyTwiceAfterRestart | PlantedFault::PurgeBeforeCheckpoint | PlantedFault::TornCheckpoint => Family::PowerCuts,
-            PlantedFault::CutBelowSyncMark => Family::Damage,
-            PlantedFault::ReseedUnderOldReplicaId => Family::Wipes,
-            PlantedFault::SnapshotSwitchedBeforeDurable => Family::Snapshots,
-            PlantedFault::ForwardedWriteSentAgain => Family::Forwarding,
-            PlantedFault::TableNotInSnapshot | PlantedFault::PutKeepsDeadline => Family::Retries,
-            PlantedFault::RefusedDeleteDeletes => Family::Mixed,
-            PlantedFault::RemovedReplicaStays => Family::Members,
-            PlantedFault::AbortOnSilence
-            | PlantedFault::LatePrepare
-            | PlantedFault::DeleteEarly
-            | PlantedFault::DeleteBeforeAnswer
-            | PlantedFault::ResendPrepare
-            | PlantedFault::ReadIgnoresLock
-            | PlantedFault::ScanIgnoresLock
-            | PlantedFault::KeyExpiresWhileLocked
-            | PlantedFault::RetryIgnoresRecord
-            | PlantedFault::RowsNotInSnapshot
-            | PlantedFault::UnorderedWaits => Family::Transactions,
-            PlantedFault::WaitWithoutCheck
-            | PlantedFault::StartNotConfirmed
-            | PlantedFault::ListedChangesSkipped
-            | PlantedFault::PageBeforeChanges
-            | PlantedFault::HistoryClaimsMore
-            | PlantedFault::IdAheadOfEvents
-            | PlantedFault::OneReading
-            | PlantedFault::PreparedIgnored
-            | PlantedFault::ExpiredKeysKept
-            | PlantedFault::ChangesAfterPoint
-            | PlantedFault::BlocksNotChecked
-            | PlantedFault::WriteDuringRestore
-            | PlantedFault::VersionNotRaised => Family::Feeds,
-            PlantedFault::OpenWithoutRelease
-            | PlantedFault::VersionNotCopied
-            | PlantedFault::OldRowsKept
-            | PlantedFault::SlotsNotChecked
-            | PlantedFault::ScanShowsForeignRows
-            | PlantedFault::ResultsNotCopied
-            | PlantedFault::ReleaseIgnoresLocks
-            | PlantedFault::WatchSkipsToTarget
-            | PlantedFault::OpenWithFewerVoters => Family::Split,
-            PlantedFault::RemovedKeyAccepted => Family::Keys,
-            PlantedFault::RowLost | PlantedFault::RowChanged => Family::Damage,
-        }
-    }
-}
-
 /// The range of a latency, in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Latency {
@@ -148,7 +91,7 @@ impl Scenario {
     pub fn draw(seed: u64, plant: Option<PlantedFault>, family: Option<Family>) -> Scenario {
         let mut rng = Rng::new(seed ^ 0x7363_656e_6172_696f);
         let drawn = if rng.chance(1, 2) { Family::Mixed } else { *rng.pick(&Family::ALL).expect("there are families") };
-        let family = family.or_else(|| plant.map(Family::of)).unwrap_or(drawn);
+        let family = family.or_else(|| plant.map(|fault| crate::checkers::planted(fault).0)).unwrap_or(drawn);
         let hosts = match family {
             Family::Mixed => rng.between(1, 5).max(rng.between(1, 5)) as usize,
             Family::LoneVoter => rng.between(2, 3) as usize,

@@ -2,7 +2,7 @@
 //! its checker. Campaigns of thousands of seeds run separately (docs/simulation.md).
 
 use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed};
-use flotilla_sim::checkers::{checker_of, is_found};
+use flotilla_sim::checkers::{self, is_found};
 use flotilla_sim::coverage::Coverage;
 use flotilla_sim::scenario::Family;
 use flotilla_sim::trace::Lines;
@@ -49,11 +49,11 @@ fn find(fault: PlantedFault) -> Outcome {
     let planted = Variant { plant: Some(fault), without_scrubs: true, ..Variant::default() };
     let mut seeds = (first_seed(fault)..).take(SEEDS_PER_FAULT_MAX);
     let seed = seeds.find(|seed| is_found(fault, run_seed(*seed, planted, Lines::Dropped).violation.as_ref()));
-    let seed = seed.unwrap_or_else(|| panic!("the checker of {} does not find {}", checker_of(fault), fault.name()));
+    let seed = seed.unwrap_or_else(|| panic!("the checker of {} does not find {}", checkers::planted(fault).1, fault.name()));
     if fault.is_to_be_healed() {
         pass(seed, Variant { without_scrubs: false, ..planted });
     }
-    pass(seed, Variant { family: Some(Family::of(fault)), ..Variant::default() })
+    pass(seed, Variant { family: Some(checkers::planted(fault).0), ..Variant::default() })
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Raft log entries and the hard state that is stored with them.
 
 use crate::ReplicaId;
+use crate::id::display_as;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use std::fmt;
@@ -60,19 +61,5 @@ impl LogIndex {
     }
 }
 
-macro_rules! display_number {
-    ($type:ty, $prefix:literal) => {
-        impl fmt::Display for $type {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, concat!($prefix, "{}"), self.0)
-            }
-        }
-        impl fmt::Debug for $type {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Display::fmt(self, f)
-            }
-        }
-    };
-}
-display_number!(Term, "t");
-display_number!(LogIndex, "i");
+display_as!(Term, "t{}");
+display_as!(LogIndex, "i{}");

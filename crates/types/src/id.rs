@@ -51,7 +51,7 @@ impl ShardId {
     }
 }
 
-macro_rules! display_id {
+macro_rules! display_as {
     ($type:ty, $format:literal) => {
         impl fmt::Display for $type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -65,11 +65,12 @@ macro_rules! display_id {
         }
     };
 }
+pub(crate) use display_as;
 
-display_id!(ClusterId, "{:032x}");
-display_id!(NodeId, "{:016x}");
-display_id!(ShardId, "s{}");
-display_id!(ReplicaId, "r{}");
+display_as!(ClusterId, "{:032x}");
+display_as!(NodeId, "{:016x}");
+display_as!(ShardId, "s{}");
+display_as!(ReplicaId, "r{}");
 
 impl fmt::Display for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -60,6 +60,40 @@ impl Membership {
         Membership { voters: members.into_iter().map(|m| (m.replica, m.node)).collect(), ..Membership::default() }
     }
 
+    /// The membership after a change, as Raft applies it.
+    #[must_use]
+    pub fn after(&self, change: &MembershipChange) -> Membership {
+        let mut next = self.clone();
+        if change.steps.is_empty() {
+            assert!(next.is_joint(), "the group is not in a joint configuration");
+            next.outgoing.clear();
+            next.learners.append(&mut next.learners_next);
+            return next;
+        }
+        assert!(!next.is_joint(), "the group must leave the joint configuration first");
+        if change.steps.len() > 1 {
+            next.outgoing = next.voters.clone();
+        }
+        for step in &change.steps {
+            match step {
+                MemberStep::AddVoter(member) => {
+                    next.learners.remove(&member.replica);
+                    next.voters.insert(member.replica, member.node);
+                }
+                MemberStep::AddLearner(member) => {
+                    next.voters.remove(&member.replica);
+                    let later = next.outgoing.contains_key(&member.replica);
+                    if later { &mut next.learners_next } else { &mut next.learners }.insert(member.replica, member.node);
+                }
+                MemberStep::Remove(replica) => {
+                    next.voters.remove(replica);
+                    next.learners.remove(replica);
+                }
+            }
+        }
+        next
+    }
+
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }

@@ -3,6 +3,7 @@
 //! Listeners build a [`Mutation`]. Forwarded requests and log entries contain the same type in the
 //! same encoding (docs/formats.md, "Entries and mutations").
 
+use crate::id::display_as;
 use crate::wire::{DecodeError, Reader, Write};
 use crate::{Condition, Edit, Key, Match, Timestamp, Ttl, Version};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -273,27 +274,10 @@ impl MutationResult {
             2 => MutationResult::Deleted { deleted: reader.bool("deleted")? },
             3 => MutationResult::ConditionFailed { present: Some(version(reader)?).filter(|version| version.0 != 0) },
             4 => MutationResult::Incremented { value: reader.u64("sum")? as i64, version: version(reader)? },
-            5 => {
-                let byte = reader.u8("refusal")?;
-                let known = WriteRefusal::ALL.into_iter().find(|refusal| *refusal as u8 == byte);
-                MutationResult::Refused(known.ok_or(DecodeError::Invalid("refusal", u64::from(byte)))?)
-            }
+            5 => MutationResult::Refused(reader.value("refusal")?),
             other => return Err(DecodeError::Invalid("result kind", u64::from(other))),
         })
     }
-}
-
-impl WriteRefusal {
-    pub const ALL: [WriteRefusal; 8] = [
-        WriteRefusal::NotAnInteger,
-        WriteRefusal::Overflow,
-        WriteRefusal::IdReused,
-        WriteRefusal::TableFull,
-        WriteRefusal::NotAFloat,
-        WriteRefusal::NotFinite,
-        WriteRefusal::TooLong,
-        WriteRefusal::TooManyRewrites,
-    ];
 }
 
 impl RequestId {
@@ -308,17 +292,7 @@ impl RequestId {
     }
 }
 
-impl fmt::Display for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
-impl fmt::Debug for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+display_as!(RequestId, "{:032x}");
 
 const MATCH_NONE: u8 = 0;
 const MATCH_ANY: u8 = 1;
@@ -428,7 +402,7 @@ mod tests {
 
     #[test]
     fn result_round_trips() {
-        let refusals = WriteRefusal::ALL.into_iter().map(MutationResult::Refused);
+        let refusals = (1..=8).map(|byte| MutationResult::Refused(borsh::from_slice(&[byte]).expect("a refusal")));
         let results = [
             MutationResult::Put { version: Version(9), created: true },
             MutationResult::Deleted { deleted: true },

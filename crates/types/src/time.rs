@@ -1,6 +1,7 @@
 //! Time is an argument in deterministic code. `std::time::Instant` cannot be constructed by tests
 //! or the simulation.
 
+use crate::id::display_as;
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;
 use std::io;
@@ -90,14 +91,4 @@ impl fmt::Debug for Instant {
     }
 }
 
-impl fmt::Display for Timestamp {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}ms", self.0)
-    }
-}
-
-impl fmt::Debug for Timestamp {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
+display_as!(Timestamp, "{}ms");

@@ -15,7 +15,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 const FIRST_HTTP_PORT: u16 = 7070;
 const FIRST_REDIS_PORT: u16 = 6380;
@@ -54,7 +53,7 @@ impl DemoArgs {
             )));
         }
         // Before the first node starts. Otherwise a signal could stop this process without its nodes.
-        let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut stop = std::pin::pin!(flotilla_server::shutdown::signal_received()?);
         let temporary = match &self.dir {
             Some(dir) => {
                 std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -69,7 +68,7 @@ impl DemoArgs {
         let dir = temporary.as_ref().map_or_else(|| self.dir.clone().unwrap_or_default(), |dir| dir.path().to_path_buf());
         let mut demo = tokio::select! {
             demo = Demo::start(usize::from(self.nodes), &dir) => demo?,
-            () = either(&mut interrupt, &mut terminate) => return Ok(ExitCode::SUCCESS),
+            () = &mut stop => return Ok(ExitCode::SUCCESS),
         };
         if self.chaos {
             let code = chaos::run(&mut demo, self.duration).await?;
@@ -82,7 +81,7 @@ impl DemoArgs {
         demo.print_instructions(temporary.is_none().then_some(dir.as_path()))?;
         tokio::select! {
             result = demo.watch() => result?,
-            () = either(&mut interrupt, &mut terminate) => {}
+            () = &mut stop => {}
         }
         demo.stop();
         let restarted = demo.restarted();
@@ -91,13 +90,6 @@ impl DemoArgs {
             eprintln!("flotilla: {} is still running: stop it, then delete {}", restarted.join(", "), dir.display());
         }
         Ok(ExitCode::SUCCESS)
-    }
-}
-
-async fn either(one: &mut Signal, other: &mut Signal) {
-    tokio::select! {
-        _ = one.recv() => {}
-        _ = other.recv() => {}
     }
 }
 

@@ -125,29 +125,7 @@ pub enum ControlCommand {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControlAnswer {
-    /// The node is a member, through this command or an earlier one.
-    NodeAdded {
-        node: NodeId,
-    },
-    NodeUpdated {
-        node: NodeId,
-    },
-    /// The group's record changed and has this epoch now.
-    GroupSet {
-        group: GroupId,
-        epoch: u64,
-    },
-    UpgradeSet,
-    FormatRaised {
-        level: u32,
-    },
-    RebalancingSet,
-    Recovering,
-    UserSet,
-    AuthoritiesChanged,
-    JoinTokenAdded,
-    BackupNoted,
-    LayoutChanged,
+    Accepted,
     Unchanged,
     Refused(Refusal),
 }

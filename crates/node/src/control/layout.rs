@@ -158,7 +158,7 @@ impl ControlState {
         let migration = Migration { number: self.epoch + 1, source, target, slots };
         self.layout.migrations.push(MigrationRecord { migration, rule, stage: Stage::Planned, founders });
         rows.push(RowKey::Header);
-        Ok(ControlAnswer::LayoutChanged)
+        Ok(ControlAnswer::Accepted)
     }
 
     pub(super) fn epochs_of(&self, migration: Migration) -> [u64; 2] {
@@ -181,7 +181,7 @@ impl ControlState {
             Stage::Cleaning => ended[migrations.remove(at).rule as usize] += 1,
         }
         rows.push(RowKey::Header);
-        ControlAnswer::LayoutChanged
+        ControlAnswer::Accepted
     }
 
     pub(super) fn apply_drop_shard(&mut self, shard: ShardId, rows: &mut Vec<RowKey>) -> ControlAnswer {
@@ -192,6 +192,6 @@ impl ControlState {
         }
         self.layout.merged.remove(&shard);
         rows.extend([RowKey::Header, RowKey::Group(shard.group())]);
-        ControlAnswer::LayoutChanged
+        ControlAnswer::Accepted
     }
 }

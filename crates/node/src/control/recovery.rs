@@ -87,7 +87,7 @@ impl ControlState {
         if recovery.groups.iter().any(|recovered| recovered.group == GroupId::CONTROL) {
             self.layout.next_shard += SHARD_MARGIN;
         }
-        Ok(ControlAnswer::Recovering)
+        Ok(ControlAnswer::Accepted)
     }
 
     fn check_recovery(&self, recovery: &Recovery) -> Result<(), Refusal> {

@@ -178,7 +178,7 @@ impl ControlState {
             ControlCommand::NoteBackup { point } => {
                 self.last_backup = *point;
                 rows.push(RowKey::Header);
-                Ok(ControlAnswer::BackupNoted)
+                Ok(ControlAnswer::Accepted)
             }
             ControlCommand::SetMoveRate { bytes_per_second } => Ok(self.apply_move_rate(*bytes_per_second, &mut rows)),
             ControlCommand::StartMigration(plan) => self.apply_start_migration(plan, &mut rows),
@@ -189,7 +189,7 @@ impl ControlState {
             ControlCommand::RequestShards { total } => {
                 self.layout.shards_requested = *total;
                 rows.push(RowKey::Header);
-                Ok(ControlAnswer::LayoutChanged)
+                Ok(ControlAnswer::Accepted)
             }
             ControlCommand::Recover(recovery) => self.apply_recovery(recovery, &mut rows),
             ControlCommand::AddAuthority { authority, is_successor } => Ok(self.apply_add_authority(authority, *is_successor, &mut rows)),
@@ -238,7 +238,7 @@ impl ControlState {
             if record.profile != *profile {
                 self.update_profile(node, profile, rows);
             }
-            return Ok(ControlAnswer::NodeAdded { node });
+            return Ok(ControlAnswer::Accepted);
         }
         self.check_profile(node, profile, replaces)?;
         if let Some(dead) = replaces
@@ -250,7 +250,7 @@ impl ControlState {
         }
         self.nodes.insert(node, NodeRecord { epoch: 0, profile: profile.clone(), state: NodeState::Active });
         rows.push(RowKey::Node(node));
-        Ok(ControlAnswer::NodeAdded { node })
+        Ok(ControlAnswer::Accepted)
     }
 
     fn update_profile(&mut self, node: NodeId, profile: &NodeProfile, rows: &mut Vec<RowKey>) {
@@ -284,7 +284,7 @@ impl ControlState {
         }
         self.nodes.get_mut(&node).expect("just found").state = state;
         rows.push(RowKey::Node(node));
-        Ok(ControlAnswer::NodeUpdated { node })
+        Ok(ControlAnswer::Accepted)
     }
 
     fn apply_remove_node(&mut self, node: NodeId, removal: Removal, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
@@ -300,7 +300,7 @@ impl ControlState {
         }
         self.nodes.get_mut(&node).expect("just found").state = NodeState::Removed;
         rows.push(RowKey::Node(node));
-        Ok(ControlAnswer::NodeUpdated { node })
+        Ok(ControlAnswer::Accepted)
     }
 
     pub(super) fn apply_set_group(
@@ -357,7 +357,7 @@ impl ControlState {
         self.groups.insert(group, changed);
         self.next_replica = next_replica;
         rows.push(RowKey::Group(group));
-        Ok(ControlAnswer::GroupSet { group, epoch: self.epoch + 1 })
+        Ok(ControlAnswer::Accepted)
     }
 
     fn apply_reseed(&mut self, group: GroupId, replica: ReplicaId, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
@@ -371,7 +371,7 @@ impl ControlState {
         record.lost.push(damaged);
         self.next_replica += 1;
         rows.push(RowKey::Group(group));
-        Ok(ControlAnswer::GroupSet { group, epoch: self.epoch + 1 })
+        Ok(ControlAnswer::Accepted)
     }
 
     fn apply_confirm_left(
@@ -393,7 +393,7 @@ impl ControlState {
         record.leaving.retain(|m| !replicas.contains(&m.replica));
         record.lost.retain(|m| !replicas.contains(&m.replica));
         rows.push(RowKey::Group(group));
-        Ok(ControlAnswer::GroupSet { group, epoch: self.epoch + 1 })
+        Ok(ControlAnswer::Accepted)
     }
 
     fn apply_rebalancing(&mut self, rebalancing: Rebalancing, rows: &mut Vec<RowKey>) -> ControlAnswer {
@@ -402,7 +402,7 @@ impl ControlState {
         }
         self.rebalancing = rebalancing;
         rows.push(RowKey::Header);
-        ControlAnswer::RebalancingSet
+        ControlAnswer::Accepted
     }
 
     fn apply_move_rate(&mut self, bytes_per_second: u64, rows: &mut Vec<RowKey>) -> ControlAnswer {
@@ -411,7 +411,7 @@ impl ControlState {
         }
         self.move_bytes_per_second = bytes_per_second;
         rows.push(RowKey::Header);
-        ControlAnswer::RebalancingSet
+        ControlAnswer::Accepted
     }
 
     fn member(&self, node: NodeId) -> Result<&NodeRecord, Refusal> {

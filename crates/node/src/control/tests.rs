@@ -57,7 +57,7 @@ fn migration_starts_only_if_all_copies_fit_on_the_disk() {
 fn repeated_join_succeeds_and_taken_name_is_refused() {
     let mut state = new_cluster();
     let first = state.apply(&add(2, "b", None));
-    assert_eq!(first.answer, ControlAnswer::NodeAdded { node: NodeId(2) });
+    assert_eq!(first.answer, ControlAnswer::Accepted);
     assert_eq!(first.rows, [RowKey::Node(NodeId(2)), RowKey::Header]);
     let epoch = state.epoch;
     let again = state.apply(&add(2, "b", None));
@@ -157,8 +157,8 @@ fn replaced_node_is_removed_permanently_and_frees_its_name() {
     let mut state = new_cluster();
     state.apply(&add(2, "b", None));
     assert_eq!(state.apply(&add(3, "c", Some(NodeId(2)))).answer, ControlAnswer::Refused(Refusal::NotTheHolder { node: NodeId(2) }));
-    assert_eq!(state.apply(&add(3, "b", Some(NodeId(2)))).answer, ControlAnswer::NodeAdded { node: NodeId(3) });
-    assert_eq!(state.apply(&add(3, "b", Some(NodeId(2)))).answer, ControlAnswer::NodeAdded { node: NodeId(3) }, "repeated");
+    assert_eq!(state.apply(&add(3, "b", Some(NodeId(2)))).answer, ControlAnswer::Accepted);
+    assert_eq!(state.apply(&add(3, "b", Some(NodeId(2)))).answer, ControlAnswer::Accepted, "repeated");
     assert_eq!(state.nodes[&NodeId(2)].state, NodeState::Removed);
     assert_eq!(state.apply(&add(2, "x", None)).answer, ControlAnswer::Refused(Refusal::NodeRemoved { node: NodeId(2) }));
 }

@@ -97,7 +97,7 @@ impl ControlState {
         }
         self.upgrade = upgrade;
         rows.push(RowKey::Header);
-        ControlAnswer::UpgradeSet
+        ControlAnswer::Accepted
     }
 
     pub(super) fn apply_raise_format(&mut self, level: u32, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
@@ -109,7 +109,7 @@ impl ControlState {
         }
         (self.format_level, self.upgrade) = (level, None);
         rows.push(RowKey::Header);
-        Ok(ControlAnswer::FormatRaised { level })
+        Ok(ControlAnswer::Accepted)
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!((step(&mut control, 5), waits_for(&control, 5)), (None, vec!["n2"]));
         set_node(&mut control, 2, 2, 1);
         assert_eq!(step(&mut control, 0), None, "the time is not known");
-        assert_eq!(step(&mut control, 5), Some(ControlAnswer::UpgradeSet));
+        assert_eq!(step(&mut control, 5), Some(ControlAnswer::Accepted));
         assert_eq!((control.data_format(Timestamp(DAY)), waits_for(&control, DAY).len()), (1, 0));
 
         let due = DAY + 5;
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!((step(&mut control, due), waits_for(&control, due)), (None, vec!["n2"]));
         assert!(matches!(control.apply(&ControlCommand::RaiseFormat { level: 2 }).answer, ControlAnswer::Refused(_)));
         set_node(&mut control, 2, 2, 2);
-        assert_eq!(step(&mut control, due), Some(ControlAnswer::FormatRaised { level: 2 }));
+        assert_eq!(step(&mut control, due), Some(ControlAnswer::Accepted));
         assert_eq!((control.format_level, control.upgrade, step(&mut control, due)), (2, None, None));
     }
 
@@ -177,7 +177,7 @@ mod tests {
         set_node(&mut control, 1, 2, 1);
         step(&mut control, 5);
         set_node(&mut control, 1, 1, 1);
-        assert_eq!((step(&mut control, DAY), control.upgrade), (Some(ControlAnswer::UpgradeSet), None));
+        assert_eq!((step(&mut control, DAY), control.upgrade), (Some(ControlAnswer::Accepted), None));
         set_node(&mut control, 1, 2, 1);
         step(&mut control, DAY);
         assert_eq!(control.upgrade.map(|upgrade| upgrade.at), Some(Timestamp(2 * DAY)));

@@ -73,7 +73,7 @@ impl ControlState {
         }
         self.join_tokens.push(token);
         rows.push(RowKey::Header);
-        ControlAnswer::JoinTokenAdded
+        ControlAnswer::Accepted
     }
 
     pub(super) fn apply_set_user(&mut self, name: &str, user: Option<&User>, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
@@ -86,7 +86,7 @@ impl ControlState {
             None => _ = self.users.remove(name),
         }
         rows.push(RowKey::Users);
-        Ok(ControlAnswer::UserSet)
+        Ok(ControlAnswer::Accepted)
     }
 
     /// Several nodes may create an authority at the same time. The first one stays.
@@ -96,7 +96,7 @@ impl ControlState {
         }
         self.authorities.push(authority.clone());
         rows.push(RowKey::Header);
-        ControlAnswer::AuthoritiesChanged
+        ControlAnswer::Accepted
     }
 
     pub(super) fn apply_retire_authority(&mut self, rows: &mut Vec<RowKey>) -> ControlAnswer {
@@ -106,7 +106,7 @@ impl ControlState {
         self.authorities.remove(0);
         self.join_tokens.clear();
         rows.push(RowKey::Header);
-        ControlAnswer::AuthoritiesChanged
+        ControlAnswer::Accepted
     }
 }
 

@@ -32,21 +32,12 @@ impl Ring {
         Ring { points }
     }
 
-    /// The nodes on the ring, from the point of a group. Each node occurs once per point.
-    pub fn walk(&self, group: GroupId) -> impl Iterator<Item = NodeId> {
-        self.points_from(group).map(|(_, node, _)| *node)
-    }
-
-    /// Like `walk`, but returns the positions of the nodes in the argument of [`Ring::new`].
-    pub(super) fn walk_positions(&self, group: GroupId) -> impl Iterator<Item = usize> {
-        self.points_from(group).map(|(_, _, position)| *position as usize)
-    }
-
-    fn points_from(&self, group: GroupId) -> impl Iterator<Item = &(u64, NodeId, u32)> {
+    /// The nodes on the ring from the point of a group, by their positions in the argument of [`Ring::new`]. Each occurs once per point.
+    pub(super) fn walk(&self, group: GroupId) -> impl Iterator<Item = usize> {
         let start = hash(GROUP_SEED, u64::from(group.0), 0);
         let first = self.points.partition_point(|(point, _, _)| *point < start);
         let (before, after) = self.points.split_at(first);
-        after.iter().chain(before)
+        after.iter().chain(before).map(|(_, _, position)| *position as usize)
     }
 }
 
@@ -64,7 +55,7 @@ mod tests {
     #[test]
     fn ring_never_changes() {
         let ring = Ring::new((1..=5).map(|n| (NodeId(n), 100)));
-        let first: Vec<u64> = (0..16).map(|g| ring.walk(GroupId(g)).next().expect("nodes").0).collect();
+        let first: Vec<usize> = (0..16).map(|g| ring.walk(GroupId(g)).next().expect("nodes") + 1).collect();
         assert_eq!(first, [5, 5, 5, 1, 1, 1, 5, 1, 1, 4, 5, 4, 3, 3, 4, 3]);
     }
 
@@ -74,7 +65,7 @@ mod tests {
         let three = Ring::new((1..=3).map(|n| (NodeId(n), 100)));
         for group in (0..1000).map(GroupId) {
             let before = four.walk(group).next();
-            assert!(before == Some(NodeId(4)) || before == three.walk(group).next());
+            assert!(before == Some(3) || before == three.walk(group).next());
         }
     }
 }

@@ -169,7 +169,7 @@ impl Spread {
             !self.members[group].contains(&node) && self.in_zone(group, zone) < limit
         };
         let mut fallback = None;
-        for node in self.ring.walk_positions(self.groups[group]) {
+        for node in self.ring.walk(self.groups[group]) {
             if (fallback.is_none() || self.surplus(node) < 0) && may_take(node) {
                 if self.surplus(node) < 0 {
                     return node;
@@ -214,7 +214,7 @@ impl Spread {
         // On average the walk finds such a node within this many steps. Otherwise the list is as good.
         let steps_max = 8 * self.ids.len() / below.len().max(1) + 8;
         let found = self.movable(from, which).find_map(|group| {
-            let walk = self.ring.walk_positions(self.groups[group]).take(steps_max);
+            let walk = self.ring.walk(self.groups[group]).take(steps_max);
             let to = walk.chain(below.iter().copied()).find(|to| self.surplus(*to) < 0 && self.may_move(group, from, *to))?;
             Some((group, to))
         });

@@ -239,18 +239,13 @@ impl Shards {
                 let line = format!("{replica} was recovered with damaged rows: its split or merge loses the moving keys {keys}");
                 turn.notify(Notice::error(line).of_replica(replica));
             }
-            StoreEvent::Failed { replica, detail, disk_full } => {
-                let what = replica.map_or_else(|| "the store".to_owned(), |key| format!("the store, at {key},"));
-                turn.effects.fatal = Some(match disk_full {
-                    true => {
-                        format!(
-                            "{what} has no space on its disk ({detail}): free some space and start again; no acknowledged write is lost"
-                        )
-                    }
-                    false => format!(
-                        "{what} failed: {detail}; start the node again: it then verifies the store, and copies damaged data from the other nodes"
-                    ),
-                });
+            StoreEvent::Failed { detail, disk_full: true } => {
+                let advice = "free some space and start again; no acknowledged write is lost";
+                turn.effects.fatal = Some(format!("the store has no space on its disk ({detail}): {advice}"));
+            }
+            StoreEvent::Failed { detail, disk_full: false } => {
+                let advice = "start the node again: it then verifies the store, and copies damaged data from the other nodes";
+                turn.effects.fatal = Some(format!("the store failed: {detail}; {advice}"));
             }
         }
     }

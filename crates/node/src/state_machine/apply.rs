@@ -40,13 +40,6 @@ const VERSION_END: u64 = 1 << 53;
 /// A larger batch is written before the next entry. Small entries can rewrite large values.
 const BATCH_BYTES_MAX: u64 = 128 << 20;
 
-/// Entries that become one store batch.
-#[derive(Clone, Debug, Default)]
-pub struct ApplyJob {
-    /// Each replica at most once.
-    pub groups: Vec<GroupApply>,
-}
-
 /// Committed entries of one replica.
 #[derive(Clone, Debug)]
 pub struct GroupApply {
@@ -137,10 +130,6 @@ pub enum ApplyError {
 /// Planted bugs, which tests and the simulation must find.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateMachineFaults {
-    /// The applied index is written in a separate batch after the data.
-    pub applied_index_apart: bool,
-    /// Mutations are applied even if their condition fails.
-    pub conditions_ignored: bool,
     pub planted: Option<PlantedFault>,
 }
 
@@ -272,31 +261,25 @@ impl<S: StateStore> Applier<S> {
         &self.store
     }
 
-    /// Applies a job in one store batch.
-    pub fn apply(&mut self, job: ApplyJob) -> Result<Vec<GroupApplied>, ApplyError> {
+    /// Applies entries in one store batch. Each replica may occur once.
+    pub fn apply(&mut self, groups: Vec<GroupApply>) -> Result<Vec<GroupApplied>, ApplyError> {
         self.check()?;
-        let result = self.apply_unchecked(job);
+        let result = self.apply_unchecked(groups);
         self.failed |= result.is_err();
         result
     }
 
-    fn apply_unchecked(&mut self, job: ApplyJob) -> Result<Vec<GroupApplied>, ApplyError> {
-        let mut results = Vec::with_capacity(job.groups.len());
+    fn apply_unchecked(&mut self, groups: Vec<GroupApply>) -> Result<Vec<GroupApplied>, ApplyError> {
+        let mut results = Vec::with_capacity(groups.len());
         let mut seen_twice = false;
         (self.written_bytes, self.writer.changes.job_bytes) = (0, 0);
-        for group in job.groups {
+        for group in groups {
             let result = self.apply_group(group, BATCH_BYTES_MAX, &mut seen_twice)?;
-            if !self.faults.applied_index_apart {
-                self.put_state(result.replica);
-            }
+            self.put_state(result.replica);
             results.push(result);
         }
         if seen_twice {
             self.writer.batch.keep_last_of_each_key();
-        }
-        if self.faults.applied_index_apart {
-            self.store.write(std::mem::take(&mut self.writer.batch))?;
-            results.iter().for_each(|result| self.put_state(result.replica));
         }
         self.store.write(std::mem::take(&mut self.writer.batch))?;
         Ok(results)

@@ -201,10 +201,10 @@ impl Generation {
                 self.control.push((name, Bytes::copy_from_slice(body)));
             }
             Some(RowKind::Expiry) => {
-                let (deadline, key, value_bytes) = expiry::read_index_row(relative_key, value).map_err(text)?;
-                self.deadlines = self.deadlines.wrapping_sub(xxh3_64(&expiry::index_row(deadline, &key, value_bytes)));
+                let ((deadline, key), value_bytes) = expiry::read_row(relative_key, value).map_err(text)?;
+                self.deadlines = self.deadlines.wrapping_sub(xxh3_64(&expiry::index_row(deadline, &key, value_bytes as u32)));
             }
-            Some(RowKind::Idempotency) => idempotency::verify_row(relative_key, value).map_err(text)?,
+            Some(RowKind::Idempotency) => _ = idempotency::read_row(relative_key, value).map_err(text)?,
             Some(RowKind::Transaction) => _ = layout::verify(relative_key, value).map_err(text)?,
             Some(RowKind::History) | None => return Err(wrong("has an unknown kind")),
         }

@@ -157,12 +157,6 @@ pub(super) fn index_row(deadline: Timestamp, key: &Key, value_bytes: u32) -> Vec
     row
 }
 
-/// Deadline, key and length of the value.
-pub(super) fn read_index_row(relative_key: &[u8], row: &[u8]) -> Result<(Timestamp, Key, u32), StoreError> {
-    let ((deadline, key), value_bytes) = read_row(relative_key, row)?;
-    Ok((deadline, key, value_bytes as u32))
-}
-
 /// Position and length of the value.
 pub(super) fn read_row(relative_key: &[u8], row: &[u8]) -> Result<(Place, usize), StoreError> {
     let body = layout::verify(relative_key, row)?;

@@ -294,10 +294,6 @@ fn encode(record: &Record) -> Bytes {
     value.freeze()
 }
 
-pub(super) fn verify_row(relative_key: &[u8], row: &[u8]) -> Result<(), StoreError> {
-    read_row(relative_key, row).map(drop)
-}
-
 pub(super) fn read_row(relative_key: &[u8], row: &[u8]) -> Result<(RequestId, Record), StoreError> {
     let body = layout::verify(relative_key, row)?;
     let damaged = |what: String| StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()));

@@ -29,13 +29,12 @@ mod transaction;
 mod work;
 mod write;
 
-pub use apply::{Applier, ApplyError, ApplyJob, GroupApplied, GroupApply, StateMachineFaults, StopReason};
+pub use apply::{Applier, ApplyError, GroupApplied, GroupApply, StateMachineFaults, StopReason};
 pub use entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
 pub use expiry::ExpiredKeys;
 pub use generation::{InstallError, SWEEP_BYTES};
 pub use idempotency::{RECORDS_MAX, RETENTION_MS};
 pub use pages::{PageJob, PageRead, PageStart};
-pub use read::ReadError;
 pub(crate) use recovery::REPLICA_MARGIN_BITS;
 pub use recovery::{NextControlState, RecoveryJob, VERSION_MARGIN};
 pub use scan::{ScanJob, Scanned, SharedView, run_scan};

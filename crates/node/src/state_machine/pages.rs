@@ -4,13 +4,13 @@
 
 use super::apply::{Applier, Live};
 use super::scan::{Row, SharedView, Source, range_after};
-use crate::protocol::migration::{Copied, Pace, Page, PageEnd, Phase};
+use crate::protocol::migration::{Copied, Pace, Page, PageEnd};
 use crate::protocol::request::Reply;
 use crate::protocol::transaction::ShardReply;
 use crate::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Listed, Position};
 use flotilla_storage::store::layout::Filing;
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{KEY_BYTES_MAX, Key, KeyRange, PlantedFault, ReplicaKey, Slots, Timestamp};
+use flotilla_types::{Key, KeyRange, PlantedFault, ReplicaKey, Slots, Timestamp};
 use std::sync::Arc;
 
 const SIZES_BYTES: usize = 1 << 20;
@@ -49,12 +49,11 @@ pub struct PageRead {
 enum ReadKind {
     List(ListRequest, Position, Timestamp),
     Sizes(Option<Key>),
+    /// `open` replaces the end of the page if the list ends.
     Copy {
         request: ListRequest,
         page: Box<Page>,
-        /// Replaces the end of the page if the list ends.
         open: Option<PageEnd>,
-        skips_damage: bool,
     },
     Clean {
         serial: u64,
@@ -93,10 +92,7 @@ impl<S: StateStore> Applier<S> {
                     return Some(Ok(PageStart::Done(reply_of(Page { end: open.filter(|_| is_listed).unwrap_or(page.end), ..page }))));
                 }
                 let request = ListRequest { slots, filter: Filter::default(), after, bytes_max, is_for_restore: false };
-                // Nobody serves these slots until the copy ends, and after a recovery no other replica has their rows.
-                let is_last = state.filed_under.is_some() && state.membership.voters.len() == 1;
-                let skips_damage = is_last && matches!(state.ownership.phase, Phase::Released(_));
-                ReadKind::Copy { request, page: Box::new(page), open, skips_damage }
+                ReadKind::Copy { request, page: Box::new(page), open }
             }
         };
         let read = |view| PageRead { replica, filing: state.filing(replica), view: SharedView(Arc::new(view)), kind };
@@ -105,8 +101,7 @@ impl<S: StateStore> Applier<S> {
 }
 
 impl PageRead {
-    /// Sets `lost` to a description of the keys that it gave up.
-    pub(crate) fn run(self, lost: &mut Option<String>) -> Result<Reply, StoreError> {
+    pub(crate) fn run(self) -> Result<Reply, StoreError> {
         let rows = |range, after: &Option<Key>| Source::new(&*self.view.0, self.replica, self.filing, &range_after(range, after.as_ref()));
         let list = |request: &ListRequest| rows(request.filter.range(), &request.after).list(request);
         Ok(match self.kind {
@@ -123,8 +118,8 @@ impl PageRead {
                 let listed = rows(KeyRange::default(), &after).walk(SIZES_BYTES, |_| true, add)?;
                 Reply::Shard(ShardReply::Sizes(sizes, listed.cursor()))
             }
-            ReadKind::Copy { request, mut page, open, skips_damage } => {
-                let (keys, listed) = if skips_damage { list_readable(request, list, lost)? } else { list(&request)? };
+            ReadKind::Copy { request, mut page, open } => {
+                let (keys, listed) = list(&request)?;
                 page.changes.extend(keys);
                 match (open, &mut page.end) {
                     (Some(open), end) if listed == Listed::All => *end = open,
@@ -144,39 +139,4 @@ impl PageRead {
             }
         })
     }
-}
-
-type KeyList = Result<(Vec<KeyChange>, Listed), StoreError>;
-
-/// Ends the page before the first damaged row. If that is the next one, the page is empty and ends after the damage.
-fn list_readable(mut request: ListRequest, list: impl Fn(&ListRequest) -> KeyList, lost: &mut Option<String>) -> KeyList {
-    let detail = loop {
-        match list(&request) {
-            Err(StoreError::Damaged(_)) if request.bytes_max > 1 => request.bytes_max /= 2,
-            Err(StoreError::Damaged(detail)) => break detail,
-            listed => return listed,
-        }
-    };
-    let is_past = |key: Key| {
-        let after = Some(key);
-        after > request.after && !matches!(list(&ListRequest { after, ..request.clone() }), Err(StoreError::Damaged(_)))
-    };
-    let last = least_key(is_past);
-    let name = |key: &Option<Key>, or: &str| key.as_ref().map_or(or.to_owned(), |key| format!("\"{key}\""));
-    *lost = Some(format!("after {} through {}: {detail}", name(&request.after, "the start"), name(&last, "the end")));
-    Ok((Vec::new(), last.map_or(Listed::All, Listed::Through)))
-}
-
-/// The least key with a property that all greater keys share. A damaged block of the store does not tell which keys it had.
-fn least_key(has_it: impl Fn(Key) -> bool) -> Option<Key> {
-    let bytes: [u8; 256] = std::array::from_fn(|byte| byte as u8);
-    let (mut prefix, mut least) = (Vec::new(), None);
-    while prefix.len() < KEY_BYTES_MAX {
-        let key = |byte: u8| Key::new([&prefix[..], &[byte]].concat()).expect("it is short enough");
-        let (below, rest) = bytes.split_at(bytes.partition_point(|byte| !has_it(key(*byte))));
-        least = rest.first().map(|byte| key(*byte)).or(least);
-        let Some(byte) = below.last() else { break };
-        prefix.push(*byte);
-    }
-    least
 }

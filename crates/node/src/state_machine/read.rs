@@ -13,20 +13,14 @@ use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, Row
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{Key, ReplicaKey, Timestamp, Version};
 
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
 /// `None` if the key does not exist at the stored clock of the shard.
-pub fn get<S: StateStore>(store: &S, replica: ReplicaKey, filing: Filing, key: &Key) -> Result<Option<(Version, Bytes)>, ReadError> {
+pub fn get<S: StateStore>(store: &S, replica: ReplicaKey, filing: Filing, key: &Key) -> Result<Option<(Version, Bytes)>, StoreError> {
     let clock = state_of(|key| store.get(key), replica, filing.generation)?.map_or(Timestamp(0), |state| state.clock);
     Ok(get_at(store, filing, key, clock)?.map(|(head, value)| (head.version, value)))
 }
 
 /// `None` if the key does not exist, or has expired at `clock`.
-pub fn get_at<S: StateStore>(store: &S, filing: Filing, key: &Key, clock: Timestamp) -> Result<Option<(KeyHead, Bytes)>, ReadError> {
+pub fn get_at<S: StateStore>(store: &S, filing: Filing, key: &Key, clock: Timestamp) -> Result<Option<(KeyHead, Bytes)>, StoreError> {
     let row_key = layout::key_row(filing.under, filing.generation, key.as_bytes());
     let unexpired = |row| decode(&row_key, row).map(|found| found.filter(|(head, _)| !head.is_expired(clock)));
     let found = unexpired(store.get(&row_key)?)?;
@@ -41,7 +35,7 @@ pub fn get_at<S: StateStore>(store: &S, filing: Filing, key: &Key, clock: Timest
 }
 
 /// Whether a read that ended before this call can have missed no row of the key.
-pub fn is_in_force<S: StateStore>(store: &S, replica: ReplicaKey, generation: u32, key: &Key) -> Result<bool, ReadError> {
+pub fn is_in_force<S: StateStore>(store: &S, replica: ReplicaKey, generation: u32, key: &Key) -> Result<bool, StoreError> {
     Ok(state_of(|key| store.get(key), replica, generation)?.is_some_and(|state| state.ownership.keeps(key)))
 }
 

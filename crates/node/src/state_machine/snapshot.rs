@@ -106,11 +106,6 @@ impl<V: StoreView> SnapshotReader<V> {
         &self.state
     }
 
-    /// The bytes of all rows read so far.
-    pub fn bytes_done(&self) -> u64 {
-        self.totals.bytes
-    }
-
     pub fn is_finished(&self) -> bool {
         self.finished
     }

@@ -11,7 +11,7 @@ use crate::protocol::migration::Size;
 use crate::protocol::watch::{KeyChange, Position};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{Change, Condition, Key, Mutation, MutationResult, PlantedFault, Timestamp, Version};
+use flotilla_types::{Change, Key, Mutation, MutationResult, PlantedFault, Timestamp, Version};
 
 /// The effect of a mutation. Version and clock are those of its evaluation: a transaction writes later.
 pub(super) struct Write {
@@ -34,13 +34,10 @@ fn count_down(count: u64, by: u64) -> Result<u64, EntryError> {
 }
 
 impl<S: StateStore> Work<'_, S> {
-    pub(super) fn apply_change(&mut self, live: &mut Live, mut mutation: Mutation) -> Result<MutationResult, EntryError> {
+    pub(super) fn apply_change(&mut self, live: &mut Live, mutation: Mutation) -> Result<MutationResult, EntryError> {
         let mut before = self.find(live, &mutation.key)?;
         if let Some(stored) = before.as_mut().filter(|_| mutation.rewrites_value()) {
             self.load(live, &mutation.key, stored)?;
-        }
-        if self.faults.conditions_ignored {
-            mutation.condition = Condition::ALWAYS;
         }
         let (clock, version) = (live.state.clock, Version(live.state.version.0 + 1));
         let (result, mut effect) = evaluate(&mutation, before.as_ref(), clock, version);

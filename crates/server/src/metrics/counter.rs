@@ -41,10 +41,6 @@ impl Histogram {
         self.sum_nanos.add(nanos);
     }
 
-    pub fn count(&self) -> u64 {
-        self.buckets.iter().map(Counter::get).sum()
-    }
-
     pub fn sum(&self) -> Duration {
         Duration::from_nanos(self.sum_nanos.get())
     }

@@ -136,7 +136,7 @@ impl<S: StateStore> Background<S> {
                     }
                     Err(error) => {
                         let detail = crate::error::chain(&error);
-                        return self.post(StoreEvent::Failed { replica: None, disk_full: false, detail }, mailbox);
+                        return self.post(StoreEvent::Failed { disk_full: false, detail }, mailbox);
                     }
                 }
             };

@@ -11,6 +11,7 @@ pub mod replica_agreement;
 pub mod serializability;
 pub mod versions;
 
+use crate::scenario::Family;
 use flotilla_types::PlantedFault;
 use std::fmt;
 
@@ -33,63 +34,53 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The property whose checker must find a planted bug. Violations of other properties do not count.
-pub fn checker_of(fault: PlantedFault) -> &'static str {
+/// The family in which a planted bug shows most often, and the property whose checker must find it. Other violations do not count.
+pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
+    use PlantedFault::*;
     match fault {
-        PlantedFault::VoteNotPersisted => one_leader::PROPERTY,
-        PlantedFault::LoneVoterSendsBeforeSync | PlantedFault::ApplyTwiceAfterRestart | PlantedFault::TornCheckpoint => {
-            replica_agreement::PROPERTY
+        AcknowledgeBeforeSync => (Family::PowerCuts, durability::PROPERTY),
+        ApplyTwiceAfterRestart | TornCheckpoint => (Family::PowerCuts, replica_agreement::PROPERTY),
+        PurgeBeforeCheckpoint => (Family::PowerCuts, "recovery"),
+        VoteNotPersisted => (Family::Elections, one_leader::PROPERTY),
+        LoneVoterSendsBeforeSync => (Family::LoneVoter, replica_agreement::PROPERTY),
+        ReadBeforeOwnTermEntry | ReadAnsweredByEarlierRound | ReadFromFormerLeader => (Family::Reads, linearizability::PROPERTY),
+        CutBelowSyncMark => (Family::Damage, "recovery"),
+        RowLost | RowChanged => (Family::Damage, "scrub"),
+        ReseedUnderOldReplicaId => (Family::Wipes, "log"),
+        SnapshotSwitchedBeforeDurable => (Family::Snapshots, "recovery"),
+        ForwardedWriteSentAgain => (Family::Forwarding, honest_outcomes::PROPERTY),
+        TableNotInSnapshot => (Family::Retries, exactly_once::PROPERTY),
+        PutKeepsDeadline => (Family::Retries, expiry::PROPERTY),
+        RefusedDeleteDeletes => (Family::Mixed, durability::PROPERTY),
+        RemovedReplicaStays => (Family::Members, convergence::PROPERTY),
+        AbortOnSilence
+        | LatePrepare
+        | DeleteEarly
+        | DeleteBeforeAnswer
+        | ResendPrepare
+        | ReadIgnoresLock
+        | ScanIgnoresLock
+        | KeyExpiresWhileLocked
+        | RetryIgnoresRecord => (Family::Transactions, serializability::PROPERTY),
+        RowsNotInSnapshot => (Family::Transactions, replica_agreement::PROPERTY),
+        UnorderedWaits => (Family::Transactions, crate::tellers::LOCKS),
+        WaitWithoutCheck | StartNotConfirmed | ListedChangesSkipped | PageBeforeChanges | HistoryClaimsMore | IdAheadOfEvents => {
+            (Family::Feeds, crate::feeds::WATCH)
         }
-        PlantedFault::ReadBeforeOwnTermEntry | PlantedFault::ReadAnsweredByEarlierRound | PlantedFault::ReadFromFormerLeader => {
-            linearizability::PROPERTY
+        OneReading | PreparedIgnored | ExpiredKeysKept | ChangesAfterPoint | BlocksNotChecked | WriteDuringRestore | VersionNotRaised => {
+            (Family::Feeds, crate::feeds::BACKUP)
         }
-        PlantedFault::CutBelowSyncMark | PlantedFault::SnapshotSwitchedBeforeDurable | PlantedFault::PurgeBeforeCheckpoint => "recovery",
-        PlantedFault::ReseedUnderOldReplicaId => "log",
-        PlantedFault::ForwardedWriteSentAgain => honest_outcomes::PROPERTY,
-        PlantedFault::TableNotInSnapshot => exactly_once::PROPERTY,
-        PlantedFault::AcknowledgeBeforeSync | PlantedFault::RefusedDeleteDeletes => durability::PROPERTY,
-        PlantedFault::PutKeepsDeadline => expiry::PROPERTY,
-        PlantedFault::RemovedReplicaStays => convergence::PROPERTY,
-        PlantedFault::AbortOnSilence
-        | PlantedFault::LatePrepare
-        | PlantedFault::DeleteEarly
-        | PlantedFault::DeleteBeforeAnswer
-        | PlantedFault::ResendPrepare
-        | PlantedFault::ReadIgnoresLock
-        | PlantedFault::ScanIgnoresLock
-        | PlantedFault::KeyExpiresWhileLocked
-        | PlantedFault::RetryIgnoresRecord => serializability::PROPERTY,
-        PlantedFault::WaitWithoutCheck
-        | PlantedFault::StartNotConfirmed
-        | PlantedFault::ListedChangesSkipped
-        | PlantedFault::PageBeforeChanges
-        | PlantedFault::HistoryClaimsMore
-        | PlantedFault::IdAheadOfEvents => crate::feeds::WATCH,
-        PlantedFault::OneReading
-        | PlantedFault::PreparedIgnored
-        | PlantedFault::ExpiredKeysKept
-        | PlantedFault::ChangesAfterPoint
-        | PlantedFault::BlocksNotChecked
-        | PlantedFault::WriteDuringRestore
-        | PlantedFault::VersionNotRaised => crate::feeds::BACKUP,
-        PlantedFault::RowsNotInSnapshot => replica_agreement::PROPERTY,
-        PlantedFault::UnorderedWaits => crate::tellers::LOCKS,
-        PlantedFault::OpenWithoutRelease | PlantedFault::OpenWithFewerVoters => crate::splits::SLOTS,
-        PlantedFault::VersionNotCopied
-        | PlantedFault::OldRowsKept
-        | PlantedFault::SlotsNotChecked
-        | PlantedFault::ReleaseIgnoresLocks
-        | PlantedFault::WatchSkipsToTarget => crate::feeds::WATCH,
-        PlantedFault::ScanShowsForeignRows => "answers",
-        PlantedFault::ResultsNotCopied => serializability::PROPERTY,
-        PlantedFault::RemovedKeyAccepted => "keys",
-        PlantedFault::RowLost | PlantedFault::RowChanged => "scrub",
+        OpenWithoutRelease | OpenWithFewerVoters => (Family::Split, crate::splits::SLOTS),
+        VersionNotCopied | OldRowsKept | SlotsNotChecked | ReleaseIgnoresLocks | WatchSkipsToTarget => (Family::Split, crate::feeds::WATCH),
+        ScanShowsForeignRows => (Family::Split, "answers"),
+        ResultsNotCopied => (Family::Split, serializability::PROPERTY),
+        RemovedKeyAccepted => (Family::Keys, "keys"),
     }
 }
 
 /// Whether the checker of a planted bug found this violation.
 pub fn is_found(fault: PlantedFault, violation: Option<&Violation>) -> bool {
-    violation.is_some_and(|violation| violation.property == checker_of(fault))
+    violation.is_some_and(|violation| violation.property == planted(fault).1)
 }
 
 /// Operations for tests of the checkers.

@@ -25,16 +25,6 @@ impl Hashes {
         }
         Ok(())
     }
-
-    /// How many points were compared or could be.
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Whether nothing was seen.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
 }
 
 /// The rows of a replica at the end of a run. The keys lack replica id and generation, which differ between replicas.

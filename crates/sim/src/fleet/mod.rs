@@ -73,7 +73,6 @@ pub struct Fleet {
     replicas_created: u64,
     /// Number of calls of the planner.
     plans: u64,
-    planning_time: Duration,
     /// It can run ahead of the steps, to skip idle time.
     clock: Instant,
     /// The step of the last command.
@@ -107,7 +106,6 @@ impl Fleet {
             zones,
             replicas_created: 0,
             plans: 0,
-            planning_time: Duration::ZERO,
             clock: Instant::default(),
             changed_at: 0,
             epochs: Default::default(),
@@ -206,11 +204,8 @@ impl Fleet {
             self.watching_since = self.now;
         }
         self.plans += 1;
-        #[expect(clippy::disallowed_methods, reason = "the time is only printed")]
-        let began = std::time::Instant::now();
         let mut commands = plan(&self.state, &observed, &self.limits);
         commands.extend(self.resharder.plan(&self.state, &observed, self.rules, self.clock));
-        self.planning_time += began.elapsed();
         for command in commands {
             self.apply(&command);
         }
@@ -281,7 +276,7 @@ impl Fleet {
         let node = NodeId(self.next_node);
         self.next_node += 1;
         let answer = self.apply(&ControlCommand::AddNode { node, profile: profile(node.0, self.zones), replaces: None });
-        assert!(matches!(answer, ControlAnswer::NodeAdded { .. }), "{answer:?}");
+        assert_eq!(answer, ControlAnswer::Accepted);
         self.machines.insert(node, Machine { up: true, since: self.now, lag: 0, epoch: 0, report: None });
         node
     }

@@ -2,7 +2,7 @@
 
 use super::migrations::Weights;
 use super::{Fleet, STEP};
-use flotilla_node::control::{ControlCommand, PlanLimits, Resharding, Rule, ShardRules};
+use flotilla_node::control::{ControlCommand, Resharding, Rule, ShardRules};
 use flotilla_types::{NodeId, SLOT_COUNT, Slots};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -143,24 +143,6 @@ fn shrink(seed: u64) -> Vec<Figure> {
         Figure("fullest node / mean", fleet.fullest(), 0.0..=1.2),
         Figure("copies per row", (fleet.copied_bytes - moved) as f64 / (3 * fleet.bytes.of(Slots::ALL)) as f64, ANY),
     ]
-}
-
-/// The real time of a plan for 100 nodes and 4,096 shards, if none or all of them should split or merge.
-pub fn planning_time(seed: u64) -> Vec<Figure> {
-    let mut fleet = Fleet::new(seed, 4096, 10);
-    fleet.limits = PlanLimits { motions_max: usize::MAX, motions_per_node_max: usize::MAX, commands_max: usize::MAX, ..fleet.limits };
-    fleet.grow(99);
-    (fleet.limits, fleet.rules) = (PlanLimits { splits_first: true, ..PlanLimits::default() }, Some(ShardRules::default()));
-    (fleet.state.shards_min, fleet.load) = (6, Weights::even(LOAD));
-    let measure = |(name, total)| {
-        fleet.bytes = Weights::even(total * GIB);
-        fleet.step();
-        fleet.pass(ShardRules::default().merge_delay);
-        fleet.planning_time = Duration::ZERO;
-        (0..40).for_each(|_| fleet.step());
-        Figure(name, fleet.planning_time.as_secs_f64() * 1_000.0 / 40.0, ANY)
-    };
-    [("ms at rest", 3_000), ("ms with merges", 100), ("ms with splits", 5_000)].map(measure).into()
 }
 
 impl Fleet {

@@ -3,7 +3,7 @@
 use super::Machine;
 use flotilla_node::control::GroupRecord;
 use flotilla_node::protocol::report::GroupReport;
-use flotilla_types::{MemberStep, Membership, MembershipChange, NodeId, ReplicaId, Rng, Slots, Term};
+use flotilla_types::{Membership, MembershipChange, NodeId, ReplicaId, Rng, Slots, Term};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -134,7 +134,7 @@ impl Shard {
 
     /// Proposes a change. With the nodes that are up now, it must not cost the shard its majority or reduce the number of tolerated failures.
     pub(super) fn propose(&mut self, change: MembershipChange, desired: &GroupRecord, machines: &MachineView, rng: &mut Rng) {
-        let (before, next) = (&self.membership, applied(&self.membership, &change));
+        let (before, next) = (&self.membership, self.membership.after(&change));
         let majority = |membership: &Membership| membership.is_quorum(|_, node| machines.is_up(node));
         assert!(majority(&next) || !majority(before), "the change loses the majority: {before:?} to {next:?}, desired {desired:?}");
         let tolerated = |membership: &Membership| {
@@ -169,7 +169,7 @@ impl Shard {
 
     fn change(&mut self, change: &MembershipChange, desired: &GroupRecord) {
         let before = self.membership.clone();
-        self.membership = applied(&before, change);
+        self.membership = before.after(change);
         let now = &self.membership;
         let show = || format!("{before:?} to {now:?}, desired {desired:?}");
         assert!(now.voters.keys().all(|replica| self.with_data.contains(replica)), "a voter lacks the data: {}", show());
@@ -185,37 +185,4 @@ impl Shard {
             self.election = 1;
         }
     }
-}
-
-/// The membership after a change.
-fn applied(before: &Membership, change: &MembershipChange) -> Membership {
-    let mut m = before.clone();
-    if change.steps.is_empty() {
-        assert!(m.is_joint(), "the group is not in a joint configuration");
-        m.outgoing.clear();
-        m.learners.append(&mut m.learners_next);
-        return m;
-    }
-    assert!(!m.is_joint(), "the group must leave the joint configuration first");
-    if change.steps.len() > 1 {
-        m.outgoing = m.voters.clone();
-    }
-    for step in &change.steps {
-        match step {
-            MemberStep::AddVoter(member) => {
-                m.learners.remove(&member.replica);
-                m.voters.insert(member.replica, member.node);
-            }
-            MemberStep::AddLearner(member) => {
-                m.voters.remove(&member.replica);
-                let later = m.outgoing.contains_key(&member.replica);
-                if later { &mut m.learners_next } else { &mut m.learners }.insert(member.replica, member.node);
-            }
-            MemberStep::Remove(replica) => {
-                m.voters.remove(replica);
-                m.learners.remove(replica);
-            }
-        }
-    }
-    m
 }

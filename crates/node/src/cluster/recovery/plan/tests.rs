@@ -155,7 +155,7 @@ fn recovered_control_state_has_all_remaining_replicas() {
     let encoded = ControlCommand::Recover(recovery).encode();
     let command = ControlCommand::decode(encoded).unwrap();
     let applied = after.apply(&command);
-    assert!(matches!(applied.answer, crate::control::ControlAnswer::Recovering), "{applied:?}");
+    assert!(matches!(applied.answer, crate::control::ControlAnswer::Accepted), "{applied:?}");
     assert_eq!(after, ControlState::decode(after.encode()).unwrap(), "its rows are read back");
     assert!(after.epoch > epoch + EPOCH_MARGIN && after.next_replica > 1 << REPLICA_MARGIN_BITS);
     let standing = |group, replica| after.standing(ReplicaKey { group: GroupId(group), replica: ReplicaId(replica) });
