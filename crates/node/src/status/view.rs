@@ -52,9 +52,10 @@ impl View<'_> {
         self.cluster.control_copy.misses_leader(&self.shards.control_group(), self.cx)
     }
 
-    /// Whether it may lack users that are not new: it has just started, or is cut off.
+    /// Whether the control group's leader has not confirmed its list of users lately: it has just started, or is cut off.
     pub fn may_lack_users(&self) -> bool {
-        !self.shards.has_caught_up(self.cx) || self.is_lost()
+        let leads = self.shards.control_group().leads && self.shards.has_caught_up(self.cx);
+        !leads && self.cluster.control_copy.confirmed(self.cx.now.instant).is_none()
     }
 
     /// The time by the clocks of the nodes; 0 while it is not known.
