@@ -106,8 +106,6 @@ pub enum StoreEvent {
     PartRead { to: ReplyTo, reply: Reply },
     /// A read, a scan or an outgoing snapshot found damaged rows.
     Damaged { replica: ReplicaKey, detail: String },
-    /// The copy of a recovered shard has skipped damaged rows.
-    KeysLost { replica: ReplicaKey, keys: String },
     /// The result of a [`crate::StoreJob::Scrub`].
     Scrubbed {
         replica: ReplicaKey,

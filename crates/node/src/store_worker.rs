@@ -186,15 +186,12 @@ impl<S: StateStore> StoreWorker<S> {
 
 /// Runs a scan or reads a page. Returns the events for the node.
 pub fn run_range(job: RangeJob) -> Vec<Event> {
-    let mut lost = None;
     let (to, replica, result) = match job {
         RangeJob::Scan(job) => return vec![Event::Scanned { part: job.part, scanned: run_scan(&job) }],
-        RangeJob::Page(to, read) => (to, read.replica, read.run(&mut lost)),
+        RangeJob::Page(to, read) => (to, read.replica, read.run()),
     };
-    let damage = match &result {
-        Err(StoreError::Damaged(detail)) => Some(StoreEvent::Damaged { replica, detail: detail.clone() }),
-        _ => lost.map(|keys| StoreEvent::KeysLost { replica, keys }),
-    };
+    let damage =
+        if let Err(StoreError::Damaged(detail)) = &result { Some(StoreEvent::Damaged { replica, detail: detail.clone() }) } else { None };
     let reply = result.unwrap_or_else(|error| Reply::Failed(Failure::not_applied(FailureReason::Damaged, error.to_string())));
     damage.into_iter().chain([StoreEvent::PartRead { to, reply }]).map(Event::Store).collect()
 }

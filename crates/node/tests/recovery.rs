@@ -1,4 +1,4 @@
-//! Restarts a group with its last replica (record 0017).
+//! Restarts a group with its last replica (decision 17).
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,8 +13,8 @@ use flotilla_node::protocol::watch::Position;
 use flotilla_node::state_machine::GENESIS_START;
 use flotilla_node::state_machine::check::RowCheck;
 use flotilla_node::state_machine::{
-    Applier, ApplyJob, GroupApply, MutationBatch, NextControlState, RecoveryJob, ReplicaState, SnapshotReader, StateMachineFaults,
-    VERSION_MARGIN, read,
+    Applier, GroupApply, MutationBatch, NextControlState, RecoveryJob, ReplicaState, SnapshotReader, StateMachineFaults, VERSION_MARGIN,
+    read,
 };
 use flotilla_node::{Node, NodeConfig, Now, StoreJob};
 use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
@@ -61,7 +61,7 @@ fn applied(of: ReplicaKey, count: u64) -> Applier<SimulatedStore> {
     let three = Membership::of_voters(members.map(|(replica, node)| Member { replica, node }));
     applier.create(of, ReplicaState::new(three)).unwrap();
     let entries = (1..=count).map(put).collect();
-    applier.apply(ApplyJob { groups: vec![GroupApply { replica: of, entries, memberships: vec![], answers_wanted: false }] }).unwrap();
+    applier.apply(vec![GroupApply { replica: of, entries, memberships: vec![], answers_wanted: false }]).unwrap();
     applier
 }
 
@@ -105,7 +105,7 @@ fn last_replica_becomes_only_voter_with_its_whole_log() {
 
     // It writes more, and then the group loses its quorum again.
     let entries = vec![put(9)];
-    applier.apply(ApplyJob { groups: vec![GroupApply { replica: new, entries, memberships: vec![], answers_wanted: false }] }).unwrap();
+    applier.apply(vec![GroupApply { replica: new, entries, memberships: vec![], answers_wanted: false }]).unwrap();
     let newer = replica(1, 2 << 20);
     let state = applier.recover(job(Some(new), newer, Vec::new())).unwrap().unwrap();
     holds(applier.store(), newer, &state, 1..=9);
@@ -138,7 +138,7 @@ fn replica_with_damaged_row_continues_without_later_writes() {
     applier.store().tamper(&row, Some(Bytes::from_static(b"damaged")));
     let again = |index: u64| Entry { index: LogIndex(index), ..put(2) };
     let write = GroupApply { replica: old, entries: vec![put(7), again(8)], memberships: vec![], answers_wanted: false };
-    let applied = applier.apply(ApplyJob { groups: vec![write] }).unwrap();
+    let applied = applier.apply(vec![write]).unwrap();
     assert!(applied[0].stopped.is_some(), "the write needs the row");
     let state = applier.recover(job(Some(old), new, vec![again(8), put(9)])).unwrap().unwrap();
     assert_eq!((state.applied.0, state.keys), (LogIndex(7), 7));

@@ -121,6 +121,11 @@ pub enum ControlCommand {
     RequestShards {
         total: u32,
     },
+    /// Plans a migration that its target has aborted under a new number.
+    RestartMigration {
+        number: u64,
+        expected_epochs: [u64; 2],
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -165,10 +165,22 @@ impl ControlState {
         [migration.source, migration.target].map(|shard| self.groups[&shard.group()].epoch)
     }
 
-    pub(super) fn apply_advance_migration(&mut self, number: u64, from: Stage, epochs: [u64; 2], rows: &mut Vec<RowKey>) -> ControlAnswer {
+    fn find_migration(&self, number: u64, stage: Stage, epochs: [u64; 2]) -> Option<usize> {
         let fits =
-            |record: &MigrationRecord| (record.migration.number, record.stage, self.epochs_of(record.migration)) == (number, from, epochs);
-        let Some(at) = self.layout.migrations.iter().position(fits) else { return ControlAnswer::Unchanged };
+            |record: &MigrationRecord| (record.migration.number, record.stage, self.epochs_of(record.migration)) == (number, stage, epochs);
+        self.layout.migrations.iter().position(fits)
+    }
+
+    pub(super) fn apply_restart_migration(&mut self, number: u64, epochs: [u64; 2], rows: &mut Vec<RowKey>) -> ControlAnswer {
+        let Some(at) = self.find_migration(number, Stage::Copying, epochs) else { return ControlAnswer::Unchanged };
+        let record = &mut self.layout.migrations[at];
+        (record.migration.number, record.stage) = (self.epoch + 1, Stage::Planned);
+        rows.push(RowKey::Header);
+        ControlAnswer::Accepted
+    }
+
+    pub(super) fn apply_advance_migration(&mut self, number: u64, from: Stage, epochs: [u64; 2], rows: &mut Vec<RowKey>) -> ControlAnswer {
+        let Some(at) = self.find_migration(number, from, epochs) else { return ControlAnswer::Unchanged };
         let Layout { slots, migrations, ended, merged, .. } = &mut self.layout;
         let Migration { source, target, slots: moved, .. } = migrations[at].migration;
         match from {

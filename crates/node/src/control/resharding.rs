@@ -140,16 +140,18 @@ impl<'a> Resharding<'a> {
 
     fn advance(&self, record: &MigrationRecord) -> Option<ControlCommand> {
         let Migration { number, source, target, .. } = record.migration;
+        let expected_epochs = self.state.epochs_of(record.migration);
         let is_due = match record.stage {
             Stage::Planned => self.observed.epoch_min >= number && self.report(target).is_some(),
-            Stage::Copying => self.report(target)?.slots.finished >= number,
+            Stage::Copying => match self.report(target)?.slots {
+                slots if slots.finished == number && slots.released != number => {
+                    return Some(ControlCommand::RestartMigration { number, expected_epochs });
+                }
+                slots => slots.finished >= number,
+            },
             Stage::Cleaning => self.report(source)?.slots.finished >= number,
         };
-        is_due.then(|| ControlCommand::AdvanceMigration {
-            number,
-            from: record.stage,
-            expected_epochs: self.state.epochs_of(record.migration),
-        })
+        is_due.then_some(ControlCommand::AdvanceMigration { number, from: record.stage, expected_epochs })
     }
 
     // ---- rules ----

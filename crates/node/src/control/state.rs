@@ -185,6 +185,9 @@ impl ControlState {
             ControlCommand::AdvanceMigration { number, from, expected_epochs } => {
                 Ok(self.apply_advance_migration(*number, *from, *expected_epochs, &mut rows))
             }
+            ControlCommand::RestartMigration { number, expected_epochs } => {
+                Ok(self.apply_restart_migration(*number, *expected_epochs, &mut rows))
+            }
             ControlCommand::DropShard { shard } => Ok(self.apply_drop_shard(*shard, &mut rows)),
             ControlCommand::RequestShards { total } => {
                 self.layout.shards_requested = *total;

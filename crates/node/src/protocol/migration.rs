@@ -4,6 +4,8 @@
 //! source:  Idle -Begin-> Sending -Release-> Released -Clean-> Cleaning -Load..-> Idle
 //! target:  Idle -Begin-> Receiving -Load..-> Idle
 //! ```
+//!
+//! After a recovery, the target may abort. The migration then gets a new number, whose first `Begin` returns both shards to `Cleaning`.
 
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
@@ -32,6 +34,8 @@ pub enum Phase {
     Receiving(Migration, Copied),
     /// Foreign rows up to this key are deleted.
     Cleaning(Option<Key>),
+    /// The target will never open under this number.
+    Aborted(Migration),
 }
 
 /// Keys, and the bytes of these and their values.
@@ -105,6 +109,8 @@ pub enum PageEnd {
     Restart,
     /// Deletes foreign rows up to a key, or the last ones. With their heads, the replicas need not read them.
     Cleaned(Vec<(Key, KeyHead)>, Option<Key>),
+    /// The source was recovered at this position, and wants its slots back.
+    Abort(Position),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

@@ -61,6 +61,11 @@ impl Ownership {
         }
     }
 
+    /// Whether it has done its part in the migration with its number.
+    pub fn has_finished(&self) -> bool {
+        matches!(self.phase, Phase::Idle | Phase::Aborted(_))
+    }
+
     pub fn foreign_keys(&self) -> u64 {
         if matches!(self.phase, Phase::Sending(_)) { 0 } else { self.foreign.keys.max(0).unsigned_abs() }
     }
@@ -97,7 +102,7 @@ impl Ownership {
         };
         match migration {
             Some(Migration { number, .. }) if kept.number == number && !matches!(kept.phase, Phase::Sending(_)) => kept,
-            // The release may be among the lost entries.
+            // The release may be among the lost entries. Only the target knows whether it has opened.
             Some(migration @ Migration { number, .. }) if slots.covers(migration.slots) => Ownership {
                 slots: Some(slots.before(migration.slots)),
                 number,
@@ -106,7 +111,7 @@ impl Ownership {
                 last_change: position,
                 ..unclean
             },
-            Some(migration) => Ownership { number: migration.number - 1, ..unclean },
+            Some(migration) => Ownership { number: migration.number, phase: Phase::Aborted(migration), ..unclean },
             None if kept.phase == Phase::Idle && kept.slots == Some(slots) => Ownership { number: epoch, ..kept },
             None => Ownership { number: epoch, ..unclean },
         }

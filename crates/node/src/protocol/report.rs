@@ -82,7 +82,7 @@ pub struct GroupReport {
 pub struct SlotReport {
     /// The last migration in which the shard has done all its part; 0 during one.
     pub finished: u64,
-    /// The last migration whose slots are released.
+    /// The last migration whose slots are released. A target that has finished a later one has aborted it.
     pub released: u64,
     /// Bytes that the shard has received, or has yet to delete.
     pub foreign_bytes: u64,

@@ -77,21 +77,21 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
         Request::ReadShard(group, Arc::new(ShardRead::Page(PageRequest { serial: own.serial, phase: own.phase.clone(), bytes_max })))
     };
     match (&own.phase, layout.migration_of(shard)) {
-        (Phase::Idle, Some(record)) => (record.stage == Stage::Copying && own.number < record.migration.number).then(|| {
+        (Phase::Receiving(migration, _), _) => Some(page(migration.source.group(), copy_bytes)),
+        (Phase::Cleaning(_), _) => Some(page(group, u64::MAX)),
+        (_, Some(record)) if record.stage == Stage::Copying && own.number < record.migration.number => {
             let (migration, owned) = (record.migration, layout.slots.slots_of(shard).unwrap_or_default());
-            step(group, MigrationStep::Begin { migration, owned })
-        }),
+            Some(step(group, MigrationStep::Begin { migration, owned }))
+        }
         (Phase::Idle, None) => {
             let is_large =
                 cx.config.shard_rules.is_some_and(|rules| replica.bytes > rules.bytes_max) && replica.slot_stats.is_outdated(replica.bytes);
             is_large.then(|| Request::ReadShard(group, Arc::new(ShardRead::Sizes(replica.slot_stats.cursor.clone()))))
         }
-        (Phase::Receiving(migration, _), _) => Some(page(migration.source.group(), copy_bytes)),
         (Phase::Released(migration), Some(record)) if (record.migration, record.stage) == (*migration, Stage::Cleaning) => {
             Some(step(group, MigrationStep::Clean { number: migration.number }))
         }
-        (Phase::Cleaning(_), _) => Some(page(group, u64::MAX)),
-        (Phase::Sending(_) | Phase::Released(..), _) => None,
+        _ => None,
     }
 }
 
@@ -173,7 +173,7 @@ impl Shards {
         let own = &replica.ownership;
         let speed = |migrator: &Migrator| (1_000 * migrator.copied_bytes).checked_div((cx.now.instant - migrator.since).as_millis() as u64);
         SlotReport {
-            finished: if own.phase == Phase::Idle { own.number } else { 0 },
+            finished: if own.has_finished() { own.number } else { 0 },
             released: own.released,
             foreign_bytes: own.foreign.bytes.max(0).unsigned_abs(),
             bytes_per_second: self.migrators.get(&replica.key.group).and_then(speed).unwrap_or(0),

@@ -235,10 +235,6 @@ impl Shards {
             StoreEvent::PageViewed { to, read } => turn.effects.scans.push(RangeJob::Page(to, read)),
             StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
             StoreEvent::Damaged { replica, detail } => self.handle_damaged_rows(replica, &detail, cx, turn),
-            StoreEvent::KeysLost { replica, keys } => {
-                let line = format!("{replica} was recovered with damaged rows: its split or merge loses the moving keys {keys}");
-                turn.notify(Notice::error(line).of_replica(replica));
-            }
             StoreEvent::Failed { detail, disk_full: true } => {
                 let advice = "free some space and start again; no acknowledged write is lost";
                 turn.effects.fatal = Some(format!("the store has no space on its disk ({detail}): {advice}"));

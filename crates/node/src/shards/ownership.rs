@@ -9,7 +9,7 @@ use crate::protocol::migration::{Copied, Migration, MigrationStep, Pace, Page, P
 use crate::protocol::ownership::Ownership;
 use crate::protocol::request::{Failure, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply};
-use crate::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Listed, Watched};
+use crate::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Watched};
 use crate::state_machine::PageJob;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_types::{Instant, PlantedFault, Slots};
@@ -63,7 +63,7 @@ impl Replica {
     /// Returns whether the slots have changed.
     pub(super) fn set_ownership(&mut self, ownership: Ownership, turn: &mut Turn) -> bool {
         let before = std::mem::replace(&mut self.ownership, ownership);
-        if before.serial != self.ownership.serial && self.ownership.phase == Phase::Idle {
+        if before.serial != self.ownership.serial && self.ownership.has_finished() {
             turn.follow_ups.push(FollowUp::ReportSoon);
         }
         let has_changed = before.slots != self.ownership.slots;
@@ -103,19 +103,22 @@ impl Replica {
 
     pub(super) fn read_page(&mut self, to: ReplyTo, request: &PageRequest, cx: &Context, turn: &mut Turn) {
         let (own, PageRequest { serial, phase, bytes_max }) = (&self.ownership, request.clone());
-        // A recovery releases slots even if prepared transactions will still write to them.
-        let is_frozen = |migration: Migration| own.released == migration.number && self.locks.holder_in_slots(migration.slots).is_none();
+        let empty_page = |end| Reply::Shard(ShardReply::Page(Box::new(Page { serial, changes: Vec::new(), results: Vec::new(), end })));
+        // A copy could take long, or fail on a full or damaged disk. But a source that restarted empty has nothing to serve.
+        let wants_slots_back = own.is_recovered && own.last_change != Position(0);
         let job = match phase {
             Phase::Cleaning(after) => Some(PageJob::Clean { serial, after, bytes_max }),
-            Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || is_frozen(migration) => {
+            Phase::Receiving(migration, _) if own.released == migration.number && wants_slots_back => {
+                return turn.answer(to, empty_page(PageEnd::Abort(self.history.end)));
+            }
+            Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || own.released == migration.number => {
                 self.copy_job(request, migration, copied, cx)
             }
             _ => return turn.answer(to, Reply::Failed(Failure::migrating())),
         };
-        let restart = || Box::new(Page { serial, changes: Vec::new(), results: Vec::new(), end: PageEnd::Restart });
         match job {
             Some(job) => turn.effects.store.push(StoreJob::ReadPage { to, replica: self.key, job: Box::new(job) }),
-            None => turn.answer(to, Reply::Shard(ShardReply::Page(restart()))),
+            None => turn.answer(to, empty_page(PageEnd::Restart)),
         }
     }
 

@@ -40,6 +40,11 @@ impl<S: StateStore> Work<'_, S> {
                 (own.slots, own.number) = (own.slots.or(Some(owned)), migration.number);
                 if owned.covers(migration.slots) { Phase::Sending(migration) } else { Phase::Receiving(migration, Copied::default()) }
             }
+            (MigrationStep::Begin { migration, owned }, Phase::Sending(_) | Phase::Released(_) | Phase::Aborted(_))
+                if migration.number > own.number =>
+            {
+                self.undo_migration(live, owned)
+            }
             (MigrationStep::Release { number, size, position }, Phase::Sending(migration)) if number == migration.number => {
                 if live.state.transactions.has_locks_in(migration.slots) && !self.faults.has(PlantedFault::ReleaseIgnoresLocks) {
                     return Ok(());
@@ -60,6 +65,19 @@ impl<S: StateStore> Work<'_, S> {
             (own.foreign, own.is_recovered) = Default::default();
         }
         Ok(())
+    }
+
+    /// The target has aborted, so the source owns the slots again. Returns the next phase.
+    fn undo_migration(&mut self, live: &mut Live, owned: Slots) -> Phase {
+        let own = &mut live.state.ownership;
+        if !matches!(own.phase, Phase::Aborted(_)) {
+            // Watches must not follow the release.
+            self.writer.changes.has_gap = true;
+            (own.slots, own.released, own.foreign) = (Some(owned), 0, Default::default());
+            live.expiry.restart();
+        }
+        self.drop_foreign_records(live);
+        Phase::Cleaning(None)
     }
 
     /// Returns the next phase.
@@ -85,6 +103,12 @@ impl<S: StateStore> Work<'_, S> {
                 // The same migration can begin again.
                 live.state.ownership.number = migration.number - 1;
                 Phase::Cleaning(None)
+            }
+            (PageEnd::Abort(position), Phase::Receiving(migration, _)) => {
+                // Watches that have followed a lost release wait here. Their positions must expire.
+                live.state.version = live.state.version.max(position.version());
+                self.writer.changes.has_gap = true;
+                Phase::Aborted(migration)
             }
             (PageEnd::Cleaned(rows, after), Phase::Cleaning(_)) => {
                 rows.into_iter().try_for_each(|(key, head)| self.write_rows(live, key, Some(head), None))?;

@@ -46,7 +46,14 @@ impl Fleet {
     pub(super) fn measure(&self, shard: &Shard, report: GroupReport) -> GroupReport {
         let load = (shard.led_for >= LOAD_KNOWN_AFTER).then(|| self.load.of(shard.slots));
         let (by_size, by_load) = (self.bytes.median(shard.slots), load.and_then(|_| self.load.median(shard.slots)));
-        let slots = SlotReport { finished: shard.finished, foreign_bytes: shard.foreign_bytes, by_size, by_load, ..report.slots };
+        let slots = SlotReport {
+            finished: shard.finished,
+            released: shard.finished,
+            foreign_bytes: shard.foreign_bytes,
+            by_size,
+            by_load,
+            ..report.slots
+        };
         GroupReport { bytes: self.bytes.of(shard.slots) + shard.foreign_bytes, load, slots, ..report }
     }
 

@@ -15,7 +15,7 @@ use flotilla_node::control::ShardRules;
 use flotilla_node::keyspace::shard_of;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest, AdminStatus};
 use flotilla_node::state_machine::{VERSION_MARGIN, read};
-use flotilla_node::{Event, Reply, Request};
+use flotilla_node::{Event, FailureReason, Reply, Request};
 use flotilla_types::{GroupId, Key, Mutation, ReplicaKey, Rng, Version};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -247,7 +247,7 @@ fn each_slot_has_one_owner_after_recovery_during_migrations() {
 
 /// A full disk stops a split. Then two of three machines are lost, and the last one has a damaged row.
 #[test]
-fn split_ends_after_recovery_without_the_damaged_key() {
+fn recovered_source_serves_the_keys_that_it_cannot_hand_over() {
     let mut test = Test { world: three_voters(1, None), rng: Rng::new(1), survivors: vec![0, 0] };
     let keys = Vec::from_iter((0..20).map(|number| Key::new(format!("{{moving}}{number:02}")).expect("a short key")));
     let ask = |test: &mut Test, what| request(&mut test.world, 0, what, seconds(2));
@@ -269,18 +269,18 @@ fn split_ends_after_recovery_without_the_damaged_key() {
     let (_, plan) = test.recover(0, None).expect("a plan");
     test.world.hashes = Default::default();
     test.recover(0, plan["plan"].as_str());
-    test.run(seconds(10));
+    test.run(seconds(3));
 
-    // The copy must not use the reserve of the disk: a node without any space exits.
-    let Some(Reply::Status(status)) = ask(&mut test, Request::ClusterStatus) else { panic!("no status") };
-    assert!(String::from_utf8_lossy(&status).contains("disk space on n1"), "{status:?}");
-    test.world.deliver(0, Event::DiskRoom { is_low: false });
-    test.run(seconds(5));
-    for (number, key) in keys.into_iter().enumerate() {
-        let reply = ask(&mut test, Request::Get { key });
-        assert!(
-            matches!((&reply, number == 7), (Some(Reply::Absent), true) | (Some(Reply::Value { .. }), false)),
-            "key {number}: {reply:?}"
-        );
+    // Neither the full disk nor the damage lets the copy end, so the source must serve the keys.
+    for is_low in [true, false] {
+        test.world.deliver(0, Event::DiskRoom { is_low });
+        test.run(seconds(2));
+        for (number, key) in keys.iter().enumerate() {
+            match ask(&mut test, Request::Get { key: key.clone() }) {
+                Some(Reply::Value { .. }) if number != 7 => {}
+                Some(Reply::Failed(failure)) if number == 7 && failure.reason == FailureReason::Damaged => {}
+                reply => panic!("key {number}: {reply:?}"),
+            }
+        }
     }
 }

@@ -5,11 +5,11 @@ use crate::effect::StoreJob;
 use crate::protocol::migration::{Copied, Migration, PageRequest, Phase};
 use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::{RestoreState, RestoreStep};
-use crate::protocol::transaction::{Part, Prepare, Step, TransactionId};
+use crate::protocol::transaction::Step;
 use crate::protocol::watch::{Listed, Position};
 use crate::shards::history::History;
 use crate::state_machine::PageJob;
-use flotilla_types::{Mutation, Operation, ShardId, Slots, Transaction};
+use flotilla_types::{Mutation, ShardId, Slots};
 
 const MIGRATION: Migration = Migration { number: 5, source: ShardId(0), target: ShardId(1), slots: Slots::ALL };
 
@@ -61,11 +61,13 @@ fn changes_of_other_slots_do_not_restart_the_copy() {
 }
 
 #[test]
-fn recovered_source_ends_its_transactions_before_the_target_opens() {
-    let (mut test, id) = (released(), TransactionId { coordinator: NodeId(1), run: 1, number: 1 });
-    let part = Part { transaction: Transaction::of(vec![Operation::Write(Mutation::put(key(), "v"))]), fingerprint: 0, value_bytes_max: 0 };
-    test.shard().locks.lock(&Prepare { id, participants: Vec::new(), part, may_wait: false }, at(0).instant);
-    assert!(!lets_target_open(&mut test, 10));
+fn recovered_source_sends_rows_only_if_it_restarted_empty() {
+    let sends_rows = |last_change| {
+        let mut test = released();
+        (test.shard().ownership.is_recovered, test.shard().ownership.last_change) = (true, Position(last_change));
+        next_page(&mut test, 10).is_some()
+    };
+    assert_eq!([0, 10].map(sends_rows), [true, false]);
 }
 
 #[test]

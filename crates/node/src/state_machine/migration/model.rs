@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 const KEYS: u8 = 2;
-/// Shard 0 is the source of the first migration, shard 1 of the second. The epochs in between are for recoveries.
-const NUMBERS: [u8; 2] = [2, 4];
+/// Shard 0 is the source of the first migration, shard 1 of the second. Each restart adds 2. Odd epochs are for recoveries.
+const NUMBERS: [u8; 2] = [2, 10];
 const VERSION_MARGIN: u8 = 16;
 
 type Key = u8;
@@ -27,6 +27,7 @@ enum Bug {
     RecoveredSourceServes,
     VersionNotCopied,
     OldRowsKept,
+    AbortCountsAsOpen,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +38,7 @@ enum Phase {
     Released(Position),
     Receiving(Key, Position),
     Cleaning(Key),
+    Aborted,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +55,7 @@ enum PageEnd {
     Copied(Key, Position),
     Open { position: u8, expected: Rows },
     Restart,
+    Abort,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,6 +69,7 @@ struct Replica {
     owns: bool,
     number: u8,
     released: u8,
+    wants_slots_back: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,12 +89,13 @@ struct Shard {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
     source: usize,
+    numbers: [u8; 2],
     stage: Stage,
     writes_left: u8,
     recoveries_left: u8,
     last_written: u8,
-    /// Whether the report that ends the stage was sent, with the present epochs.
-    is_reported: bool,
+    /// The report that ends the stage, if it was sent with the present epochs: whether the shard names the release.
+    report: Option<bool>,
     shards: [Shard; 2],
 }
 
@@ -103,6 +108,20 @@ impl Shard {
         (self.own.owns, self.own.released, self.version) = (owns, self.own.number, self.version.max(after) + 1);
     }
 
+    fn begin(&mut self, number: u8, is_source: bool, bug: Option<Bug>) {
+        match self.own.phase {
+            Phase::Idle => {
+                (self.own.number, self.own.wants_slots_back) = (number, false);
+                self.enter(if is_source { Phase::Sending } else { Phase::Receiving(0, 0) }, bug);
+            }
+            Phase::Sending | Phase::Released(_) | Phase::Aborted => {
+                (self.own.owns, self.own.released) = (is_source, 0);
+                self.enter(Phase::Cleaning(0), bug);
+            }
+            Phase::Receiving(..) | Phase::Cleaning(_) => {}
+        }
+    }
+
     fn expire(&mut self) {
         (self.history_start, self.history) = (self.version, Vec::new());
     }
@@ -112,6 +131,9 @@ impl Shard {
         let is_released = self.own.released == target.number;
         let serves = is_released || (self.own.phase, self.own.number) == (Phase::Sending, target.number);
         let (Phase::Receiving(listed, position), true) = (target.phase, serves) else { return Vec::new() };
+        if is_released && self.own.wants_slots_back {
+            return vec![Page(Default::default(), PageEnd::Abort)];
+        }
         let is_final = is_released && !matches!(self.own.phase, Phase::Released(at) if position < at);
         let after = if is_final || listed == 0 { self.version } else { position };
         if !(self.history_start..=self.version).contains(&after) {
@@ -138,6 +160,7 @@ impl Shard {
                 self.expected = expected;
                 Phase::Idle
             }
+            PageEnd::Abort => Phase::Aborted,
             PageEnd::Restart if bug == Some(Bug::OldRowsKept) => Phase::Receiving(0, 0),
             PageEnd::Restart => {
                 self.own.number -= 1;
@@ -151,19 +174,22 @@ impl Shard {
 impl State {
     /// Like `Ownership::after_recovery`.
     fn recover(&mut self, at: usize, kept: Replica, bug: Option<Bug>) {
-        let (number, is_source, is_assigned) = (NUMBERS[self.source], at == self.source, self.stage >= Stage::Cleaning);
+        let (number, is_source, is_assigned) = (self.numbers[self.source], at == self.source, self.stage >= Stage::Cleaning);
         let version = (self.shards[0].version.max(self.shards[1].version) + 1).next_multiple_of(VERSION_MARGIN);
-        let unclean = Replica { owns: is_source != is_assigned, released: 0, phase: Phase::Cleaning(0), ..kept };
+        let unclean = Replica { owns: is_source != is_assigned, released: 0, phase: Phase::Cleaning(0), wants_slots_back: false, ..kept };
         let own = match is_assigned {
             false if kept.number == number && (kept.phase != Phase::Sending || bug == Some(Bug::RecoveredSourceServes)) => kept,
-            false if is_source => Replica { owns: false, number, released: number, phase: Phase::Released(version), ..unclean },
-            false => Replica { number: number - 1, ..unclean },
+            false if is_source => {
+                let wants_slots_back = kept != Replica::default();
+                Replica { owns: false, number, released: number, phase: Phase::Released(version), wants_slots_back, ..unclean }
+            }
+            false => Replica { number, phase: Phase::Aborted, ..unclean },
             true if kept.phase == Phase::Idle && kept.owns == unclean.owns => Replica { number: number + 1, ..kept },
             true => Replica { number: number + 1, ..unclean },
         };
         let page = self.shards[at].page.filter(|_| bug == Some(Bug::PageSurvivesRecovery));
         self.shards[at] = Shard { own, page, version, history_start: version, expected: own.rows, ..Shard::default() };
-        self.is_reported &= bug == Some(Bug::ReportSurvivesRecovery);
+        self.report.take_if(|_| bug != Some(Bug::ReportSurvivesRecovery));
         self.recoveries_left -= 1;
     }
 
@@ -180,7 +206,9 @@ impl State {
     fn normalize(&mut self) {
         self.shards.iter_mut().filter(|shard| !matches!(shard.own.phase, Phase::Sending | Phase::Released(_))).for_each(Shard::expire);
         let own = self.shards[if self.stage == Stage::Copying { 1 - self.source } else { self.source }].own;
-        self.is_reported |= own.phase == Phase::Idle && own.number >= NUMBERS[self.source];
+        if matches!(own.phase, Phase::Idle | Phase::Aborted) && own.number >= self.numbers[self.source] {
+            self.report.get_or_insert(own.released == own.number);
+        }
     }
 
     fn next(&self, bug: Option<Bug>) -> Vec<State> {
@@ -191,7 +219,7 @@ impl State {
             state.normalize();
             next.extend(Some(state).filter(|state| state != self));
         };
-        let has_reached = |number: u8, stage: Stage| (NUMBERS[self.source], self.stage) >= (number, stage);
+        let has_reached = |number: u8, stage: Stage| (self.numbers[self.source], self.stage) >= (number, stage);
         let may_lag = self.shards.iter().filter(|shard| shard.old.is_some()).count() < self.recoveries_left.into();
         for (at, &Shard { own, old, page, .. }) in self.shards.iter().enumerate() {
             for key in (0..KEYS).filter(|_| own.owns && self.writes_left > 0) {
@@ -206,36 +234,43 @@ impl State {
                 None => self.shards[1 - at].pages(own, bug).into_iter().for_each(|page| step(&|shard| shard.page = Some(page))),
             }
             step(&|shard| shard.page = None);
+            let is_new = |number| number > own.number || (number < own.number && bug == Some(Bug::EarlierMigrationAccepted));
+            let numbers = (0..2).flat_map(|source| (NUMBERS[source]..=self.numbers[source]).step_by(2).map(move |number| (source, number)));
+            for (source, number) in numbers.filter(|(_, number)| has_reached(*number, Stage::Copying) && is_new(*number)) {
+                step(&|shard| shard.begin(number, source == at, bug));
+            }
             match own.phase {
-                Phase::Idle => {
-                    let is_new = |number| number > own.number || (number < own.number && bug == Some(Bug::EarlierMigrationAccepted));
-                    for number in NUMBERS.into_iter().filter(|number| has_reached(*number, Stage::Copying) && is_new(*number)) {
-                        let phase = if number == NUMBERS[at] { Phase::Sending } else { Phase::Receiving(0, 0) };
-                        step(&|shard| (shard.own.number, ()) = (number, shard.enter(phase, bug)));
-                    }
-                }
                 Phase::Sending => step(&|shard| {
                     shard.set_slots(false, 0);
                     shard.enter(Phase::Released(shard.version), bug);
                 }),
-                Phase::Released(_) if has_reached(own.number, Stage::Cleaning) || bug == Some(Bug::CleanBeforeEnd) => {
+                Phase::Released(_)
+                    if (has_reached(own.number, Stage::Cleaning) && self.numbers.contains(&own.number))
+                        || bug == Some(Bug::CleanBeforeEnd) =>
+                {
                     step(&|shard| shard.enter(Phase::Cleaning(0), bug));
                 }
                 Phase::Cleaning(key) => step(&|shard| {
                     shard.own.rows[usize::from(key)] *= u8::from(own.owns);
                     shard.enter(if key + 1 < KEYS { Phase::Cleaning(key + 1) } else { Phase::Idle }, bug);
                 }),
-                Phase::Released(_) | Phase::Receiving(..) => {}
+                _ => {}
             }
         }
         let (source, stage) = match self.stage {
             Stage::Planned => (self.source, Stage::Copying),
-            Stage::Copying if self.is_reported => (self.source, Stage::Cleaning),
-            Stage::Cleaning if self.is_reported => (self.source, Stage::Ended),
+            Stage::Copying if self.report == Some(false) && bug != Some(Bug::AbortCountsAsOpen) => {
+                step(&|state| {
+                    (state.numbers[self.source], state.stage, state.report) = (self.numbers[self.source] + 2, Stage::Planned, None)
+                });
+                return next;
+            }
+            Stage::Copying if self.report.is_some() => (self.source, Stage::Cleaning),
+            Stage::Cleaning if self.report.is_some() => (self.source, Stage::Ended),
             Stage::Ended if self.source == 0 => (1, Stage::Planned),
             _ => return next,
         };
-        step(&|state| (state.source, state.stage, state.is_reported) = (source, stage, false));
+        step(&|state| (state.source, state.stage, state.report) = (source, stage, None));
         next
     }
 
@@ -256,7 +291,7 @@ impl State {
 fn search(writes_left: u8, recoveries_left: u8, bug: Option<Bug>) -> Result<usize, (&'static str, Box<State>)> {
     let own = Replica { owns: true, rows: [1, 2], ..Replica::default() };
     let shards = [Shard { own, version: 2, expected: own.rows, ..Shard::default() }, Shard::default()];
-    let mut states = vec![State { shards, writes_left, recoveries_left, last_written: 2, ..State::default() }];
+    let mut states = vec![State { shards, numbers: NUMBERS, writes_left, recoveries_left, last_written: 2, ..State::default() }];
     let (mut indexes, mut predecessors) = (BTreeMap::from([(states[0].clone(), 0)]), vec![Some(Vec::new())]);
     for at in 0.. {
         let Some(state) = states.get(at).cloned() else { break };
@@ -292,7 +327,7 @@ fn every_reachable_state_is_safe_and_can_end() {
 fn each_rule_is_needed() {
     use Bug::*;
     let plain = [OpenWithoutRelease, CleanBeforeEnd, SerialIgnored, EarlierMigrationAccepted, VersionNotCopied, OldRowsKept];
-    let after_recovery = [PageSurvivesRecovery, ReportSurvivesRecovery, RecoveredSourceServes];
+    let after_recovery = [PageSurvivesRecovery, ReportSurvivesRecovery, RecoveredSourceServes, AbortCountsAsOpen];
     for bug in plain.into_iter().chain(after_recovery) {
         assert!(search(1, after_recovery.contains(&bug).into(), Some(bug)).is_err(), "{bug:?}");
     }
