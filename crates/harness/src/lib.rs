@@ -17,6 +17,7 @@ pub mod networks;
 pub mod node_client;
 pub mod operator;
 pub mod options;
+pub mod plot;
 pub mod programs;
 pub mod progress;
 pub mod report;

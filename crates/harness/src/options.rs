@@ -92,6 +92,9 @@ pub struct Options {
     /// Save screenshots here (`dashboard`).
     #[arg(long, value_name = "DIR")]
     pub screenshots: Option<PathBuf>,
+    /// Save the rates as an SVG file (`compare-etcd`).
+    #[arg(long, value_name = "FILE")]
+    pub plot: Option<PathBuf>,
 }
 
 /// What every run gets.

@@ -1,10 +1,12 @@
-//! The same load on Flotilla and on etcd, with three members each. The stores take turns, because the speed of the machine varies.
+//! The same load on Flotilla and etcd with three members each, and on one Redis that syncs each write. The stores take turns, because the
+//! speed of the machine varies.
 //!
 //! etcd is used through its JSON gateway, which costs it more than its native gRPC.
 
-use crate::cluster::{Cluster, loopback_specs};
+use crate::cluster::{Cluster, START_TIME_MAX, loopback_specs};
 use crate::node_client::NodeClient;
 use crate::options::RunContext;
+use crate::plot;
 use crate::progress::{log, wait_for};
 use crate::report::{Report, Summary};
 use anyhow::Context;
@@ -25,10 +27,14 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let version = Command::new("etcd").arg("--version").output().context("running etcd (Debian: etcd-server)")?;
     report.figure("etcd", String::from_utf8_lossy(&version.stdout).lines().next());
     report.figure("processors", std::thread::available_parallelism().map_or(0, usize::from));
-    let etcd = Etcd::start(&context.directory).await?;
+    let (etcd, redis) = (Servers::etcd(&context.directory).await?, Servers::redis(&context.directory).await?);
     let mut cluster = Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
     let load = |protocol, read_percent, connections| LoadPlan {
-        targets: if protocol == Protocol::Flotilla { cluster.addresses() } else { etcd.addresses.clone() },
+        targets: match protocol {
+            Protocol::EtcdGateway => etcd.addresses.clone(),
+            Protocol::Redis { .. } => redis.addresses.clone(),
+            _ => cluster.addresses(),
+        },
         protocol,
         connections,
         rate_per_s: None,
@@ -44,25 +50,29 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         authorities: None,
         seed: context.options.seed,
     };
-    let stores = [("Flotilla", Protocol::Flotilla), ("etcd", Protocol::EtcdGateway)];
+    let stores = [("Flotilla", Protocol::Flotilla), ("etcd", Protocol::EtcdGateway), ("Redis", Protocol::Redis { pipeline: 1 })];
     for (_, protocol) in stores {
         preload(&load(protocol, 0, 256), |_| ()).await?;
     }
-    let servers = listening_processes(&[cluster.addresses(), etcd.addresses.clone()].concat());
+    let servers = listening_processes(&[cluster.addresses(), etcd.addresses.clone(), redis.addresses.clone()].concat());
+    let mut groups = Vec::new();
     for (workload, read_percent) in [("put", 0), ("get", 100)] {
         for connections in CONNECTIONS {
-            let mut runs = [Vec::new(), Vec::new()];
-            for _ in 0..context.options.rounds {
-                for ((name, protocol), runs) in stores.iter().zip(&mut runs) {
+            let mut runs = stores.map(|_| Vec::new());
+            for round in 0..context.options.rounds {
+                for at in if round % 2 == 0 { [0, 1, 2] } else { [2, 1, 0] } {
+                    let (name, protocol) = stores[at];
                     wait_idle(&servers).await;
-                    let run = run_load(load(*protocol, read_percent, connections), |_, _| ()).await?;
+                    let run = run_load(load(protocol, read_percent, connections), |_, _| ()).await?;
                     log(format!("{workload}, {connections} connections: {name} {:.0} op/s", run.operations_per_s));
-                    runs.push(run);
+                    runs[at].push(run);
                 }
             }
             let name = format!("{workload}, {connections} connections");
             let rates = runs.each_ref().map(|runs| median(runs, |run| run.operations_per_s));
-            report.figure(format!("{name}: ratio of rates"), (100.0 * rates[0] / rates[1].max(1e-9)).round() / 100.0);
+            report
+                .figure(format!("{name}: times etcd and Redis"), [1, 2].map(|at| (100.0 * rates[0] / rates[at].max(1e-9)).round() / 100.0));
+            groups.push((name.clone(), rates));
             for ((store, _), runs) in stores.iter().zip(&runs) {
                 report.figure(format!("{name}: {store}, op/s"), median(runs, |run| run.operations_per_s));
                 report.figure(format!("{name}: {store}, median ms"), median(runs, |run| run.latency.p50));
@@ -71,6 +81,9 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
                 report.figure(format!("{name}: {store}, failures"), runs.iter().map(LoadReport::failure_count).sum::<u64>());
             }
         }
+    }
+    if let Some(file) = &context.options.plot {
+        std::fs::write(file, plot::bars("Requests per second", ["Flotilla, 3 nodes", "etcd, 3 nodes", "Redis, no replica"], &groups))?;
     }
     report.add_faults(cluster.stop());
     Ok(())
@@ -93,18 +106,27 @@ async fn wait_idle(servers: &BTreeSet<u32>) {
     }
 }
 
-/// Three members. They are killed when dropped.
-struct Etcd {
+/// They are killed when dropped.
+struct Servers {
     members: Vec<Child>,
     addresses: Vec<SocketAddr>,
 }
 
-impl Etcd {
-    async fn start(directory: &Path) -> anyhow::Result<Etcd> {
+impl Servers {
+    async fn redis(directory: &Path) -> anyhow::Result<Servers> {
+        let (addresses, mut command) = (free_addresses(1, None)?, Command::new("redis-server"));
+        command.args("--bind 127.0.0.1 --appendonly yes --appendfsync always --port".split(' ')).arg(addresses[0].port().to_string());
+        let process = spawn_bound(command.args(["--save", ""]).current_dir(directory).stdout(Stdio::null()));
+        let redis = Servers { members: vec![process.context("starting redis-server")?], addresses };
+        wait_for("redis-server", START_TIME_MAX, async || flotilla_client::Connection::open(redis.addresses[0]).await.is_ok()).await?;
+        Ok(redis)
+    }
+
+    async fn etcd(directory: &Path) -> anyhow::Result<Servers> {
         let addresses = free_addresses(6, None)?;
         let (clients, peers) = addresses.split_at(3);
         let cluster = peers.iter().enumerate().map(|(member, peer)| format!("e{member}=http://{peer}")).collect::<Vec<_>>().join(",");
-        let mut etcd = Etcd { members: Vec::new(), addresses: clients.to_vec() };
+        let mut etcd = Servers { members: Vec::new(), addresses: clients.to_vec() };
         for member in 0..3 {
             let (name, client, peer) = (format!("e{member}"), format!("http://{}", clients[member]), format!("http://{}", peers[member]));
             let output = File::create(directory.join(format!("{name}.output")))?;
@@ -123,7 +145,7 @@ impl Etcd {
     }
 }
 
-impl Drop for Etcd {
+impl Drop for Servers {
     fn drop(&mut self) {
         for member in &mut self.members {
             let _ = member.kill();

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 const START_TIME: Duration = Duration::from_secs(13);
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&context.binary, loopback_specs(&context.directory, context.options.nodes)?).await?;
+    let mut specs = loopback_specs(&context.directory, context.options.nodes)?;
+    specs[0].flags.extend(context.options.shards.map(|shards| format!("--shards={shards}").into()));
+    let mut cluster = Cluster::start(&context.binary, specs).await?;
     let processes = cluster.process_ids();
     let ids = processes.iter().copied().collect();
     tokio::time::sleep(START_TIME).await;
