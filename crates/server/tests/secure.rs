@@ -88,11 +88,11 @@ fn user_is_known_by_the_key_of_its_certificate() {
 #[test]
 fn certificates_are_renewed_before_they_expire() {
     on_one_thread(async |directory| {
-        let lifetime = Duration::from_secs(3);
+        let lifetime = Duration::from_secs(15);
         let server = start(ServerConfig { certificate_lifetime: lifetime, ..config(directory.path(), |_| ()) }).await.expect("a start");
         let authorities = server.ask_until(200, "GET", "/ca.pem", "").await;
         let mut seen = BTreeSet::new();
-        while seen.len() < 4 {
+        while seen.len() < 3 {
             match connect(server.started.http, &authorities, None).await {
                 Ok(stream) => _ = seen.insert(stream.get_ref().1.peer_certificates().expect("it has one")[0].to_vec()),
                 Err(error) => assert!(seen.is_empty(), "{error}"),

@@ -22,6 +22,14 @@ async fn write(client: Client, writer: usize, stop: &AtomicBool) -> Vec<String> 
     acknowledged
 }
 
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 #[test]
 fn cluster_shrinks_to_one_node_and_grows_without_losing_writes() {
     let mut cluster = Cluster::start(3);
@@ -32,6 +40,8 @@ fn cluster_shrinks_to_one_node_and_grows_without_losing_writes() {
     let client = Client::new(vec![first], Duration::from_secs(5));
     let stop = AtomicBool::new(false);
     let acknowledged: Vec<String> = std::thread::scope(|scope| {
+        // Also after a panic, because the scope waits for the writers.
+        let running = StopOnDrop(&stop);
         let start_writer = |writer| {
             let (client, stop) = (client.clone(), &stop);
             scope.spawn(move || block_on(write(client, writer, stop)))
@@ -47,7 +57,7 @@ fn cluster_shrinks_to_one_node_and_grows_without_losing_writes() {
         cluster.add("n2");
         cluster.add("n3");
         cluster.wait_settled();
-        stop.store(true, Ordering::Relaxed);
+        drop(running);
         writers.into_iter().flat_map(|writer| writer.join().expect("no panic")).collect()
     });
 

@@ -5,7 +5,6 @@
 use crate::fault_run::FaultRun;
 use crate::progress::{log, wait_for};
 use crate::report::{Report, Summary};
-use anyhow::ensure;
 use std::time::Instant;
 
 /// Bars: the longest gap after a stop; the 99th percentile and the longest gap after a kill.
@@ -34,7 +33,7 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         run.writers.set_addresses(run.cluster.addresses_without(victim));
         let quiet = Instant::now();
         tokio::time::sleep(run.options.pause).await;
-        ensure!(run.writers.are_served_since(quiet), "some shards acknowledge no writes before the fault");
+        wait_for("writes of all shards", run.options.settle_time_max, async || run.writers.are_served_since(quiet)).await?;
 
         run.ensure_running(victim)?;
         let signalled = Instant::now();

@@ -186,7 +186,8 @@ impl Witness {
         let count = self.count.get() + 1;
         // If a retry were applied again, its condition would be false.
         let response = self.count_up(count).await?;
-        ensure!(response["succeeded"] == true, "the transaction failed: {response}");
+        // Without a key, an earlier attempt may have succeeded. The reads below check that.
+        ensure!(response["succeeded"] == true || !self.repeats_writes, "the transaction failed: {response}");
         let first = self.first_response.get_or_init(|| response);
         if self.repeats_writes && self.began.elapsed() < REPEAT_TIME_MAX {
             let again = self.count_up(1).await?;

@@ -7,13 +7,15 @@ mod world;
 
 use crate::fault_run::FaultRun;
 use crate::operator::Operator;
-use crate::progress::log;
+use crate::progress::{log, wait_for};
 use crate::workload::witness::{Witness, create_user};
 use anyhow::{Context, ensure};
 use std::time::{Duration, Instant};
 use world::World;
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// A run of this length must have each kind of change.
+const LONG_RUN: Duration = Duration::from_mins(10);
 
 pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let FaultRun { options, cluster, networks, rng, report, .. } = run;
@@ -38,6 +40,9 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let faults = async {
         tokio::try_join!(nodes::inject(&world, pause_ms_max, rng1), nodes::inject(&world, pause_ms_max, rng2))?;
         log("the last fault is over");
+        // A short run may have had a fault during each attempt. The report names what is still missing.
+        let has_all = async || world.has_counted(&operators::CHANGES) && world.has_counted(&[operators::SPLIT]);
+        let _ = wait_for("a split and a change of the members", options.settle_time_max, has_all).await;
         world.stop_operators.set(true);
         anyhow::Ok(Instant::now())
     };
@@ -49,7 +54,8 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     report.case("witness", witness.end(observers, options.ballast_keys, options.ballast_value_bytes).await);
 
     let events = world.events.take();
-    for name in nodes::EVENTS {
+    let changes = operators::CHANGES.into_iter().chain([operators::MERGED]).filter(|_| options.duration >= LONG_RUN);
+    for name in nodes::EVENTS.into_iter().chain(changes) {
         report.require(events.contains_key(name), format!("no {name} happened"));
     }
     report.require(operators::CHANGES.iter().any(|name| events.contains_key(name)), "no change of the members happened");

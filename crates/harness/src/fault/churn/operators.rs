@@ -25,7 +25,7 @@ const FORCED_OUT: &str = "dead node forced out and joined again";
 pub(super) const CHANGES: [&str; 3] = [REMOVED, DRAINED, FORCED_OUT];
 
 pub(super) const SPLIT: &str = "split started";
-const MERGED: &str = "merge started";
+pub(super) const MERGED: &str = "merge started";
 
 /// The result of a requested change.
 #[derive(PartialEq, Eq)]

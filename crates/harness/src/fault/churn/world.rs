@@ -69,6 +69,10 @@ impl<'a> World<'a> {
         *self.events.borrow_mut().entry(event).or_default() += 1;
     }
 
+    pub(super) fn has_counted(&self, events: &[&str]) -> bool {
+        events.iter().any(|event| self.events.borrow().contains_key(event))
+    }
+
     /// Records a fault of the store.
     pub(super) fn fault(&self, fault: String) {
         log(format!("FAULT: {fault}"));
@@ -88,7 +92,9 @@ impl<'a> World<'a> {
     }
 
     fn delete_data(&self, node: usize) -> anyhow::Result<()> {
-        let cluster = self.cluster.borrow();
+        let mut cluster = self.cluster.borrow_mut();
+        // Otherwise the first node would create another cluster.
+        cluster.spec_mut(node).join = cluster.addresses_without(node);
         let directory = &cluster.spec(node).data_dir;
         std::fs::remove_dir_all(directory).with_context(|| format!("removing {}", directory.display()))
     }
@@ -96,8 +102,6 @@ impl<'a> World<'a> {
     /// Starts a removed node without its data, and waits until it is ready.
     pub(super) async fn join_again(&self, node: usize) -> anyhow::Result<()> {
         self.delete_data(node)?;
-        let others = self.cluster.borrow().addresses_without(node);
-        self.cluster.borrow_mut().spec_mut(node).join = others;
         self.nodes[node].is_removed.set(false);
         self.launch_member(node)?;
         log(format!("{} joins again", self.name(node)));

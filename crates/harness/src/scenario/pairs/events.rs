@@ -9,7 +9,7 @@ use crate::workload::ballast;
 use crate::workload::witness::{Witness, counter_slot};
 use anyhow::{Context, bail, ensure};
 use flotilla_client::{Authorities, Connection, Method, Request};
-use flotilla_node::status::ShardStatus;
+use flotilla_node::status::{ClusterStatus, ShardStatus};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -85,7 +85,7 @@ impl Event {
             Event::Restart => site.cluster.kill(&site.members()),
         }
         if self.copies_data() && witness.is_some() {
-            site.operator.wait_until(START_TIME_MAX, |view| !view.is_settled()).await?;
+            site.operator.wait_until(START_TIME_MAX, is_copying).await?;
         }
         Ok(())
     }
@@ -109,7 +109,7 @@ impl Event {
             }
             Event::Split => {
                 site.copy_at_full_speed().await?;
-                site.operator.wait_until(START_TIME_MAX, |view| view.shards_total > 2 * NODES as u32).await?;
+                site.operator.wait_until(START_TIME_MAX, |view| view.shards.iter().any(|shard| shard.slots[0] == counter_slot())).await?;
             }
             Event::Upgrade => {
                 for node in site.members().into_iter().skip(1) {
@@ -134,6 +134,10 @@ impl Event {
         }
         Ok(())
     }
+}
+
+pub(super) fn is_copying(view: &ClusterStatus) -> bool {
+    !view.moves.is_empty() || !view.migrations.is_empty()
 }
 
 fn has_counter(shard: &ShardStatus) -> bool {

@@ -7,6 +7,7 @@ mod site;
 
 pub use events::Event;
 
+use crate::cluster::START_TIME_MAX;
 use crate::options::RunContext;
 use crate::progress::log;
 use crate::report::Report;
@@ -79,7 +80,10 @@ async fn overlap(site: &mut Site, pair: [Event; 2], witness: Option<&Witness>) -
             witness.next_round().await?;
         }
         if event == pair[0] && event.copies_data() {
-            ensure!(!site.operator.view().await?.is_settled(), "{event:?} ended before the other event began");
+            ensure!(
+                site.operator.wait_until(START_TIME_MAX, events::is_copying).await.is_ok(),
+                "{event:?} ended before the other event began"
+            );
         }
     }
     for event in pair.into_iter().rev() {

@@ -28,7 +28,7 @@ const DISK_BYTES: u64 = 1 << 30;
 pub(super) struct Site {
     // Dropped before its disk.
     pub(super) cluster: Cluster,
-    _disk: Option<LoopDisk>,
+    disk: Option<LoopDisk>,
     pub(super) operator: Operator,
     /// The cluster may start with `previous`, and is upgraded to `current`.
     pub(super) previous: PathBuf,
@@ -62,7 +62,7 @@ impl Site {
         cluster.launch_missing().await?;
 
         let operator = cluster.operator();
-        let mut site = Site { cluster, _disk: disk, operator, previous, current, leaving: Vec::new(), gone: Vec::new(), spares, user };
+        let mut site = Site { cluster, disk, operator, previous, current, leaving: Vec::new(), gone: Vec::new(), spares, user };
         for _ in 1..NODES {
             site.add_node().await?;
         }
@@ -77,7 +77,7 @@ impl Site {
         }
         std::fs::write(directory.join("ca.pem"), site.authorities(if is_rotating { 2 } else { 1 }).await?)?;
         // So slow that a copy lasts until its event ends.
-        site.send("POST", "/v1/cluster/rebalance?bytes_per_second=64KiB", &[200]).await?;
+        site.send("POST", "/v1/cluster/rebalance?bytes_per_second=16KiB", &[200]).await?;
         Ok(site)
     }
 
@@ -126,7 +126,10 @@ impl Site {
         let is_done = async || {
             self.cluster.has_ended(node) || client.exchange("GET", "/v1/cluster", b"").await.is_ok_and(|response| response.status == 401)
         };
-        wait_for("the start of a node", START_TIME_MAX, is_done).await
+        wait_for("the start of a node", START_TIME_MAX, is_done).await?;
+        let may_end = node == 0 && self.disk.is_some();
+        anyhow::ensure!(may_end || !self.cluster.has_ended(node), "a node ended at its start: {}", self.cluster.spec(node).output_tail());
+        Ok(())
     }
 
     pub(super) async fn copy_at_full_speed(&mut self) -> anyhow::Result<()> {
