@@ -105,8 +105,7 @@ error_codes! {
     Internal = "internal", 500, exit 1, "give up", "Internal error";
     /// Stored bytes failed their checksum.
     Damaged = "damaged", 500, exit 1, "give up", "Stored data is damaged";
-    /// Documented, but not built in this release.
-    NotBuilt = "not_built", 501, exit 1, "give up", "Not built yet";
+    NotBuilt = "not_built", 501, exit 1, "give up", "Not supported";
     /// The node has too many requests in flight.
     Overloaded = "overloaded", 503, exit 1, "retry", "Over capacity";
     /// The shard cannot store more results of requests with an `Idempotency-Key`.

@@ -146,7 +146,7 @@ impl Client {
         if !endpoint.is_tls() {
             return Ok(Box::new(stream));
         }
-        let unknown = "unknown certificate: run `sudo flotilla cluster ca > ca.pem` on a node, then pass --ca ca.pem";
+        let unknown = "https:// needs --ca: run `sudo flotilla cluster ca > ca.pem` on a node, then pass --ca ca.pem";
         let authorities = self.authorities.as_ref().ok_or_else(|| failed(io::Error::other(unknown)))?;
         let secured = timeout_at(by, authorities.connect(endpoint.host(), stream)).await;
         Ok(Box::new(secured.map_err(|_| ClientError::HandshakeTimedOut { endpoint: endpoint.clone() })?.map_err(failed)?))

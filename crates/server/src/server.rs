@@ -75,6 +75,7 @@ pub struct Started {
     pub advertised_resp: Option<String>,
     /// Whether clients must use HTTPS.
     pub requires_tls: bool,
+    pub requires_credentials: bool,
     pub kind: StartKind,
     /// For the first start of a cluster that requires credentials.
     pub first_access: Option<FirstAccess>,
@@ -187,6 +188,7 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         advertised_peer: profile.peer.clone(),
         advertised_resp: profile.resp.clone(),
         requires_tls: config.requires_tls,
+        requires_credentials: config.require_credentials,
         kind: start,
         first_access: None,
     };

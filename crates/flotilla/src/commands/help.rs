@@ -29,6 +29,7 @@ impl HelpArgs {
     pub(super) fn run(self) -> Result<ExitCode, CommandError> {
         let mut program = crate::Flotilla::command();
         if let Some(dir) = self.man_dir {
+            std::fs::create_dir_all(&dir)?;
             clap_mangen::generate_to(program, dir)?;
             return Ok(ExitCode::SUCCESS);
         }

@@ -80,9 +80,7 @@ Example:
     /// Save all keys as of one moment, while the cluster runs.
     #[command(after_help = "Examples:
   flotilla backup monday.backup
-  set -o pipefail
-  flotilla backup - | zstd | aws s3 cp - s3://b/new.zst &&
-    aws s3 mv s3://b/new.zst s3://b/monday.zst")]
+  flotilla backup --no-record - | zstd > monday.zst")]
     Backup(backup::BackupArgs),
     /// Load a backup into an empty cluster.
     #[command(after_help = "Example: flotilla restore monday.backup
@@ -106,6 +104,8 @@ If it is interrupted, the same command continues.")]
     /// Verify the data directory of a stopped node.
     Check(check::CheckArgs),
     /// Generate load and print throughput and latency.
+    ///
+    /// Its keys begin with bench/, and stay afterwards.
     #[command(after_help = "Example: flotilla bench mixed --connections 64 --duration 30s")]
     Bench(Box<bench::BenchArgs>),
     /// Print the help of a command, or its manual page.
@@ -131,7 +131,7 @@ pub(crate) struct Target {
     /// How long to wait for the cluster, over all endpoints.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
     pub(crate) timeout: Duration,
-    /// Token of a user, if the cluster requires credentials. Better set the variable: other users of this machine can see flags.
+    /// Token of a user, if the cluster requires credentials. Prefer the variable: other users of this machine can see flags.
     #[arg(long, value_name = "TOKEN", env = "FLOTILLA_TOKEN", hide_env_values = true, value_parser = Token::unchecked)]
     pub(crate) token: Option<Token>,
     /// Certificate authority of the cluster, for https://HOST:PORT. Every node has the file at /ca.pem.

@@ -83,21 +83,23 @@ fn announce(started: &Started, data_dir: &Path) {
     }
 }
 
+const JOIN_ADVICE: &str = "On this machine, `flotilla cluster join-token` lets other nodes join, and `flotilla user create` adds users.";
+
 /// How to start the second node: a command that works as printed.
 fn next_node(started: &Started, data_dir: &str) -> String {
     let (http, peer) = (&started.advertised_http, &started.advertised_peer);
     // The default data directory depends on the user.
     let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
     let (http_port, peer_port) = (started.http.port(), started.peer.port());
+    let token = match &started.first_access {
+        Some(access) => format!(" --require-credentials --join-token {}", access.join.as_str()),
+        None if started.requires_credentials => return JOIN_ADVICE.to_owned(),
+        None => String::new(),
+    };
     match (is_loopback(http), is_loopback(peer)) {
         (true, true) => {
             let free = free_addresses(2, http_port.checked_add(2)).unwrap_or_default();
             let port = |at: usize, usual: u16| free.get(at).map_or(usual, |address| address.port());
-            let token = started
-                .first_access
-                .as_ref()
-                .map(|access| format!(" --require-credentials --join-token {}", access.join.as_str()))
-                .unwrap_or_default();
             format!(
                 "Start two more nodes to survive the loss of one. The next one, on this machine:\n  \
                  flotilla serve --data-dir {data_dir}-2 --http-addr 127.0.0.1:{} --peer-addr 127.0.0.1:{} --join http://{http}{token}",
@@ -111,15 +113,13 @@ fn next_node(started: &Started, data_dir: &str) -> String {
                  {sudo}flotilla serve --join https://{http} --join-token {}",
                 join.as_str()
             ),
-            None => {
-                "On this machine, `flotilla cluster join-token` lets other nodes join, and `flotilla user create` adds users.".to_owned()
-            }
+            None => JOIN_ADVICE.to_owned(),
         },
         (false, false) => {
             let any = if started.http.is_ipv6() { "[::]" } else { "0.0.0.0" };
             format!(
                 "Start two more nodes to survive the loss of one. On each of two other machines:\n  \
-                 flotilla serve --data-dir {data_dir} --http-addr {any}:{http_port} --peer-addr {any}:{peer_port} --insecure --join http://{http}"
+                 flotilla serve --data-dir {data_dir} --http-addr {any}:{http_port} --peer-addr {any}:{peer_port} --insecure --join http://{http}{token}"
             )
         }
         (http_is_local, _) => {

@@ -74,7 +74,7 @@ pub struct Settings {
     /// Replicas of each shard, set when the cluster is created [default: 3].
     #[arg(long, env = "FLOTILLA_REPLICAS")]
     pub replicas: Option<u32>,
-    /// Failure zone; replicas are spread over zones.
+    /// Failure domain; the replicas of a shard are spread over zones.
     #[arg(long, env = "FLOTILLA_ZONE")]
     pub zone: Option<String>,
     /// This node's share of replicas relative to other nodes [default: 100].
@@ -97,28 +97,28 @@ pub struct Settings {
     /// File of the audit log; - means standard output [default: audit.log in the data directory].
     #[arg(long, value_name = "FILE", env = "FLOTILLA_AUDIT_LOG")]
     pub audit_log: Option<PathBuf>,
-    /// Maximum size of a value.
+    /// Maximum size of a value [default: 8MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_VALUE_BYTES_MAX", help_heading = LIMITS)]
     pub value_bytes_max: Option<ByteSize>,
-    /// Maximum number of requests in flight.
+    /// Maximum number of requests in flight [default: 16384].
     #[arg(long, value_name = "COUNT", env = "FLOTILLA_REQUESTS_MAX", help_heading = LIMITS)]
     pub requests_max: Option<usize>,
-    /// Maximum bytes of requests in flight.
+    /// Maximum bytes of requests in flight [default: 256MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_REQUEST_BYTES_MAX", help_heading = LIMITS)]
     pub request_bytes_max: Option<ByteSize>,
-    /// Maximum number of HTTP and Redis connections.
+    /// Maximum number of HTTP and Redis connections [default: 16384].
     #[arg(long, value_name = "COUNT", env = "FLOTILLA_HTTP_CONNECTIONS_MAX", help_heading = LIMITS)]
     pub http_connections_max: Option<usize>,
-    /// Maximum committed bytes that are not applied yet.
+    /// Maximum committed bytes that are not applied yet [default: 64MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_UNAPPLIED_BYTES_MAX", help_heading = LIMITS)]
     pub unapplied_bytes_max: Option<ByteSize>,
-    /// Maximum size of the Raft log.
+    /// Size of the Raft log at which old entries are purged [default: 512MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_LOG_BYTES_MAX", help_heading = LIMITS)]
     pub log_bytes_max: Option<ByteSize>,
-    /// Maximum bytes queued for one node.
+    /// Maximum bytes queued for one node [default: 64MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_LINK_BYTES_MAX", help_heading = LIMITS)]
     pub link_bytes_max: Option<ByteSize>,
-    /// Size of the cache for stored rows and blocks.
+    /// Size of the cache for stored rows and blocks [default: 128MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_STORE_CACHE_BYTES", help_heading = LIMITS)]
     pub store_cache_bytes: Option<ByteSize>,
     /// Bytes per second that the scrub reads to compare replicas; 0 turns it off [default: 8MiB].

@@ -259,7 +259,7 @@ function nodeRow(node, hasOtherVersions) {
     number(figures?.reads), number(figures?.writes),
     make("td", { class: figures?.errors > 0 ? "number bad" : "number" }, known(figures?.errors, formatRate)),
     number(figures?.p99_us, formatLatency), number(figures?.memory_bytes, formatBytes), number(figures?.disk_free_bytes, formatBytes),
-    number(isKnownHere(node) ? node.bytes : null, formatBytes), number(node.replicas), number(node.leaders),
+    number(isKnownHere(node) ? node.bytes : null, formatBytes), number(node.replicas, String), number(node.leaders, String),
     make("td", null, node.zone),
     make("td", { class: hasOtherVersions ? "warn" : "" }, known(figures?.version, String)));
 }

@@ -144,6 +144,9 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
     let require = |is_allowed: &dyn Fn(&Rights) -> bool| match rights {
         Some(rights) if is_allowed(rights) => Ok(()),
         Some(_) => Err(forbidden()),
+        None if route == Route::Join => {
+            Err(Problem::new(ErrorCode::Unauthorized, "credentials are required: pass --join-token, from `flotilla cluster join-token`"))
+        }
         None => {
             Err(Problem::new(ErrorCode::Unauthorized, "credentials are required: set FLOTILLA_TOKEN, or send Authorization: Bearer TOKEN"))
         }

@@ -82,12 +82,12 @@ pub(super) async fn respond<B: Backend>(
             let problem = Problem::new(ErrorCode::MethodNotAllowed, format!("this path takes {allow}, not {}", request.method()));
             Ok(Response { allow: Some(allow), ..Response::problem(&problem) })
         }
-        Route::Unknown => Err(Problem::new(ErrorCode::NoRoute, "unknown path: see docs/api.md")),
+        Route::Unknown => Err(Problem::new(ErrorCode::NoRoute, "unknown path: /openapi.json lists all routes")),
     }
 }
 
 pub(super) fn not_built(part: &str) -> Problem {
-    Problem::new(ErrorCode::NotBuilt, format!("{part} is not built yet"))
+    Problem::new(ErrorCode::NotBuilt, format!("{part} is not supported"))
 }
 
 fn feed_problem(error: FeedError) -> Problem {
