@@ -6,9 +6,10 @@ use bytes::Bytes;
 use flotilla_node::boot::{self, Identity};
 use flotilla_node::check;
 use flotilla_node::control::{ControlCommand, ControlState, NodeState, RecoveredGroup, Recovery};
-use flotilla_node::protocol::migration::Migration;
+use flotilla_node::protocol::migration::{Migration, MigrationStep};
 use flotilla_node::protocol::ownership::Assignment;
 use flotilla_node::protocol::request::NodeProfile;
+use flotilla_node::protocol::transaction::Step;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::state_machine::GENESIS_START;
 use flotilla_node::state_machine::check::RowCheck;
@@ -168,6 +169,28 @@ fn target_keeps_its_copy_if_the_source_restarts_empty() {
     let assignment = Some(Assignment { slots: Slots::ALL, epoch: 9, migration: Some(migration) });
     let source = open(SimulatedStore::new()).recover(RecoveryJob { assignment, ..job(None, replica(1, 1 << 20), Vec::new()) });
     assert!(!source.unwrap().unwrap().ownership.has_changes_after(Position(7), migration));
+}
+
+#[test]
+fn source_takes_released_slots_back_with_unused_versions() {
+    let (old, new) = (replica(1, 1), replica(1, 1 << 20));
+    let migration = Migration { number: 5, source: ShardId(0), target: ShardId(1), slots: Slots::ALL };
+    let entry = |index, step| {
+        let mut batch = MutationBatch::default();
+        batch.push_step(&Step::Migrate(step));
+        Entry { data: batch.finish(Timestamp(index)), ..put(index) }
+    };
+    let release = MigrationStep::Release { number: 5, size: Default::default(), position: Position(0) };
+    let entries = vec![entry(2, MigrationStep::Begin { migration, owned: Slots::ALL }), entry(3, release)];
+    let (mut applier, assignment) = (applied(old, 1), Some(Assignment { slots: Slots::ALL, epoch: 9, migration: Some(migration) }));
+    let state = applier.recover(RecoveryJob { assignment, ..job(Some(old), new, entries) }).unwrap().unwrap();
+    assert!(state.ownership.is_recovered && !state.ownership.owns(&key(1)));
+
+    let version = Version(1 << 50);
+    let entries = vec![entry(4, MigrationStep::Undo { number: 5, owned: Slots::ALL, version })];
+    let undone = applier.apply(vec![GroupApply { replica: new, entries, memberships: vec![], answers_wanted: false }]).unwrap();
+    assert!(undone[0].ownership.owns(&key(1)) && undone[0].changes.is_none(), "watches start over");
+    assert_eq!(applier.state(new).unwrap().version, version);
 }
 
 fn profile(name: &str) -> NodeProfile {

@@ -5,7 +5,7 @@
 //! target:  Idle -Begin-> Receiving -Load..-> Idle
 //! ```
 //!
-//! After a recovery, the target may abort. The migration then gets a new number, whose first `Begin` returns both shards to `Cleaning`.
+//! After a recovery, the target may abort. The migration then gets a new number, and both shards `Undo` their steps.
 
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
@@ -74,6 +74,13 @@ pub enum MigrationStep {
         number: u64,
     },
     Load(Box<Page>),
+    /// The target has aborted this migration, and the control group has given it a new number.
+    Undo {
+        number: u64,
+        owned: Slots,
+        /// Above all versions that a lost target may have used.
+        version: Version,
+    },
 }
 
 /// Asks for the page that follows a state: at the source while receiving, at the shard itself while cleaning.

@@ -101,6 +101,7 @@ impl Ownership {
             ..kept
         };
         match migration {
+            Some(migration) if kept.phase == Phase::Released(migration) => Ownership { is_recovered: true, ..kept },
             Some(Migration { number, .. }) if kept.number == number && !matches!(kept.phase, Phase::Sending(_)) => kept,
             // The release may be among the lost entries. Only the target knows whether it has opened.
             Some(migration @ Migration { number, .. }) if slots.covers(migration.slots) => Ownership {

@@ -11,8 +11,9 @@ use crate::protocol::migration::{MigrationStep, Pace, PageEnd, PageRequest, Phas
 use crate::protocol::report::SlotReport;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::state_machine::unused_version;
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{GroupId, Instant, PlantedFault, ReplicaKey};
+use flotilla_types::{GroupId, Instant, PlantedFault, ReplicaId, ReplicaKey};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,7 +82,9 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
         (Phase::Cleaning(_), _) => Some(page(group, u64::MAX)),
         (_, Some(record)) if record.stage == Stage::Copying && own.number < record.migration.number => {
             let (migration, owned) = (record.migration, layout.slots.slots_of(shard).unwrap_or_default());
-            Some(step(group, MigrationStep::Begin { migration, owned }))
+            let version = unused_version(ReplicaId(cx.control.next_replica), cx.time());
+            let undo = MigrationStep::Undo { number: own.number, owned, version };
+            Some(step(group, if own.phase == Phase::Idle { MigrationStep::Begin { migration, owned } } else { undo }))
         }
         (Phase::Idle, None) => {
             let is_large =

@@ -126,6 +126,11 @@ impl Shards {
         }
     }
 
+    /// Whether this node leads the control group, and has applied the commands of earlier leaders.
+    pub(crate) fn has_latest_control(&self) -> bool {
+        self.replicas.get(&GroupId::CONTROL).is_some_and(|replica| replica.is_leader() && replica.applied_term == replica.group.term())
+    }
+
     /// Why a write cannot be accepted now. Large writes are refused earlier, so that they leave space for small ones.
     fn refusal_of_write(&self, group: GroupId, request: &Request, cx: &Context) -> Option<(FailureReason, &'static str)> {
         if !request.is_write() {

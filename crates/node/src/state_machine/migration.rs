@@ -5,13 +5,14 @@ mod model;
 
 use super::apply::{EntryError, Live};
 use super::draft::Creations;
+use super::recovery::VERSION_MARGIN;
 use super::work::Work;
 use crate::protocol::migration::{Copied, Departure, Migration, MigrationStep, Page, PageEnd, Phase};
 use crate::protocol::request::{Failure, Reply};
 use crate::protocol::restore::RestoreState;
 use crate::protocol::watch::Position;
 use flotilla_storage::store::StateStore;
-use flotilla_types::{Key, PlantedFault, Slots};
+use flotilla_types::{Key, PlantedFault, Slots, Version};
 
 impl Live {
     pub(super) fn moved(&self) -> Reply {
@@ -40,10 +41,18 @@ impl<S: StateStore> Work<'_, S> {
                 (own.slots, own.number) = (own.slots.or(Some(owned)), migration.number);
                 if owned.covers(migration.slots) { Phase::Sending(migration) } else { Phase::Receiving(migration, Copied::default()) }
             }
-            (MigrationStep::Begin { migration, owned }, Phase::Sending(_) | Phase::Released(_) | Phase::Aborted(_))
-                if migration.number > own.number =>
-            {
-                self.undo_migration(live, owned)
+            (MigrationStep::Undo { number, owned, version }, Phase::Released(migration)) if number == migration.number => {
+                (own.slots, own.released, own.foreign) = (Some(owned), 0, Default::default());
+                live.state.version = version.max(Version(live.state.version.0 + VERSION_MARGIN));
+                live.expiry.restart();
+                // Watches must not follow the release.
+                self.writer.changes.has_gap = true;
+                Phase::Cleaning(None)
+            }
+            (MigrationStep::Undo { number, .. }, Phase::Sending(migration)) if number == migration.number => Phase::Idle,
+            (MigrationStep::Undo { number, .. }, Phase::Aborted(migration)) if number == migration.number => {
+                self.drop_foreign_records(live);
+                Phase::Cleaning(None)
             }
             (MigrationStep::Release { number, size, position }, Phase::Sending(migration)) if number == migration.number => {
                 if live.state.transactions.has_locks_in(migration.slots) && !self.faults.has(PlantedFault::ReleaseIgnoresLocks) {
@@ -65,19 +74,6 @@ impl<S: StateStore> Work<'_, S> {
             (own.foreign, own.is_recovered) = Default::default();
         }
         Ok(())
-    }
-
-    /// The target has aborted, so the source owns the slots again. Returns the next phase.
-    fn undo_migration(&mut self, live: &mut Live, owned: Slots) -> Phase {
-        let own = &mut live.state.ownership;
-        if !matches!(own.phase, Phase::Aborted(_)) {
-            // Watches must not follow the release.
-            self.writer.changes.has_gap = true;
-            (own.slots, own.released, own.foreign) = (Some(owned), 0, Default::default());
-            live.expiry.restart();
-        }
-        self.drop_foreign_records(live);
-        Phase::Cleaning(None)
     }
 
     /// Returns the next phase.

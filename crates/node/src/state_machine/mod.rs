@@ -36,6 +36,7 @@ pub use generation::{InstallError, SWEEP_BYTES};
 pub use idempotency::{RECORDS_MAX, RETENTION_MS};
 pub use pages::{PageJob, PageRead, PageStart};
 pub(crate) use recovery::REPLICA_MARGIN_BITS;
+pub(crate) use recovery::unused_version;
 pub use recovery::{NextControlState, RecoveryJob, VERSION_MARGIN};
 pub use scan::{ScanJob, Scanned, SharedView, run_scan};
 pub use scrub::{ScrubMark, ScrubStep};

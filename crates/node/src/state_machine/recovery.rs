@@ -145,9 +145,14 @@ fn versions_until(now: Timestamp) -> u64 {
     now.0.saturating_mul(1_000).min(VERSION_FLOOR_MAX / 4 * 3)
 }
 
+/// Above the versions of all shards, also of lost ones. `replica` is an id from after the last recovery.
+pub(crate) fn unused_version(replica: ReplicaId, now: Timestamp) -> Version {
+    Version(version_floor(replica) + versions_until(now))
+}
+
 fn assign(state: &mut ReplicaState, to: ReplicaKey, assignment: Option<Assignment>, now: Timestamp) {
     // The replica may be from before a restore or a migration raised the versions.
-    state.version.0 = state.version.0.max(version_floor(to.replica) + versions_until(now));
+    state.version = state.version.max(unused_version(to.replica, now));
     let Some(assignment) = assignment else { return };
     state.ownership = std::mem::take(&mut state.ownership).after_recovery(assignment, Position::of(state.version));
 }

@@ -54,8 +54,7 @@ impl View<'_> {
 
     /// Whether the control group's leader has not confirmed its list of users lately: it has just started, or is cut off.
     pub fn may_lack_users(&self) -> bool {
-        let leads = self.shards.control_group().leads && self.shards.has_caught_up(self.cx);
-        !leads && self.cluster.control_copy.confirmed(self.cx.now.instant).is_none()
+        !self.shards.has_latest_control() && self.cluster.control_copy.confirmed(self.cx.now.instant).is_none()
     }
 
     /// The time by the clocks of the nodes; 0 while it is not known.

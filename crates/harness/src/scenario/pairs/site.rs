@@ -77,7 +77,7 @@ impl Site {
         }
         std::fs::write(directory.join("ca.pem"), site.authorities(if is_rotating { 2 } else { 1 }).await?)?;
         // So slow that a copy lasts until its event ends.
-        site.send("POST", "/v1/cluster/rebalance?bytes_per_second=16KiB", &[200]).await?;
+        site.send("POST", "/v1/cluster/rebalance?bytes_per_second=64KiB", &[200]).await?;
         Ok(site)
     }
 

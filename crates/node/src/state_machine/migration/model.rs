@@ -2,7 +2,7 @@
 //!
 //! The model allows more than the program does. A step that was ever due can arrive at any later time, and a source can release
 //! at any time. A history can expire, and a shard can be recovered from any of its earlier states or from nothing.
-//! It assumes that serials never repeat, and that a recovery skips all used versions. It has no sizes, transactions or watches.
+//! It assumes that serials never repeat, and that a recovery and an undo skip all used versions. It has no sizes, transactions or watches.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,7 @@ enum Bug {
     VersionNotCopied,
     OldRowsKept,
     AbortCountsAsOpen,
+    UndoKeepsVersion,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,17 +110,16 @@ impl Shard {
     }
 
     fn begin(&mut self, number: u8, is_source: bool, bug: Option<Bug>) {
-        match self.own.phase {
-            Phase::Idle => {
-                (self.own.number, self.own.wants_slots_back) = (number, false);
-                self.enter(if is_source { Phase::Sending } else { Phase::Receiving(0, 0) }, bug);
-            }
-            Phase::Sending | Phase::Released(_) | Phase::Aborted => {
-                (self.own.owns, self.own.released) = (is_source, 0);
-                self.enter(Phase::Cleaning(0), bug);
-            }
-            Phase::Receiving(..) | Phase::Cleaning(_) => {}
+        (self.own.number, self.own.wants_slots_back) = (number, false);
+        self.enter(if is_source { Phase::Sending } else { Phase::Receiving(0, 0) }, bug);
+    }
+
+    fn undo(&mut self, unused_version: u8, bug: Option<Bug>) {
+        if matches!(self.own.phase, Phase::Released(_)) {
+            (self.own.owns, self.own.released) = (true, 0);
+            self.version = if bug == Some(Bug::UndoKeepsVersion) { self.version } else { unused_version };
         }
+        self.enter(if self.own.phase == Phase::Sending { Phase::Idle } else { Phase::Cleaning(0) }, bug);
     }
 
     fn expire(&mut self) {
@@ -172,12 +172,17 @@ impl Shard {
 }
 
 impl State {
+    fn unused_version(&self) -> u8 {
+        (self.shards[0].version.max(self.shards[1].version) + 1).next_multiple_of(VERSION_MARGIN)
+    }
+
     /// Like `Ownership::after_recovery`.
     fn recover(&mut self, at: usize, kept: Replica, bug: Option<Bug>) {
         let (number, is_source, is_assigned) = (self.numbers[self.source], at == self.source, self.stage >= Stage::Cleaning);
-        let version = (self.shards[0].version.max(self.shards[1].version) + 1).next_multiple_of(VERSION_MARGIN);
+        let version = self.unused_version();
         let unclean = Replica { owns: is_source != is_assigned, released: 0, phase: Phase::Cleaning(0), wants_slots_back: false, ..kept };
         let own = match is_assigned {
+            false if kept.number == number && matches!(kept.phase, Phase::Released(_)) => Replica { wants_slots_back: true, ..kept },
             false if kept.number == number && (kept.phase != Phase::Sending || bug == Some(Bug::RecoveredSourceServes)) => kept,
             false if is_source => {
                 let wants_slots_back = kept != Replica::default();
@@ -237,7 +242,11 @@ impl State {
             let is_new = |number| number > own.number || (number < own.number && bug == Some(Bug::EarlierMigrationAccepted));
             let numbers = (0..2).flat_map(|source| (NUMBERS[source]..=self.numbers[source]).step_by(2).map(move |number| (source, number)));
             for (source, number) in numbers.filter(|(_, number)| has_reached(*number, Stage::Copying) && is_new(*number)) {
-                step(&|shard| shard.begin(number, source == at, bug));
+                match own.phase {
+                    Phase::Idle => step(&|shard| shard.begin(number, source == at, bug)),
+                    Phase::Receiving(..) | Phase::Cleaning(_) => {}
+                    _ => step(&|shard| shard.undo(self.unused_version(), bug)),
+                }
             }
             match own.phase {
                 Phase::Sending => step(&|shard| {
@@ -327,7 +336,7 @@ fn every_reachable_state_is_safe_and_can_end() {
 fn each_rule_is_needed() {
     use Bug::*;
     let plain = [OpenWithoutRelease, CleanBeforeEnd, SerialIgnored, EarlierMigrationAccepted, VersionNotCopied, OldRowsKept];
-    let after_recovery = [PageSurvivesRecovery, ReportSurvivesRecovery, RecoveredSourceServes, AbortCountsAsOpen];
+    let after_recovery = [PageSurvivesRecovery, ReportSurvivesRecovery, RecoveredSourceServes, AbortCountsAsOpen, UndoKeepsVersion];
     for bug in plain.into_iter().chain(after_recovery) {
         assert!(search(1, after_recovery.contains(&bug).into(), Some(bug)).is_err(), "{bug:?}");
     }
