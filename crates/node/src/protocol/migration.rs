@@ -150,6 +150,12 @@ pub struct KeyHead {
     pub deadline: Option<Timestamp>,
 }
 
+impl MigrationStep {
+    pub(crate) fn aborts(&self) -> bool {
+        matches!(self, MigrationStep::Undo { .. }) || matches!(self, MigrationStep::Load(page) if matches!(page.end, PageEnd::Abort(_)))
+    }
+}
+
 impl Size {
     #[must_use]
     pub fn plus(self, other: Size) -> Size {

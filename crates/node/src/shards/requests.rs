@@ -5,6 +5,7 @@ use super::clients::Waiting;
 use super::lag::lag_ms;
 use super::replica::Load;
 use crate::effect::ReadJob;
+use crate::protocol::migration::MigrationStep;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
@@ -138,7 +139,8 @@ impl Shards {
         }
         let replica = self.replicas.get(&group)?;
         let share = if request.is_large() { 2 } else { 1 };
-        if !replica.accepts_writes() {
+        // Otherwise the moving slots of a damaged shard would have no owner.
+        if !replica.accepts_writes() && !request.migration_step().is_some_and(MigrationStep::aborts) {
             let detail =
                 "the shard's replicas differ or are damaged and no majority agrees, so writes are refused: see `flotilla cluster status`";
             return Some((FailureReason::Damaged, detail));
