@@ -61,7 +61,8 @@ impl ControlCopy {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        if epoch >= cx.control.epoch {
+        // A recovered leader says nothing about the control group that this node knows.
+        if epoch >= cx.control.epoch && !is_after_recovery(epoch, cx) {
             self.leader_heard = self.leader_heard.max(report_at);
         }
         match epoch.cmp(&cx.control.epoch) {
@@ -97,9 +98,7 @@ impl ControlCopy {
     ) -> Option<ControlState> {
         match ControlState::decode(bytes) {
             Ok(copy) if copy.cluster == cx.control.cluster => {
-                // This cluster may have made more changes since the recovery than the other node.
-                let is_recovered = copy.epoch >= cx.control.epoch + EPOCH_MARGIN / 2;
-                if is_recovered && !self.believes(from, control, cx) {
+                if is_after_recovery(copy.epoch, cx) && !self.believes(from, control, cx) {
                     return None;
                 }
                 self.claims.retain(|_, claim| claim.is_refuted);
@@ -140,6 +139,11 @@ impl ControlCopy {
             }
         }
     }
+}
+
+/// This cluster may have made more changes since the recovery than the other node, so half the margin counts.
+fn is_after_recovery(epoch: u64, cx: &Context) -> bool {
+    epoch >= cx.control.epoch + EPOCH_MARGIN / 2
 }
 
 /// Answers a node whose control state may be older, or whose replica may have been removed.

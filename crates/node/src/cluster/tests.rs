@@ -111,7 +111,7 @@ fn node_with_older_control_state_was_not_removed() {
     assert!(!test.is_removed(), "the control group has just answered");
 }
 
-/// The control group lost its quorum a second ago and was recovered on node 3, which sends its control state once.
+/// The control group lost its quorum a second ago and was recovered on node 3, which sends its control state once, and answers reports.
 #[test]
 fn recovery_is_followed_once_the_control_group_stays_silent() {
     let mut test = TestCluster::new();
@@ -120,6 +120,7 @@ fn recovery_is_followed_once_the_control_group_stays_silent() {
     assert!(!test.at(6).receive_copy(&recovered));
     let mut asks = false;
     for seconds in 6..20 {
+        test.at(seconds).confirm(1 << 20);
         let effects = test.at(seconds).watch(&FOLLOWER);
         assert!(!blames_other_node(&effects), "node 3 has the only recovered control state");
         asks |= effects.messages.iter().any(|(to, message)| *to == NodeId(3) && matches!(message, PeerMessage::ControlAsk { .. }));
