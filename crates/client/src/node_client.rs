@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "compares the lag of a replica with the clock")]
 
 use crate::{Connection, RawResponse, Response, encode_request};
+use flotilla_api::Token;
 use flotilla_api::http::encode_key;
 use flotilla_types::Outcome;
 use std::io::{self, ErrorKind};
@@ -16,6 +17,7 @@ const LAG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct NodeClient {
     address: SocketAddr,
     timeout: Duration,
+    token: Option<Token>,
     connection: Option<Connection>,
     /// Error responses without the headers that docs/api.md promises.
     pub incomplete_errors: u64,
@@ -29,7 +31,12 @@ pub struct WriteError {
 
 impl NodeClient {
     pub fn new(address: SocketAddr, timeout: Duration) -> NodeClient {
-        NodeClient { address, timeout, connection: None, incomplete_errors: 0 }
+        NodeClient { address, timeout, token: None, connection: None, incomplete_errors: 0 }
+    }
+
+    #[must_use]
+    pub fn with_token(self, token: Option<Token>) -> NodeClient {
+        NodeClient { token, ..self }
     }
 
     pub fn set_address(&mut self, address: SocketAddr) {
@@ -82,12 +89,14 @@ impl NodeClient {
     /// Each of `headers` ends with `\r\n`.
     pub async fn exchange_with(&mut self, method: &str, path: &str, headers: &str, body: &[u8]) -> io::Result<Response> {
         let connection = self.connection.take();
+        let credentials = self.token.as_ref().map(|token| format!("authorization: Bearer {}\r\n", token.as_str()));
+        let headers = credentials.unwrap_or_default() + headers;
         let exchange = async {
             let mut connection = match connection {
                 Some(connection) => connection,
                 None => Connection::open(self.address).await?,
             };
-            let response = connection.exchange(&encode_request(method, path, headers, body)).await?;
+            let response = connection.exchange(&encode_request(method, path, &headers, body)).await?;
             self.incomplete_errors += u64::from(lacks_headers(&response, !matches!(method, "GET" | "HEAD")));
             let (keep_alive, response) = (response.keep_alive, response.to_response());
             self.connection = keep_alive.then_some(connection);

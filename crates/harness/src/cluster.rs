@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     pub fn operator(&self) -> Operator {
-        Operator::new(self.addresses()).with_token(self.token.as_ref())
+        Operator::new(self.addresses(), self.token.clone())
     }
 
     pub async fn create_user(&self, user: &serde_json::Value) -> anyhow::Result<Token> {
@@ -104,9 +104,20 @@ impl Cluster {
         let token = Token::unchecked(response["token"].as_str().context("the user has no token")?)?;
         // The other nodes learn of it a little later.
         for address in self.addresses() {
-            Operator::new(vec![address]).with_token(Some(&token)).send_until("GET", "/v1/cluster", &[200], START_TIME_MAX).await?;
+            Operator::new(vec![address], Some(token.clone())).send_until("GET", "/v1/cluster", &[200], START_TIME_MAX).await?;
         }
         Ok(token)
+    }
+
+    /// Restarts all nodes with credentials for clients and TLS between nodes. Returns the flags that new nodes need.
+    pub async fn secure(&mut self) -> anyhow::Result<Vec<OsString>> {
+        self.token = Some(self.create_user(&serde_json::json!({"name": "admin", "admin": true})).await?);
+        let response = self.operator().send_until("POST", "/v1/cluster/join-tokens", &[200], START_TIME_MAX).await?;
+        let response: serde_json::Value = serde_json::from_slice(&response.body)?;
+        let secure = flags(&["--require-credentials", "--join-token", response["token"].as_str().context("no join token")?]);
+        self.stop();
+        self.nodes.iter_mut().for_each(|(spec, _)| spec.flags.extend(secure.clone()));
+        self.launch_missing().await.map(|()| secure)
     }
 
     /// Runs a command of `flotilla`, which must succeed.

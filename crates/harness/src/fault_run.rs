@@ -24,6 +24,8 @@ pub enum Nodes {
     Plain,
     /// Each node has its own network.
     Networks,
+    /// The same with credentials and TLS.
+    SecureNetworks,
     /// Each node has its own file system.
     Disks,
     /// Each node has its own wall clock.
@@ -54,7 +56,7 @@ pub struct FaultRun {
 impl FaultRun {
     /// From now on, operator and clients use only these nodes.
     pub fn set_addresses(&mut self, addresses: &[SocketAddr]) {
-        self.operator = Operator::new(addresses.to_vec());
+        self.operator = Operator::new(addresses.to_vec(), self.cluster.token.clone());
         self.writers.set_addresses(addresses.to_vec());
         self.recorders.set_addresses(addresses.to_vec());
         self.tellers.set_addresses(addresses.to_vec());
@@ -76,7 +78,7 @@ impl FaultRun {
 /// Starts nodes and clients, causes the fault, and checks all requests.
 pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Result<Report> {
     let options = context.options.clone();
-    let networks = if nodes == Nodes::Networks { Some(Networks::create(options.nodes)?) } else { None };
+    let networks = matches!(nodes, Nodes::Networks | Nodes::SecureNetworks).then(|| Networks::create(options.nodes)).transpose()?;
     let mut specs = match &networks {
         Some(networks) => networks.specs(&context.directory),
         None => loopback_specs(&context.directory, options.nodes)?,
@@ -88,8 +90,11 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
         clocks::prepare(&context.directory, &mut specs)?;
     }
     log("starting nodes");
-    let cluster = Cluster::start(&context.binary, specs).await?;
-    let mut operator = Operator::new(cluster.addresses());
+    let mut cluster = Cluster::start(&context.binary, specs).await?;
+    if nodes == Nodes::SecureNetworks {
+        cluster.secure().await?;
+    }
+    let mut operator = cluster.operator();
     let mut report = Report::default();
     if options.ballast_keys > 0 {
         log("writing ballast");
@@ -102,8 +107,8 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     let view = operator.wait_balanced(options.nodes, options.settle_time_max).await?;
 
     let mut rng = Rng::new(options.seed);
-    let recorders = Recorders::start(cluster.addresses(), options.history_timeout, &mut rng);
-    let tellers = Tellers::start(options.tellers, cluster.addresses(), options.history_timeout, &mut rng);
+    let recorders = Recorders::start(&cluster, options.history_timeout, &mut rng);
+    let tellers = Tellers::start(options.tellers, &cluster, options.history_timeout, &mut rng);
     let writers = Writers::start(load(&options, &cluster)?);
     let has_clients = view.shards.iter().all(|shard| writers.clients_in(shard.slots).next().is_some());
     anyhow::ensure!(has_clients, "some of the {} shards have no client: raise --clients", view.shards_total);
@@ -130,7 +135,7 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     report.figure("failed requests", &written.failures);
     report.require(written.acknowledged > 0, "no write was acknowledged");
     report.add_faults(written.faults);
-    verify_all(run.operator.addresses(), written.expected, report).await;
+    verify_all(run.operator.addresses(), run.cluster.token.as_ref(), written.expected, report).await;
     if run.options.ballast_keys > 0 {
         report.case("ballast", ballast::verify(&run.cluster, run.options.ballast_keys, run.options.ballast_value_bytes).await);
     }
@@ -148,6 +153,7 @@ fn load(options: &Options, cluster: &Cluster) -> anyhow::Result<Load> {
         value_bytes: options.value_bytes,
         values: values.into(),
         reads: options.reads,
+        token: cluster.token.clone(),
         ..Load::new(cluster.addresses())
     })
 }

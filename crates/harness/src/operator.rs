@@ -16,16 +16,12 @@ pub struct Operator {
     addresses: Vec<SocketAddr>,
     /// Node of the next request.
     next: usize,
-    headers: String,
+    token: Option<Token>,
 }
 
 impl Operator {
-    pub fn new(addresses: Vec<SocketAddr>) -> Operator {
-        Operator { addresses, next: 0, headers: String::new() }
-    }
-
-    pub fn with_token(self, token: Option<&Token>) -> Operator {
-        Operator { headers: token.map(|token| format!("authorization: Bearer {}\r\n", token.as_str())).unwrap_or_default(), ..self }
+    pub fn new(addresses: Vec<SocketAddr>, token: Option<Token>) -> Operator {
+        Operator { addresses, next: 0, token }
     }
 
     pub fn addresses(&self) -> &[SocketAddr] {
@@ -37,8 +33,8 @@ impl Operator {
         let mut last = String::new();
         let path = format!("{path}{}timeout={}ms", if path.contains('?') { '&' } else { '?' }, REQUEST_TIMEOUT.as_millis());
         for _ in 0..self.addresses.len() {
-            let mut client = NodeClient::new(self.addresses[self.next % self.addresses.len()], REQUEST_TIMEOUT);
-            match client.exchange_with(method, &path, &self.headers, b"").await {
+            let client = NodeClient::new(self.addresses[self.next % self.addresses.len()], REQUEST_TIMEOUT);
+            match client.with_token(self.token.clone()).exchange(method, &path, b"").await {
                 Ok(response) if !matches!(response.status, 500 | 503 | 504) => return Ok(response),
                 Ok(response) => last = response.error_text(),
                 Err(error) => last = error.to_string(),

@@ -46,7 +46,7 @@ pub const RUNS: &[Run] = &[
         name: "churn",
         about: "changes of members and shards, kills, pauses and network cuts; linearizable histories (root)",
         options: "--duration 10m --nodes 5 --clients 16 --keys 36 --ballast-keys 20000 --pause 4s",
-        kind: WithFault(Nodes::Networks, |run| Box::pin(churn::inject(run))),
+        kind: WithFault(Nodes::SecureNetworks, |run| Box::pin(churn::inject(run))),
     },
     Run {
         name: "power",

@@ -2,6 +2,7 @@
 
 use crate::node_client::NodeClient;
 use crate::report::Report;
+use flotilla_api::Token;
 use std::cell::{Cell, RefCell};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::ErrorKind;
@@ -107,14 +108,14 @@ impl Verdict {
 type FirstFound = Cell<Option<Option<u64>>>;
 
 /// Reads every key from every node, first with linearizable reads, then from the node's own replicas.
-pub async fn verify_all(addresses: &[SocketAddr], expected: ExpectedKeys, report: &mut Report) {
+pub async fn verify_all(addresses: &[SocketAddr], token: Option<&Token>, expected: ExpectedKeys, report: &mut Report) {
     let expected = Rc::new(expected);
-    verify(addresses, &expected, false).await.report("newest values", report);
-    verify(addresses, &expected, true).await.report("values of each replica", report);
+    verify(addresses, token, &expected, false).await.report("newest values", report);
+    verify(addresses, token, &expected, true).await.report("values of each replica", report);
 }
 
 /// Reads every key from every node. With `stale`, the node reads its own replica, which must have all acknowledged writes.
-pub async fn verify(addresses: &[SocketAddr], expected: &Rc<ExpectedKeys>, stale: bool) -> Verdict {
+pub async fn verify(addresses: &[SocketAddr], token: Option<&Token>, expected: &Rc<ExpectedKeys>, stale: bool) -> Verdict {
     let verdict = Rc::new(RefCell::new(Verdict::default()));
     let first: Rc<Vec<FirstFound>> = Rc::new(vec![Cell::new(None); expected.len()]);
     let as_of = stale.then(Instant::now);
@@ -123,8 +124,8 @@ pub async fn verify(addresses: &[SocketAddr], expected: &Rc<ExpectedKeys>, stale
         let next = Rc::new(Cell::new(0));
         for _ in 0..READERS_PER_NODE {
             let (expected, verdict, first, next) = (expected.clone(), verdict.clone(), first.clone(), next.clone());
+            let mut node = NodeClient::new(address, Duration::from_secs(5)).with_token(token.cloned());
             readers.spawn_local(async move {
-                let mut node = NodeClient::new(address, Duration::from_secs(5));
                 while next.get() < expected.len() {
                     let index = next.replace(next.get() + 1);
                     let (key, expected) = &expected[index];

@@ -69,7 +69,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     report.figure("time of the interrupted import, s", began.elapsed().as_secs_f64());
     cluster.launch_missing().await?;
     let expected = source.iter().map(|(key, value)| (key.clone(), Expected::value(value))).collect();
-    verify_all(&cluster.addresses(), expected, report).await;
+    verify_all(&cluster.addresses(), None, expected, report).await;
 
     log("scanning and exporting");
     let load = Load { name: OTHERS.into(), ..Load::new(cluster.addresses()) };

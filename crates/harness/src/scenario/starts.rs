@@ -55,7 +55,7 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 
     cluster.kill(&[2]);
     let is_down = |view: &flotilla_node::status::ClusterStatus| view.node("n3").is_some_and(|node| node.state == "down");
-    Operator::new(cluster.addresses_without(2)).wait_until(DOWN_TIME_MAX, is_down).await.context("n3 was killed")?;
+    Operator::new(cluster.addresses_without(2), None).wait_until(DOWN_TIME_MAX, is_down).await.context("n3 was killed")?;
     let empty = NodeSpec { data_dir: context.directory.join("empty"), ..cluster.spec(2).clone() };
     trial.expect_end("empty node with an old name", &empty, 1, &["--replace"]).await;
     cluster.launch_missing().await?;

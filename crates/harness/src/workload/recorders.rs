@@ -3,8 +3,10 @@
 
 use super::Failures;
 use crate::check::history::check;
+use crate::cluster::Cluster;
 use crate::node_client::NodeClient;
 use crate::report::Report;
+use flotilla_api::Token;
 use flotilla_client::Response;
 use flotilla_node::Reply;
 use flotilla_sim::checkers::durability::Survivors;
@@ -49,6 +51,7 @@ pub struct Recorders {
 
 struct Shared {
     addresses: RefCell<Vec<SocketAddr>>,
+    token: Option<Token>,
     timeout: Duration,
     stop: Cell<bool>,
     began: Instant,
@@ -63,9 +66,10 @@ struct Shared {
 
 impl Recorders {
     /// Must be called inside a `LocalSet`.
-    pub fn start(addresses: Vec<SocketAddr>, timeout: Duration, rng: &mut Rng) -> Recorders {
+    pub fn start(cluster: &Cluster, timeout: Duration, rng: &mut Rng) -> Recorders {
         let shared = Rc::new(Shared {
-            addresses: RefCell::new(addresses),
+            addresses: cluster.addresses().into(),
+            token: cluster.token.clone(),
             timeout,
             stop: Cell::default(),
             failures: Failures::default(),
@@ -95,7 +99,7 @@ impl Recorders {
         let deadline = Instant::now() + RECOVERY_TIME_MAX;
         let (mut survivors, mut counters) = (Survivors::new(), Counters::new());
         for address in addresses {
-            let mut node = NodeClient::new(*address, shared.timeout);
+            let mut node = shared.client(*address);
             for &key in &keys {
                 match shared.read_final(&mut node, key, deadline).await {
                     Some(Final::Counter(value)) => {
@@ -128,10 +132,14 @@ enum Final {
 }
 
 impl Shared {
+    fn client(&self, address: SocketAddr) -> NodeClient {
+        NodeClient::new(address, self.timeout).with_token(self.token.clone())
+    }
+
     async fn run(self: Rc<Shared>, client: u32, mut rng: Rng) {
         let pick = |rng: &mut Rng| *rng.pick(&self.addresses.borrow()).expect("there are nodes");
         let mut address = pick(&mut rng);
-        let mut node = NodeClient::new(address, self.timeout);
+        let mut node = self.client(address);
         while !self.stop.get() {
             let (key, call) = self.workload.borrow_mut().choose(&mut rng);
             // The HTTP API has no such condition for deletes.

@@ -1,9 +1,11 @@
 //! Clients that send the transactions of the simulator's bank to `/v1/txn`. Their history must be strictly serializable.
 
 use super::Failures;
+use crate::cluster::Cluster;
 use crate::node_client::NodeClient;
 use crate::progress::wait_for;
 use crate::report::{Report, Summary};
+use flotilla_api::Token;
 use flotilla_client::Response;
 use flotilla_node::{Failure, FailureReason, Reply};
 use flotilla_sim::bank::Bank;
@@ -32,6 +34,7 @@ pub struct Tellers {
 #[derive(Default)]
 struct Shared {
     addresses: RefCell<Vec<SocketAddr>>,
+    token: Option<Token>,
     timeout: Duration,
     stop: Cell<bool>,
     bank: RefCell<Bank>,
@@ -42,8 +45,13 @@ struct Shared {
 
 impl Tellers {
     /// Must be called inside a `LocalSet`.
-    pub fn start(count: usize, addresses: Vec<SocketAddr>, timeout: Duration, rng: &mut Rng) -> Tellers {
-        let shared = Rc::new(Shared { addresses: addresses.into(), timeout: timeout.max(TIMEOUT_MIN), ..Shared::default() });
+    pub fn start(count: usize, cluster: &Cluster, timeout: Duration, rng: &mut Rng) -> Tellers {
+        let shared = Rc::new(Shared {
+            addresses: cluster.addresses().into(),
+            token: cluster.token.clone(),
+            timeout: timeout.max(TIMEOUT_MIN),
+            ..Shared::default()
+        });
         let (mut tasks, began) = (JoinSet::new(), Instant::now());
         (0..count).for_each(|_| _ = tasks.spawn_local(Rc::clone(&shared).run(began, rng.fork())));
         Tellers { shared, tasks }
@@ -59,7 +67,7 @@ impl Tellers {
         if self.tasks.join_all().await.is_empty() {
             return;
         }
-        let (bank, mut node, mut values) = (self.shared.bank.take(), NodeClient::new(address, self.shared.timeout), BTreeMap::new());
+        let (bank, mut node, mut values) = (self.shared.bank.take(), self.shared.client(address), BTreeMap::new());
         for key in bank.keys() {
             let read =
                 async || node.get(key.as_bytes()).await.map(|value| values.insert(key.clone(), value.unwrap_or_default().into())).is_ok();
@@ -77,11 +85,15 @@ impl Tellers {
 }
 
 impl Shared {
+    fn client(&self, address: SocketAddr) -> NodeClient {
+        NodeClient::new(address, self.timeout).with_token(self.token.clone())
+    }
+
     async fn run(self: Rc<Shared>, began: Instant, mut rng: Rng) {
         let now = || Moment(began.elapsed().as_nanos() as u64);
         let pick = |rng: &mut Rng| *rng.pick(&self.addresses.borrow()).expect("there are nodes");
         let mut address = pick(&mut rng);
-        let (mut node, path) = (NodeClient::new(address, self.timeout), format!("/v1/txn?timeout={}ms", self.timeout.as_millis()));
+        let (mut node, path) = (self.client(address), format!("/v1/txn?timeout={}ms", self.timeout.as_millis()));
         while !self.stop.get() {
             let (order, sent) = (self.bank.borrow_mut().choose_transaction(true, now(), &mut rng), Instant::now());
             let transaction = order.request.transaction().expect("it is one");

@@ -8,6 +8,7 @@ use crate::check::values::{Expected, ExpectedKeys};
 use crate::node_client::{NodeClient, WriteError};
 use crate::progress::wait_for;
 use crate::report::Summary;
+use flotilla_api::Token;
 use flotilla_types::{Key, Outcome, Rng, SLOT_COUNT};
 use serde::Serialize;
 use std::cell::{Cell, RefCell};
@@ -25,6 +26,7 @@ pub struct Load {
     pub name: String,
     /// A client uses one node until a request fails.
     pub addresses: Vec<SocketAddr>,
+    pub token: Option<Token>,
     pub clients: usize,
     pub spread: Spread,
     /// Keys that each client overwrites in turn. 0: each write has its own key.
@@ -103,6 +105,7 @@ impl Load {
         Load {
             name: "w".into(),
             addresses,
+            token: None,
             clients: 64,
             spread: Spread::SlotPerClient,
             keys_per_client: 0,
@@ -274,7 +277,7 @@ async fn run(shared: Rc<Shared>, client: u32) {
     let load = &shared.load;
     let mut turn = client as usize;
     let mut address = shared.address(turn);
-    let mut node = NodeClient::new(address, load.timeout);
+    let mut node = NodeClient::new(address, load.timeout).with_token(load.token.clone());
     let mut attempts = HashMap::<u64, u32>::new();
     for round in 0u64.. {
         if shared.stop.get() {

@@ -1,12 +1,11 @@
-//! Nodes are removed, drained and forced out, and shards split and merge, while other nodes are killed, paused and cut off. Then all
-//! faults end, and the cluster must become balanced in limited time.
+//! Nodes are removed, drained and forced out, and shards split and merge, while other nodes are killed, paused and cut off.
+//! Clients need tokens, and nodes use TLS with certificates that last a minute. When the faults end, the cluster must become balanced.
 
 mod nodes;
 mod operators;
 mod world;
 
 use crate::fault_run::FaultRun;
-use crate::operator::Operator;
 use crate::progress::{log, wait_for};
 use crate::workload::witness::{Witness, create_user};
 use anyhow::{Context, ensure};
@@ -66,11 +65,10 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
 }
 
 async fn wait_balanced(world: &World<'_>, deadline: Instant) -> anyhow::Result<()> {
-    let addresses = world.cluster.borrow().addresses();
-    let (nodes, mut operator) = (addresses.len(), Operator::new(addresses));
+    let mut operator = world.cluster.borrow().operator();
     loop {
         world.restart_ended_nodes()?;
-        match operator.wait_balanced(nodes, WATCH_INTERVAL).await {
+        match operator.wait_balanced(world.nodes.len(), WATCH_INTERVAL).await {
             Err(error) if Instant::now() > deadline => return Err(error),
             Err(_) => {}
             Ok(_) => return Ok(()),

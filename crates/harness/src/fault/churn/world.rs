@@ -62,7 +62,8 @@ impl<'a> World<'a> {
 
     /// An operator that does not use this node. A paused node could apply a request later, to a new node of the same name.
     pub(super) fn operator_without(&self, node: usize) -> Operator {
-        Operator::new(self.cluster.borrow().addresses_without(node))
+        let cluster = self.cluster.borrow();
+        Operator::new(cluster.addresses_without(node), cluster.token.clone())
     }
 
     pub(super) fn count(&self, event: &'static str) {

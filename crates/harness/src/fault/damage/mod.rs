@@ -122,7 +122,7 @@ impl Counts {
         }
         // The node may end because of its damage, but it must not serve wrong values.
         for stale in [false, true] {
-            let verdict = verify(&[run.cluster.spec(victim).http], expected, stale).await;
+            let verdict = verify(&[run.cluster.spec(victim).http], None, expected, stale).await;
             run.report.require(verdict.lost + verdict.wrong == 0, format!("a damaged node served wrong values: {verdict:?}"));
         }
         let others: Vec<usize> = (0..run.cluster.size()).filter(|node| *node != victim).collect();
@@ -141,10 +141,10 @@ impl Counts {
 
     async fn verify(&mut self, run: &FaultRun, expected: &Rc<ExpectedKeys>, nodes: &[usize]) {
         let addresses: Vec<_> = nodes.iter().map(|node| run.cluster.spec(*node).http).collect();
-        self.newest.add(verify(&addresses, expected, false).await);
+        self.newest.add(verify(&addresses, None, expected, false).await);
         let began = Instant::now();
         loop {
-            let verdict = verify(&addresses, expected, true).await;
+            let verdict = verify(&addresses, None, expected, true).await;
             // A replica that was just replaced may lag, but it never has a wrong value.
             if verdict.is_fine() || verdict.wrong > 0 || began.elapsed() > LAG_MAX {
                 return self.replicas.add(verdict);

@@ -59,11 +59,7 @@ impl Event {
                 site.leaving.push(3);
                 site.send("POST", "/v1/cluster/nodes/n4/drain", &[200, 202]).await?;
             }
-            Event::Split => {
-                let shard = site.operator.view().await?.shards.into_iter().find(has_counter).context("no shard has the counter")?;
-                let path = format!("/v1/shards/{}/split?slot={}", shard.id.0, counter_slot());
-                site.send("POST", &path, &[200, 202]).await?;
-            }
+            Event::Split => split(site).await?,
             Event::TlsRenewal => renew_certificates(site).await?,
             Event::Upgrade => {
                 for (node, binary) in [(0, site.current.clone()), (1, site.current.clone()), (1, site.previous.clone())] {
@@ -117,13 +113,7 @@ impl Event {
                 }
                 site.send("POST", "/v1/cluster/upgrade", &[200]).await?;
             }
-            Event::FullDisk => {
-                // Without space, the node may have ended.
-                fs::remove_file(filler(site))?;
-                if site.cluster.has_ended(0) {
-                    site.cluster.launch(0)?;
-                }
-            }
+            Event::FullDisk => free_disk(site)?,
             Event::LostQuorum => recover(site).await?,
             Event::Restart => {
                 site.members().into_iter().try_for_each(|node| site.cluster.launch(node))?;
@@ -155,6 +145,24 @@ fn backup_file(site: &Site) -> PathBuf {
 
 fn filler(site: &Site) -> PathBuf {
     site.cluster.spec(0).data_dir.with_file_name("filler")
+}
+
+fn free_disk(site: &mut Site) -> anyhow::Result<()> {
+    if filler(site).exists() {
+        fs::remove_file(filler(site))?;
+    }
+    // Without space, the node may have ended.
+    if site.cluster.has_ended(0) { site.cluster.launch(0) } else { Ok(()) }
+}
+
+/// An automatic split may come first, so each attempt looks for the shard again.
+async fn split(site: &mut Site) -> anyhow::Result<()> {
+    let has_begun = async || {
+        let Some(shard) = site.operator.view().await.ok().and_then(|view| view.shards.into_iter().find(has_counter)) else { return false };
+        let path = format!("/v1/shards/{}/split?slot={}", shard.id.0, counter_slot());
+        site.operator.send("POST", &path).await.is_ok_and(|response| response.is_success())
+    };
+    wait_for("the start of the split", START_TIME_MAX, has_begun).await
 }
 
 async fn restore_half(site: &mut Site) -> anyhow::Result<()> {
@@ -210,6 +218,9 @@ async fn lose_quorum(site: &mut Site, witness: &Witness) -> anyhow::Result<()> {
 async fn recover(site: &mut Site) -> anyhow::Result<()> {
     let (mut has_begun, mut last) = (false, Value::Null);
     let is_done = async || {
+        if filler(site).exists() && site.cluster.has_ended(0) && free_disk(site).is_err() {
+            return false;
+        }
         let Ok(response) = site.operator.send("POST", "/v1/cluster/recover?dry_run=true").await else { return false };
         last = serde_json::from_slice(&response.body).unwrap_or_default();
         let count = |field: &str| last[field].as_array().map(Vec::len);

@@ -79,6 +79,10 @@ async fn overlap(site: &mut Site, pair: [Event; 2], witness: Option<&Witness>) -
         if let Some(witness) = witness.filter(|_| event < Event::LostQuorum) {
             witness.next_round().await?;
         }
+        // Otherwise a shard could lose all three replicas.
+        if event == Event::Damage && pair[1] == Event::LostQuorum {
+            site.settle().await?;
+        }
         if event == pair[0] && event.copies_data() {
             ensure!(
                 site.operator.wait_until(START_TIME_MAX, events::is_copying).await.is_ok(),

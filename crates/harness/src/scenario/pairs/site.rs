@@ -10,11 +10,9 @@ use crate::progress::wait_for;
 use crate::report::Report;
 use crate::workload::ballast;
 use crate::workload::witness::{Witness, create_user};
-use anyhow::Context;
 use flotilla::local_cluster::NodeSpec;
 use flotilla_api::Token;
 use flotilla_client::Response;
-use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 pub(super) const NODES: usize = 5;
@@ -56,10 +54,8 @@ impl Site {
         let previous = context.options.previous.clone().filter(|_| pair.contains(&Event::Upgrade)).unwrap_or_else(|| current.clone());
         let mut cluster = Cluster::start(&previous, vec![first]).await?;
         let user = create_user(&cluster).await?;
-        cluster.token = Some(cluster.create_user(&json!({"name": "admin", "admin": true})).await?);
-        cluster.stop_one(0);
-        cluster.spec_mut(0).flags.push("--require-credentials".into());
-        cluster.launch_missing().await?;
+        let secure = cluster.secure().await?;
+        spares.iter_mut().for_each(|spec| spec.flags.extend(secure.clone()));
 
         let operator = cluster.operator();
         let mut site = Site { cluster, disk, operator, previous, current, leaving: Vec::new(), gone: Vec::new(), spares, user };
@@ -101,10 +97,7 @@ impl Site {
     }
 
     pub(super) async fn add_node(&mut self) -> anyhow::Result<()> {
-        let response: Value = serde_json::from_slice(&self.send("POST", "/v1/cluster/join-tokens", &[200]).await?.body)?;
-        let mut spec = self.spares.remove(0);
-        spec.flags.extend(flags(&["--require-credentials", "--join-token", response["token"].as_str().context("no join token")?]));
-        self.cluster.add(spec)?;
+        self.cluster.add(self.spares.remove(0))?;
         self.operator = self.cluster.operator();
         self.cluster.wait_ready(self.cluster.size() - 1).await
     }
