@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flotilla_node::Reply;
 use flotilla_node::control::{ControlAnswer, ControlCommand, ControlState};
 use flotilla_node::protocol::request::NodeProfile;
+use flotilla_node::protocol::transaction::{Part, Step};
 use flotilla_node::state_machine::{
     Applier, ApplyError, CHECKPOINT_EVERY, ChunkError, ENTRY_KEYS_MAX, GroupApplied, GroupApply, InstallError, MutationBatch, RETENTION_MS,
     ReplicaState, SnapshotReader, StateMachineFaults, StopReason, read,
@@ -16,7 +17,7 @@ use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, Simulated
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{
     Change, ClusterId, Condition, Entry, EntryKind, GroupId, Key, LogIndex, Match, Member, Membership, Mutation, MutationResult, NodeId,
-    ReplicaId, ReplicaKey, RequestId, Rng, Term, Timestamp, Ttl, Version, WriteRefusal,
+    Operation, ReplicaId, ReplicaKey, RequestId, Rng, Term, Timestamp, Transaction, Ttl, Version, WriteRefusal,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -709,6 +710,27 @@ fn one_entry_can_delete_all_found_keys() {
     }
     assert_eq!(applier.find_expired(a, Timestamp(50)).unwrap(), Ok(Default::default()));
     assert_eq!(data_rows(applier.store()), 0);
+}
+
+#[test]
+fn transaction_does_not_depend_on_which_values_are_in_memory() {
+    use flotilla_types::Edit::{AddFloat, Replace, Splice};
+    let write = |number, edit| Operation::Write(Mutation::new(key(number), Change::Edit(Box::new(edit))));
+    let append = Splice { offset: None, bytes: "1".into(), value_bytes_max: u32::MAX };
+    for edit in [AddFloat("1".into()), Replace("1".into()), append.clone()] {
+        for size in 0..SIZES.len() {
+            // Enough to reach the limit of rewrites.
+            let transaction = Transaction::of([vec![write(0, edit.clone()); 32], vec![write(1, append.clone())]].concat());
+            let mut batch = MutationBatch::default();
+            batch.push_step(&Step::Run(Part { transaction, fingerprint: 0, value_bytes_max: 0 }));
+            let entries = [put(1, 0, size), put(2, 1, 1), normal(3, batch.finish(Timestamp(300)))];
+            let [apart, together] = [1, 3].map(|count| {
+                let mut applier = fresh(SimulatedStore::new(), replica(1, 1));
+                entries.chunks(count).map(|job| apply_one(&mut applier, replica(1, 1), job).state).last()
+            });
+            assert_eq!(apart, together, "{edit:?} of {} bytes", SIZES[size]);
+        }
+    }
 }
 
 #[test]

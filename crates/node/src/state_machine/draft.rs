@@ -49,7 +49,9 @@ impl Draft {
 fn rewritten_bytes(mutation: &Mutation, present: Option<&Stored>) -> u64 {
     match &mutation.change {
         Change::Edit(edit) if let Edit::AddFloat(text) = &**edit => {
-            LONG_FLOAT_BYTES * u64::from(float::is_long(text) || present.is_some_and(|stored| float::is_long(&stored.value)))
+            // Replicas differ in whether they have loaded the chunks of a value.
+            let is_long = |stored: &Stored| stored.head.chunks > 0 || float::is_long(&stored.value);
+            LONG_FLOAT_BYTES * u64::from(float::is_long(text) || present.is_some_and(is_long))
         }
         _ => present.filter(|_| mutation.rewrites_value()).map_or(0, |stored| stored.head.value_bytes.into()),
     }
