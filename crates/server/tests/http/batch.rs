@@ -73,6 +73,16 @@ fn key_is_not_written_after_unknown_outcome() {
 }
 
 #[test]
+fn retry_cannot_reorder_the_writes_of_a_key() {
+    with_server(HttpOptions::default(), |server| async move {
+        let (key, other) = ("fail-disk-full", "other");
+        let ops = json!({"ops": [{"put":{"key":key,"value":"1"}}, {"delete":{"key":key}}, {"put":{"key":other,"value":"1","if_version":7}}, {"delete":{"key":other}}]});
+        server.request("POST", "/v1/batch", &["Idempotency-Key: x"], &ops.to_string()).await;
+        assert_eq!(server.node.seen.borrow().len(), 3, "only a false condition lets the delete run");
+    });
+}
+
+#[test]
 fn each_write_has_its_own_id() {
     with_server(HttpOptions::default(), |server| async move {
         let ops = json!({"ops": [{"put":{"key":"a","value":"1"}}, {"get":{"key":"a"}}, {"put":{"key":"a","value":"1"}}]});

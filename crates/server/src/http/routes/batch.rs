@@ -2,7 +2,8 @@
 //!
 //! Operations on the same key run in order, those on different keys in parallel. The operations that arrive in one turn
 //! of a shard's leader share one Raft entry. After a write with an unknown outcome, the batch does not write that key
-//! again, because the first write may still be applied.
+//! again, because the first write may still be applied. With an `Idempotency-Key`, a refused write stops them too: a retry would apply it
+//! after them.
 
 use super::{condition_problem, refusal_problem};
 use crate::admission::Permit;
@@ -121,17 +122,20 @@ fn chains_of(ops: Vec<BatchOp>) -> Vec<Chain> {
 impl<B: Backend> Batch<B> {
     async fn run_chain(self: Rc<Self>, chain: Chain) -> Vec<(usize, BatchResult)> {
         let mut done = Vec::with_capacity(chain.len());
-        let mut unknown: Option<ErrorCode> = None;
+        let mut stopped_by: Option<ErrorCode> = None;
         for (place, op) in chain {
-            let result = match unknown {
+            let result = match stopped_by {
                 Some(code) if op.is_write() => {
-                    let detail = "an earlier write of this key in the batch may still be applied: this one was not tried";
+                    let detail = "not tried, because an earlier write of this key in the batch failed";
                     failed(Problem::new(code, detail), Some(Outcome::NotApplied))
                 }
                 _ => self.run_one(place, op).await,
             };
-            if let BatchResult::Failed { problem, outcome: Some(Outcome::Unknown), .. } = &result {
-                unknown = Some(problem.code);
+            if let BatchResult::Failed { problem, outcome: Some(outcome), .. } = &result
+                // The shard remembers a false condition.
+                && (*outcome == Outcome::Unknown || (self.id.is_some() && problem.code != ErrorCode::ConditionFailed))
+            {
+                stopped_by = Some(problem.code);
             }
             done.push((place, result));
         }
