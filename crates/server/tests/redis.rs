@@ -119,7 +119,7 @@ fn limits_are_errors_and_the_connection_continues() {
         let (server, address) = start_with(directory.path(), |config| config.limits.http_connections_max = 1).await;
         let (mut client, keys) = (Client::open(address).await, " k".repeat(10_000));
         let script = format!(
-            "SET k {} -> -ERR the command is too large
+            "SET k {large} -> -ERR the command is too large
              SETRANGE k 8388607 x -> :8388608
              APPEND k x -> -ERR string exceeds
              MGET k k k k k k k k k -> -ERR the values from one shard
@@ -131,6 +131,12 @@ fn limits_are_errors_and_the_connection_continues() {
              MULTI -> +OK
              DEL k -> +QUEUED
              EXEC -> -EXECABORT
+             WATCH k {large} -> -ERR the command is too large
+             MULTI -> +OK
+             EXEC -> -EXECABORT
+             WATCH -> -ERR wrong number
+             MULTI -> +OK
+             EXEC -> -EXECABORT
              DEL k {keys} -> -ERR the command has 10001 keys
              MULTI -> +OK
              DEL {keys} -> +QUEUED
@@ -138,7 +144,7 @@ fn limits_are_errors_and_the_connection_continues() {
              DBSIZE -> -ERR Command not allowed
              EXEC -> -EXECABORT
              STRLEN k -> :8388608",
-            "x".repeat(17 << 20)
+            large = "x".repeat(17 << 20)
         );
         client.expect(&script).await;
         Client::open(address).await.expect("PING -> -ERR max number of clients").await;

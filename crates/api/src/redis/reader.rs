@@ -7,6 +7,7 @@ use bytes::Bytes;
 use flotilla_types::parse_integer;
 
 const LINE_BYTES_MAX: usize = 64 << 10;
+const NAME_BYTES_MAX: usize = 32;
 const ARGUMENTS_MAX: i64 = 1 << 20;
 /// As in Redis. The listener discards much shorter commands.
 const ARGUMENT_BYTES_MAX: i64 = 512 << 20;
@@ -17,8 +18,8 @@ const STRANGER_BYTES_MAX: usize = 4 << 10;
 pub enum Frame {
     /// The name of a command, then its arguments.
     Command(Vec<Bytes>),
-    /// The end of a command after [`Reader::discard`].
-    Discarded(Value),
+    /// The end of a command after [`Reader::discard`]: its name, if that is short, and its reply.
+    Discarded(Bytes, Value),
     /// The input is not the Redis protocol. The connection must end with this reply.
     Invalid(Value),
 }
@@ -47,7 +48,10 @@ impl Reader {
                 Ok(true) => {
                     self.argument_bytes = 0;
                     let arguments = std::mem::take(&mut self.arguments);
-                    return Some(self.discarded.take().map_or(Frame::Command(arguments), Frame::Discarded));
+                    return Some(match self.discarded.take() {
+                        Some(reply) => Frame::Discarded(arguments.into_iter().next().unwrap_or_default(), reply),
+                        None => Frame::Command(arguments),
+                    });
                 }
                 Err(problem) => return Some(Frame::Invalid(Value::error(format_args!("Protocol error: {problem}")))),
             }
@@ -68,7 +72,8 @@ impl Reader {
     /// Frees the arguments of the incomplete command, and skips the rest of it. It gets this reply.
     pub fn discard(&mut self, reply: Value) {
         self.discarded.get_or_insert(reply);
-        (self.arguments, self.argument_bytes) = (Vec::new(), 0);
+        let name = self.arguments.first().filter(|name| name.len() <= NAME_BYTES_MAX).cloned();
+        (self.arguments, self.argument_bytes) = (Vec::from_iter(name), 0);
         if self.bytes_missing > 0 {
             self.partial = Vec::new();
         }
@@ -207,6 +212,6 @@ mod tests {
         reader.discard(Value::Null);
         assert_eq!((reader.next(&mut &b"\r\nDEL"[..]), reader.bytes()), (None, 0));
         let input = &mut &b"\r\n\r\n$1\r\nv\r\nPING\r\n"[..];
-        assert_eq!([reader.next(input), reader.next(input)], [Some(Frame::Discarded(Value::Null)), Some(command(&["PING"]))]);
+        assert_eq!([reader.next(input), reader.next(input)], [Some(Frame::Discarded("SET".into(), Value::Null)), Some(command(&["PING"]))]);
     }
 }

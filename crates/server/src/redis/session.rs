@@ -37,25 +37,24 @@ impl<'a> Session<'a> {
     /// Checks and parses a command. After `MULTI`, it queues the command.
     pub(super) fn accept(&mut self, frame: Frame, limits: Limits) -> Call {
         increment(&self.server.options.redis.commands);
-        let error = match frame {
-            Frame::Command(words) => match self.parse(&words, limits) {
+        let (name, mut error) = match frame {
+            Frame::Command(mut words) => match self.parse(&words, limits) {
                 Ok(call) => return call,
-                Err(error) if words[0].eq_ignore_ascii_case(b"exec") => {
-                    self.multi = Multi::default();
-                    exec_abort(error)
-                }
-                Err(error) => {
-                    // A website can make a browser send HTTP to this port. The lines of its body must not run.
-                    self.has_ended = words[0].eq_ignore_ascii_case(b"post") || words[0].eq_ignore_ascii_case(b"host:");
-                    error
-                }
+                Err(error) => (words.swap_remove(0), error),
             },
-            Frame::Discarded(error) => error,
+            Frame::Discarded(name, error) => (name, error),
             Frame::Invalid(error) => {
                 self.has_ended = true;
-                error
+                (Bytes::new(), error)
             }
         };
+        match &name.to_ascii_lowercase()[..] {
+            b"exec" => (self.multi, error) = (Multi::default(), exec_abort(error)),
+            b"watch" => self.multi.note_failed_watch(),
+            // A website can make a browser send HTTP to this port. The lines of its body must not run.
+            b"post" | b"host:" => self.has_ended = true,
+            _ => {}
+        }
         if self.multi.is_open() {
             self.multi.abandon(Value::Error("EXECABORT Transaction discarded because of previous errors.".to_owned()));
         }
