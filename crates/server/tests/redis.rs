@@ -5,6 +5,7 @@ use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_api::redis::COMMANDS;
 use flotilla_client::{Connection, Stream, encode_command};
 use flotilla_server::ServerConfig;
+use flotilla_types::ByteSize;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -165,6 +166,21 @@ fn small_commands_cause_limited_work() {
         let pairs: String = (0..1_000).map(|number| format!(" {number:04000} v")).collect();
         client.expect(&format!("MSET {pairs} -> +OK")).await;
         assert!(client.ask("SCAN 0 COUNT 10000").await.len() < 3 << 20);
+        server.stop().await;
+    });
+}
+
+#[test]
+fn open_transactions_leave_space_for_requests() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |config| config.limits.request_bytes_max = ByteSize(1 << 20)).await;
+        let (mut clients, value) = (Vec::new(), "x".repeat(10_000));
+        for _ in 0..120 {
+            let mut client = Client::open(address).await;
+            client.expect(&format!("MULTI -> +OK\nECHO {value} -> ")).await;
+            clients.push(client);
+        }
+        assert_eq!(server.ask("PUT", "/v1/kv/k", &value.repeat(2)).await.0, 201);
         server.stop().await;
     });
 }

@@ -59,10 +59,11 @@ async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
 async fn serve_commands(server: &RedisServer, session: &mut Session<'_>, stream: &mut Stream<'_>) -> io::Result<()> {
     let (mut reader, mut pipeline, mut input) = (Reader::default(), Pipeline::new(server), Vec::with_capacity(INPUT_BYTES_MIN));
     let mut permit = None;
-    while !session.has_ended
-        && stream.read(&mut input, if reader.is_in_array() || reader.bytes() > 0 { Wait::RestOfCommand } else { Wait::NextCommand }).await?
-            > 0
-    {
+    while !session.has_ended {
+        let is_idle = !reader.is_in_array() && reader.bytes() == 0 && permit.is_none();
+        if stream.read(&mut input, if is_idle { Wait::NextCommand } else { Wait::RestOfCommand }).await? == 0 {
+            break;
+        }
         let limits = Limits { value_bytes_max: server.options.value_bytes_max, now: server.node.clock().now().wall };
         let mut rest = &input[..];
 
@@ -94,7 +95,7 @@ async fn serve_commands(server: &RedisServer, session: &mut Session<'_>, stream:
         }
         drop(permit.take());
         let held = reader.bytes() + session.multi.bytes();
-        match (held > UNCOUNTED_BYTES_MAX).then(|| server.node.0.admission.admit_bytes(held)).transpose() {
+        match (held > UNCOUNTED_BYTES_MAX).then(|| server.node.0.admission.hold(held)).transpose() {
             Ok(counted) => permit = counted,
             Err(failure) => {
                 let error = server.failure_reply(failure);

@@ -106,32 +106,32 @@ pub(crate) async fn serve(
     sweeps.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while listener.is_some() || !connections.is_empty() {
         tokio::select! {
-                    _ = sweeps.tick() => server.sweep(),
-                    () = &mut shutdown, if listener.is_some() => {
-                        listener = None;
-                        server.is_draining.set(true);
-                        server.sweep();
-                    }
-                    Some(accepted) = async { Some(listener.as_ref()?.accept().await) } => match accepted {
-                        Ok((socket, _)) if let Some(place) = server.node.admission().connect(server.options.connections_max) => {
-                            set_socket_options(&socket);
-                            last_id += 1;
-        server.options.redis.accepted.set(last_id);
-                            let activity = Rc::new(Cell::new((Wait::NextCommand, 0)));
-                            let task = connections.spawn_local(connection::serve(Rc::clone(&server), socket, last_id, Rc::clone(&activity), place));
-                            server.register(last_id, activity, task);
-                        }
-                        Ok((socket, _)) if refusals.len() < REFUSALS_MAX => _ = refusals.spawn_local(connection::refuse(Rc::clone(&server), socket)),
-                        Ok(_) => {}
-                        Err(error) => {
-                            // Usually, the process has run out of file descriptors.
-                            tracing::warn!(%error, "cannot accept a Redis connection");
-                            tokio::time::sleep(Duration::from_millis(50)).await;
-                        }
-                    },
-                    Some(_) = connections.join_next() => {}
-                    Some(_) = refusals.join_next() => {}
+            _ = sweeps.tick() => server.sweep(),
+            () = &mut shutdown, if listener.is_some() => {
+                listener = None;
+                server.is_draining.set(true);
+                server.sweep();
+            }
+            Some(accepted) = async { Some(listener.as_ref()?.accept().await) } => match accepted {
+                Ok((socket, _)) if let Some(place) = server.node.admission().connect(server.options.connections_max) => {
+                    set_socket_options(&socket);
+                    last_id += 1;
+                    server.options.redis.accepted.set(last_id);
+                    let activity = Rc::new(Cell::new((Wait::NextCommand, 0)));
+                    let task = connections.spawn_local(connection::serve(Rc::clone(&server), socket, last_id, Rc::clone(&activity), place));
+                    server.register(last_id, activity, task);
                 }
+                Ok((socket, _)) if refusals.len() < REFUSALS_MAX => _ = refusals.spawn_local(connection::refuse(Rc::clone(&server), socket)),
+                Ok(_) => {}
+                Err(error) => {
+                    // Usually, the process has run out of file descriptors.
+                    tracing::warn!(%error, "cannot accept a Redis connection");
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            },
+            Some(_) = connections.join_next() => {}
+            Some(_) = refusals.join_next() => {}
+        }
         server.options.redis.connections.set(connections.len() as u64);
     }
 }

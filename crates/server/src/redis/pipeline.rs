@@ -59,7 +59,8 @@ impl<'a> Pipeline<'a> {
         let operations = &plan.operations;
         let (shard, bytes) = (self.slots.shard_of(operations[0].key()), operations.iter().map(Operation::data_bytes).sum::<usize>());
         let gets = operations.iter().filter(|operation| operation.is_get()).count();
-        if bytes > BYTES_MAX || gets > 1 || operations[1..].iter().any(|operation| self.slots.shard_of(operation.key()) != shard) {
+        let is_large = bytes > BYTES_MAX || operations.len() > OPERATIONS_MAX || gets > 1;
+        if is_large || operations[1..].iter().any(|operation| self.slots.shard_of(operation.key()) != shard) {
             return Some(Call::Keys(plan));
         }
         let of_shard = &mut self.size.gets[shard.0 as usize % 32];
