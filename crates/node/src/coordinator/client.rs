@@ -118,9 +118,16 @@ impl Client {
     pub(super) fn succeed(self, succeeded: bool, results: impl Iterator<Item = Vec<OperationResult>>, turn: &mut Turn) {
         let mut results: Vec<_> = results.map(Vec::into_iter).collect();
         match self.order[usize::from(succeeded)].iter().map(|at| results[*at].next()).collect() {
-            Some(results) => turn.answer(self.waiter.to, Reply::Transaction(TransactionResult { succeeded, results })),
+            Some(results) => self.answer(Reply::Transaction(TransactionResult { succeeded, results }), turn),
             None => self.fail(Failure::unknown(FailureReason::Timeout, "the transaction has ended, but its results were lost"), turn),
         }
+    }
+
+    pub(super) fn answer(self, mut reply: Reply, turn: &mut Turn) {
+        if let (Some(reservation), Reply::Transaction(result), true) = (self.reservation, &mut reply, self.has_grown) {
+            reservation.pass_to(&mut result.results);
+        }
+        turn.answer(self.waiter.to, reply);
     }
 
     pub(super) fn fail(self, mut failure: Failure, turn: &mut Turn) {

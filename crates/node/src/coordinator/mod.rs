@@ -140,7 +140,7 @@ impl Coordinator {
                     self.retry_or_fail(client, Some(reply), cx, turn)
                 }
                 Reply::Failed(failure) if client.may_be_repeated => client.fail(failure, turn),
-                reply => turn.answer(client.waiter.to, reply),
+                reply => client.answer(reply, turn),
             }
         } else if let Some(mut read) = self.reads.remove(&task) {
             let Reply::Shard(ShardReply::Read { stamp, vote }) = reply else {
@@ -203,7 +203,7 @@ impl Coordinator {
                 }
                 _ => return client.fail(failure, turn),
             },
-            Some(refusal) => return turn.answer(client.waiter.to, refusal),
+            Some(refusal) => return client.answer(refusal, turn),
         }
         turn.stats.transaction_retries += 1;
     }
