@@ -121,6 +121,12 @@ impl Router {
     fn ask_for_parts(&mut self, number: u64, local: Local, cx: &Context, turn: &mut Turn) {
         let Some(scan) = self.scans.running.get(&number) else { return };
         let due: Vec<GroupId> = scan.open.iter().filter(|(_, at)| **at <= cx.now.instant).map(|(group, _)| *group).collect();
+        // A merge has ended meanwhile.
+        if due.iter().any(|group| cx.control.is_dropped(*group))
+            && let Some(Scan { waiter, request, .. }) = self.scans.remove(number)
+        {
+            return turn.moved(waiter, Request::Scan(request), 0);
+        }
         let mut by_node: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for group in due {
             let is_here = local(group).is_some_and(|replica| replica.may_serve_scans);

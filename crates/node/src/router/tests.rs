@@ -214,6 +214,15 @@ fn scans_that_wait_for_leader_do_not_block_scans_of_other_shards() {
     assert!(scan(&mut test, 9, range_in(SHARD.group), None, 0));
 }
 
+#[test]
+fn scan_starts_again_if_its_shard_is_dropped() {
+    let mut test = with_two_shards(Some(LEADERLESS));
+    assert!(!scan(&mut test, 0, KeyRange::default(), None, 0));
+    test.cx.control.layout.next_shard = 2;
+    test.call(1, |router, local, cx, turn| router.retry_scans(local, cx, turn));
+    assert!(matches!(test.turn.follow_ups[..], [FollowUp::Moved { .. }]));
+}
+
 /// The leader of a shard with diverged replicas serves nothing.
 #[test]
 fn scans_of_diverged_shard_do_not_block_scans_of_other_shards() {
