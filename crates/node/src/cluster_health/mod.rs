@@ -13,6 +13,7 @@ mod tests;
 
 pub use evidence::{Evidence, GroupEvidence, NodeEvidence};
 
+use crate::protocol::message::DegradedReason;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,17 +97,22 @@ pub fn assess(evidence: &Evidence) -> Health {
     let mut can_lose_nodes = evidence.nodes.len();
     let mut shards = Shards::default();
     let mut control_is_down = !evidence.control_has_leader;
+    let slow: BTreeSet<&NodeId> =
+        evidence.nodes.iter().filter(|(_, node)| node.unfit == Some(DegradedReason::SlowDisk)).map(|(id, _)| id).collect();
     for (group, state) in &evidence.groups {
-        let tolerated = |lagging: &BTreeSet<ReplicaId>| {
-            let is_there = |replica: ReplicaId, node: NodeId| evidence.is_available(node) && !lagging.contains(&replica);
+        let tolerated = |counts: &dyn Fn(ReplicaId, NodeId) -> bool| {
+            let is_there = |replica: ReplicaId, node: NodeId| evidence.is_available(node) && counts(replica, node);
             tolerated_losses(state.membership.as_ref()?, can_lose_nodes, is_there, |a, b| evidence.is_connected(a, b))
         };
-        let losses = tolerated(&state.lagging);
+        let losses = tolerated(&|replica, _| !state.lagging.contains(&replica));
         // A new leader reports all others as lagging until it hears them.
-        let is_transition = || state.lagging_for < TRANSITION_TIME && tolerated(&BTreeSet::new()).is_some();
+        let is_transition = || state.lagging_for < TRANSITION_TIME && tolerated(&|_, _| true).is_some();
         let has_leader = state.leaderless_for.is_none_or(|time| time < TRANSITION_TIME);
         // Without a report, the membership is unknown.
         let serves = has_leader && (state.membership.is_none() || losses.is_some() || is_transition());
+        // A slow disk may be one that hangs.
+        let losses =
+            if slow.is_empty() { losses } else { tolerated(&|replica, node| !state.lagging.contains(&replica) && !slow.contains(&node)) };
         can_lose_nodes = losses.filter(|_| serves && !state.is_undecided).unwrap_or(0);
         if *group == GroupId::CONTROL {
             control_is_down |= !serves;
