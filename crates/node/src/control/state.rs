@@ -300,6 +300,10 @@ impl ControlState {
             if count > 0 {
                 return Err(Refusal::StillHoldsReplicas { node, count });
             }
+            // The removal was undone after this command was planned.
+            if !record.state.is_leaving() {
+                return Ok(ControlAnswer::Unchanged);
+            }
         }
         self.nodes.get_mut(&node).expect("just found").state = NodeState::Removed;
         rows.push(RowKey::Node(node));

@@ -54,6 +54,14 @@ fn migration_starts_only_if_all_copies_fit_on_the_disk() {
 }
 
 #[test]
+fn node_stays_if_its_removal_was_undone() {
+    let mut state = new_cluster();
+    state.apply(&add(2, "b", None));
+    state.apply(&ControlCommand::RemoveNode { node: NodeId(2), removal: Removal::Drained });
+    assert_ne!(state.nodes[&NodeId(2)].state, NodeState::Removed);
+}
+
+#[test]
 fn repeated_join_succeeds_and_taken_name_is_refused() {
     let mut state = new_cluster();
     let first = state.apply(&add(2, "b", None));

@@ -11,7 +11,7 @@ use crate::protocol::admin::{AdminAction, AdminReply, AdminStatus, LeaderTask, N
 use crate::protocol::report::GroupReport;
 use crate::turn::Context;
 use bytes::Bytes;
-use flotilla_types::{GroupId, Membership, NodeId, ShardId};
+use flotilla_types::{GroupId, Membership, NodeId, ReplicaKey, ShardId};
 use serde::Serialize;
 use serde_json::json;
 
@@ -208,9 +208,12 @@ impl<'a> Review<'a> {
 
     /// Checks that a dead node can be removed: every group that it is in must continue without it.
     pub(in crate::cluster) fn can_lose(&self, node: NodeId, name: &str) -> Result<(), Refused> {
-        let is_up = |other: NodeId| other != node && self.down_for(other).is_none();
-        let continues = |group: &GroupId| {
-            self.observed.groups.get(group).is_some_and(|report| continues_with(&self.cx.control.groups[group], report, is_up))
+        let continues = |&group: &GroupId| {
+            let Some(report) = self.observed.groups.get(&group) else { return false };
+            let is_damaged = |replica| self.observed.damaged.contains(&ReplicaKey { group, replica });
+            let votes =
+                |other| other != node && self.down_for(other).is_none() && !report.membership.replica_on(other).is_some_and(is_damaged);
+            continues_with(&self.cx.control.groups[&group], report, votes)
         };
         let groups = self.cx.control.replicas_on(node).map(|(key, _)| key.group);
         let stuck: Vec<String> = groups.filter(|group| !continues(group)).map(|group| group.to_string()).collect();
