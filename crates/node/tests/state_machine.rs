@@ -726,7 +726,7 @@ fn transaction_does_not_depend_on_which_values_are_in_memory() {
             let entries = [put(1, 0, size), put(2, 1, 1), normal(3, batch.finish(Timestamp(300)))];
             let [apart, together] = [1, 3].map(|count| {
                 let mut applier = fresh(SimulatedStore::new(), replica(1, 1));
-                entries.chunks(count).map(|job| apply_one(&mut applier, replica(1, 1), job).state).last()
+                entries.chunks(count).map(|job| apply_one(&mut applier, replica(1, 1), job).answers.pop()).last()
             });
             assert_eq!(apart, together, "{edit:?} of {} bytes", SIZES[size]);
         }
