@@ -1,13 +1,12 @@
-//! The time: the median of the wall clocks of this node and its peers, so that one wrong clock does not change the clock of any
-//! shard (decision 11).
+//! The time: the latest one that the wall clocks of a majority of all nodes have reached (decision 11). If all nodes answer, that is
+//! their median. So a minority of fast clocks never expires a key early.
 //!
-//! Nodes send each other their wall clock with their heartbeats. Between two messages, a peer's clock is assumed to run like this
-//! node's monotonic clock. After three seconds it does not count any more. Of an even number of clocks, the earlier one of the
-//! two in the middle counts: late is better than early.
+//! Nodes send each other their wall clock with their heartbeats. A peer's clock counts for three seconds, and is assumed to run like
+//! this node's monotonic clock meanwhile.
 //!
-//! With fewer clocks than a majority of the control group's voters, or if the median falls back, the time continues with the
-//! monotonic clock. It never stops: otherwise it would leap later, and keys written meanwhile would expire early. A node that
-//! never knew enough clocks does not know the time, and accepts no write that needs it.
+//! Without a majority, or if the time falls back, it continues with the monotonic clock. It never stops: otherwise it would leap later,
+//! and keys written meanwhile would expire early. A node that never heard from a majority uses the earliest clock, if it knows as many
+//! as a quorum of the control group has voters. Otherwise it accepts no write that needs the time.
 
 use crate::event::Now;
 use flotilla_types::{Instant, NodeId, Timestamp};
@@ -16,7 +15,7 @@ use std::time::Duration;
 
 /// How long the clock of a peer counts.
 const FRESH_TIME: Duration = Duration::from_secs(3);
-/// A median that falls back by more is ignored.
+/// A time that falls back by more is ignored.
 const FALL_BACK_MS_MAX: u64 = 1_000;
 /// Two clocks that differ do not show which one is wrong.
 const JUDGES_MIN: usize = 3;
@@ -29,6 +28,15 @@ pub(super) struct Clock {
     last: Option<(Timestamp, Instant)>,
 }
 
+/// Numbers of clocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Needed {
+    /// Of all nodes.
+    pub(super) majority: usize,
+    /// Of the control group.
+    pub(super) quorum: usize,
+}
+
 impl Clock {
     /// A peer's wall clock arrived.
     pub(super) fn note(&mut self, peer: NodeId, wall: Timestamp, now: Instant) {
@@ -39,41 +47,43 @@ impl Clock {
         self.peers.retain(|node, _| is_member(*node));
     }
 
-    /// The median of this node's clock and its peers' clocks, if at least `needed` are known.
-    fn median(&self, now: Now, needed: usize) -> Option<u64> {
+    /// This node's clock and those of its peers, from the earliest to the latest.
+    fn clocks(&self, now: Now) -> Vec<u64> {
         let fresh = self.peers.values().filter(|(_, at)| now.instant.saturating_since(*at) <= FRESH_TIME);
-        let reported = fresh.map(|(wall, at)| wall.0.saturating_add(now.instant.saturating_since(*at).as_millis() as u64));
-        let mut clocks: Vec<u64> = reported.chain([now.wall.0]).collect();
+        let mut clocks: Vec<u64> = fresh.map(|known| continued(*known, now)).chain([now.wall.0]).collect();
         clocks.sort_unstable();
-        (clocks.len() >= needed).then(|| clocks[(clocks.len() - 1) / 2])
+        clocks
     }
 
     /// How many milliseconds this node's clock is ahead of the median (negative: behind). `None` if too few clocks are known.
     /// The node with the median clock is never off, so a cluster always has a node that may lead.
     pub(super) fn offset_ms(&self, now: Now) -> Option<i64> {
-        self.median(now, JUDGES_MIN).map(|median| now.wall.0.wrapping_sub(median) as i64)
+        let clocks = self.clocks(now);
+        (clocks.len() >= JUDGES_MIN).then(|| now.wall.0.wrapping_sub(clocks[(clocks.len() - 1) / 2]) as i64)
     }
 
-    /// The time, if `needed` clocks are known now or were once.
-    pub(super) fn time(&self, now: Now, needed: usize) -> Option<Timestamp> {
-        let median = self.median(now, needed);
-        let expected = self.last.map(|(time, at)| time.0.saturating_add(now.instant.saturating_since(at).as_millis() as u64));
-        let time = match (median, expected) {
-            (Some(median), Some(expected)) if median < expected.saturating_sub(FALL_BACK_MS_MAX) => expected,
-            (Some(median), _) => median,
-            (None, Some(expected)) => expected,
-            (None, None) => return None,
-        };
-        Some(Timestamp(time))
+    /// What a majority has reached, unless it falls back.
+    fn agreed(&self, now: Now, needed: Needed) -> Option<u64> {
+        let time = self.clocks(now).into_iter().nth_back(needed.majority - 1)?;
+        self.last.is_none_or(|last| time >= continued(last, now).saturating_sub(FALL_BACK_MS_MAX)).then_some(time)
     }
 
-    /// Records the median, for when fewer clocks are known. Call this regularly.
-    pub(super) fn advance(&mut self, now: Now, needed: usize) {
-        // A time that is not a median only continues the last one. To record it would lose a fraction of a millisecond each time.
-        if let Some(median) = self.median(now, needed).map(Timestamp).filter(|median| self.time(now, needed) == Some(*median)) {
-            self.last = Some((median, now.instant));
+    pub(super) fn time(&self, now: Now, needed: Needed) -> Option<Timestamp> {
+        let earliest = || Some(self.clocks(now)).filter(|clocks| clocks.len() >= needed.quorum).map(|clocks| clocks[0]);
+        self.agreed(now, needed).or_else(|| self.last.map(|last| continued(last, now))).or_else(earliest).map(Timestamp)
+    }
+
+    /// Records the time, for when fewer clocks are known. Call this regularly.
+    pub(super) fn advance(&mut self, now: Now, needed: Needed) {
+        // Recording a continued time would lose a fraction of a millisecond at each call.
+        if let Some(time) = self.agreed(now, needed) {
+            self.last = Some((Timestamp(time), now.instant));
         }
     }
+}
+
+fn continued((time, at): (Timestamp, Instant), now: Now) -> u64 {
+    time.0.saturating_add(now.instant.saturating_since(at).as_millis() as u64)
 }
 
 #[cfg(test)]
@@ -94,7 +104,7 @@ mod tests {
     #[test]
     fn median_ignores_one_wrong_clock_and_prefers_the_earlier_of_two() {
         // One second after the messages of the peers.
-        let time = |reported: &[u64], wall| clocks(reported).time(at(10, wall), 1).map(|time| time.0);
+        let time = |reported: &[u64], wall| clocks(reported).time(at(10, wall), both(reported.len().div_ceil(2) + 1)).map(|time| time.0);
         assert_eq!(time(&[], 5_000), Some(5_000));
         assert_eq!(time(&[4_000, 4_100], 5_050), Some(5_050));
         assert_eq!(time(&[4_000, 4_100], 9_000_000), Some(5_100));
@@ -114,9 +124,26 @@ mod tests {
         assert_eq!(clocks(&[4_000, 4_100]).offset_ms(at(20, 9_000_000)), None, "the others are silent");
     }
 
+    fn both(count: usize) -> Needed {
+        Needed { majority: count, quorum: count }
+    }
+
     fn advance(clocks: &mut Clock, now: Now, needed: usize) -> Option<Timestamp> {
-        clocks.advance(now, needed);
-        clocks.time(now, needed)
+        clocks.advance(now, both(needed));
+        clocks.time(now, both(needed))
+    }
+
+    #[test]
+    fn fast_minority_does_not_set_the_time_while_others_are_silent() {
+        assert_eq!(advance(&mut clocks(&[9_000_000, 9_000_000]), at(10, 5_000), 3), Some(Timestamp(5_000)));
+    }
+
+    #[test]
+    fn time_without_a_majority_is_not_kept() {
+        let (mut clocks, needed) = (clocks(&[]), Needed { majority: 2, quorum: 1 });
+        clocks.advance(at(10, 9_000_000), needed);
+        clocks.note(NodeId(1), Timestamp(6_000), at(11, 0).instant);
+        assert_eq!(clocks.time(at(11, 9_001_000), needed), Some(Timestamp(6_000)));
     }
 
     #[test]
@@ -135,12 +162,12 @@ mod tests {
     #[test]
     fn time_continues_at_the_speed_of_the_monotonic_clock() {
         let mut clocks = clocks(&[]);
-        clocks.advance(at(10, 5_000), 1);
+        clocks.advance(at(10, 5_000), both(1));
         for tick in 1..1_000 {
             let instant = at(10, 0).instant + tick * Duration::from_micros(1_900);
-            clocks.advance(Now { instant, wall: Timestamp(0) }, 2);
+            clocks.advance(Now { instant, wall: Timestamp(0) }, both(2));
         }
-        assert_eq!(clocks.time(at(12, 0), 2), Some(Timestamp(7_000)));
+        assert_eq!(clocks.time(at(12, 0), both(2)), Some(Timestamp(7_000)));
     }
 
     #[test]

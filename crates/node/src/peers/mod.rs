@@ -251,7 +251,7 @@ impl Peers {
     }
 }
 
-/// The time is known if a majority of the control group's voters could have agreed on it.
-fn clocks_needed(control: &ControlState) -> usize {
-    control.groups.get(&GroupId::CONTROL).map_or(1, |record| record.voters.len()) / 2 + 1
+fn clocks_needed(control: &ControlState) -> clock::Needed {
+    let voters = control.groups.get(&GroupId::CONTROL).map_or(1, |record| record.voters.len());
+    clock::Needed { majority: control.members().count() / 2 + 1, quorum: voters / 2 + 1 }
 }
