@@ -129,6 +129,22 @@ fn blocking_get_responds_at_the_change() {
 }
 
 #[test]
+fn blocking_get_ends_when_its_client_closes() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        server.put("a", "1").await;
+        let mut socket = tokio::net::TcpStream::connect(server.url()[0].trim_start_matches("http://")).await.expect("a connection");
+        socket.write_all(b"GET /v1/kv/b?wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n").await.expect("a write");
+        socket.shutdown().await.expect("a shutdown");
+        let mut response = String::new();
+        tokio::time::timeout(Duration::from_secs(30), socket.read_to_string(&mut response)).await.expect("an end").expect("text");
+        assert!(response.starts_with("HTTP/1.1 404"), "{response}");
+        server.stop().await;
+    });
+}
+
+#[test]
 fn rights_apply_until_the_end_of_a_stream() {
     on_one_thread(async |directory| {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");

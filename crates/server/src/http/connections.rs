@@ -74,6 +74,8 @@ pub(super) struct ConnectionState {
     /// A watch can resume, so it is closed early if its client does not read.
     pub(super) is_watch: Cell<bool>,
     pub(super) awaits_reader: Cell<bool>,
+    /// A blocking get waits. The stream resets this when the client closes the connection.
+    pub(super) awaits_change: Cell<bool>,
     pub(super) credentials: RefCell<Option<KnownCredentials>>,
     /// The hash of the public key in the client's certificate.
     pub(super) client_key: Cell<Option<TokenHash>>,
@@ -113,6 +115,7 @@ impl Connections {
             unread: Cell::new(false),
             is_watch: Cell::new(false),
             awaits_reader: Cell::new(false),
+            awaits_change: Cell::new(false),
             credentials: RefCell::new(None),
             client_key: Cell::new(None),
             audit_detail: Cell::new(None),

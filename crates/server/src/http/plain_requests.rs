@@ -55,6 +55,7 @@ pub(super) async fn serve_plain_requests<B: Backend>(
         if received.starts_with(b"\r\n") {
             // Some old clients send it after a body.
             received = received.slice(2..);
+            connection.head_began_ms.set(None);
             continue;
         }
         served += 1;

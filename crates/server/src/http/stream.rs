@@ -132,6 +132,16 @@ impl HttpStream {
         Some(raw_problem(&problem))
     }
 
+    fn look_for_end(&mut self, cx: &mut Context<'_>) {
+        let mut byte = [0];
+        let mut buffer = ReadBuf::new(&mut byte);
+        if Pin::new(&mut self.socket).poll_read(cx, &mut buffer).is_ready() {
+            self.received = Bytes::copy_from_slice(buffer.filled());
+            self.state.awaits_change.set(!self.received.is_empty());
+            cx.waker().wake_by_ref();
+        }
+    }
+
     fn poll_replacement(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some((text, written)) = &mut self.replacement {
             if *written == text.len() {
@@ -222,6 +232,10 @@ impl Write for HttpStream {
         ready!(self.poll_replacement(cx))?;
         ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
         self.state.note_flushed();
+        // hyper does not read during a request, but it flushes whenever it runs.
+        if self.state.awaits_change.get() && self.received.is_empty() {
+            self.look_for_end(cx);
+        }
         Poll::Ready(Ok(()))
     }
 

@@ -77,8 +77,11 @@ fn stalled_connections_are_closed() {
     let short = Duration::from_millis(40);
     let options = HttpOptions { head_timeout: short, body_timeout: short, idle_timeout: short, ..HttpOptions::default() };
     with_server(options, |server| async move {
-        let mut idle = server.connect().await;
-        assert!(idle.is_closed().await, "without a response, because there is no request");
+        for text in ["", "\r\n"] {
+            let mut idle = server.connect().await;
+            idle.send(text.as_bytes()).await;
+            assert!(idle.is_closed().await, "without a response, because there is no request");
+        }
         for text in ["PUT /v1/kv/a HTTP/1.1\r\nHo", "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n0123"] {
             let mut client = server.connect().await;
             client.send(text.as_bytes()).await;

@@ -18,7 +18,10 @@ use flotilla_node::Request;
 use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange};
 use flotilla_types::{KEY_BYTES_MAX, KeyRange};
 use hyper::StatusCode;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 /// Events are written together up to this size. So small ones need no space among the unread replies.
@@ -133,6 +136,14 @@ pub(super) async fn get_after_change<B: Backend>(request: &HttpRequest<'_, B>, k
             return Ok(response);
         }
         let change = async { while let Ok(WatchEvent::Progress { .. }) = watch.next().await {} };
-        let _ = server.until(None, tokio::time::timeout_at(deadline.into(), change)).await?;
+        let (mut change, is_awaited) = (pin!(tokio::time::timeout_at(deadline.into(), change)), &request.connection.awaits_change);
+        is_awaited.set(true);
+        let waited =
+            server.until(None, poll_fn(|cx| if is_awaited.get() { change.as_mut().poll(cx).map(drop) } else { Poll::Ready(()) })).await;
+        // The client has closed its side.
+        if !is_awaited.replace(false) {
+            return Ok(response);
+        }
+        waited?;
     }
 }
