@@ -718,7 +718,7 @@ fn transaction_does_not_depend_on_which_values_are_in_memory() {
     let write = |number, edit| Operation::Write(Mutation::new(key(number), Change::Edit(Box::new(edit))));
     let append = Splice { offset: None, bytes: "1".into(), value_bytes_max: u32::MAX };
     for edit in [AddFloat("1".into()), Replace("1".into()), append.clone()] {
-        for size in 0..SIZES.len() {
+        for (size, bytes) in SIZES.into_iter().enumerate() {
             // Enough to reach the limit of rewrites.
             let transaction = Transaction::of([vec![write(0, edit.clone()); 32], vec![write(1, append.clone())]].concat());
             let mut batch = MutationBatch::default();
@@ -728,7 +728,7 @@ fn transaction_does_not_depend_on_which_values_are_in_memory() {
                 let mut applier = fresh(SimulatedStore::new(), replica(1, 1));
                 entries.chunks(count).map(|job| apply_one(&mut applier, replica(1, 1), job).answers.pop()).last()
             });
-            assert_eq!(apart, together, "{edit:?} of {} bytes", SIZES[size]);
+            assert_eq!(apart, together, "{edit:?} of {bytes} bytes");
         }
     }
 }

@@ -117,7 +117,9 @@ impl World {
             if self.move_kill.is_none() {
                 self.undo_operator_requests();
             }
-            if self.now.since(began) > CONVERGENCE_TIME_MAX {
+            // Above these limits, a follower drops appends. It then gets about that much per election timeout.
+            let is_tight = self.scenario.node.unapplied_bytes_max.min(self.scenario.node.unsynced_bytes_max) <= 4 << 10;
+            if self.now.since(began) > CONVERGENCE_TIME_MAX * if is_tight { 5 } else { 1 } {
                 return self.note_violation(convergence::violation(&problems, self.now.since(began)));
             }
         }
