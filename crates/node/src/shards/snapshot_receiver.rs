@@ -71,11 +71,12 @@ impl Shards {
         if replica.install.is_some() {
             return turn.send(from, refusal);
         }
-        let first = number == 0;
-        if first {
-            if let Some(abandoned) = replica.incoming.take() {
-                turn.effects.store.push(StoreJob::AbortInstall { replica: key, generation: abandoned.generation });
-            }
+        // The rest of the disk is for the log and for deletes.
+        let (first, lacks_space) = (number == 0, self.disk_is_low && group != GroupId::CONTROL);
+        if let Some(abandoned) = replica.incoming.take_if(|_| first || lacks_space) {
+            turn.effects.store.push(StoreJob::AbortInstall { replica: key, generation: abandoned.generation });
+        }
+        if first && !lacks_space {
             let generation = replica.next_generation;
             replica.next_generation += 1;
             replica.incoming =
