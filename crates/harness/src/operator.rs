@@ -84,7 +84,11 @@ impl Operator {
     pub async fn wait_balanced(&mut self, nodes: usize, time_max: Duration) -> anyhow::Result<ClusterStatus> {
         let is_balanced = |view: &ClusterStatus| {
             let is_even = |count| spread(view, count).is_some_and(|(fewest, most)| most - fewest <= 1);
-            view.members().count() == nodes && view.is_settled() && is_even(|node| node.replicas) && is_even(|node| node.leaders)
+            let has_damage = view.members().any(|node| node.unfit.as_deref() == Some("damaged-store"));
+            view.members().count() == nodes
+                && view.is_settled()
+                && is_even(|node| node.replicas)
+                && (has_damage || is_even(|node| node.leaders))
         };
         self.wait_until(time_max, is_balanced).await.context("the cluster is not balanced")
     }

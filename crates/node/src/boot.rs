@@ -58,6 +58,8 @@ pub enum BootStep {
     OpenStore,
     /// As `OpenStore`, but accept damage that does not prevent the use of the store.
     OpenDamagedStore,
+    /// Ask these members whether all groups serve without this node. Then call [`Boot::members_answered`].
+    AskMembers(NodeId, Box<ControlState>),
     /// Close the store and set its files aside. Then call [`Boot::store_discarded`].
     DiscardStore { damage: String },
     /// Start the node with this data.
@@ -71,7 +73,7 @@ pub struct NodeData {
     pub recovered: Recovered,
     pub stored: StoredStates,
     pub start: StartKind,
-    /// The store is damaged but stays in use, because no other node has all of its data.
+    /// The store is damaged but stays in use, because the cluster may need its data.
     pub store_damage: Option<String>,
 }
 
@@ -102,6 +104,8 @@ pub struct Boot {
     store: Store,
     accepted: Option<ControlState>,
     start: StartKind,
+    /// The answer to [`BootStep::AskMembers`].
+    is_dispensable: Option<bool>,
 }
 
 #[derive(Debug)]
@@ -128,7 +132,14 @@ enum Store {
 impl Boot {
     /// `recovered` is the content of the log. `has_store` says whether a store exists, which is not open yet.
     pub fn new(options: BootOptions, recovered: Recovered, has_store: bool) -> Boot {
-        Boot { options, recovered, store: Store::Closed { exists: has_store }, accepted: None, start: StartKind::Restarted }
+        Boot {
+            options,
+            recovered,
+            store: Store::Closed { exists: has_store },
+            accepted: None,
+            start: StartKind::Restarted,
+            is_dispensable: None,
+        }
     }
 
     /// Returns the next step.
@@ -155,7 +166,13 @@ impl Boot {
             Store::Closed { .. } => Ok(BootStep::OpenStore),
             Store::Damaged { .. } => Ok(BootStep::OpenDamagedStore),
             Store::OpenDamaged { damage, states } if !may_have_last_replica(&identity, &self.recovered, Some(states))? => {
-                Ok(BootStep::DiscardStore { damage: damage.clone() })
+                // The stores of the other voters may be damaged too.
+                let log_has_all = !self.recovered.may_hide_replicas && self.recovered.replicas.values().all(is_in_log);
+                match (self.is_dispensable.or(log_has_all.then_some(true)), identity.last_control().map_err(BootError::Identity)?) {
+                    (Some(true), _) => Ok(BootStep::DiscardStore { damage: damage.clone() }),
+                    (None, Some(control)) => Ok(BootStep::AskMembers(identity.node, Box::new(control))),
+                    _ => Ok(self.run(identity)),
+                }
             }
             Store::Unusable { damage } => match may_have_last_replica(&identity, &self.recovered, None)? {
                 true => Err(BootError::LastReplicaDamaged { damage: damage.clone() }),
@@ -189,6 +206,10 @@ impl Boot {
             Store::Damaged { damage } => Store::Unusable { damage: damage.clone() },
             _ => Store::Damaged { damage },
         };
+    }
+
+    pub fn members_answered(&mut self, is_dispensable: bool) {
+        self.is_dispensable = Some(is_dispensable);
     }
 
     /// The next [`BootStep::OpenStore`] creates an empty store.
@@ -250,13 +271,17 @@ impl Boot {
     }
 }
 
+/// Whether the log can rebuild the replica.
+fn is_in_log(replica: &RecoveredReplica) -> bool {
+    !replica.is_lost && !replica.first_state.is_empty()
+}
+
 /// Whether a damaged store may have the last replica of a shard that the log cannot rebuild. `states` is `None` if the store cannot be
 /// opened.
 fn may_have_last_replica(identity: &Identity, recovered: &Recovered, states: Option<&StoredStates>) -> Result<bool, BootError> {
     let control = identity.last_control().map_err(BootError::Identity)?;
     let is_only_here =
         |group| control.as_ref().and_then(|state| state.groups.get(&group)).is_none_or(|record| record.is_only_on(identity.node));
-    let is_in_log = |replica: &RecoveredReplica| !replica.is_lost && !replica.first_state.is_empty();
     let Some(states) = states else {
         let groups: BTreeSet<GroupId> = match &control {
             // The log may have lost all records of a replica.

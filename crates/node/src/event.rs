@@ -106,6 +106,8 @@ pub enum StoreEvent {
     PartRead { to: ReplyTo, reply: Reply },
     /// A read, a scan or an outgoing snapshot found damaged rows.
     Damaged { replica: ReplicaKey, detail: String },
+    /// A table cannot be merged. Only a restart gets rid of it.
+    TableDamaged,
     /// The result of a [`crate::StoreJob::Scrub`].
     Scrubbed {
         replica: ReplicaKey,

@@ -8,8 +8,10 @@ use crate::tls::{NodeKey, to_pem};
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Token};
 use flotilla_client::{Authorities, Client, ClientError, Endpoint, Method, Request, Response};
+use flotilla_node::cluster_health::HealthLevel;
 use flotilla_node::control::ControlState;
 use flotilla_node::protocol::request::JoinRequest;
+use flotilla_node::status::ClusterStatus;
 use flotilla_types::{ClusterId, NodeId};
 use serde_json::Value;
 use std::io;
@@ -25,6 +27,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const REPLACE_WAIT_MAX: Duration = Duration::from_secs(15);
 /// Limit of all requests of a node that already has data.
 const FIND_TIME_MAX: Duration = Duration::from_secs(2);
+/// After this time, the status shows the effects of a lost node.
+const DOWN_MS_MIN: u64 = 3_000;
+const ASK_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The nodes of `--join`.
 #[derive(Clone, Debug)]
@@ -43,12 +48,23 @@ impl Seeds {
     /// For a member, which proves its key. It trusts only the present authorities: the one in its token may have been stolen and
     /// retired. It sends the token only if it has lost its key.
     pub(crate) fn for_member(config: &ServerConfig, key: &NodeKey, control: &ControlState) -> Seeds {
+        Seeds::proving_key(&config.join, config, key, control)
+    }
+
+    /// The same with all other members.
+    pub(crate) fn members(config: &ServerConfig, key: &NodeKey, control: &ControlState, me: NodeId) -> Seeds {
+        let others = control.members().filter(|(node, _)| *node != me);
+        let endpoints: Vec<Endpoint> = others.filter_map(|(_, record)| format!("http://{}", record.profile.http).parse().ok()).collect();
+        Seeds::proving_key(&[&endpoints[..], &config.join].concat(), config, key, control)
+    }
+
+    fn proving_key(endpoints: &[Endpoint], config: &ServerConfig, key: &NodeKey, control: &ControlState) -> Seeds {
         if config.accepts_plain_links && config.join_token.is_none() && !config.join.iter().any(Endpoint::is_tls) {
-            return Seeds::new(&config.join, None, None);
+            return Seeds::new(endpoints, None, None);
         }
         let is_listed = control.members().any(|(_, record)| record.profile.security.public_key == key.public());
         match Authorities::for_member(to_pem(&control.authorities).as_bytes(), key.client_certificate()) {
-            Ok(authorities) => Seeds::new(&config.join, config.join_token.as_ref().filter(|_| !is_listed), Some(authorities)),
+            Ok(authorities) => Seeds::new(endpoints, config.join_token.as_ref().filter(|_| !is_listed), Some(authorities)),
             Err(_) => Seeds::new(&[], None, None),
         }
     }
@@ -185,6 +201,27 @@ impl Seeds {
             None
         };
         timeout(FIND_TIME_MAX, find).await.ok().flatten()
+    }
+
+    /// Whether the control group's leader soon reports that all shards serve while this node is down.
+    pub(crate) async fn serve_without(&self, node: NodeId) -> bool {
+        let request = Request::new(Method::GET, "/v1/cluster?timeout=1s");
+        let is_enough = |status: ClusterStatus| {
+            let is_down = status.nodes.iter().any(|entry| entry.id == node && entry.down_for_ms >= Some(DOWN_MS_MIN));
+            status.authoritative && is_down && status.health.level != HealthLevel::Down
+        };
+        let ask = async {
+            loop {
+                for target in &self.endpoints {
+                    let Ok(response) = self.send(target, &request, FIND_TIME_MAX / 2).await else { continue };
+                    if serde_json::from_slice(&response.body).is_ok_and(is_enough) {
+                        return;
+                    }
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        };
+        timeout(ASK_TIME_MAX, ask).await.is_ok()
     }
 
     async fn send(&self, target: &Endpoint, request: &Request, time_max: Duration) -> Result<Response, Failure> {

@@ -77,6 +77,10 @@ pub(crate) async fn start_up(
                 }
                 Err(error) => boot.store_damaged(chain(&error)),
             },
+            BootStep::AskMembers(node, control) => {
+                progress.set("asking whether the cluster needs the damaged state store");
+                boot.members_answered(Seeds::members(config, key, &control, node).serve_without(node).await);
+            }
             BootStep::DiscardStore { damage } => {
                 store = None;
                 let failed = |source| ServerError::System { attempted: "set the damaged state store aside", source };
@@ -91,10 +95,9 @@ pub(crate) async fn start_up(
     };
     if let Some(damage) = &data.store_damage {
         tracing::error!(
-            "the state store is damaged, and no other node has all of its data: {damage}; save the readable data with `flotilla export`"
+            "the state store is damaged, and stays in use because the cluster needs its data: {damage}; restart this node when all shards serve without it, or save the readable data with `flotilla export`"
         );
-    }
-    if let Err(error) = data_dir.store_failure().clear() {
+    } else if let Err(error) = data_dir.store_failure().clear() {
         tracing::warn!("cannot remove the note that the store has failed: {error}");
     }
     if data.start == StartKind::Restarted {

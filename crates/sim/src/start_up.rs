@@ -104,6 +104,7 @@ impl World {
                         }
                     }
                 }
+                BootStep::AskMembers(..) => unreachable!("a simulated store opens at once, or never"),
                 BootStep::DiscardStore { .. } => {
                     worker = None;
                     self.hosts[number].store = RecentStore::new(SimulatedStore::new());

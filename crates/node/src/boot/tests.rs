@@ -53,6 +53,7 @@ impl Machine {
                 BootStep::Join(_) => "join",
                 BootStep::OpenStore => "open store",
                 BootStep::OpenDamagedStore => "open damaged store",
+                BootStep::AskMembers(..) => "ask members",
                 BootStep::DiscardStore { .. } => "discard store",
                 BootStep::Run(_) => "run",
             });
@@ -69,6 +70,7 @@ impl Machine {
                         Err(damage) => boot.store_damaged(damage),
                     }
                 }
+                BootStep::AskMembers(..) => boot.members_answered(true),
                 BootStep::DiscardStore { .. } => {
                     self.has_store = false;
                     boot.store_discarded();
@@ -183,7 +185,7 @@ fn damaged_store_is_discarded_if_log_or_other_nodes_have_its_data() {
 
     let discard = BootStep::DiscardStore { damage: "a block".to_owned() };
     let states = [(replica(1), Ok(stored(&[1, 2, 3])))].into();
-    assert_eq!(after_damage(purged(1), Ok(states)), Ok(discard.clone()));
+    assert!(matches!(after_damage(purged(1), Ok(states)), Ok(BootStep::AskMembers(..))));
     assert_eq!(after_damage(purged(2), Err("a list".to_owned())), Ok(discard), "node 1 has all voters");
 }
 

@@ -243,6 +243,9 @@ fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
                 };
                 problems.push(format!("{name} has been down for {}: start it again{removal}", time_in_words(time)));
             }
+            None if node.unfit == Some(DegradedReason::DamagedStore) => {
+                problems.push(format!("{name} has a damaged store: restart it, so that it copies its data from the other nodes"));
+            }
             None => {
                 problems.extend(node.unfit.map(|unfit| format!("{name} {}: other nodes lead its shards if they can", unfit.in_words())))
             }

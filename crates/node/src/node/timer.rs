@@ -98,6 +98,7 @@ impl Node {
             planned_sleep: TICK * self.idle_ticks,
             oldest_log_job: shards.oldest_log_job(),
             has_full_disk: shards.has_full_disk(),
+            has_damaged_table: shards.has_damaged_table,
             is_shutting_down: cx.is_shutting_down,
         };
         cx.peers.watch_own_health(signs, &mut turn.effects, cx.now);

@@ -37,6 +37,7 @@ pub(crate) struct Signs {
     /// The idle node delayed its timer by this time, which is not a pause.
     pub(crate) planned_sleep: Duration,
     pub(crate) has_full_disk: bool,
+    pub(crate) has_damaged_table: bool,
     pub(crate) is_shutting_down: bool,
 }
 
@@ -100,7 +101,9 @@ impl LeaderEligibility {
         let reason = match signs {
             Signs { is_shutting_down: true, .. } => Some(DegradedReason::ShuttingDown),
             Signs { has_full_disk: true, .. } => Some(DegradedReason::DiskFull),
-            _ => self.slow.map(|(reason, _)| reason).or(self.wrong_clock.map(|_| DegradedReason::WrongClock)),
+            _ if let Some((reason, _)) = self.slow => Some(reason),
+            _ if self.wrong_clock.is_some() => Some(DegradedReason::WrongClock),
+            _ => signs.has_damaged_table.then_some(DegradedReason::DamagedStore),
         };
         let before = std::mem::replace(&mut self.own, reason);
         let is_due = reason.is_some() && (before != reason || now >= self.next_message);

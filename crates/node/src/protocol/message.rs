@@ -193,6 +193,8 @@ pub enum DegradedReason {
     ShuttingDown,
     /// The clock differs from the median of all nodes by more than a second.
     WrongClock,
+    /// It cannot merge a table.
+    DamagedStore,
 }
 
 impl DegradedReason {
@@ -204,6 +206,7 @@ impl DegradedReason {
             DegradedReason::DiskFull => "disk-full",
             DegradedReason::ShuttingDown => "shutting-down",
             DegradedReason::WrongClock => "wrong-clock",
+            DegradedReason::DamagedStore => "damaged-store",
         }
     }
 
@@ -215,6 +218,7 @@ impl DegradedReason {
             DegradedReason::DiskFull => "has a full disk",
             DegradedReason::ShuttingDown => "is shutting down",
             DegradedReason::WrongClock => "has a wrong clock",
+            DegradedReason::DamagedStore => "has a damaged store",
         }
     }
 }

@@ -16,6 +16,9 @@ use crate::turn::{Context, FollowUp, Turn};
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
 use flotilla_types::{Entry, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const CHECKPOINT_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The damaged and the retired replicas of a node.
 #[derive(Debug, Default)]
@@ -119,6 +122,11 @@ impl Shards {
         !self.damaged.replicas.is_empty() || !self.damaged.retired.is_empty() || !desired.all(|(key, _)| runs(&key))
     }
 
+    /// Without merges, checkpoints fail in the end. The log then keeps all entries, also in memory.
+    pub(super) fn is_store_stuck(&self, cx: &Context) -> bool {
+        self.has_damaged_table && self.persisting && cx.now.instant.saturating_since(self.last_persist) > CHECKPOINT_TIME_MAX
+    }
+
     /// Stops a replica that cannot run, and reports it.
     pub(super) fn stop_damaged(&mut self, key: ReplicaKey, reason: &str, remains: Option<Remains>, turn: &mut Turn) {
         let line = format!("{key} is damaged and stopped: {reason}; it is replaced as soon as enough other replicas have its data");
@@ -141,7 +149,9 @@ impl Shards {
 
     /// A read found a damaged row. The replica continues with the rows that it can read, and lets another one lead.
     pub(crate) fn handle_damaged_rows(&mut self, key: ReplicaKey, detail: &str, cx: &Context, turn: &mut Turn) {
-        let Some(replica) = self.replicas.get(&key.group).filter(|replica| replica.key == key) else { return };
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
+        // A write of that row would stop the replica, and no majority can replace it.
+        replica.is_read_only |= replica.group.membership().voters.len() < 3;
         let leads = replica.is_leader();
         if !self.damaged.contains(key) {
             let line = format!("{key} has damaged rows: {detail}; it is replaced as soon as enough other replicas have its data");

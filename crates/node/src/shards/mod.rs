@@ -128,6 +128,7 @@ pub(crate) struct Shards {
     ticks: usize,
     /// Space on the disk is low: writes that need more of it are refused.
     disk_is_low: bool,
+    pub(crate) has_damaged_table: bool,
     /// The log waits for space: nothing is proposed.
     log_is_full: bool,
     /// Bytes of writes that were proposed here and are not applied yet, as of the last tick and since.
@@ -235,6 +236,7 @@ impl Shards {
             StoreEvent::PageViewed { to, read } => turn.effects.scans.push(RangeJob::Page(to, read)),
             StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
             StoreEvent::Damaged { replica, detail } => self.handle_damaged_rows(replica, &detail, cx, turn),
+            StoreEvent::TableDamaged => self.has_damaged_table = true,
             StoreEvent::Failed { detail, disk_full: true } => {
                 let advice = "free some space and start again; no acknowledged write is lost";
                 turn.effects.fatal = Some(format!("the store has no space on its disk ({detail}): {advice}"));

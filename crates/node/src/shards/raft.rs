@@ -129,7 +129,8 @@ impl Shards {
         }
         if message.entry_count() > 0 {
             let unsynced_bytes = self.log.pending_bytes();
-            if self.unapplied_bytes > cx.config.unapplied_bytes_max || unsynced_bytes > cx.config.unsynced_bytes_max {
+            let is_stuck = group != GroupId::CONTROL && self.is_store_stuck(cx);
+            if is_stuck || self.unapplied_bytes > cx.config.unapplied_bytes_max || unsynced_bytes > cx.config.unsynced_bytes_max {
                 turn.stats.appends_dropped += 1;
                 return; // Raft sends it again, as after a full link.
             }

@@ -153,6 +153,12 @@ impl Shards {
             let detail = "this node has just started and does not know the time of a majority yet: try again shortly";
             return Some((FailureReason::NoQuorum, detail));
         }
+        if self.is_store_stuck(cx) {
+            return Some((
+                FailureReason::Damaged,
+                "the store of the shard's leader is damaged and cannot grow: see `flotilla cluster status`",
+            ));
+        }
         if self.log_is_full || (self.disk_is_low && request.needs_room()) {
             return Some((FailureReason::DiskFull, DISK_FULL));
         }

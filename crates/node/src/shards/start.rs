@@ -49,6 +49,7 @@ impl Shards {
             mutations: MutationBatch::default(),
             ticks: 0,
             disk_is_low: false,
+            has_damaged_table: false,
             log_is_full: false,
             fast_followers: Default::default(),
             write_batch: Default::default(),

@@ -113,6 +113,9 @@ impl<S: StateStore> Background<S> {
     fn run_merges(&self, mailbox: &Mailbox) {
         lower_priority();
         let mut needs_checkpoint = true;
+        if self.failure.reason().is_some() {
+            self.post(StoreEvent::TableDamaged, mailbox);
+        }
         loop {
             match self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) {
                 Waited::Closed => return,
@@ -130,6 +133,7 @@ impl<S: StateStore> Background<S> {
                     Err(StoreError::DiskFull(_)) => break true,
                     Err(StoreError::Damaged(detail)) => {
                         self.failure.note(&detail);
+                        self.post(StoreEvent::TableDamaged, mailbox);
                         return tracing::error!(
                             "a table of the state store is damaged, so tables are not merged any more: restart this node, which then verifies the store and copies damaged data from other nodes: {detail}"
                         );

@@ -6,6 +6,7 @@ use crate::effect::StoreJob;
 use crate::state_machine::{GroupApply, MutationBatch, RecoveryJob, ScrubMark, ScrubStep, StopReason};
 use crate::store_worker::StoreWorker;
 use crate::turn::FollowUp;
+use crate::{FailureReason, Reply};
 use flotilla_storage::log::LogRecord;
 use flotilla_storage::store::SimulatedStore;
 use flotilla_types::{Entry, EntryKind, Mutation, Timestamp};
@@ -287,4 +288,35 @@ fn only_replica_that_lost_rows_does_not_report_keys_as_absent() {
     test.shards.handle_scrubbed(SHARD, index, step, &test.cx, &mut test.turn);
     assert!(!test.shard().accepts_writes());
     assert!(!may_serve_reads(&test), "a lost key would be answered with 404");
+}
+
+#[test]
+fn only_replica_refuses_writes_after_a_read_found_damage() {
+    let mut test = TestShards::with_state(ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) });
+    test.shards.handle_damaged_rows(SHARD, "a flipped bit", &test.cx, &mut test.turn);
+    assert!(!test.shard().accepts_writes());
+}
+
+#[test]
+fn writes_are_refused_while_a_damaged_store_makes_no_checkpoint() {
+    let mut test = TestShards::leading(1, 1 << 20);
+    test.shards.handle_store(crate::StoreEvent::TableDamaged, &test.cx, &mut test.turn);
+    test.shards.persisting = true;
+    for (seconds, is_refused) in [(0, false), (11, true)] {
+        test.at(seconds).serve(seconds, SHARD.group, Request::Write(Mutation::put(Key::new("k").expect("short"), "v")), 60);
+        let is_damaged = |(_, reply): &(_, Reply)| matches!(reply, Reply::Failed(failure) if failure.reason == FailureReason::Damaged);
+        assert_eq!(test.flush().replies.iter().any(is_damaged), is_refused);
+    }
+}
+
+#[test]
+fn snapshot_does_not_take_the_reserve_of_the_disk() {
+    let mut test = TestShards::following(NodeConfig::default(), 1);
+    for (number, is_low) in [(0, false), (1, true), (0, true)] {
+        test.shards.handle_disk_room(is_low, &mut test.turn);
+        let (group, from, to) = (SHARD.group, ReplicaId(2), SHARD.replica);
+        let chunk = PeerMessage::SnapshotChunk { group, from, to, transfer: 1, number, bytes: Bytes::new(), finish: None };
+        test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
+        assert_eq!(test.shard().incoming.is_none(), is_low);
+    }
 }
