@@ -151,6 +151,9 @@ pub struct ReplicaStatus {
     pub node: String,
     /// voter or learner.
     pub role: Cow<'static, str>,
+    /// Whether its node has reported damage in it.
+    #[serde(default)]
+    pub damaged: bool,
 }
 
 /// A replica that moves.

@@ -11,7 +11,7 @@ use flotilla_client::{Authorities, Client, ClientError, Endpoint, Method, Reques
 use flotilla_node::cluster_health::HealthLevel;
 use flotilla_node::control::ControlState;
 use flotilla_node::protocol::request::JoinRequest;
-use flotilla_node::status::ClusterStatus;
+use flotilla_node::status::{ClusterStatus, ShardStatus};
 use flotilla_types::{ClusterId, NodeId};
 use serde_json::Value;
 use std::io;
@@ -206,15 +206,11 @@ impl Seeds {
     /// Whether the control group's leader soon reports that all shards serve while this node is down.
     pub(crate) async fn serve_without(&self, node: NodeId) -> bool {
         let request = Request::new(Method::GET, "/v1/cluster?timeout=1s");
-        let is_enough = |status: ClusterStatus| {
-            let is_down = status.nodes.iter().any(|entry| entry.id == node && entry.down_for_ms >= Some(DOWN_MS_MIN));
-            status.authoritative && is_down && status.health.level != HealthLevel::Down
-        };
         let ask = async {
             loop {
                 for target in &self.endpoints {
                     let Ok(response) = self.send(target, &request, FIND_TIME_MAX / 2).await else { continue };
-                    if serde_json::from_slice(&response.body).is_ok_and(is_enough) {
+                    if serde_json::from_slice(&response.body).is_ok_and(|status| serves_without(&status, node)) {
                         return;
                     }
                 }
@@ -244,6 +240,14 @@ impl Seeds {
             error => Failure::Temporary(chain(&error)),
         })
     }
+}
+
+fn serves_without(status: &ClusterStatus, node: NodeId) -> bool {
+    let Some(own) = status.nodes.iter().find(|entry| entry.id == node && entry.down_for_ms >= Some(DOWN_MS_MIN)) else { return false };
+    // Soon after a start, the health does not count shards without a report as down.
+    let is_safe =
+        |shard: &ShardStatus| shard.leader.is_some() && shard.replicas.iter().all(|replica| !replica.damaged || replica.node == own.name);
+    status.authoritative && status.health.level != HealthLevel::Down && status.shards.iter().all(is_safe)
 }
 
 fn post(request: &JoinRequest, timeout: &str) -> Request {
@@ -317,5 +321,27 @@ mod tests {
         ] {
             assert_eq!(join_error(request, response).await, expected);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn node_is_needed_if_a_shard_has_no_leader_or_other_damage() {
+        let is_dispensable = |leader: Option<&str>, damaged: &str| {
+            let replicas = ["a", "b", "c"].map(|node| json!({"node": node, "role": "voter", "damaged": node == damaged}));
+            let status = json!({
+                "cluster_id": ClusterId(1), "replicas_wanted": 3, "shards_total": 1, "control": {"voters": []}, "moves": [],
+                "nodes": [{"name": "a", "id": NodeId(1), "zone": "", "state": "down", "down_for_ms": 3000, "replicas": 1, "leaders": 0, "bytes": 0}],
+                "shards": [{"id": 0, "slots": [0, 16383], "leader": leader, "term": 1, "replicas": replicas}],
+                "rebalancing": {"paused": false, "bytes_per_second": 0, "throttled": false}, "seen_by": "b", "authoritative": true,
+                "health": {"level": "degraded", "can_lose_nodes": 0, "summary": "", "problems": [], "unreachable": [], "shards_incomplete": 1},
+            });
+            serves_without(&serde_json::from_str(&status.to_string()).expect("a status"), NodeId(1))
+        };
+        assert_eq!([is_dispensable(Some("b"), "a"), is_dispensable(Some("b"), "c"), is_dispensable(None, "")], [true, false, false]);
     }
 }

@@ -312,15 +312,19 @@ impl View<'_> {
         let group = id.group();
         let report = observed.groups.get(&group);
         let (bytes, load) = report.map_or((0, None), |report| (report.bytes, report.load));
-        let replicas = match report {
+        let mut replicas: Vec<ReplicaStatus> = match report {
             Some(report) => replicas_of(&report.membership, &|node| control.name_of(node)),
             None => control
                 .groups
                 .get(&group)?
                 .wanted()
-                .map(|member| ReplicaStatus { node: control.name_of(member.node), role: "voter".into() })
+                .map(|member| ReplicaStatus { node: control.name_of(member.node), role: "voter".into(), damaged: false })
                 .collect(),
         };
+        for key in observed.damaged.iter().filter(|key| key.group == group) {
+            let node = report.and_then(|report| report.membership.node_of(key.replica)).map(|node| control.name_of(node));
+            replicas.iter_mut().for_each(|replica| replica.damaged |= node.as_ref() == Some(&replica.node));
+        }
         let leader = self.reported_leader(group, observed).map(|node| control.name_of(node));
         let term = report.map_or(0, |report| report.term.0);
         Some(ShardStatus { id, slots: slots.bounds(), bytes, load, leader, term, replicas, scrub: report.map(scrub_status) })
@@ -364,5 +368,5 @@ fn scrub_status(report: &GroupReport) -> ScrubStatus {
 
 fn replicas_of(membership: &Membership, name: &impl Fn(NodeId) -> String) -> Vec<ReplicaStatus> {
     let role = |id: ReplicaId| if membership.role_of(id) == Some(Role::Voter) { "voter" } else { "learner" };
-    membership.members().into_iter().map(|(id, node)| ReplicaStatus { node: name(node), role: role(id).into() }).collect()
+    membership.members().into_iter().map(|(id, node)| ReplicaStatus { node: name(node), role: role(id).into(), damaged: false }).collect()
 }
