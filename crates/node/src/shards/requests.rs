@@ -7,6 +7,7 @@ use super::replica::Load;
 use crate::effect::ReadJob;
 use crate::protocol::migration::MigrationStep;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::protocol::transaction::Step;
 use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
 use flotilla_types::{GroupId, Key, PlantedFault, Timestamp};
@@ -140,7 +141,9 @@ impl Shards {
         let replica = self.replicas.get(&group)?;
         let share = if request.is_large() { 2 } else { 1 };
         // Otherwise the moving slots of a damaged shard would have no owner.
-        if !replica.accepts_writes() && !request.migration_step().is_some_and(MigrationStep::aborts) {
+        let aborts = request.migration_step().is_some_and(MigrationStep::aborts);
+        let releases_locks = matches!(request, Request::Step(_, step) if matches!(**step, Step::Resolve(..) | Step::Forget(_)));
+        if !(replica.accepts_writes() || aborts || (releases_locks && !replica.diverged)) {
             let detail =
                 "the shard's replicas differ or are damaged and no majority agrees, so writes are refused: see `flotilla cluster status`";
             return Some((FailureReason::Damaged, detail));

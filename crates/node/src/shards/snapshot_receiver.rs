@@ -71,8 +71,8 @@ impl Shards {
         if replica.install.is_some() {
             return turn.send(from, refusal);
         }
-        // The rest of the disk is for the log and for deletes.
-        let (first, lacks_space) = (number == 0, self.disk_is_low && group != GroupId::CONTROL);
+        // The rest of the disk is for the log and for deletes. A replica that lags may need a snapshot to learn of them.
+        let (first, lacks_space) = (number == 0, self.disk_is_low && group != GroupId::CONTROL && !replica.is_initialized());
         if let Some(abandoned) = replica.incoming.take_if(|_| first || lacks_space) {
             turn.effects.store.push(StoreJob::AbortInstall { replica: key, generation: abandoned.generation });
         }

@@ -298,6 +298,15 @@ fn only_replica_refuses_writes_after_a_read_found_damage() {
 }
 
 #[test]
+fn transactions_end_in_a_shard_that_refuses_writes() {
+    let mut test = TestShards::leading(1, 1 << 20);
+    test.shard().is_read_only = true;
+    let step = crate::protocol::transaction::Step::Forget(Vec::new());
+    test.serve(0, SHARD.group, Request::Step(SHARD.group, step.into()), 60);
+    assert_eq!(test.flush().replies, []);
+}
+
+#[test]
 fn writes_are_refused_while_a_damaged_store_makes_no_checkpoint() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.shards.handle_store(crate::StoreEvent::TableDamaged, &test.cx, &mut test.turn);
@@ -310,8 +319,8 @@ fn writes_are_refused_while_a_damaged_store_makes_no_checkpoint() {
 }
 
 #[test]
-fn snapshot_does_not_take_the_reserve_of_the_disk() {
-    let mut test = TestShards::following(NodeConfig::default(), 1);
+fn new_replica_does_not_take_the_reserve_of_the_disk() {
+    let mut test = TestShards::empty(false);
     for (number, is_low) in [(0, false), (1, true), (0, true)] {
         test.shards.handle_disk_room(is_low, &mut test.turn);
         let (group, from, to) = (SHARD.group, ReplicaId(2), SHARD.replica);
