@@ -6,7 +6,7 @@
 //!
 //! Without a majority, or if the time falls back, it continues with the monotonic clock. It never stops: otherwise it would leap later,
 //! and keys written meanwhile would expire early. A node that never heard from a majority uses the earliest clock, if it knows as many
-//! as a quorum of the control group has voters. Otherwise it accepts no write that needs the time.
+//! as a quorum of the control group has voters. With fewer, or if they disagree, it accepts no write that needs the time.
 
 use crate::event::Now;
 use flotilla_types::{Instant, NodeId, Timestamp};
@@ -62,21 +62,26 @@ impl Clock {
         (clocks.len() >= JUDGES_MIN).then(|| now.wall.0.wrapping_sub(clocks[(clocks.len() - 1) / 2]) as i64)
     }
 
-    /// What a majority has reached, unless it falls back.
-    fn agreed(&self, now: Now, needed: Needed) -> Option<u64> {
-        let time = self.clocks(now).into_iter().nth_back(needed.majority - 1)?;
-        self.last.is_none_or(|last| time >= continued(last, now).saturating_sub(FALL_BACK_MS_MAX)).then_some(time)
+    /// What this many clocks have reached, unless it falls back. At a start, only the median can show that a clock is slow.
+    fn reached(&self, now: Now, count: impl Fn(usize) -> usize) -> Option<u64> {
+        let clocks = self.clocks(now);
+        let time = clocks[clocks.len().checked_sub(count(clocks.len()))?];
+        let expected = self.last.map_or(clocks[(clocks.len() - 1) / 2], |last| continued(last, now));
+        (time >= expected.saturating_sub(FALL_BACK_MS_MAX)).then_some(time)
     }
 
     pub(super) fn time(&self, now: Now, needed: Needed) -> Option<Timestamp> {
-        let earliest = || Some(self.clocks(now)).filter(|clocks| clocks.len() >= needed.quorum).map(|clocks| clocks[0]);
-        self.agreed(now, needed).or_else(|| self.last.map(|last| continued(last, now))).or_else(earliest).map(Timestamp)
+        let time = match self.last {
+            Some(last) => self.reached(now, |_| needed.majority).or(Some(continued(last, now))),
+            None => self.reached(now, |known| known.min(needed.majority).max(needed.quorum)),
+        };
+        time.map(Timestamp)
     }
 
     /// Records the time, for when fewer clocks are known. Call this regularly.
     pub(super) fn advance(&mut self, now: Now, needed: Needed) {
         // Recording a continued time would lose a fraction of a millisecond at each call.
-        if let Some(time) = self.agreed(now, needed) {
+        if let Some(time) = self.reached(now, |_| needed.majority) {
             self.last = Some((Timestamp(time), now.instant));
         }
     }
@@ -135,7 +140,9 @@ mod tests {
 
     #[test]
     fn fast_minority_does_not_set_the_time_while_others_are_silent() {
-        assert_eq!(advance(&mut clocks(&[9_000_000, 9_000_000]), at(10, 5_000), 3), Some(Timestamp(5_000)));
+        let mut known = Clock { last: Some((Timestamp(4_000), at(9, 0).instant)), ..clocks(&[9_000_000, 9_000_000]) };
+        assert_eq!(advance(&mut known, at(10, 5_000), 3), Some(Timestamp(5_000)));
+        assert_eq!(advance(&mut clocks(&[9_000_000, 9_000_000]), at(10, 5_000), 3), None, "or this node's clock is slow");
     }
 
     #[test]
