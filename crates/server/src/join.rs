@@ -322,16 +322,11 @@ mod tests {
             assert_eq!(join_error(request, response).await, expected);
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
 
     #[test]
     fn node_is_needed_if_a_shard_has_no_leader_or_other_damage() {
         let is_dispensable = |leader: Option<&str>, damaged: &str| {
+            use serde_json::json;
             let replicas = ["a", "b", "c"].map(|node| json!({"node": node, "role": "voter", "damaged": node == damaged}));
             let status = json!({
                 "cluster_id": ClusterId(1), "replicas_wanted": 3, "shards_total": 1, "control": {"voters": []}, "moves": [],
