@@ -301,7 +301,7 @@ impl ControlState {
                 return Err(Refusal::StillHoldsReplicas { node, count });
             }
             // The removal was undone after this command was planned.
-            if !record.state.is_leaving() {
+            if record.state == NodeState::Active {
                 return Ok(ControlAnswer::Unchanged);
             }
         }

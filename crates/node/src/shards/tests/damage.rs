@@ -321,9 +321,10 @@ fn writes_are_refused_while_a_damaged_store_makes_no_checkpoint() {
 #[test]
 fn new_replica_does_not_take_the_reserve_of_the_disk() {
     let mut test = TestShards::empty(false);
+    test.record().voters = vec![Member { replica: ReplicaId(2), node: NodeId(1) }];
     for (number, is_low) in [(0, false), (1, true), (0, true)] {
         test.shards.handle_disk_room(is_low, &mut test.turn);
-        let (group, from, to) = (SHARD.group, ReplicaId(2), SHARD.replica);
+        let (group, from, to) = (SHARD.group, ReplicaId(3), ReplicaId(2));
         let chunk = PeerMessage::SnapshotChunk { group, from, to, transfer: 1, number, bytes: Bytes::new(), finish: None };
         test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
         assert_eq!(test.shard().incoming.is_none(), is_low);
