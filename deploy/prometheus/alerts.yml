@@ -298,7 +298,7 @@ groups:
             restart (docs/operations.md, "TLS").
 
       - alert: FlotillaMemoryHigh
-        # 2 GiB. The default limits add up to 2.9 GiB; raise this threshold together with them.
+        # 2 GiB. The default limits add up to 3 GiB; raise this threshold together with them.
         expr: process_resident_memory_bytes{job="flotilla"} > 2147483648
         for: 10m
         labels:
