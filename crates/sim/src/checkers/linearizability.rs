@@ -7,7 +7,7 @@
 //! - Writes with a known version come in the order of the versions, so at most one of them can come next. A version is known from the answer,
 //!   or from a read of the value, which is unique.
 //! - Unknown writes that no read returned can come at any time after their call. Of those with the same condition, only the first one is
-//!   tried.
+//!   tried. They can only delete the key or give it an unassigned version, so more than two in a row change nothing new.
 //!
 //! The search does not trust the versions: they must increase, and each value must have one version. The version of an unknown write that no
 //! read returned is unassigned until an answer contains it.
@@ -135,7 +135,7 @@ impl<'a> Search<'a> {
     fn run(mut self) -> Result<(), Violation> {
         let mut stack: Vec<Frame> = Vec::new();
         #[expect(clippy::disallowed_types, reason = "used only for lookups: its order has no effect")]
-        let mut seen: HashSet<(u128, State)> = HashSet::new();
+        let mut seen: HashSet<(u128, State, usize)> = HashSet::new();
         let mut furthest = (0, String::new());
         for _ in 0..STEPS_MAX {
             self.take_reads();
@@ -145,8 +145,9 @@ impl<'a> Search<'a> {
             if self.done.len() >= furthest.0 {
                 furthest = (self.done.len() + 1, self.describe());
             }
-            let fresh = seen.insert((self.fingerprint, self.state));
-            let choices = if fresh { self.choices() } else { Vec::new() };
+            let optional_in_a_row = self.done.iter().rev().take_while(|i| !self.required[**i]).count();
+            let fresh = seen.insert((self.fingerprint, self.state, optional_in_a_row));
+            let choices = if fresh { self.choices(optional_in_a_row < 2) } else { Vec::new() };
             stack.push(Frame { before: self.state, done_before: self.done.len(), choices });
             loop {
                 let Some(frame) = stack.last_mut() else {
@@ -234,14 +235,14 @@ impl<'a> Search<'a> {
     }
 
     /// Writes that can come next, the most likely ones last.
-    fn choices(&self) -> Vec<Step> {
+    fn choices(&self, allows_optional: bool) -> Vec<Step> {
         let mut steps: Vec<Step> = Vec::new();
         let mut unseen: Vec<(bool, Guard)> = Vec::new();
         for operation in self.candidates() {
             if !self.required[operation] {
                 let call = self.operations[operation].call;
                 let kind = (matches!(call, Call::Put { .. }), guard(call));
-                if unseen.contains(&kind) {
+                if !allows_optional || unseen.contains(&kind) {
                     continue;
                 }
                 unseen.push(kind);
@@ -435,6 +436,16 @@ mod tests {
         assert!(!holds(&[put(1, 5, true, 0, 9), put(2, 5, false, 0, 9)]), "they must differ");
         assert!(!holds(&[put(1, 5, true, 0, 1), get(1, 6, 2, 3)]), "a write has one version");
         assert!(!holds(&[get(1, 6, 2, 3)]), "a client must have written it");
+    }
+
+    #[test]
+    fn dead_end_is_left_without_trying_all_unknown_writes() {
+        let mut operations = vec![put(1, 1, true, 0, 1), put(2, 2, false, 2, 3), get(1, 1, 500, 501)];
+        for (i, guard) in (10..310).zip([Guard::Always, Guard::Absent, Guard::Present].into_iter().cycle()) {
+            operations
+                .extend([Call::Put { value: ValueNumber(i), guard }, Call::Delete { guard }].map(|call| op(call, Answer::Unknown, i, i)));
+        }
+        assert!(check(&operations).is_err_and(|violation| violation.to_string().contains("no valid order")));
     }
 
     #[test]
