@@ -109,15 +109,20 @@ impl Cluster {
         Ok(token)
     }
 
-    /// Restarts all nodes with credentials for clients and TLS between nodes. Returns the flags that new nodes need.
-    pub async fn secure(&mut self) -> anyhow::Result<Vec<OsString>> {
+    /// Restarts all nodes with credentials for clients and TLS between nodes.
+    pub async fn secure(&mut self) -> anyhow::Result<()> {
         self.token = Some(self.create_user(&serde_json::json!({"name": "admin", "admin": true})).await?);
-        let response = self.operator().send_until("POST", "/v1/cluster/join-tokens", &[200], START_TIME_MAX).await?;
-        let response: serde_json::Value = serde_json::from_slice(&response.body)?;
-        let secure = flags(&["--require-credentials", "--join-token", response["token"].as_str().context("no join token")?]);
+        let secure = self.secure_flags().await?;
         self.stop();
         self.nodes.iter_mut().for_each(|(spec, _)| spec.flags.extend(secure.clone()));
-        self.launch_missing().await.map(|()| secure)
+        self.launch_missing().await
+    }
+
+    /// With a new join token.
+    pub async fn secure_flags(&self) -> anyhow::Result<Vec<OsString>> {
+        let response = self.operator().send_until("POST", "/v1/cluster/join-tokens", &[200], START_TIME_MAX).await?;
+        let response: serde_json::Value = serde_json::from_slice(&response.body)?;
+        Ok(flags(&["--require-credentials", "--join-token", response["token"].as_str().context("no join token")?]))
     }
 
     /// Runs a command of `flotilla`, which must succeed.

@@ -28,6 +28,8 @@ const LASTING: &str = "witness/lasting";
 const FORBIDDEN: &str = "secret";
 const TIMEOUT: Duration = Duration::from_secs(3);
 const THINK_TIME: Duration = Duration::from_millis(50);
+/// In `churn`, faults can overlap for minutes.
+const RETRY_TIME_MAX: Duration = Duration::from_mins(4);
 /// Nodes remember a request for 15 minutes.
 const REPEAT_TIME_MAX: Duration = Duration::from_mins(10);
 /// Replies after which a Redis client tries again.
@@ -285,7 +287,7 @@ async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Resul
     let began = Instant::now();
     loop {
         match attempt().await {
-            Err(_) if began.elapsed() < START_TIME_MAX => tokio::time::sleep(THINK_TIME).await,
+            Err(_) if began.elapsed() < RETRY_TIME_MAX => tokio::time::sleep(THINK_TIME).await,
             result => return result,
         }
     }

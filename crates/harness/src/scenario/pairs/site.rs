@@ -54,8 +54,7 @@ impl Site {
         let previous = context.options.previous.clone().filter(|_| pair.contains(&Event::Upgrade)).unwrap_or_else(|| current.clone());
         let mut cluster = Cluster::start(&previous, vec![first]).await?;
         let user = create_user(&cluster).await?;
-        let secure = cluster.secure().await?;
-        spares.iter_mut().for_each(|spec| spec.flags.extend(secure.clone()));
+        cluster.secure().await?;
 
         let operator = cluster.operator();
         let mut site = Site { cluster, disk, operator, previous, current, leaving: Vec::new(), gone: Vec::new(), spares, user };
@@ -97,7 +96,9 @@ impl Site {
     }
 
     pub(super) async fn add_node(&mut self) -> anyhow::Result<()> {
-        self.cluster.add(self.spares.remove(0))?;
+        let mut spec = self.spares.remove(0);
+        spec.flags.extend(self.cluster.secure_flags().await?);
+        self.cluster.add(spec)?;
         self.operator = self.cluster.operator();
         self.cluster.wait_ready(self.cluster.size() - 1).await
     }
