@@ -181,8 +181,10 @@ fn damaged_store_is_discarded_only_if_the_others_serve_without_it() {
     on_one_thread(async |directory| {
         let [first, second, third] = start_three(directory.path()).await;
         until(&[&first, &second, &third], is_settled).await;
-        for number in 0..10 {
-            first.put(&format!("k{number}"), &"v".repeat(100_000)).await;
+        // The flipped bit must be in this value. Two damaged states would stop a shard.
+        first.put("k", &"v".repeat(1 << 20)).await;
+        for server in [&second, &third] {
+            server.ask_until(200, "GET", "/v1/kv/k?consistency=stale", "").await;
         }
         tokio::join!(second.stop(), third.stop());
         ["n2", "n3"].into_iter().for_each(|name| damage_table(&directory.path().join(name)));
