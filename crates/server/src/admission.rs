@@ -58,7 +58,7 @@ impl Admission {
     /// Counts bytes that a client keeps for as long as it likes. They leave half of the space to requests.
     ///
     /// # Errors
-    /// If there is no space for them.
+    /// If they do not fit.
     pub fn hold(self: &Rc<Self>, bytes: usize) -> Result<Permit, Failure> {
         if self.bytes.get() > self.limits.bytes_max / 2 { Err(self.refusal()) } else { self.admit_bytes(bytes) }
     }

@@ -1,5 +1,5 @@
 //! The time: the latest one that the wall clocks of a majority of all nodes have reached (decision 11). If all nodes answer, that is
-//! their median. So a minority of fast clocks never expires a key early.
+//! their median. So a minority of fast clocks cannot advance it.
 //!
 //! Nodes send each other their wall clock with their heartbeats. A peer's clock counts for three seconds, and is assumed to run like
 //! this node's monotonic clock meanwhile.

@@ -80,7 +80,7 @@ fn stalled_connections_are_closed() {
         for text in ["", "\r\n"] {
             let mut idle = server.connect().await;
             idle.send(text.as_bytes()).await;
-            assert!(idle.is_closed().await, "without a response, because there is no request");
+            assert!(idle.is_closed().await, "closed silently: no request was sent");
         }
         for text in ["PUT /v1/kv/a HTTP/1.1\r\nHo", "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n0123"] {
             let mut client = server.connect().await;
