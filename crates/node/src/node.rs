@@ -30,7 +30,7 @@ use crate::status::{GroupView, View};
 use crate::store_worker::StoredStates;
 use crate::turn::{Context, ControlApplied, FollowUp, ScanPartRequest, Turn};
 use flotilla_storage::log::Recovered;
-use flotilla_types::{GroupId, Instant, NodeId, PlantedFault, Rng, Timestamp};
+use flotilla_types::{GroupId, Instant, NodeId, PlantedFault, ReplicaKey, Rng, Term, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -451,6 +451,11 @@ impl Node {
     /// The replicas on this node.
     pub fn inspect(&self) -> impl Iterator<Item = GroupView> + '_ {
         self.shards.views()
+    }
+
+    /// The replicas that lead, with their terms.
+    pub fn leaderships(&self) -> impl Iterator<Item = (ReplicaKey, Term)> + '_ {
+        self.shards.leaderships()
     }
 
     pub fn stats(&mut self) -> &NodeStats {

@@ -64,9 +64,8 @@ impl World {
         let now = host.clock.now(self.now);
         let Some(running) = host.running() else { return };
         running.turn_scheduled = false;
-        let inbox = std::mem::take(&mut running.inbox);
-        let count = inbox.len();
-        for event in inbox {
+        let count = running.inbox.len();
+        for event in running.inbox.drain(..) {
             running.node.handle(event, now);
         }
         // As in the server, waiting events come first: after a pause, a heartbeat may be among them.
@@ -74,16 +73,15 @@ impl World {
             running.node.handle(Event::Timer, now);
         }
         let effects = running.node.flush(now);
-        let views: Vec<_> =
-            running.node.inspect().filter(|view| view.leader == Some(view.replica)).map(|v| (v.group, v.term, v.replica)).collect();
+        let led: Vec<_> = running.node.leaderships().collect();
         let stats = *running.node.stats();
         let was = std::mem::replace(&mut running.elections_won, stats.elections_won);
         let scrubs_were = std::mem::replace(&mut running.scrubs_whole, stats.scrubs_whole);
         self.trace.note(self.now, "turn", &[number as u64, count as u64], || format!("n{}: {count} events", number + 1));
         self.trace_groups(number);
         self.watch_turn(number);
-        for (group, term, replica) in views {
-            if let Err(violation) = self.leaders.observe(group, term, replica) {
+        for (key, term) in led {
+            if let Err(violation) = self.leaders.observe(key.group, term, key.replica) {
                 self.note_violation(violation);
             }
         }
@@ -254,6 +252,7 @@ impl World {
                 Channel::Main => frames.entry((to, Stream::Main)).or_default(),
             };
             let start = frame.len();
+            frame.reserve(message.encoded_bytes_about());
             message.encode(frame);
             if is_raft && self.rng.network.chance(1, 64) {
                 let repeats = self.repeats.entry((number, to)).or_default();

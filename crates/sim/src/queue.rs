@@ -2,31 +2,38 @@
 
 use crate::history::Moment;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 
 #[derive(Debug)]
 pub struct Queue<T> {
-    order: BinaryHeap<Reverse<(Moment, u64)>>,
-    events: BTreeMap<u64, T>,
+    /// The time, the number and the slot of each event.
+    order: BinaryHeap<Reverse<(Moment, u64, usize)>>,
+    slots: Vec<Option<T>>,
+    free: Vec<usize>,
     next: u64,
 }
 
 impl<T> Default for Queue<T> {
     fn default() -> Queue<T> {
-        Queue { order: BinaryHeap::new(), events: BTreeMap::new(), next: 0 }
+        Queue { order: BinaryHeap::new(), slots: Vec::new(), free: Vec::new(), next: 0 }
     }
 }
 
 impl<T> Queue<T> {
     pub fn push(&mut self, at: Moment, event: T) {
-        self.order.push(Reverse((at, self.next)));
-        self.events.insert(self.next, event);
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
+        });
+        self.slots[slot] = Some(event);
+        self.order.push(Reverse((at, self.next, slot)));
         self.next += 1;
     }
 
     pub fn pop(&mut self) -> Option<(Moment, T)> {
-        let Reverse((at, number)) = self.order.pop()?;
-        Some((at, self.events.remove(&number).expect("both collections have the same numbers")))
+        let Reverse((at, _, slot)) = self.order.pop()?;
+        self.free.push(slot);
+        Some((at, self.slots[slot].take().expect("the slot is in use")))
     }
 }
 

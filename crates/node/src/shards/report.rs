@@ -9,7 +9,7 @@ use crate::stats::NodeStats;
 use crate::turn::Context;
 use flotilla_consensus::RaftRole;
 use flotilla_storage::store::layout::Filing;
-use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId, Term};
+use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId, ReplicaKey, Term};
 use std::collections::BTreeMap;
 
 /// One replica, for the checks of the simulation.
@@ -49,6 +49,10 @@ impl Shards {
             committed: replica.locks.committed_count(),
             membership: replica.group.membership().clone(),
         })
+    }
+
+    pub(crate) fn leaderships(&self) -> impl Iterator<Item = (ReplicaKey, Term)> + '_ {
+        self.replicas.values().filter(|replica| replica.is_leader()).map(|replica| (replica.key, replica.group.term()))
     }
 
     pub(crate) fn report(&self, cx: &Context) -> Report {
