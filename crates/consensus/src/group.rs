@@ -50,8 +50,8 @@ pub struct Group {
     vote_number: u64,
     /// Number of the last `Ready` with entries or a snapshot.
     log_number: u64,
-    /// The leader's request to campaign, kept until this replica may do so.
-    pending_campaign: Option<Message>,
+    /// The leader's request to campaign and the tick of its arrival, kept until this replica may do so.
+    pending_campaign: Option<(Message, u64)>,
     /// Snapshots that are being installed: number of the `Ready`, index.
     installing: VecDeque<(u64, u64)>,
     pub(crate) ticks: u64,
@@ -177,6 +177,7 @@ impl Group {
             && self.log_number <= self.number_persisted
             && raft.raft_log.persisted == raft.raft_log.last_index()
             && raft.snap().is_none()
+            && self.installing.is_empty()
     }
 
     /// Called when the leader's node is known to be dead. Otherwise a follower refuses votes and
@@ -190,10 +191,9 @@ impl Group {
     /// Handles a message from another replica.
     pub fn step(&mut self, message: Message) -> Result<(), StepError> {
         validate::check(&self.raw.raft, &message)?;
-        if message.kind() == MessageKind::CampaignNow && !self.may_campaign() {
-            // A log write is in flight. Dropping the request would block the leader's proposals for
-            // an election timeout.
-            self.pending_campaign = Some(message);
+        if message.kind() == MessageKind::CampaignNow {
+            self.pending_campaign = Some((message, self.ticks));
+            self.resume_campaign();
             return Ok(());
         }
         if message.kind() == MessageKind::HeartbeatAnswer && self.may_have_appends_in_flight(&message) {
@@ -389,20 +389,20 @@ impl Group {
         }
         self.number_persisted = number;
         self.raw.on_persist_ready(number);
-        self.resume_campaign();
         while let Some((_, index)) = self.installing.pop_front_if(|(of, _)| *of <= number) {
             self.on_applied(LogIndex(index));
         }
+        self.resume_campaign();
     }
 
-    /// Campaigns if a leader of the current term requested it and the log was not synced then.
+    /// Campaigns if the leader still waits for it. A log write or an unapplied membership change
+    /// only delays that: the leader refuses proposals until the transfer ends.
     fn resume_campaign(&mut self) {
-        if self.pending_campaign.is_none() || !self.may_campaign() {
-            return;
-        }
-        if let Some(message) = self.pending_campaign.take().filter(|message| message.term() == self.term()) {
+        let (term, patience) = (self.term(), self.config.election_ticks_min as u64);
+        self.pending_campaign.take_if(|(message, since)| message.term() != term || self.ticks > *since + patience);
+        if let Some((message, _)) = self.pending_campaign.as_ref().filter(|_| self.may_campaign()) {
             let before = self.term_and_role();
-            let _ = self.raw.step(message.0);
+            let _ = self.raw.step(message.0.clone());
             self.redraw_if_changed(before);
         }
     }
@@ -413,6 +413,7 @@ impl Group {
         if index.0 > log.applied {
             assert!(index.0 <= log.committed.min(log.persisted), "{index} is not committed and synced");
             self.raw.advance_apply_to(index.0);
+            self.resume_campaign();
         }
     }
 

@@ -4,7 +4,7 @@ use crate::cluster::{self, Cluster, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, START, 
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_consensus::{ConsensusError, Group, GroupConfig, Message, ProposeError, RaftRole, Restored, StepError};
 use flotilla_types::wire::Reader;
-use flotilla_types::{Entry, EntryKind, HardState, LogIndex, ReplicaId, Rng, Term};
+use flotilla_types::{Entry, EntryKind, HardState, LogIndex, MemberStep, MembershipChange, ReplicaId, Rng, Term};
 
 fn message(kind: u8, from: u64, to: u64, term: u64, rest: &[u64]) -> Message {
     let mut bytes = BytesMut::new();
@@ -235,4 +235,45 @@ fn heartbeat_answers_do_not_resend_a_large_append_in_flight() {
     assert_eq!((appends(HEARTBEAT_TICKS), appends(HEARTBEAT_TICKS)), (0, 0));
     assert_eq!(appends(timeout - HEARTBEAT_TICKS), 1, "it may be lost after an election timeout");
     assert_eq!(appends(HEARTBEAT_TICKS), 0);
+}
+
+fn campaign_now(to: u64) -> Message {
+    message(10, 1, to, 2, &[])
+}
+
+#[test]
+fn delayed_campaign_waits_for_the_snapshot() {
+    let mut cluster = cluster_with_leader();
+    cluster.replica(3).stalled = true;
+    cluster.group(1).propose(Bytes::from_static(b"b")).expect("n1 leads");
+    cluster.settle();
+    cluster.group(3).step(campaign_now(3)).expect("a valid message");
+    cluster.cut.insert(3);
+    cluster.group(1).propose(Bytes::from_static(b"c")).expect("n1 leads");
+    cluster.settle();
+    cluster.cut.clear();
+    cluster.group(1).purge(LogIndex(5));
+    cluster.group(1).report_unreachable(ReplicaId(3));
+    (0..HEARTBEAT_TICKS).for_each(|_| cluster.group(1).tick());
+    cluster.settle();
+    cluster.persist(3);
+    assert!(cluster.trace.contains("n3 installed snapshot"), "{}", cluster.trace);
+    assert_eq!(cluster.group(3).role(), RaftRole::Candidate);
+}
+
+#[test]
+fn delayed_campaign_waits_for_the_promotion_but_not_forever() {
+    for (ticks, role) in [(0, RaftRole::Leader), (ELECTION_TICKS_MIN + 1, RaftRole::Follower)] {
+        let mut cluster = Cluster::new(&[1, 2], &[3]);
+        cluster.group(1).campaign();
+        cluster.settle();
+        cluster.group(3).step(campaign_now(3)).expect("a valid message");
+        (0..ticks).for_each(|_| cluster.group(3).tick());
+        let promotion = MembershipChange { steps: vec![MemberStep::AddVoter(cluster::member(3))] };
+        cluster.group(1).propose_membership(&promotion).expect("n1 leads");
+        cluster.settle();
+        (0..HEARTBEAT_TICKS).for_each(|_| cluster.group(1).tick());
+        cluster.settle();
+        assert_eq!(cluster.group(3).role(), role);
+    }
 }
