@@ -172,9 +172,9 @@ impl ReadRounds {
         self.end_where(|began, _| now.saturating_since(began) > timeout, resolved);
     }
 
-    /// Number of rounds from the oldest open one on.
+    /// Number of the latest rounds without any result. The others may wait for a group without a quorum.
     pub fn open_count(&self) -> usize {
-        self.rounds.len()
+        self.rounds.iter().rev().take_while(|round| round.open > 0 && round.open == round.items.len()).count()
     }
 
     fn end_where(&mut self, ends: impl Fn(Instant, &Item) -> bool, resolved: &mut Vec<ResolvedRead>) {

@@ -67,6 +67,16 @@ fn answer_counts_only_for_its_round() {
 }
 
 #[test]
+fn group_without_a_quorum_does_not_hold_up_others() {
+    let (healthy, lost) = (membership(&[1, 2, 3], &[]), membership(&[1, 4, 5], &[]));
+    let (mut rounds, mut resolved) = (ReadRounds::new(node(1)), Vec::new());
+    let round = rounds.begin(Instant::ZERO, [read(1, &healthy), read(2, &lost)], &mut resolved);
+    assert_eq!(rounds.open_count(), 1);
+    rounds.confirm(node(2), &ReadConfirmed { round, confirmed: Bytes::from_static(&[1]) }, &mut resolved);
+    assert_eq!((resolved, rounds.open_count()), (vec![confirmed(round, 1)], 0));
+}
+
+#[test]
 fn timeout_and_lost_leadership_end_rounds() {
     let all = membership(&[1, 2, 3], &[]);
     let mut rounds = ReadRounds::new(node(1));
