@@ -208,11 +208,7 @@ impl Shards {
                 // Members that are down may return.
                 held if held <= keep_max => down_to_share.min(replica.matched_by_all()),
                 _ if before <= share => down_to_share,
-                held if held <= 2 * keep_max => {
-                    down_to_share.max(replica.matched_by_others(cx.now.instant).unwrap_or(down_to_share)).min(sending)
-                }
-                // It still needs them while it catches up.
-                held if held <= 4 * keep_max => sending.min(replica.matched_by_others(cx.now.instant).unwrap_or(sending)),
+                held if held <= 4 * keep_max => sending.min(replica.matched_by_others(cx.now.instant).unwrap_or(down_to_share)),
                 _ => *persisted,
             };
             let through = through.min(*persisted);

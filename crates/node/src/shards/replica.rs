@@ -298,13 +298,14 @@ impl Replica {
     }
 
     /// The index up to which all other replicas that answer this leader have its log. `None` if it has not heard any.
-    /// Replicas that wait for a snapshot do not count. On followers, the end of the log: only a leader sends entries.
+    /// Replicas that need a snapshot do not count. On followers, the end of the log: only a leader sends entries.
     pub(super) fn matched_by_others(&self, now: Instant) -> Option<LogIndex> {
         if !self.is_leader() {
             return Some(self.group.last_index());
         }
         let answering = self.heard.keys().filter(|id| self.is_heard(**id, now)).filter_map(|id| self.group.progress(*id));
-        answering.filter(|progress| !progress.in_snapshot).map(|progress| progress.matched).min()
+        let matched = answering.filter(|progress| !progress.in_snapshot).map(|progress| progress.matched);
+        matched.filter(|index| index.next() >= self.group.first_index()).min()
     }
 
     /// The index up to which all other members have this leader's log, also members that are down. On followers, the end of the log.

@@ -33,6 +33,8 @@ pub(super) struct Transfers {
     rate_limit: RateLimit,
     /// When a group's rows could not be read. Raft asks again with each heartbeat.
     unreadable: BTreeMap<GroupId, Instant>,
+    /// The snapshots that arrived recently. Their receivers do not answer while they install them.
+    delivered: Vec<(GroupId, LogIndex, Instant)>,
     /// Acknowledgements of received chunks, and when to send them.
     pub(super) resting: Vec<(Instant, NodeId, PeerMessage)>,
     /// When this node last served a client.
@@ -65,6 +67,7 @@ impl Transfers {
         Transfers {
             unreadable: BTreeMap::new(),
             outgoing: BTreeMap::new(),
+            delivered: Vec::new(),
             rate_limit: RateLimit::new(now),
             resting: Vec::new(),
             served_at: Instant::ZERO,
@@ -107,7 +110,9 @@ impl Transfers {
 
     /// The oldest index of a group's snapshots in flight. The receiver needs all later entries of the log.
     pub(super) fn oldest_index(&self, group: GroupId) -> Option<LogIndex> {
-        self.outgoing.values().filter(|o| o.source.group == group).filter_map(|o| o.position.as_ref().map(|(index, _)| *index)).min()
+        let sent = self.outgoing.values().filter_map(|o| Some((o.source.group, o.position.as_ref()?.0)));
+        let delivered = self.delivered.iter().map(|(group, index, _)| (*group, *index));
+        sent.chain(delivered).filter(|(of, _)| *of == group).map(|(_, index)| index).min()
     }
 }
 
@@ -284,6 +289,9 @@ impl Shards {
     fn end_transfer(&mut self, transfer: u64, delivered: bool, turn: &mut Turn) {
         let Some(outgoing) = self.transfers.outgoing.remove(&transfer) else { return };
         turn.effects.store.push(StoreJob::CloseSnapshot { transfer });
+        if let Some((index, _)) = outgoing.position.filter(|_| delivered) {
+            self.transfers.delivered.push((outgoing.source.group, index, outgoing.progress_at));
+        }
         if let Some(replica) = self.replicas.get_mut(&outgoing.source.group).filter(|replica| replica.key == outgoing.source) {
             replica.group.report_snapshot(outgoing.to, delivered);
             self.dirty.insert(outgoing.source.group);
@@ -309,6 +317,7 @@ impl Shards {
     /// Ends transfers without progress, in both directions.
     pub(super) fn expire_transfers(&mut self, cx: &Context, turn: &mut Turn) {
         self.end_transfers_where(|outgoing| cx.now.instant.saturating_since(outgoing.progress_at) > TRANSFER_TIMEOUT, turn);
+        self.transfers.delivered.retain(|(_, _, at)| cx.now.instant.saturating_since(*at) <= TRANSFER_TIMEOUT);
         for replica in self.replicas.values_mut() {
             if let Some(stale) = replica.incoming.take_if(|incoming| cx.now.instant.saturating_since(incoming.chunk_at) > INCOMING_TIMEOUT)
             {
@@ -326,28 +335,44 @@ mod tests {
     use flotilla_storage::log::Recovered;
     use flotilla_types::{Membership, Rng};
 
+    fn outgoing(group: GroupId) -> Outgoing {
+        let state = ReplicaState::new(Membership::default());
+        Outgoing {
+            source: ReplicaKey { group, ..SHARD },
+            to: ReplicaId(2),
+            node: NodeId(2),
+            position: Some((LogIndex(7), Bytes::new())),
+            message: None,
+            ready: Some(SnapshotRead { group, state, bytes: Bytes::from_static(b"rows"), last: false }),
+            number: 0,
+            in_flight: false,
+            last_sent: false,
+            progress_at: at(0).instant,
+            began: at(0).instant,
+            bytes_done: 0,
+        }
+    }
+
+    #[test]
+    fn entries_are_kept_while_the_receiver_installs() {
+        let (mut cx, mut turn) = (context(), Turn::default());
+        let mut shards = Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn).expect("it starts");
+        shards.transfers.outgoing.insert(1, outgoing(SHARD.group));
+        shards.end_transfer(1, true, &mut turn);
+        for (seconds, oldest) in [(9, Some(LogIndex(7))), (11, None)] {
+            cx.now = at(seconds);
+            shards.expire_transfers(&cx, &mut turn);
+            assert_eq!(shards.transfers.oldest_index(SHARD.group), oldest);
+        }
+    }
+
     #[test]
     fn move_rate_does_not_apply_to_control_group() {
         let (mut cx, mut turn) = (context(), Turn::default());
         cx.control.move_bytes_per_second = 1;
         let mut shards = Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn).expect("it starts");
         for (transfer, group) in [(1, GroupId::CONTROL), (2, SHARD.group)] {
-            let state = ReplicaState::new(Membership::default());
-            let outgoing = Outgoing {
-                source: ReplicaKey { group, ..SHARD },
-                to: ReplicaId(2),
-                node: NodeId(2),
-                position: None,
-                message: None,
-                ready: Some(SnapshotRead { group, state, bytes: Bytes::from_static(b"rows"), last: false }),
-                number: 0,
-                in_flight: false,
-                last_sent: false,
-                progress_at: at(0).instant,
-                began: at(0).instant,
-                bytes_done: 0,
-            };
-            shards.transfers.outgoing.insert(transfer, outgoing);
+            shards.transfers.outgoing.insert(transfer, outgoing(group));
             shards.send_chunk(transfer, &cx, &mut turn);
         }
         let sent = |message: &PeerMessage| if let PeerMessage::SnapshotChunk { group, .. } = message { Some(*group) } else { None };

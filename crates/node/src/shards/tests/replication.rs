@@ -37,9 +37,23 @@ fn log_keeps_entries_for_slow_followers_within_its_limit() {
     assert_eq!(purged(1 << 20, &one_behind, 0), 2, "all entries fit");
     assert_eq!(purged(3000, &both, 0), 7, "no follower lacks the purged entries");
     assert_eq!(purged(3000, &one_behind, 0), 5, "a follower that answers lacks the later ones");
+    assert_eq!(purged(2500, &[(2, 6), (3, 2)], 0), 3, "also if it lacks more than the group's share");
     assert_eq!(purged(3000, &one_down, 5), 7, "a follower that does not answer does not count");
     assert_eq!(purged_of(8, 5000, &one_down, 5), 3, "all shards together are small");
-    assert_eq!(purged(1000, &one_behind, 0), 7, "more than twice the limit: the follower gets a snapshot");
+    assert_eq!(purged(1000, &one_behind, 0), 7, "more than four times the limit: the follower gets a snapshot");
+}
+
+#[test]
+fn log_keeps_nothing_for_a_follower_that_needs_a_snapshot() {
+    let mut test = TestShards::leading(1, 2500);
+    (0..4).for_each(|_| drop(test.propose(1000)));
+    test.handle_raft(SHARD.group, accepted(2, 6));
+    test.turn();
+    test.shard().group.on_applied(LogIndex(6));
+    test.shard().group.purge(LogIndex(3));
+    test.handle_raft(SHARD.group, accepted(3, 2));
+    test.shards.handle_persisted(&[(SHARD, LogIndex(6))].into(), &test.cx);
+    assert_eq!(test.shard().group.first_index(), LogIndex(7));
 }
 
 #[test]
