@@ -21,7 +21,9 @@ use flotilla_node::protocol::access::TokenHash;
 use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{Condition, RequestId};
 use hyper::Method;
-use hyper::header::{ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, ORIGIN};
+use hyper::header::{
+    ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, ORIGIN, TRANSFER_ENCODING,
+};
 use hyper::http::request::Parts;
 use std::cell::Cell;
 use std::pin::pin;
@@ -84,6 +86,10 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         // Browsers send no `Origin` for scripts and images.
         if parts.headers.get(SEC_FETCH_SITE).is_some_and(|site| site == "cross-site" || site == "same-site") && !route.is_public() {
             return Err(Problem::new(ErrorCode::CrossOrigin, "other websites may not use this node"));
+        }
+        // hyper removes only the chunks, so the value would be stored compressed.
+        if parts.headers.get_all(TRANSFER_ENCODING).iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked")) {
+            return Err(not_built("a Transfer-Encoding other than chunked"));
         }
         let query = match (route.parameters(), parts.uri.query()) {
             (Some(allowed), query @ Some(_)) => Query::parse(query, allowed)?,

@@ -81,6 +81,7 @@ fn invalid_requests_are_refused() {
             ("PUT", "/v1/kv/a", &many, "v", 431, "headers_too_large"),
             ("PUT", "/v1/kv/a", &["Content-Length: x"], "", 400, "malformed_request"),
             ("PUT", "/v1/kv/a", &["Content-Length: 1", "Transfer-Encoding: chunked, gzip"], "", 400, "malformed_request"),
+            ("PUT", "/v1/kv/a", &["Transfer-Encoding: gzip, chunked"], "", 501, "not_built"),
             ("PUT", "/v1/kv/a b", &[], "v", 400, "malformed_request"),
             ("P T", "/v1/kv/a", &[], "v", 400, "malformed_request"),
         ];
