@@ -100,7 +100,7 @@ async fn remove(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Result
 }
 
 async fn drain(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Result<()> {
-    let time = Duration::from_millis(rng.between(500, 12_000));
+    let time = if rng.chance(1, 2) { REMOVAL_TIME_MAX } else { Duration::from_millis(rng.between(500, 12_000)) };
     log(format!("draining {} for {time:?}", world.name(node)));
     let path = format!("/v1/cluster/nodes/{}/drain", world.name(node));
     match request(world, node, "POST", &path, time, REFUSAL_TIME_MAX).await {
