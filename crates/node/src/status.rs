@@ -88,7 +88,7 @@ pub struct NodeStatus {
     pub state: Cow<'static, str>,
     /// Null if it is not down.
     pub down_for_ms: Option<u64>,
-    /// Why it should not lead: slow-disk, stands-still, disk-full, shutting-down, wrong-clock or damaged-store; null if it may.
+    /// Why it should not lead: slow-disk, stands-still, disk-full, shutting-down, wrong-clock, damaged-store or stuck-store; null if it may.
     pub unfit: Option<Cow<'static, str>>,
     /// Replicas on it, without the control group's.
     pub replicas: u64,

@@ -95,7 +95,7 @@ pub(crate) async fn start_up(
     };
     if let Some(damage) = &data.store_damage {
         tracing::error!(
-            "the state store is damaged, and stays in use because the cluster needs its data: {damage}; restart this node when all shards serve without it, or save the readable data with `flotilla export`"
+            "the state store is damaged, and stays in use because the cluster needs its data: {damage}; restart this node when all shards serve without it, or restore a backup into a new cluster"
         );
     } else if let Err(error) = data_dir.store_failure().clear() {
         tracing::warn!("cannot remove the note that the store has failed: {error}");

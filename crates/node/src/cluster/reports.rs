@@ -1,6 +1,7 @@
 //! The latest reports of all nodes. The voters of the control group get them, and its leader plans by them.
 
 use crate::control::{NodeHealth, Observed};
+use crate::protocol::message::DegradedReason;
 use crate::protocol::report::{GroupReport, Report};
 use crate::turn::Context;
 use flotilla_types::{GroupId, Instant, NodeId};
@@ -101,6 +102,9 @@ impl Reports {
             if let Some((_, report)) = self.last(*node).filter(|_| health == NodeHealth::Up) {
                 observed.epoch_min = observed.epoch_min.min(report.epoch);
                 observed.free_bytes.extend(report.figures.disk_free_bytes.map(|bytes| (*node, bytes)));
+            }
+            if matches!(cx.peers.degraded(*node, cx.now.instant), Some(DegradedReason::DiskFull | DegradedReason::StuckStore)) {
+                observed.full.insert(*node);
             }
             observed.nodes.insert(*node, health);
         }

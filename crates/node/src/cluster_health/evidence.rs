@@ -75,7 +75,8 @@ impl Evidence {
 
 impl NodeEvidence {
     pub(super) fn is_available(&self) -> bool {
-        self.unreachable_for.is_none() && !matches!(self.unfit, Some(DegradedReason::ShuttingDown | DegradedReason::DiskFull))
+        use DegradedReason::{DiskFull, ShuttingDown, StuckStore};
+        self.unreachable_for.is_none() && !matches!(self.unfit, Some(ShuttingDown | DiskFull | StuckStore))
     }
 
     /// Whether it is a new member that gets its first replicas.

@@ -243,8 +243,12 @@ fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
                 };
                 problems.push(format!("{name} has been down for {}: start it again{removal}", time_in_words(time)));
             }
-            None if node.unfit == Some(DegradedReason::DamagedStore) => {
-                problems.push(format!("{name} has a damaged store: restart it, so that it copies its data from the other nodes"));
+            None if let Some(damage @ (DegradedReason::DamagedStore | DegradedReason::StuckStore)) = node.unfit => {
+                let next = match evidence.nodes.len() {
+                    1 => "restore a backup into a new cluster",
+                    _ => "restart it when all shards serve without it, so that it copies its data from the other nodes",
+                };
+                problems.push(format!("{name} {}: {next}", damage.in_words()));
             }
             None => {
                 problems.extend(node.unfit.map(|unfit| format!("{name} {}: other nodes lead its shards if they can", unfit.in_words())))

@@ -204,7 +204,7 @@ fn unknown_counts_as_failed() {
 
 #[test]
 fn node_that_leaves_or_cannot_write_does_not_count() {
-    for unfit in [DegradedReason::ShuttingDown, DegradedReason::DiskFull, DegradedReason::SlowDisk] {
+    for unfit in [DegradedReason::ShuttingDown, DegradedReason::DiskFull, DegradedReason::SlowDisk, DegradedReason::StuckStore] {
         let mut evidence = cluster(3, THREE);
         node(&mut evidence, 2).unfit = Some(unfit);
         expect(&evidence, HealthLevel::Degraded, 0, &[&format!("n2 {}", unfit.in_words())]);

@@ -14,8 +14,8 @@
 //! desired number of replicas of a shard: it must survive more failures than any shard, and has few writes.
 //!
 //! **Nodes that are down** get no new replicas, and groups with such a node do not move for balance. After
-//! [`PlanLimits::replace_after`], other nodes replace their replicas. A move to a node that is down, or from a damaged
-//! leader, waits. It does not count towards the limits, so that it does not block others.
+//! [`PlanLimits::replace_after`], other nodes replace their replicas. A move to a node that is down or full, or from a
+//! damaged leader, waits. It does not count towards the limits, so that it does not block others.
 
 use super::command::ControlCommand;
 use super::group::GroupRecord;
@@ -40,6 +40,8 @@ pub struct Observed {
     pub damaged: BTreeSet<ReplicaKey>,
     /// Free disk space, if the node knows it.
     pub free_bytes: BTreeMap<NodeId, u64>,
+    /// Nodes that refuse the snapshots of new shard replicas.
+    pub full: BTreeSet<NodeId>,
     /// All nodes that are up have a control state of at least this epoch.
     pub epoch_min: u64,
 }
@@ -47,6 +49,10 @@ pub struct Observed {
 impl Observed {
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.nodes.get(&node) == Some(&NodeHealth::Up)
+    }
+
+    fn can_join(&self, group: GroupId, node: NodeId) -> bool {
+        self.is_up(node) && (group == GroupId::CONTROL || !self.full.contains(&node))
     }
 
     /// The report of a leader that is up.
@@ -160,7 +166,7 @@ impl<'a> Planner<'a> {
                 planner.settled.insert(*group);
             } else if observed.is_up(report.leader)
                 && !planner.is_damaged(*group, report)
-                && joining(record, &report.membership).all(|n| observed.is_up(n))
+                && joining(record, &report.membership).all(|n| observed.can_join(*group, n))
             {
                 let affected: BTreeSet<NodeId> = joining(record, &report.membership).chain(record.going().map(|m| m.node)).collect();
                 planner.count(affected);
@@ -251,7 +257,7 @@ impl<'a> Planner<'a> {
             let record = &self.state.groups[&group];
             let affected = affected(record, &voters, &learners);
             let full = |n: &NodeId| budget.moving_on.get(n).is_some_and(|count| *count >= self.limits.motions_per_node_max);
-            if self.may_start(record, &voters, &learners) && !affected.iter().any(full) {
+            if self.may_start(group, record, &voters, &learners) && !affected.iter().any(full) {
                 budget.count(affected);
                 let preferred_leader = record.preferred_leader.filter(|leader| voters.contains(leader));
                 commands.push(ControlCommand::SetGroup { group, expected_epoch: record.epoch, voters, learners, preferred_leader });
@@ -308,9 +314,9 @@ impl<'a> Planner<'a> {
         record.wanted().count() < replicas || record.wanted().any(|m| !self.is_active(m.node))
     }
 
-    fn may_start(&self, record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> bool {
+    fn may_start(&self, group: GroupId, record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> bool {
         let stays = |node: NodeId| voters.contains(&node) || learners.contains(&node);
-        let joining_up = voters.iter().chain(learners).all(|n| record.wanted_on(*n).is_some() || self.observed.is_up(*n));
+        let joining_up = voters.iter().chain(learners).all(|n| record.wanted_on(*n).is_some() || self.observed.can_join(group, *n));
         // An active node that is down keeps its replicas.
         let members_up = record.wanted().all(|m| self.observed.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
         joining_up && members_up && (!self.weakens(record, voters.len()) || self.may_weaken(record))

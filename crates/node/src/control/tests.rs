@@ -94,6 +94,22 @@ fn move_to_abandoned_node_is_reversed() {
     assert_eq!(plan(&state, &observed, &limits), [set(&state, 1, &[1, 2, 3], &[])]);
 }
 
+#[test]
+fn full_node_does_not_block_moves_to_others() {
+    let mut state = ControlState::genesis(ClusterId(1), NodeId(1), profile("a"), 30, 1);
+    state.apply(&add(2, "b", None));
+    state.apply(&add(3, "c", None));
+    let groups = state.groups.keys().map(|group| (*group, report(&state, group.0))).collect();
+    let nodes = [1, 2, 3].map(|node| (NodeId(node), NodeHealth::Up)).into();
+    let observed = Observed { groups, nodes, full: [NodeId(2)].into(), ..Observed::default() };
+    (1..=4).for_each(|group| drop(state.apply(&set(&state, group, &[2], &[]))));
+    let target = |command| match command {
+        ControlCommand::SetGroup { group, voters, .. } if group != GroupId::CONTROL => voters,
+        _ => Vec::new(),
+    };
+    assert_eq!(plan(&state, &observed, &PlanLimits::default()).into_iter().flat_map(target).collect::<BTreeSet<_>>(), [NodeId(3)].into());
+}
+
 /// Grows a cluster from one node, whose replicas of the first `damaged` shards cannot send snapshots. Returns the number of
 /// groups with all replicas, and the number of shards that the first node should lead.
 fn grow(nodes: u64, damaged: u32) -> (usize, usize) {

@@ -97,8 +97,10 @@ impl Node {
         let signs = Signs {
             planned_sleep: TICK * self.idle_ticks,
             oldest_log_job: shards.oldest_log_job(),
+            oldest_apply_job: shards.oldest_apply_job(),
             has_full_disk: shards.has_full_disk(),
             has_damaged_table: shards.has_damaged_table,
+            has_stuck_store: shards.is_store_stuck(cx),
             is_shutting_down: cx.is_shutting_down,
         };
         cx.peers.watch_own_health(signs, &mut turn.effects, cx.now);

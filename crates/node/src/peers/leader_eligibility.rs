@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A log job that takes this long, in ticks of a running process, is a stall of the disk: 750 ms.
 const STALL_TICKS: u32 = 25;
-/// After this time, the disk may hang.
+/// After this time, the disk may hang. The store may take this long for one job.
 const HANG_TICKS: u32 = 3 * STALL_TICKS;
 /// A process whose timer comes later than this has stood still.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -34,10 +34,13 @@ const FRESH_TIME: Duration = Duration::from_secs(3);
 pub(crate) struct Signs {
     /// The number of the oldest log job that is not synced.
     pub(crate) oldest_log_job: Option<u64>,
+    /// The number of the oldest job with entries that the store has not applied.
+    pub(crate) oldest_apply_job: Option<u64>,
     /// The idle node delayed its timer by this time, which is not a pause.
     pub(crate) planned_sleep: Duration,
     pub(crate) has_full_disk: bool,
     pub(crate) has_damaged_table: bool,
+    pub(crate) has_stuck_store: bool,
     pub(crate) is_shutting_down: bool,
 }
 
@@ -48,6 +51,8 @@ pub(super) struct LeaderEligibility {
     last_pause: Option<Instant>,
     /// The oldest job of the log, and for how many ticks it has been the oldest.
     oldest_job: Option<(u64, u32)>,
+    /// The same for the store.
+    oldest_apply: Option<(u64, u32)>,
     slow: Option<(DegradedReason, Instant)>,
     /// Since when the clock is off.
     clock_off: Option<Instant>,
@@ -66,6 +71,7 @@ impl LeaderEligibility {
             last_timer: now,
             last_pause: None,
             oldest_job: None,
+            oldest_apply: None,
             slow: None,
             clock_off: None,
             wrong_clock: None,
@@ -90,17 +96,19 @@ impl LeaderEligibility {
 
     /// Whether the only problem is a disk that is slow, but makes progress.
     pub(super) fn has_busy_disk(&self) -> bool {
-        self.own == Some(DegradedReason::SlowDisk) && self.oldest_job.is_none_or(|(_, ticks)| ticks < HANG_TICKS)
+        self.own == Some(DegradedReason::SlowDisk) && !lasts(self.oldest_job, HANG_TICKS) && !lasts(self.oldest_apply, 3 * HANG_TICKS)
     }
 
     /// Checks the signs. Returns why this node should not lead before, and whether the peers must be notified of the present reason.
     pub(super) fn watch(&mut self, signs: Signs, offset_ms: Option<i64>, now: Instant) -> (Option<DegradedReason>, bool) {
         self.last_timer = self.last_timer + signs.planned_sleep;
+        self.oldest_apply = aged(self.oldest_apply, signs.oldest_apply_job);
         self.note(signs.oldest_log_job, now);
         self.note_clock(offset_ms, now);
         let reason = match signs {
             Signs { is_shutting_down: true, .. } => Some(DegradedReason::ShuttingDown),
             Signs { has_full_disk: true, .. } => Some(DegradedReason::DiskFull),
+            Signs { has_stuck_store: true, .. } => Some(DegradedReason::StuckStore),
             _ if let Some((reason, _)) = self.slow => Some(reason),
             _ if self.wrong_clock.is_some() => Some(DegradedReason::WrongClock),
             _ => signs.has_damaged_table.then_some(DegradedReason::DamagedStore),
@@ -120,11 +128,8 @@ impl LeaderEligibility {
                 self.slow = Some((DegradedReason::StandsStill, now + DEGRADED_TIME));
             }
         }
-        self.oldest_job = match (oldest, self.oldest_job) {
-            (Some(job), Some((same, ticks))) if job == same => Some((job, ticks + 1)),
-            (oldest, _) => oldest.map(|job| (job, 0)),
-        };
-        if self.oldest_job.is_some_and(|(_, ticks)| ticks >= STALL_TICKS) {
+        self.oldest_job = aged(self.oldest_job, oldest);
+        if lasts(self.oldest_job, STALL_TICKS) || lasts(self.oldest_apply, HANG_TICKS) {
             self.slow = Some((DegradedReason::SlowDisk, now + DEGRADED_TIME));
         }
         self.slow.take_if(|(_, until)| *until <= now);
@@ -141,6 +146,15 @@ impl LeaderEligibility {
         }
         self.wrong_clock.take_if(|until| *until <= now);
     }
+}
+
+/// The oldest job and its age, one tick later.
+fn aged(before: Option<(u64, u32)>, oldest: Option<u64>) -> Option<(u64, u32)> {
+    oldest.map(|job| (job, before.filter(|(same, _)| *same == job).map_or(0, |(_, ticks)| ticks + 1)))
+}
+
+fn lasts(job: Option<(u64, u32)>, ticks_min: u32) -> bool {
+    job.is_some_and(|(_, ticks)| ticks >= ticks_min)
 }
 
 #[cfg(test)]

@@ -185,7 +185,7 @@ pub struct LeaderCommit {
 /// Why a node should not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum DegradedReason {
-    /// Syncing the log takes too long.
+    /// Syncing the log or applying entries takes too long.
     SlowDisk,
     /// The process paused repeatedly.
     StandsStill,
@@ -195,6 +195,8 @@ pub enum DegradedReason {
     WrongClock,
     /// It cannot merge a table.
     DamagedStore,
+    /// So many tables wait for that merge that it takes no writes.
+    StuckStore,
 }
 
 impl DegradedReason {
@@ -207,6 +209,7 @@ impl DegradedReason {
             DegradedReason::ShuttingDown => "shutting-down",
             DegradedReason::WrongClock => "wrong-clock",
             DegradedReason::DamagedStore => "damaged-store",
+            DegradedReason::StuckStore => "stuck-store",
         }
     }
 
@@ -219,6 +222,7 @@ impl DegradedReason {
             DegradedReason::ShuttingDown => "is shutting down",
             DegradedReason::WrongClock => "has a wrong clock",
             DegradedReason::DamagedStore => "has a damaged store",
+            DegradedReason::StuckStore => "has a damaged store that takes no writes",
         }
     }
 }

@@ -123,7 +123,7 @@ impl Shards {
     }
 
     /// Without merges, checkpoints fail in the end. The log then keeps all entries, also in memory.
-    pub(super) fn is_store_stuck(&self, cx: &Context) -> bool {
+    pub(crate) fn is_store_stuck(&self, cx: &Context) -> bool {
         self.has_damaged_table && self.persisting && cx.now.instant.saturating_since(self.last_persist) > CHECKPOINT_TIME_MAX
     }
 

@@ -134,6 +134,8 @@ pub(crate) struct Shards {
     /// Bytes of writes that were proposed here and are not applied yet, as of the last tick and since.
     proposed_bytes: usize,
     unapplied_bytes: usize,
+    /// The number of jobs with entries that the store has finished.
+    apply_jobs_done: u64,
     /// Applied since the store was last synced.
     applied_bytes: usize,
     last_persist: Instant,
@@ -215,7 +217,10 @@ impl Shards {
     /// Handles the result of a job of the apply thread.
     pub(crate) fn handle_store(&mut self, event: StoreEvent, cx: &Context, turn: &mut Turn) {
         match event {
-            StoreEvent::Applied(groups) => groups.into_iter().for_each(|applied| self.handle_applied(applied, cx, turn)),
+            StoreEvent::Applied(groups) => {
+                self.apply_jobs_done += 1;
+                groups.into_iter().for_each(|applied| self.handle_applied(applied, cx, turn));
+            }
             StoreEvent::Persisted(indexes) => self.handle_persisted(&indexes, cx),
             StoreEvent::SnapshotChunk { transfer, chunk } => self.handle_snapshot_read(transfer, chunk.map(|chunk| *chunk), cx, turn),
             StoreEvent::SnapshotRows { replica, generation, accepted } => {
@@ -273,6 +278,10 @@ impl Shards {
     /// The number of the oldest log job that is not synced.
     pub(crate) fn oldest_log_job(&self) -> Option<u64> {
         self.log.oldest_job()
+    }
+
+    pub(crate) fn oldest_apply_job(&self) -> Option<u64> {
+        (self.unapplied_bytes > 0).then_some(self.apply_jobs_done)
     }
 
     pub(crate) fn save_identity(&mut self, identity: Bytes) {

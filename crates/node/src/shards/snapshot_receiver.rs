@@ -66,13 +66,15 @@ impl Shards {
         if !self.ensure_replica(key, from, cx, turn) {
             return turn.send(from, refusal);
         }
+        let is_stuck = self.is_store_stuck(cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         replica.senders.insert(sender, from);
         if replica.install.is_some() {
             return turn.send(from, refusal);
         }
         // The rest of the disk is for the log and for deletes. A replica that lags may need a snapshot to learn of them.
-        let (first, lacks_space) = (number == 0, self.disk_is_low && group != GroupId::CONTROL && !replica.is_initialized());
+        let (first, lacks_space) =
+            (number == 0, group != GroupId::CONTROL && (is_stuck || (self.disk_is_low && !replica.is_initialized())));
         if let Some(abandoned) = replica.incoming.take_if(|_| first || lacks_space) {
             turn.effects.store.push(StoreJob::AbortInstall { replica: key, generation: abandoned.generation });
         }

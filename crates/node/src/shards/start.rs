@@ -57,6 +57,7 @@ impl Shards {
             waiting: Default::default(),
             proposed_bytes: 0,
             unapplied_bytes: 0,
+            apply_jobs_done: 0,
             applied_bytes: 0,
             last_persist: cx.now.instant,
             persisting: false,

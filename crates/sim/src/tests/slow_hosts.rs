@@ -1,12 +1,14 @@
 //! Slow snapshots while a cluster grows, a blocked disk, and a long pause.
 
-use super::{GROUP, leader, seconds};
+use super::{GROUP, leader, request, seconds, three_voters};
 use crate::history::{Answer, Moment};
 use crate::scenario::{Family, Latency, Scenario};
 use crate::trace::Lines;
 use crate::verdict;
 use crate::world::World;
 use flotilla_node::protocol::admin::AdminAction;
+use flotilla_node::{Reply, Request};
+use flotilla_types::{Key, Mutation};
 use std::time::Duration;
 
 /// Enough for an election, but much less than a snapshot takes.
@@ -48,6 +50,16 @@ fn leader_that_sleeps_for_a_minute_and_wakes_in_another_hour_loses_nothing() {
         assert_ne!(leader(&world, GROUP), Some(sleeper), "seed {seed}");
         assert_eq!(world.run(), None, "seed {seed}");
     }
+}
+
+#[test]
+fn leader_with_a_blocked_store_hands_over() {
+    let mut world = three_voters(1, None);
+    world.run_until(world.now + seconds(10));
+    let blocked = leader(&world, GROUP).expect("no fault so far");
+    world.hosts[blocked].slow_store = (world.now + seconds(20), 1_000_000);
+    let mut put = || request(&mut world, (blocked + 1) % 3, Request::Write(Mutation::put(Key::new("k").expect("short"), "v")), seconds(2));
+    assert!((0..4).any(|_| matches!(put(), Some(Reply::Written(_)))));
 }
 
 #[test]

@@ -330,3 +330,16 @@ fn new_replica_does_not_take_the_reserve_of_the_disk() {
         assert_eq!(test.shard().incoming.is_none(), is_low);
     }
 }
+
+#[test]
+fn stuck_store_takes_no_snapshot() {
+    let mut test = TestShards::following(NodeConfig::default(), 1);
+    (test.shards.has_damaged_table, test.shards.persisting) = (true, true);
+    let (group, from, to) = (SHARD.group, ReplicaId(2), SHARD.replica);
+    for (seconds, is_refused) in [(5, false), (15, true)] {
+        let chunk = PeerMessage::SnapshotChunk { group, from, to, transfer: 1, number: 0, bytes: Bytes::new(), finish: None };
+        test.at(seconds);
+        test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
+        assert_eq!(test.shard().incoming.is_none(), is_refused);
+    }
+}

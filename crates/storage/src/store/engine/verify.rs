@@ -8,7 +8,7 @@ use lsm_tree::AbstractTree;
 use std::path::Path;
 use xxhash_rust::xxh3::Xxh3;
 
-const RESEED: &str = "start the node: it sets the damaged store aside and replaces its replicas from other nodes";
+const RESEED: &str = "start the node: if all shards serve without it, it copies its data from the other nodes";
 
 impl EngineStore {
     /// Compares all files with their checksums. Fails if one is damaged.
