@@ -24,7 +24,7 @@ pub(crate) struct ControlCopy {
     confirmed: Option<Instant>,
     /// The node that confirms it, and since when without a break.
     confirmed_by: Option<(NodeId, Instant)>,
-    /// When this node made the last report that the control group's leader has answered.
+    /// When this node made the last report that the control group's leader has answered, or a quorum last confirmed it as leader.
     leader_heard: Instant,
     /// Nodes that report a recovery without this node or without its control group.
     claims: BTreeMap<NodeId, Claim>,
@@ -87,6 +87,11 @@ impl ControlCopy {
         }
     }
 
+    /// A quorum knew no later leader of the control group than this node. To lead is no proof: it may have been paused.
+    pub(crate) fn note_quorum(&mut self, at: Instant) {
+        self.leader_heard = self.leader_heard.max(at);
+    }
+
     /// Returns the control state that another node has sent, if this node must adopt it.
     pub(crate) fn handle_copy(
         &mut self,
@@ -127,7 +132,7 @@ impl ControlCopy {
     pub(super) fn check_claims(&mut self, control: &ControlGroup, cx: &Context, turn: &mut Turn) {
         let is_missed = self.misses_leader(control, cx);
         for (node, claim) in self.claims.iter_mut().filter(|(_, claim)| !claim.is_refuted) {
-            if control.is_current || self.leader_heard > claim.since {
+            if self.leader_heard > claim.since {
                 claim.is_refuted = true;
                 let name = cx.control.name_of(*node);
                 let line = format!(

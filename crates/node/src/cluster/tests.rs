@@ -83,6 +83,16 @@ fn removed_node_does_not_blame_others() {
 }
 
 #[test]
+fn leader_that_was_removed_during_a_pause_does_not_blame_others() {
+    for (confirmed, is_removed) in [(5, true), (7, false)] {
+        let mut test = TestCluster::new();
+        test.at(6).is_removed();
+        test.at(7).cluster.control_copy.note_quorum(at(confirmed).instant);
+        assert_eq!((!blames_other_node(&test.watch(&LEADER)), test.at(20).is_removed()), (is_removed, is_removed));
+    }
+}
+
+#[test]
 fn node_is_removed_only_if_its_control_group_is_silent() {
     let is_removed = |has_control: bool| {
         let mut test = TestCluster::new();

@@ -55,6 +55,9 @@ impl Node {
     fn reconcile(&mut self) {
         let Node { cx, turn, shards, cluster, .. } = self;
         cx.peers.watch(&cx.control, cx.is_shutting_down, &mut turn.effects, cx.now.instant);
+        if let Some(at) = shards.control_confirmed_at(cx) {
+            cluster.control_copy.note_quorum(at);
+        }
         cluster.watch(&shards.control_group(), cx, turn);
         shards.reconcile(cluster.control_copy.confirmed(cx.now.instant), cx, turn);
         self.deliver();

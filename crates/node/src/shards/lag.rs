@@ -13,7 +13,7 @@ use super::replica::Replica;
 use crate::cluster_health::JOIN_TIME;
 use crate::protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
 use crate::turn::{Context, Turn};
-use flotilla_types::{Instant, Key, LogIndex, NodeId, ReplicaId};
+use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -73,6 +73,11 @@ fn confirmed_at(leader: &Replica, now: Instant, confirming: Option<ReplicaId>) -
 }
 
 impl Shards {
+    /// When a quorum last confirmed this node as the leader of the control group.
+    pub(crate) fn control_confirmed_at(&self, cx: &Context) -> Option<Instant> {
+        confirmed_at(self.replicas.get(&GroupId::CONTROL).filter(|replica| replica.is_leader())?, cx.now.instant, None)
+    }
+
     /// Whether each replica has had all committed data at some time since the start. Groups that have no leader for long do not count:
     /// a partial outage must not spread.
     pub(crate) fn has_caught_up(&self, cx: &Context) -> bool {
