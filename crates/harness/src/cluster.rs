@@ -125,14 +125,14 @@ impl Cluster {
         Ok(flags(&["--require-credentials", "--join-token", response["token"].as_str().context("no join token")?]))
     }
 
-    /// Runs a command of `flotilla`, which must succeed.
-    pub async fn run(&self, arguments: &[&str]) -> anyhow::Result<()> {
+    /// Runs a command of `flotilla`, which must succeed. Returns its output.
+    pub async fn run(&self, arguments: &[&str]) -> anyhow::Result<Vec<u8>> {
         let mut command = flotilla_command(&self.binary);
         command.args(arguments).args(["--endpoint", &self.endpoints()]);
         command.envs(self.token.as_ref().map(|token| ("FLOTILLA_TOKEN", token.as_str())));
         let output = tokio::task::spawn_blocking(move || command.output()).await??;
         ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(())
+        Ok(output.stdout)
     }
 
     /// Adds a node and starts it.

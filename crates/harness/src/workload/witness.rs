@@ -12,14 +12,14 @@ use flotilla_api::Token;
 use flotilla_client::{Authorities, Client, Connection, Endpoint, Method, Request, Response, encode_command};
 use flotilla_types::Key;
 use serde_json::{Value, json};
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::sync::{Mutex, MutexGuard};
 
 /// They are in different shards.
@@ -32,8 +32,10 @@ const THINK_TIME: Duration = Duration::from_millis(50);
 const RETRY_TIME_MAX: Duration = Duration::from_mins(4);
 /// Nodes remember a request for 15 minutes.
 const REPEAT_TIME_MAX: Duration = Duration::from_mins(10);
+/// A smaller backup can fit into the buffers of its socket. Then it ends early, although nobody reads it.
+const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 /// Replies after which a Redis client tries again.
-const TRANSIENT: [&str; 4] = ["-CLUSTERDOWN", "-TRYAGAIN", "-MISCONF", "-ERR outcome unknown"];
+const TRANSIENT: [&str; 5] = ["-CLUSTERDOWN", "-LOADING", "-TRYAGAIN", "-MISCONF", "-ERR outcome unknown"];
 
 pub struct Witness {
     binary: PathBuf,
@@ -47,8 +49,8 @@ pub struct Witness {
     began: Instant,
     /// Of `LASTING`, in Unix milliseconds.
     deadline: String,
-    /// Completed rounds, and the value of the counters.
-    count: Cell<u64>,
+    /// When each round ended, in Unix milliseconds.
+    rounds: RefCell<Vec<u64>>,
     first_response: OnceCell<Value>,
     /// Selects the node of a request.
     turn: Cell<usize>,
@@ -90,8 +92,8 @@ impl Witness {
             admin: cluster.token.clone(),
             repeats_writes,
             began: Instant::now(),
-            deadline: (std::time::UNIX_EPOCH.elapsed()? + Duration::from_hours(100)).as_millis().to_string(),
-            count: Cell::new(0),
+            deadline: (UNIX_EPOCH.elapsed()? + Duration::from_hours(100)).as_millis().to_string(),
+            rounds: RefCell::default(),
             first_response: OnceCell::new(),
             turn: Cell::new(0),
             in_round: Mutex::new(()),
@@ -126,8 +128,8 @@ impl Witness {
         let is_done = Cell::new(false);
         let rounds = async {
             while !is_done.get() {
-                if self.count.get() > 0 {
-                    self.round().await.with_context(|| format!("round {}", self.count.get() + 1))?;
+                if self.count() > 0 {
+                    self.round().await.with_context(|| format!("round {}", self.count() + 1))?;
                 }
                 tokio::time::sleep(THINK_TIME).await;
             }
@@ -144,8 +146,8 @@ impl Witness {
 
     /// Waits for a round that begins after this call.
     pub async fn next_round(&self) -> anyhow::Result<()> {
-        let count = self.count.get() + 2;
-        wait_for("a round of the witness", 2 * START_TIME_MAX, async || self.count.get() >= count).await
+        let count = self.count() + 2;
+        wait_for("a round of the witness", 2 * START_TIME_MAX, async || self.count() >= count).await
     }
 
     /// Returns when all replicas have the counters. No round begins until the guard is dropped.
@@ -154,7 +156,7 @@ impl Witness {
         for (node, key) in (0..cluster.size()).flat_map(|node| COUNTERS.map(|key| (cluster.spec(node), key))) {
             let (client, path) = (self.client(node)?, format!("/v1/kv/{key}?consistency=stale"));
             let has_it = async || match client.get(&path).await {
-                Ok(value) => value == self.count.get().to_string(),
+                Ok(value) => value == self.count().to_string(),
                 Err(error) => matches!(error, flotilla_client::ClientError::Connect { .. }),
             };
             wait_for("the counters on all replicas", START_TIME_MAX, has_it).await?;
@@ -164,7 +166,7 @@ impl Witness {
 
     /// Checks what the watch has seen. Completes the backup, restores it on a new node, and checks it with the ballast.
     pub async fn end(&self, mut observers: Observers, ballast_keys: u64, value_bytes: usize) -> anyhow::Result<String> {
-        let count = self.count.get().to_string();
+        let count = self.count().to_string();
         let expected = BTreeMap::from([(COUNTERS[0], &*count), (COUNTERS[1], &count), (LASTING, "")].map(|(k, v)| (k.into(), v.into())));
         let has_all = async || self.watched().ok().is_none_or(|(keys, _)| keys == expected);
         let waited = wait_for("the last events", START_TIME_MAX, has_all).await;
@@ -176,16 +178,25 @@ impl Witness {
         ensure!(observers.backup.wait()?.success(), self.output_of("backup"));
         fs::create_dir(self.directory.join("restored"))?;
         let restored = Cluster::start(&self.binary, redis_specs(&self.directory.join("restored"), 1)?).await?;
-        restored.run(&["restore", &file.to_string_lossy()]).await?;
-        let replies = exchange(restored.spec(0).resp, None, &self.reads()).await?;
-        self.check_reads(&replies, self.count.get()).context("the restored backup")?;
+        let output: Value = serde_json::from_slice(&restored.run(&["restore", "--json", &file.to_string_lossy()]).await?)?;
+        let point = output["restore_point_ms"].as_u64().context("restore printed no restore point")?;
+        let saved = self.rounds.borrow().partition_point(|end| *end < point).max(1) as u64;
+        let saved = if ballast_keys * value_bytes as u64 > BUFFERED_BYTES_MAX { self.count() } else { saved };
+        let replies = retry(async || exchange(restored.spec(0).resp, None, &self.reads()).await).await?;
+        let found = (saved..=self.count()).find(|count| self.check_reads(&replies, *count).is_ok());
+        let found = found.with_context(|| format!("the backup must have round {saved}, but its restore has {replies:?}"))?;
         ballast::verify(&restored, ballast_keys, value_bytes).await.context("the restored backup")?;
-        Ok(format!("{count} rounds, {resets} resets of the watch"))
+        Ok(format!("{count} rounds, {resets} resets of the watch, a backup of round {found}"))
+    }
+
+    /// Completed rounds, and the value of the counters.
+    fn count(&self) -> u64 {
+        self.rounds.borrow().len() as u64
     }
 
     async fn round(&self) -> anyhow::Result<()> {
         let _guard = self.in_round.lock().await;
-        let count = self.count.get() + 1;
+        let count = self.count() + 1;
         // If a retry were applied again, its condition would be false.
         let response = self.count_up(count).await?;
         // Without a key, an earlier attempt may have succeeded. The reads below check that.
@@ -202,7 +213,7 @@ impl Witness {
         ensure!(replies[2] == "+OK" && replies[3].starts_with("-NOPERM"), "{others:?}: {replies:?}");
         let response = self.send(&Request::new(Method::PUT, format!("/v1/kv/{FORBIDDEN}"))).await?;
         ensure!(response.status == 403, "a forbidden put got {}", response.status);
-        self.count.set(count);
+        self.rounds.borrow_mut().push(UNIX_EPOCH.elapsed()?.as_millis() as u64);
         Ok(())
     }
 
@@ -249,11 +260,9 @@ impl Witness {
     /// The same for Redis commands.
     async fn redis(&self, commands: &[&[&str]]) -> anyhow::Result<Vec<String>> {
         retry(async || {
-            let mut replies =
-                exchange(self.next_node().resp, Some(&self.authorities), &[&[&["AUTH", self.user.as_str()][..]], commands].concat())
-                    .await?;
-            ensure!(!replies.iter().any(|reply| TRANSIENT.iter().any(|error| reply.starts_with(error))), "{replies:?}");
-            Ok(replies.split_off(1))
+            let auth = ["AUTH", self.user.as_str()];
+            let commands = [&[&auth[..]], commands].concat();
+            Ok(exchange(self.next_node().resp, Some(&self.authorities), &commands).await?.split_off(1))
         })
         .await
     }
@@ -293,7 +302,7 @@ async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Resul
     }
 }
 
-/// Sends Redis commands on a new connection. Each reply is one line.
+/// Sends Redis commands on a new connection. Each reply is one line. Fails if one is transient.
 async fn exchange(address: Option<SocketAddr>, authorities: Option<&Authorities>, commands: &[&[&str]]) -> anyhow::Result<Vec<String>> {
     let exchange = async {
         let mut connection = Connection::open_with(address.context("the node has no Redis listener")?, authorities).await?;
@@ -302,6 +311,7 @@ async fn exchange(address: Option<SocketAddr>, authorities: Option<&Authorities>
             connection.send(&encode_command(command)).await?;
             replies.push(String::from_utf8_lossy(connection.read_redis_reply().await?).trim_end().replace("\r\n", " "));
         }
+        ensure!(!replies.iter().any(|reply| TRANSIENT.iter().any(|error| reply.starts_with(error))), "{replies:?}");
         Ok(replies)
     };
     tokio::time::timeout(TIMEOUT, exchange).await?

@@ -88,7 +88,7 @@ impl Event {
 
     pub(super) async fn end(self, site: &mut Site) -> anyhow::Result<()> {
         match self {
-            Event::Restore => site.cluster.run(&["restore", &backup_file(site).to_string_lossy()]).await?,
+            Event::Restore => _ = site.cluster.run(&["restore", &backup_file(site).to_string_lossy()]).await?,
             Event::Growth | Event::TlsRenewal | Event::Damage => {}
             Event::Shrink => {
                 site.copy_at_full_speed().await?;
