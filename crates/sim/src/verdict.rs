@@ -101,6 +101,7 @@ impl World {
                     problems.extend(member_problems(self, &control));
                     problems.extend(self.unfinished_move());
                     problems.extend(unused_rows(self));
+                    problems.extend(unready_nodes(self));
                     problems.extend(self.unfinished_migrations(&control));
                     let open = views(self).into_iter().filter(|(_, view)| view.prepared + view.committed > 0);
                     problems.extend(open.map(|(_, view)| format!("{} has rows of transactions", view.group)));
@@ -367,6 +368,13 @@ pub(crate) fn views(world: &World) -> Vec<(HostNumber, GroupView)> {
         }
     }
     views
+}
+
+fn unready_nodes(world: &World) -> impl Iterator<Item = String> {
+    world.hosts.iter().enumerate().filter_map(|(number, host)| match &host.process {
+        Some(Process::Running(running)) if !running.node.view().is_ready() => Some(format!("machine {number} is not ready")),
+        _ => None,
+    })
 }
 
 /// Rows of abandoned snapshots and of removed replicas.

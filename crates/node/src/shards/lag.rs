@@ -97,12 +97,12 @@ impl Shards {
             if let Some(confirmed) = confirmed_at(replica, cx.now.instant, None) {
                 replica.freshness.note_commit(commit, confirmed, replica.applied);
             }
-            for (follower, node) in replica.group.membership().members() {
-                let Some(confirmed) = confirmed_at(replica, cx.now.instant, Some(follower)).filter(|_| node != cx.me) else {
-                    continue;
-                };
+            for (follower, node) in replica.group.membership().members().into_iter().filter(|(_, node)| *node != cx.me) {
+                // Even an empty message is sent. With five voters, nothing is confirmed until another follower has answered one.
+                let groups = commits.entry(node).or_default();
+                let Some(confirmed) = confirmed_at(replica, cx.now.instant, Some(follower)) else { continue };
                 let unconfirmed_ms = millis_up(cx.now.instant.saturating_since(confirmed)).min(u64::from(u32::MAX)) as u32;
-                commits.entry(node).or_default().push(LeaderCommit { group: *group, term, commit, unconfirmed_ms });
+                groups.push(LeaderCommit { group: *group, term, commit, unconfirmed_ms });
             }
         }
         for (node, groups) in commits {

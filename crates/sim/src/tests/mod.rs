@@ -4,6 +4,7 @@ mod dead_leader;
 mod lost_quorum;
 mod migrations;
 mod only_replica;
+mod restart;
 mod slow_hosts;
 mod transactions;
 mod wiped_voter;
@@ -25,10 +26,14 @@ pub(crate) fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// A cluster of three voters without clients and without random faults.
 pub(crate) fn three_voters(seed: u64, plant: Option<PlantedFault>) -> World {
+    voters(3, seed, plant)
+}
+
+/// A cluster with one shard on all nodes, without clients and without random faults.
+fn voters(count: u32, seed: u64, plant: Option<PlantedFault>) -> World {
     let mut scenario = Scenario::draw(seed, plant, Some(Family::Wipes));
-    (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (3, false, 1, 3);
+    (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (count as usize, false, 1, count);
     scenario.faults = Vec::new();
     scenario.workload.clients = 0;
     scenario.drift_ppm_max = 0;
@@ -36,7 +41,7 @@ pub(crate) fn three_voters(seed: u64, plant: Option<PlantedFault>) -> World {
     world.healed = true;
     while !verdict::is_placed(&world) {
         world.run_until(world.now + Duration::from_millis(200));
-        assert!(world.now < Moment(0) + seconds(60), "three nodes become three voters");
+        assert!(world.now < Moment(0) + seconds(60), "all nodes become voters");
     }
     world
 }
