@@ -98,6 +98,8 @@ struct Item {
 
 /// Voters and outgoing voters of one group: [`Item::confirmed`] has one bit for each.
 const VOTERS_MAX: usize = 64;
+/// Most rounds are answered within this time.
+const RECENT: Duration = Duration::from_millis(20);
 
 impl ReadRounds {
     pub fn new(node: NodeId) -> ReadRounds {
@@ -172,9 +174,10 @@ impl ReadRounds {
         self.end_where(|began, _| now.saturating_since(began) > timeout, resolved);
     }
 
-    /// Number of the latest rounds without any result. The others may wait for a group without a quorum.
-    pub fn open_count(&self) -> usize {
-        self.rounds.iter().rev().take_while(|round| round.open > 0 && round.open == round.items.len()).count()
+    /// Number of recent rounds without any result. The others may wait for a group without a quorum.
+    pub fn in_flight(&self, now: Instant) -> usize {
+        let is_unanswered = |round: &Round| round.open > 0 && round.open == round.items.len();
+        self.rounds.iter().rev().take_while(|round| is_unanswered(round) && now.saturating_since(round.began) < RECENT).count()
     }
 
     fn end_where(&mut self, ends: impl Fn(Instant, &Item) -> bool, resolved: &mut Vec<ResolvedRead>) {

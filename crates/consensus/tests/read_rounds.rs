@@ -44,7 +44,7 @@ fn each_node_gets_one_request_for_the_groups_it_votes_in() {
     rounds.confirm(node(3), &expected[1].1.answer(|group, _| group == GroupId(3)), &mut resolved);
     assert_eq!(resolved, [], "group 3 is already confirmed, and n3 does not share the term of group 1");
     rounds.confirm(node(2), &expected[0].1.answer(yes), &mut resolved);
-    assert_eq!((resolved, rounds.open_count()), (vec![confirmed(round, 1)], 0));
+    assert_eq!((resolved, rounds.in_flight(Instant::ZERO)), (vec![confirmed(round, 1)], 0));
 }
 
 #[test]
@@ -71,9 +71,11 @@ fn group_without_a_quorum_does_not_hold_up_others() {
     let (healthy, lost) = (membership(&[1, 2, 3], &[]), membership(&[1, 4, 5], &[]));
     let (mut rounds, mut resolved) = (ReadRounds::new(node(1)), Vec::new());
     let round = rounds.begin(Instant::ZERO, [read(1, &healthy), read(2, &lost)], &mut resolved);
-    assert_eq!(rounds.open_count(), 1);
+    assert_eq!(rounds.in_flight(Instant::ZERO), 1);
     rounds.confirm(node(2), &ReadConfirmed { round, confirmed: Bytes::from_static(&[1]) }, &mut resolved);
-    assert_eq!((resolved, rounds.open_count()), (vec![confirmed(round, 1)], 0));
+    assert_eq!((resolved, rounds.in_flight(Instant::ZERO)), (vec![confirmed(round, 1)], 0));
+    rounds.begin(Instant::ZERO, [read(2, &lost)], &mut Vec::new());
+    assert_eq!([1, 50].map(|ms| rounds.in_flight(Instant::ZERO + Duration::from_millis(ms))), [1, 0]);
 }
 
 #[test]
@@ -88,9 +90,9 @@ fn timeout_and_lost_leadership_end_rounds() {
     rounds.expire(late, Duration::from_millis(600), &mut resolved);
     let ended: Vec<_> = resolved.iter().map(|read| (read.round, read.group, read.read_index)).collect();
     assert_eq!(ended, [(first, GroupId(1), None), (first, GroupId(2), None)]);
-    assert_eq!(rounds.open_count(), 1);
+    assert_eq!(rounds.in_flight(Instant::ZERO), 1);
     rounds.confirm(node(2), &ReadConfirmed { round: second, confirmed: Bytes::from_static(&[1]) }, &mut resolved);
-    assert_eq!((resolved.last(), rounds.open_count()), (Some(&confirmed(second, 2)), 0));
+    assert_eq!((resolved.last(), rounds.in_flight(Instant::ZERO)), (Some(&confirmed(second, 2)), 0));
 }
 
 #[test]

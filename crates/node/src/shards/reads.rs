@@ -47,7 +47,7 @@ impl Reads {
     /// Begins one round for all groups with waiting reads.
     pub(super) fn begin_round(&mut self, replicas: &mut Replicas, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
         self.finish_rounds(replicas, scans, cx, turn);
-        if self.waiting.is_empty() || self.rounds.open_count() >= ROUNDS_MAX {
+        if self.waiting.is_empty() || self.rounds.in_flight(cx.now.instant) >= ROUNDS_MAX {
             return;
         }
         let mut groups: Vec<GroupId> = Vec::new();
