@@ -22,6 +22,8 @@ pub struct Progress {
     pub recently_active: bool,
     /// Whether a snapshot is on its way to it.
     pub in_snapshot: bool,
+    /// Whether it lacks purged entries.
+    pub needs_snapshot: bool,
 }
 
 impl Group {
@@ -105,10 +107,13 @@ impl Group {
     pub fn progress(&self, replica: ReplicaId) -> Option<Progress> {
         let raft = &self.raw.raft;
         let progress = (raft.state == StateRole::Leader).then(|| raft.prs().get(replica.0))??;
+        // A new leader has only a guess until the first answer.
+        let next = if progress.matched == 0 { progress.next_idx } else { progress.matched + 1 };
         Some(Progress {
             matched: LogIndex(progress.matched),
             recently_active: progress.recent_active || replica.0 == raft.id,
             in_snapshot: progress.state == ProgressState::Snapshot,
+            needs_snapshot: next < raft.raft_log.first_index(),
         })
     }
 

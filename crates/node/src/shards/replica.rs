@@ -304,8 +304,7 @@ impl Replica {
             return Some(self.group.last_index());
         }
         let answering = self.heard.keys().filter(|id| self.is_heard(**id, now)).filter_map(|id| self.group.progress(*id));
-        let matched = answering.filter(|progress| !progress.in_snapshot).map(|progress| progress.matched);
-        matched.filter(|index| index.next() >= self.group.first_index()).min()
+        answering.filter(|progress| !progress.in_snapshot && !progress.needs_snapshot).map(|progress| progress.matched).min()
     }
 
     /// The index up to which all other members have this leader's log, also members that are down. On followers, the end of the log.

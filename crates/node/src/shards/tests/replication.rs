@@ -44,6 +44,21 @@ fn log_keeps_entries_for_slow_followers_within_its_limit() {
 }
 
 #[test]
+fn new_leader_keeps_its_log_for_a_follower_that_has_only_answered_heartbeats() {
+    let mut test = TestShards::following(NodeConfig { log_keep_bytes: 2500, ..NodeConfig::default() }, 1);
+    test.elect(SHARD.group);
+    test.handle_raft(SHARD.group, accepted(2, 2));
+    test.turn();
+    (0..4).for_each(|_| drop(test.propose(1000)));
+    test.handle_raft(SHARD.group, accepted(2, 6));
+    test.handle_raft(SHARD.group, message(3, 8, &[&[0; 8]]));
+    test.turn();
+    test.shard().group.on_applied(LogIndex(6));
+    test.shards.handle_persisted(&[(SHARD, LogIndex(6))].into(), &test.cx);
+    assert_eq!(test.shard().group.first_index(), LogIndex(2));
+}
+
+#[test]
 fn log_keeps_nothing_for_a_follower_that_needs_a_snapshot() {
     let mut test = TestShards::leading(1, 2500);
     (0..4).for_each(|_| drop(test.propose(1000)));
