@@ -21,6 +21,8 @@ use std::time::Duration;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a failed read of a group's rows, other groups are sent first.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
+/// A full or stuck receiver refuses each try, and tries use up the rate limit.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// The rows of an incomplete snapshot are deleted if no chunk arrives for this long. Throttled senders are faster.
 const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node serves clients if it did something for one within this time.
@@ -31,8 +33,8 @@ const SERVING_FOR: Duration = Duration::from_millis(200);
 pub(super) struct Transfers {
     outgoing: BTreeMap<u64, Outgoing>,
     rate_limit: RateLimit,
-    /// When a group's rows could not be read. Raft asks again with each heartbeat.
-    unreadable: BTreeMap<GroupId, Instant>,
+    /// Until when a replica gets no snapshot, because the last one failed. Raft asks again with each heartbeat.
+    paused: BTreeMap<(GroupId, ReplicaId), Instant>,
     /// The snapshots that arrived recently. Their receivers do not answer while they install them.
     delivered: Vec<(GroupId, LogIndex, Instant)>,
     /// Acknowledgements of received chunks, and when to send them.
@@ -65,7 +67,7 @@ struct Outgoing {
 impl Transfers {
     pub(super) fn new(now: Instant) -> Transfers {
         Transfers {
-            unreadable: BTreeMap::new(),
+            paused: BTreeMap::new(),
             outgoing: BTreeMap::new(),
             delivered: Vec::new(),
             rate_limit: RateLimit::new(now),
@@ -118,9 +120,9 @@ impl Transfers {
 
 impl Shards {
     pub(super) fn begin_transfer(&mut self, group: GroupId, to: ReplicaId, cx: &Context, turn: &mut Turn) {
-        self.transfers.unreadable.retain(|_, at| cx.now.instant.saturating_since(*at) < UNREADABLE_PAUSE);
+        self.transfers.paused.retain(|_, until| cx.now.instant < *until);
         if self.transfers.outgoing.len() >= cx.config.transfers_max
-            || self.transfers.unreadable.contains_key(&group)
+            || self.transfers.paused.contains_key(&(group, to))
             || self.transfers.outgoing.values().any(|o| o.source.group == group && o.to == to)
         {
             return;
@@ -155,7 +157,7 @@ impl Shards {
     pub(super) fn handle_snapshot_read(&mut self, transfer: u64, chunk: Option<SnapshotRead>, cx: &Context, turn: &mut Turn) {
         let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
         let Some(chunk) = chunk else {
-            self.transfers.unreadable.insert(outgoing.source.group, cx.now.instant);
+            self.transfers.paused.insert((outgoing.source.group, outgoing.to), cx.now.instant + UNREADABLE_PAUSE);
             return self.end_transfer(transfer, false, turn);
         };
         outgoing.progress_at = cx.now.instant;
@@ -276,6 +278,7 @@ impl Shards {
         outgoing.in_flight = false;
         outgoing.progress_at = cx.now.instant;
         if !accepted {
+            self.transfers.paused.insert((outgoing.source.group, outgoing.to), cx.now.instant + REFUSED_PAUSE);
             self.end_transfer(transfer, false, turn);
         } else if outgoing.last_sent {
             turn.stats.snapshots_sent += 1;
@@ -364,6 +367,15 @@ mod tests {
             shards.expire_transfers(&cx, &mut turn);
             assert_eq!(shards.transfers.oldest_index(SHARD.group), oldest);
         }
+    }
+
+    #[test]
+    fn refusal_pauses_snapshots_to_that_replica() {
+        let (cx, mut turn) = (context(), Turn::default());
+        let mut shards = Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn).expect("it starts");
+        shards.transfers.outgoing.insert(1, Outgoing { number: 1, in_flight: true, ..outgoing(SHARD.group) });
+        shards.handle_snapshot_taken(NodeId(2), 1, 0, false, &cx, &mut turn);
+        assert_eq!(shards.transfers.paused, [((SHARD.group, ReplicaId(2)), cx.now.instant + REFUSED_PAUSE)].into());
     }
 
     #[test]
