@@ -181,17 +181,18 @@ fn damaged_store_is_discarded_only_if_the_others_serve_without_it() {
     on_one_thread(async |directory| {
         let [first, second, third] = start_three(directory.path()).await;
         until(&[&first, &second, &third], is_settled).await;
-        // The flipped bit must be in this value. Two damaged states would stop a shard.
+        // The flipped bit must be in this value.
         first.put("k", &"v".repeat(1 << 20)).await;
         for server in [&second, &third] {
             server.ask_until(200, "GET", "/v1/kv/k?consistency=stale", "").await;
         }
         tokio::join!(second.stop(), third.stop());
-        ["n2", "n3"].into_iter().for_each(|name| damage_table(&directory.path().join(name)));
+        damage_table(&directory.path().join("n2"));
 
         let restart = async |name| start(node(directory.path(), name, Some(&first))).await.expect("a start");
-        let (second, third) = tokio::join!(restart("n2"), restart("n3"));
-        assert!(!directory.path().join("n2/store-damaged").exists() && !directory.path().join("n3/store-damaged").exists());
+        let second = restart("n2").await;
+        assert!(!directory.path().join("n2/store-damaged").exists(), "n1 alone has no quorum");
+        let third = restart("n3").await;
         let is_named = |problem: &String| problem.starts_with("n2 has a damaged store");
         until(&[&first, &second, &third], |status| is_settled(status) && status.health.problems.iter().any(is_named)).await;
         second.stop().await;
