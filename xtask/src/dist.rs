@@ -122,6 +122,8 @@ fn package(root: &Path, binary: &Path, files: &Path, version: &str) -> Result<St
     let control = fs::read_to_string(sources.join("control"))?;
     fs::write(place("DEBIAN/control")?, control.replace("VERSION", version).replace("ARCHITECTURE", &architecture))?;
     let package = format!("flotilla_{version}_{architecture}.deb");
+    // The modes must not depend on the umask.
+    run_in(files, Command::new("chmod").args(["-R", "go=u,go-w", "package"]))?;
     run_in(files, Command::new("dpkg-deb").args(["--build", "--root-owner-group", "package", &package]))?;
     fs::remove_dir_all(folder)?;
     Ok(package)
