@@ -247,7 +247,7 @@ impl Shards {
                 turn.effects.fatal = Some(format!("the store has no space on its disk ({detail}): {advice}"));
             }
             StoreEvent::Failed { detail, disk_full: false } => {
-                let advice = "start the node again: it then verifies the store, and copies damaged data from the other nodes";
+                let advice = "start the node again: it then verifies the store, and replaces damaged data from its log or from other nodes";
                 turn.effects.fatal = Some(format!("the store failed: {detail}; {advice}"));
             }
         }

@@ -159,7 +159,7 @@ impl Shards {
         if self.is_store_stuck(cx) {
             return Some((
                 FailureReason::Damaged,
-                "the store of the shard's leader is damaged and cannot grow: see `flotilla cluster status`",
+                "the store of the shard's leader is damaged and accepts no writes: see `flotilla cluster status`",
             ));
         }
         if self.log_is_full || (self.disk_is_low && request.needs_room()) {

@@ -135,7 +135,7 @@ impl<S: StateStore> Background<S> {
                         self.failure.note(&detail);
                         self.post(StoreEvent::TableDamaged, mailbox);
                         return tracing::error!(
-                            "a table of the state store is damaged, so tables are not merged any more: restart this node, which then verifies the store and copies damaged data from other nodes: {detail}"
+                            "a table of the state store is damaged, so tables are not merged any more: restart this node, which then verifies the store and replaces damaged data from its log or from other nodes: {detail}"
                         );
                     }
                     Err(error) => {

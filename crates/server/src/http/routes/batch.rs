@@ -126,7 +126,7 @@ impl<B: Backend> Batch<B> {
         for (place, op) in chain {
             let result = match stopped_by {
                 Some(code) if op.is_write() => {
-                    let detail = "not tried, because an earlier write of this key in the batch failed";
+                    let detail = "not tried, because an earlier write of this key in the batch failed or has an unknown outcome";
                     failed(Problem::new(code, detail), Some(Outcome::NotApplied))
                 }
                 _ => self.run_one(place, op).await,

@@ -8,7 +8,8 @@ use lsm_tree::AbstractTree;
 use std::path::Path;
 use xxhash_rust::xxh3::Xxh3;
 
-const RESEED: &str = "start the node: if all shards serve without it, it copies its data from the other nodes";
+const RESEED: &str =
+    "start the node: it replaces the data from its log or from other nodes if it can, and otherwise serves what it can read";
 
 impl EngineStore {
     /// Compares all files with their checksums. Fails if one is damaged.
