@@ -197,7 +197,8 @@ impl World {
         if fault == Fault::BitFlip && self.scenario.plant.is_none() && (!is_complete || self.rng.faults.chance(1, 2)) {
             return self.flip_row(host, down);
         }
-        if !is_complete {
+        // With a damaged row on another machine, a shard could lose its quorum for good.
+        if !is_complete || (0..self.hosts.len()).any(|other| other != host && self.has_flipped_row(other)) {
             return;
         }
         self.disk_lost = Some(self.now);
@@ -234,6 +235,11 @@ impl World {
             self.coverage.fault(Fault::BitFlip, self.now + down);
         }
         self.schedule(down, SimEvent::Start(host, self.hosts[host].incarnation));
+    }
+
+    fn has_flipped_row(&self, number: HostNumber) -> bool {
+        let host = &self.hosts[number];
+        host.flipped_rows.iter().any(|row| host.store.engine().get(&row.key).is_ok_and(|value| value.as_ref() == Some(&row.bad)))
     }
 
     /// Restores the flipped rows, unless they were replaced since.
