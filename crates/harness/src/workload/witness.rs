@@ -32,7 +32,7 @@ const THINK_TIME: Duration = Duration::from_millis(50);
 const RETRY_TIME_MAX: Duration = Duration::from_mins(4);
 /// Nodes remember a request for 15 minutes.
 const REPEAT_TIME_MAX: Duration = Duration::from_mins(10);
-/// A smaller backup can fit into the buffers of its socket. Then it ends early, although nobody reads it.
+/// Socket buffers can absorb a smaller backup, so it may finish before it is read.
 const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 /// Replies after which a Redis client tries again.
 const TRANSIENT: [&str; 5] = ["-CLUSTERDOWN", "-LOADING", "-TRYAGAIN", "-MISCONF", "-ERR outcome unknown"];
