@@ -55,6 +55,8 @@ pub struct ServerConfig {
     /// HTTP addresses of members.
     pub join: Vec<Endpoint>,
     pub join_token: Option<Token>,
+    /// Why the file of the token is of no use. A member starts without it, but no node joins.
+    pub join_token_error: Option<ConfigError>,
     pub require_credentials: bool,
     /// Whether clients must use HTTPS.
     pub requires_tls: bool,
@@ -140,10 +142,12 @@ impl Settings {
         let is_open = |address: SocketAddr| is_insecure || address.ip().is_loopback();
         let require_credentials = self.require_credentials.unwrap_or(false) || !is_open(http_addr);
         let has_data = DataDir::marker(&data_dir).exists();
-        // The file of the token may be deleted after the join.
-        let is_deleted = |text: &&str| has_data && text.strip_prefix('@').is_some_and(|file| !PathBuf::from(file).exists());
-        let join_token = self.join_token.as_deref().filter(|text| !is_deleted(text));
-        let join_token = join_token.map(read_token).transpose().map_err(ConfigError::JoinToken)?;
+        let token = self.join_token.as_deref();
+        let (join_token, join_token_error) = match token.map(read_token).transpose().map_err(ConfigError::JoinToken) {
+            // The file may be deleted after the join.
+            Err(error) if has_data && token.is_some_and(|text| text.starts_with('@')) => (None, Some(error)),
+            token => (token?, None),
+        };
         if join.iter().any(Endpoint::is_tls) && !join_token.as_ref().is_some_and(Token::is_for_join) && !has_data {
             return Err(ConfigError::NoJoinToken);
         }
@@ -191,6 +195,7 @@ impl Settings {
             host_names,
             join,
             join_token,
+            join_token_error,
             certificate: self.tls_cert.zip(self.tls_key).map(|(certificate, private_key)| CertificateFiles { certificate, private_key }),
             require_credentials,
             requires_tls: !is_open(http_addr),
@@ -413,18 +418,6 @@ mod tests {
         std::fs::write(file.path(), format!("{}\n", Token::for_join(b"authority", 1, [1; 24]).as_str())).expect("a write");
         let from_file = settings(|s| (s.join, s.join_token) = (url(), Some(format!("@{}", file.path().display()))));
         assert!(from_file.check().is_ok());
-    }
-
-    #[test]
-    fn only_a_new_node_needs_the_file_of_its_token() {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let deleted = |s: &mut Settings| {
-            (s.data_dir, s.join) = (Some(directory.path().to_owned()), Some(vec!["https://127.0.0.1:1".to_owned()]));
-            s.join_token = Some(format!("@{}/token", directory.path().display()));
-        };
-        assert!(error(deleted).contains("cannot read"));
-        std::fs::write(DataDir::marker(directory.path()), "").expect("a write");
-        assert!(settings(deleted).check().is_ok());
     }
 
     #[test]

@@ -50,6 +50,10 @@ pub(crate) async fn start_up(
                 boot.log_opened(recovered);
             }
             BootStep::Join(request) => {
+                // Without its token, the node could join any cluster, in plain text.
+                if let Some(error) = &config.join_token_error {
+                    return Err(ServerError::Mismatch(error.to_string()));
+                }
                 let own = [request.profile.http.clone(), config.http_addr.to_string()];
                 if let Some(target) = config.join.iter().find(|target| own.iter().any(|own| own == target.authority())) {
                     return Err(ServerError::Mismatch(format!(
@@ -99,6 +103,9 @@ pub(crate) async fn start_up(
         );
     } else if let Err(error) = data_dir.store_failure().clear() {
         tracing::warn!("cannot remove the note that the store has failed: {error}");
+    }
+    if let Some(error) = &config.join_token_error {
+        tracing::warn!("starting without a token: {error}");
     }
     if data.start == StartKind::Restarted {
         check_cluster(find_cluster(config, key, seeds, &data.identity).await, data_dir, &data.identity, profile).await?;

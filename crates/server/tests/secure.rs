@@ -7,6 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use flotilla_node::control::ControlState;
 use flotilla_node::protocol::request::{Formats, JoinRequest, NodeProfile};
 use flotilla_server::ServerConfig;
+use flotilla_server::data_dir::DataDir;
 use flotilla_server::http::join;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -283,6 +284,23 @@ fn members_find_each_other_by_their_keys_after_a_rotation() {
         first.ask_until(200, "POST", "/v1/cluster/authority", "").await;
         assert_eq!(first.ask("POST", "/v1/cluster/authority?finish=true", "").await.0, 409, "a member would miss the rotation");
         first.stop().await;
+    });
+}
+
+#[test]
+fn only_a_member_starts_without_the_file_of_its_token() {
+    on_one_thread(async |directory| {
+        let [first, second] = ["first", "second"].map(|name| directory.path().join(name));
+        let member = start(config(&first, |_| ())).await.expect("a start");
+        let join = || Some(vec![format!("http://{}", member.started.http)]);
+        let deleted = || config(&second, |s| (s.join, s.join_token) = (join(), Some(format!("@{}/token", second.display()))));
+        // A failed join leaves such a directory.
+        drop(DataDir::open(&second, Formats { min: 1, max: 1 }, 1).expect("a new directory"));
+        let error = start(deleted()).await.err().expect("no join");
+        assert!(error.to_string().contains("cannot read"), "{error}");
+
+        start(config(&second, |s| s.join = join())).await.expect("a join").stop().await;
+        start(deleted()).await.expect("a restart");
     });
 }
 
