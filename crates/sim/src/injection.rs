@@ -13,6 +13,7 @@ use flotilla_node::{Event, Request, Ticket};
 use flotilla_storage::log::stated_bytes;
 use flotilla_storage::store::{RecentStore, SimulatedStore, StateStore, layout};
 use flotilla_types::PlantedFault;
+use std::ops::Range;
 use std::time::Duration;
 
 /// A step that follows a fault later, usually to end it.
@@ -98,6 +99,7 @@ impl World {
                 let cuts = others().flat_map(|other| [(host, other), (other, host)]).collect();
                 // Only one machine is away for long, so that the others can replace each other.
                 let is_long = self.scenario.family == Family::Keys && host == 1;
+                self.isolated_quorum |= is_long && self.has_group_with_voters(1..3);
                 let time_left = (Moment(0) + self.scenario.fault_time).since(self.now);
                 self.cut(cuts, if is_long { (short * 20).min(time_left) } else { short });
             }
@@ -197,8 +199,9 @@ impl World {
         if fault == Fault::BitFlip && self.scenario.plant.is_none() && (!is_complete || self.rng.faults.chance(1, 2)) {
             return self.flip_row(host, down);
         }
-        // With a damaged row on another machine, a shard could lose its quorum for good.
-        if !is_complete || (0..self.hosts.len()).any(|other| other != host && self.has_flipped_row(other)) {
+        // With a damaged row on another machine, a group of three could lose its quorum: see the known faults in docs/reliability.md.
+        let is_second = (0..self.hosts.len()).any(|other| other != host && self.has_flipped_row(other));
+        if !is_complete || (is_second && self.has_group_with_voters(1..5)) {
             return;
         }
         self.disk_lost = Some(self.now);
@@ -235,6 +238,10 @@ impl World {
             self.coverage.fault(Fault::BitFlip, self.now + down);
         }
         self.schedule(down, SimEvent::Start(host, self.hosts[host].incarnation));
+    }
+
+    fn has_group_with_voters(&self, count: Range<usize>) -> bool {
+        verdict::views(self).iter().any(|(_, view)| count.contains(&view.membership.voters.len()))
     }
 
     fn has_flipped_row(&self, number: HostNumber) -> bool {

@@ -59,9 +59,7 @@ impl World {
         let (writes, reads) = self.history.served();
         // A shard whose only replica is damaged takes no writes until its rows are restored.
         let waits_for_rows = self.hosts.iter().any(|host| !host.flipped_rows.is_empty()) && !is_placed(self);
-        // The machine that this family isolates for most of the run may have the only voters.
-        let has_single_voters = self.scenario.replicas == 1 || self.scenario.grows;
-        let may_be_down = waits_for_rows || (self.scenario.family == Family::Keys && has_single_voters);
+        let may_be_down = waits_for_rows || self.isolated_quorum;
         if writes.min(reads) < SERVED_MIN * self.scenario.fault_time.as_secs().min(60) / 60 && !may_be_down {
             self.fail("load", format!("during the faults, only {writes} writes were acknowledged and {reads} reads found a value"));
         }

@@ -153,6 +153,8 @@ pub struct World {
     pub(crate) operator_reply: Option<Reply>,
     /// Time of the last fault that lost data of a disk.
     pub(crate) disk_lost: Option<Moment>,
+    /// Whether a long isolation began while a group had no voter to spare.
+    pub(crate) isolated_quorum: bool,
     /// Kills nodes during a move.
     pub(crate) move_kill: Option<MoveKill>,
     /// The time at which the cluster had recovered from these deaths.
@@ -193,6 +195,7 @@ impl World {
             isolated: None,
             operator_reply: None,
             disk_lost: None,
+            isolated_quorum: false,
             move_kill: None,
             recovered_at: None,
             scenario,
