@@ -15,7 +15,7 @@ const HELP: &str = "usage: cargo xtask TASK
   golden         rewrite the outputs of golden scripts (review the diff like code)
   sim [ARGS]     run the simulation: --seed N, --seeds A..B, --plant FAULT, ...
   fuzz [TARGET]  fuzz all decoders, or one: --short, --minutes N, --stable
-  dist           build the static binary, the archive and the Debian package";
+  dist           build the archive, the Debian package, the container image and checksums";
 
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
