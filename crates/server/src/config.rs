@@ -55,7 +55,7 @@ pub struct ServerConfig {
     /// HTTP addresses of members.
     pub join: Vec<Endpoint>,
     pub join_token: Option<Token>,
-    /// Why the file of the token is of no use. A member starts without it, but no node joins.
+    /// Set if the token file is unusable. A member can still restart, but a new node must not join.
     pub join_token_error: Option<ConfigError>,
     pub require_credentials: bool,
     /// Whether clients must use HTTPS.
