@@ -14,8 +14,10 @@
 //! desired number of replicas of a shard: it must survive more failures than any shard, and has few writes.
 //!
 //! **Nodes that are down** get no new replicas, and groups with such a node do not move for balance. After
-//! [`PlanLimits::replace_after`], other nodes replace their replicas. A move to a node that is down or full, or from a
-//! damaged leader, waits. It does not count towards the limits, so that it does not block others.
+//! [`PlanLimits::replace_after`], other nodes replace their replicas. A move to a node that is down, or from a damaged
+//! leader, waits. It does not count towards the limits, so that it does not block others.
+//!
+//! **Full nodes** get no new replicas either. Repairs and moves in progress use another node, if there is one.
 
 use super::command::ControlCommand;
 use super::group::GroupRecord;
@@ -232,11 +234,12 @@ impl<'a> Planner<'a> {
         for (group, nodes) in self.desired() {
             let record = &self.state.groups[&group];
             let (voters, learners) = choose_roles(record, &nodes);
-            let may_change = || self.settled.contains(&group) || self.is_stuck(record);
+            let awaits_space = self.full_joiners(group).iter().any(|node| !nodes.contains(node));
+            let may_change = || self.settled.contains(&group) || self.is_stuck(record) || awaits_space;
             if same_nodes(record, &voters, &learners) || untouched.contains(&group) || !may_change() {
                 continue;
             }
-            if self.is_urgent(record, nodes.len()) {
+            if self.is_urgent(record, nodes.len()) || awaits_space {
                 urgent.push((group, voters, learners))
             } else {
                 for_balance.push((group, voters, learners))
@@ -292,6 +295,9 @@ impl<'a> Planner<'a> {
         if !unused.is_empty() {
             desired.extend(assign(&nodes, unused, self.state.replicas_wanted as usize));
         }
+        if !self.observed.full.is_empty() {
+            self.avoid_full_nodes(&nodes, &mut desired);
+        }
         let replicas = match usable {
             0..=2 => usable,
             3..=4 => 3,
@@ -300,6 +306,39 @@ impl<'a> Planner<'a> {
         desired.extend(assign(&nodes, [present(&GroupId::CONTROL)], replicas));
         desired.retain(|_, nodes| !nodes.is_empty());
         desired
+    }
+
+    /// Chooses other nodes for new replicas that a repair or a move in progress would wait for.
+    fn avoid_full_nodes(&self, nodes: &BTreeMap<NodeId, NodeWeight>, desired: &mut BTreeMap<GroupId, Vec<NodeId>>) {
+        let mut counts = BTreeMap::<NodeId, u64>::new();
+        desired.values().flatten().for_each(|node| *counts.entry(*node).or_default() += 1);
+        for (group, members) in desired {
+            let (record, joiners) = (&self.state.groups[group], self.full_joiners(*group));
+            let is_urgent = self.is_urgent(record, members.len()) || !joiners.is_empty();
+            let lacks_space =
+                |node: &NodeId| joiners.contains(node) || (self.observed.full.contains(node) && record.wanted_on(*node).is_none());
+            while let Some(at) = members.iter().position(|node| is_urgent && lacks_space(node)) {
+                let rank = |(node, NodeWeight { zone, weight }): &(&NodeId, &NodeWeight)| {
+                    let has_data = record.all().any(|member| member.node == **node);
+                    let in_zone = members.iter().filter(|other| !lacks_space(other) && nodes[other].zone == *zone).count();
+                    (!has_data, in_zone, 1_000 * counts.get(node).unwrap_or(&0) / u64::from(*weight))
+                };
+                let free =
+                    nodes.iter().filter(|(node, n)| n.weight > 0 && self.observed.can_join(*group, **node) && !members.contains(node));
+                let Some((other, _)) = free.min_by_key(rank) else { break };
+                members[at] = *other;
+                *counts.entry(*other).or_default() += 1;
+            }
+        }
+    }
+
+    /// The full nodes that a move in progress waits for.
+    fn full_joiners(&self, group: GroupId) -> Vec<NodeId> {
+        let record = &self.state.groups[&group];
+        // An older report lacks the only voter of a recovery.
+        let report = self.observed.live_report(group).filter(|report| report.record_epoch == record.epoch && group != GroupId::CONTROL);
+        let joiners = report.filter(|_| record.recovery.is_none()).into_iter().flat_map(|report| joining(record, &report.membership));
+        joiners.filter(|node| self.observed.full.contains(node)).collect()
     }
 
     /// Whether the move in progress can never end, because one of its nodes was removed or abandoned. Then the group may

@@ -102,12 +102,58 @@ fn full_node_does_not_block_moves_to_others() {
     let groups = state.groups.keys().map(|group| (*group, report(&state, group.0))).collect();
     let nodes = [1, 2, 3].map(|node| (NodeId(node), NodeHealth::Up)).into();
     let observed = Observed { groups, nodes, full: [NodeId(2)].into(), ..Observed::default() };
-    (1..=4).for_each(|group| drop(state.apply(&set(&state, group, &[2], &[]))));
     let target = |command| match command {
         ControlCommand::SetGroup { group, voters, .. } if group != GroupId::CONTROL => voters,
         _ => Vec::new(),
     };
     assert_eq!(plan(&state, &observed, &PlanLimits::default()).into_iter().flat_map(target).collect::<BTreeSet<_>>(), [NodeId(3)].into());
+}
+
+/// Plans for a shard with these voters, which moves to `desired`. Node 4 is full, and node 3 is draining if `drains`.
+fn plan_beside_full_node(nodes: u64, desired: &[u64], drains: bool) -> Option<Vec<u64>> {
+    let mut state = ControlState::genesis(ClusterId(1), NodeId(1), profile("n1"), 1, 3);
+    for node in 2..=nodes {
+        // The placement prefers the full node.
+        let profile = NodeProfile { weight: if node == 4 { 1_000 } else { 100 }, ..profile(&format!("n{node}")) };
+        state.apply(&ControlCommand::AddNode { node: NodeId(node), profile, replaces: None });
+    }
+    state.apply(&set(&state, 1, &[1, 2, 3], &[]));
+    let membership = report(&state, 1).membership;
+    state.apply(&set(&state, 1, desired, &[]));
+    if drains {
+        state.apply(&ControlCommand::DrainNode { node: NodeId(3) });
+    }
+    let groups = [(GroupId(1), GroupReport { membership, ..report(&state, 1) })].into();
+    let nodes = (1..=nodes).map(|node| (NodeId(node), NodeHealth::Up)).collect();
+    let observed = Observed { groups, nodes, full: [NodeId(4)].into(), ..Observed::default() };
+    plan(&state, &observed, &PlanLimits::default()).into_iter().find_map(|command| match command {
+        ControlCommand::SetGroup { voters, .. } => Some(voters.iter().map(|node| node.0).collect()),
+        _ => None,
+    })
+}
+
+#[test]
+fn repairs_and_moves_do_not_wait_for_a_full_node() {
+    assert_eq!(plan_beside_full_node(5, &[1, 2, 3], true), Some(vec![1, 2, 5]), "a repair");
+    assert_eq!(plan_beside_full_node(5, &[1, 2, 4], true), Some(vec![1, 2, 5]), "a repair in progress");
+    assert_eq!(plan_beside_full_node(5, &[1, 2, 4], false), Some(vec![1, 2, 3]), "a move for balance is reversed");
+    assert_eq!(plan_beside_full_node(4, &[1, 2, 4], true), None, "no other node is left");
+}
+
+#[test]
+fn recovery_stays_on_a_full_node() {
+    let mut state = ControlState::genesis(ClusterId(1), NodeId(1), profile("a"), 1, 1);
+    state.apply(&add(2, "b", None));
+    state.apply(&add(3, "c", None));
+    let groups = [(GroupId(1), report(&state, 1))].into();
+    let voter = flotilla_types::Member { replica: ReplicaId(90), node: NodeId(2) };
+    let recovered = RecoveredGroup { group: GroupId(1), voter, from: None, expected_epoch: 0 };
+    let recovery = Recovery { removed: vec![NodeId(1)], groups: vec![recovered], next_replica: 99, ..Recovery::default() };
+    assert_eq!(state.apply(&ControlCommand::Recover(recovery)).answer, ControlAnswer::Accepted);
+    let nodes = [2, 3].map(|node| (NodeId(node), NodeHealth::Up)).into();
+    let observed = Observed { groups, nodes, full: [NodeId(2)].into(), ..Observed::default() };
+    let commands = plan(&state, &observed, &PlanLimits::default());
+    assert!(!commands.iter().any(|command| matches!(command, ControlCommand::SetGroup { group: GroupId(1), .. })), "{commands:?}");
 }
 
 /// Grows a cluster from one node, whose replicas of the first `damaged` shards cannot send snapshots. Returns the number of
