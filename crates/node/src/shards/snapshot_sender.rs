@@ -36,7 +36,7 @@ pub(super) struct Transfers {
     /// Until when a replica gets no snapshot, because the last one failed. Raft asks again with each heartbeat.
     paused: BTreeMap<(GroupId, ReplicaId), Instant>,
     /// The snapshots that arrived recently. Their receivers do not answer while they install them.
-    delivered: Vec<(GroupId, LogIndex, Instant)>,
+    delivered: Vec<(GroupId, ReplicaId, LogIndex, Instant)>,
     /// Acknowledgements of received chunks, and when to send them.
     pub(super) resting: Vec<(Instant, NodeId, PeerMessage)>,
     /// When this node last served a client.
@@ -113,7 +113,7 @@ impl Transfers {
     /// The oldest index of a group's snapshots in flight. The receiver needs all later entries of the log.
     pub(super) fn oldest_index(&self, group: GroupId) -> Option<LogIndex> {
         let sent = self.outgoing.values().filter_map(|o| Some((o.source.group, o.position.as_ref()?.0)));
-        let delivered = self.delivered.iter().map(|(group, index, _)| (*group, *index));
+        let delivered = self.delivered.iter().map(|(group, _, index, _)| (*group, *index));
         sent.chain(delivered).filter(|(of, _)| *of == group).map(|(_, index)| index).min()
     }
 }
@@ -293,7 +293,7 @@ impl Shards {
         let Some(outgoing) = self.transfers.outgoing.remove(&transfer) else { return };
         turn.effects.store.push(StoreJob::CloseSnapshot { transfer });
         if let Some((index, _)) = outgoing.position.filter(|_| delivered) {
-            self.transfers.delivered.push((outgoing.source.group, index, outgoing.progress_at));
+            self.transfers.delivered.push((outgoing.source.group, outgoing.to, index, outgoing.progress_at));
         }
         if let Some(replica) = self.replicas.get_mut(&outgoing.source.group).filter(|replica| replica.key == outgoing.source) {
             replica.group.report_snapshot(outgoing.to, delivered);
@@ -320,7 +320,10 @@ impl Shards {
     /// Ends transfers without progress, in both directions.
     pub(super) fn expire_transfers(&mut self, cx: &Context, turn: &mut Turn) {
         self.end_transfers_where(|outgoing| cx.now.instant.saturating_since(outgoing.progress_at) > TRANSFER_TIMEOUT, turn);
-        self.transfers.delivered.retain(|(_, _, at)| cx.now.instant.saturating_since(*at) <= TRANSFER_TIMEOUT);
+        self.transfers.delivered.retain(|(group, to, index, at)| {
+            let progress = self.replicas.get(group).and_then(|replica| replica.group.progress(*to));
+            progress.is_none_or(|progress| progress.matched < *index) && cx.now.instant.saturating_since(*at) <= TRANSFER_TIMEOUT
+        });
         for replica in self.replicas.values_mut() {
             if let Some(stale) = replica.incoming.take_if(|incoming| cx.now.instant.saturating_since(incoming.chunk_at) > INCOMING_TIMEOUT)
             {
@@ -334,6 +337,7 @@ impl Shards {
 mod tests {
     use super::*;
     use crate::fixtures::{SHARD, at, context};
+    use crate::shards::tests::{TestShards, accepted};
     use crate::state_machine::ReplicaState;
     use flotilla_storage::log::Recovered;
     use flotilla_types::{Membership, Rng};
@@ -356,26 +360,40 @@ mod tests {
         }
     }
 
+    /// A leader that waits for the answer to the last chunk of a snapshot at index 3.
+    fn awaiting_answer() -> TestShards {
+        let mut test = TestShards::leading(1, 1 << 20);
+        test.propose(1);
+        let position = Some((LogIndex(3), Bytes::new()));
+        test.shards
+            .transfers
+            .outgoing
+            .insert(1, Outgoing { position, number: 1, in_flight: true, last_sent: true, ..outgoing(SHARD.group) });
+        test
+    }
+
     #[test]
     fn entries_are_kept_while_the_receiver_installs() {
-        let (mut cx, mut turn) = (context(), Turn::default());
-        let mut shards = Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn).expect("it starts");
-        shards.transfers.outgoing.insert(1, outgoing(SHARD.group));
-        shards.end_transfer(1, true, &mut turn);
-        for (seconds, oldest) in [(9, Some(LogIndex(7))), (11, None)] {
-            cx.now = at(seconds);
-            shards.expire_transfers(&cx, &mut turn);
-            assert_eq!(shards.transfers.oldest_index(SHARD.group), oldest);
-        }
+        let oldest = |seconds, matched| {
+            let mut test = awaiting_answer();
+            test.shards.handle_snapshot_taken(NodeId(2), 1, 0, true, &test.cx, &mut test.turn);
+            test.at(seconds).handle_raft(SHARD.group, accepted(2, matched));
+            test.shards.expire_transfers(&test.cx, &mut test.turn);
+            test.shards.transfers.oldest_index(SHARD.group)
+        };
+        assert_eq!([oldest(9, 2), oldest(9, 3), oldest(11, 2)], [Some(LogIndex(3)), None, None]);
     }
 
     #[test]
     fn refusal_pauses_snapshots_to_that_replica() {
-        let (cx, mut turn) = (context(), Turn::default());
-        let mut shards = Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn).expect("it starts");
-        shards.transfers.outgoing.insert(1, Outgoing { number: 1, in_flight: true, ..outgoing(SHARD.group) });
-        shards.handle_snapshot_taken(NodeId(2), 1, 0, false, &cx, &mut turn);
-        assert_eq!(shards.transfers.paused, [((SHARD.group, ReplicaId(2)), cx.now.instant + REFUSED_PAUSE)].into());
+        let begins = |seconds, to| {
+            let mut test = awaiting_answer();
+            test.shards.handle_snapshot_taken(NodeId(2), 1, 0, false, &test.cx, &mut test.turn);
+            test.at(seconds);
+            test.shards.begin_transfer(SHARD.group, ReplicaId(to), &test.cx, &mut test.turn);
+            !test.shards.transfers.outgoing.is_empty()
+        };
+        assert_eq!([begins(0, 2), begins(0, 3), begins(1, 2)], [false, true, true]);
     }
 
     #[test]

@@ -25,10 +25,10 @@ use flotilla_types::wire::Reader;
 use flotilla_types::{GroupId, HardState, Instant, Key, LogIndex, Member, Membership, NodeId, ReplicaId, ReplicaKey, Rng, Term};
 use std::collections::BTreeMap;
 
-struct TestShards {
-    cx: Context,
-    turn: Turn,
-    shards: Shards,
+pub(super) struct TestShards {
+    pub(super) cx: Context,
+    pub(super) turn: Turn,
+    pub(super) shards: Shards,
 }
 
 impl TestShards {
@@ -70,7 +70,7 @@ impl TestShards {
     }
 
     /// The leader of the first of this many shards. Its log is kept within `keep_bytes`.
-    fn leading(shards: u32, keep_bytes: usize) -> TestShards {
+    pub(super) fn leading(shards: u32, keep_bytes: usize) -> TestShards {
         let mut test = TestShards::following(NodeConfig { log_keep_bytes: keep_bytes, ..NodeConfig::default() }, shards);
         test.elect(SHARD.group);
         // Both followers have its first entry, so they get all later ones at once.
@@ -97,7 +97,7 @@ impl TestShards {
         replica.applied_term = replica.group.term();
     }
 
-    fn at(&mut self, seconds: u64) -> &mut TestShards {
+    pub(super) fn at(&mut self, seconds: u64) -> &mut TestShards {
         self.cx.now = at(seconds);
         self
     }
@@ -111,7 +111,7 @@ impl TestShards {
     }
 
     /// A replica of the group sends a message.
-    fn handle_raft(&mut self, group: GroupId, message: Message) {
+    pub(super) fn handle_raft(&mut self, group: GroupId, message: Message) {
         self.shards.handle_raft(NodeId(message.from().0), group, message, &self.cx, &mut self.turn);
     }
 
@@ -160,7 +160,7 @@ impl TestShards {
     }
 
     /// Proposes an entry, and returns the same.
-    fn propose(&mut self, bytes: usize) -> BTreeMap<NodeId, Vec<usize>> {
+    pub(super) fn propose(&mut self, bytes: usize) -> BTreeMap<NodeId, Vec<usize>> {
         self.shard().group.propose(Bytes::from(vec![0; bytes])).expect("it leads");
         self.shards.dirty.insert(SHARD.group);
         self.turn()
@@ -177,7 +177,7 @@ fn message(from: u64, kind: u8, rest: &[&[u8]]) -> Message {
 }
 
 /// A follower has accepted the log up to an index.
-fn accepted(from: u64, index: u64) -> Message {
+pub(super) fn accepted(from: u64, index: u64) -> Message {
     message(from, 2, &[&[0], &index.to_le_bytes(), &0_u64.to_le_bytes()])
 }
 
