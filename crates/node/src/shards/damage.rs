@@ -44,6 +44,8 @@ pub(super) struct Remains {
     pub(super) term: Term,
     /// The entries after the applied index, up to the first damaged one.
     pub(super) entries: Vec<Entry>,
+    /// The damaged row that stopped it.
+    pub(super) damage: Option<String>,
 }
 
 impl Remains {
@@ -65,7 +67,7 @@ impl Remains {
             bytes: state.bytes,
             is_damaged: true,
         };
-        Remains { held, term: log.hard_state.term, entries }
+        Remains { held, term: log.hard_state.term, entries, damage: None }
     }
 
     /// Of a replica whose log records are lost.
@@ -77,7 +79,7 @@ impl Remains {
     fn running(replica: &Replica) -> Remains {
         let last = (replica.group.term_at(replica.applied).unwrap_or_default(), replica.applied);
         let held = HeldReplica { last, commit: replica.applied, is_damaged: true, ..replica.inventory() };
-        Remains { held, term: replica.group.term(), entries: Vec::new() }
+        Remains { held, term: replica.group.term(), entries: Vec::new(), damage: None }
     }
 }
 
@@ -140,7 +142,7 @@ impl Shards {
         match reason {
             StopReason::Damaged(detail) => {
                 let remains = self.replicas.get(&key.group).filter(|replica| replica.key == key).map(Remains::running);
-                self.stop_damaged(key, detail, remains, turn);
+                self.stop_damaged(key, detail, remains.map(|remains| Remains { damage: Some(detail.clone()), ..remains }), turn);
             }
             // Every replica of this version stops at such an entry: another replica would not help.
             reason => turn.effects.fatal = Some(format!("{key} cannot continue: {reason}")),

@@ -129,7 +129,12 @@ impl Shards {
     pub(super) fn handle_recovered(&mut self, to: ReplicaKey, state: Result<Box<ReplicaState>, String>, cx: &Context, turn: &mut Turn) {
         let Some(Running { from, term, .. }) = self.recoveries.running.remove(&to.group).filter(|running| running.to == to) else { return };
         match state {
-            Ok(state) => self.take_over(to, from, term, *state, cx, turn),
+            Ok(state) => {
+                let damage = from.and_then(|from| self.damaged.remains(from)?.damage.clone());
+                self.take_over(to, from, term, *state, cx, turn);
+                // It has the same rows, so a repeated write would stop it again.
+                damage.inspect(|detail| self.handle_damaged_rows(to, detail, cx, turn));
+            }
             Err(reason) => {
                 turn.effects.fatal = Some(format!("{} cannot be recovered: {reason}; restart the node and try again", to.group));
             }

@@ -7,7 +7,7 @@
 //! [`Applier::find_expired`] continues where the last call stopped. Otherwise it would scan the tombstones of deleted index
 //! rows again. This position is not stored: after a restart, the search starts at the beginning.
 
-use super::apply::{Applier, ApplyError, Live, StopReason};
+use super::apply::{Applier, ApplyError, Live};
 use super::rows::KeyHead;
 use super::work::Work;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
@@ -92,8 +92,8 @@ impl<S: StateStore> Work<'_, S> {
 
 impl<S: StateStore> Applier<S> {
     /// Finds keys that have expired at this clock or at the shard's clock, earliest deadline first. Keys that are not deleted
-    /// yet are found again. A damaged row stops the replica.
-    pub fn find_expired(&mut self, replica: ReplicaKey, clock: Timestamp) -> Result<Result<ExpiredKeys, StopReason>, ApplyError> {
+    /// yet are found again. The inner error describes a damaged row.
+    pub fn find_expired(&mut self, replica: ReplicaKey, clock: Timestamp) -> Result<Result<ExpiredKeys, String>, ApplyError> {
         self.check()?;
         let Some(live) = self.replicas.get_mut(&replica).filter(|live| live.stopped.is_none()) else {
             return Ok(Ok(ExpiredKeys::default()));
@@ -101,10 +101,7 @@ impl<S: StateStore> Applier<S> {
         let ignores_locks = self.faults.has(PlantedFault::KeyExpiresWhileLocked);
         let next = match live.go_through_index(&self.store, clock) {
             Ok(next) => next,
-            Err(StoreError::Damaged(detail)) => {
-                live.stopped = Some(StopReason::Damaged(detail.clone()));
-                return Ok(Err(StopReason::Damaged(detail)));
-            }
+            Err(StoreError::Damaged(detail)) => return Ok(Err(detail)),
             Err(error) => {
                 self.failed = true;
                 return Err(error.into());

@@ -298,6 +298,24 @@ fn only_replica_refuses_writes_after_a_read_found_damage() {
 }
 
 #[test]
+fn only_replica_continues_with_a_damaged_deadline() {
+    let mut test = TestShards::with_state(ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) });
+    test.shards.handle_expired_found(SHARD, Err("a flipped bit".to_owned()), &test.cx, &mut test.turn);
+    assert!(!test.shard().accepts_writes() && test.shards.damaged.contains(SHARD));
+}
+
+#[test]
+fn replica_that_a_write_has_stopped_refuses_writes_after_its_recovery() {
+    let state = ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) };
+    let mut test = TestShards::with_state(state.clone());
+    test.shards.stop_replica(SHARD, &StopReason::Damaged("a flipped bit".to_owned()), &mut test.turn);
+    assert!(test.recover(Some(SHARD.replica)));
+    let membership = Membership::of_voters([Member { replica: RECOVERED.replica, node: NodeId(1) }]);
+    test.shards.handle_recovered(RECOVERED, Ok(Box::new(ReplicaState { membership, ..state })), &test.cx, &mut test.turn);
+    assert_eq!((test.shard().key, test.shard().accepts_writes()), (RECOVERED, false));
+}
+
+#[test]
 fn transactions_end_in_a_shard_that_refuses_writes() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.shard().is_read_only = true;
