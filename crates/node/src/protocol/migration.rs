@@ -5,7 +5,7 @@
 //! target:  Idle -Begin-> Receiving -Load..-> Idle
 //! ```
 //!
-//! After a recovery, the target may abort. The migration then gets a new number, and both shards `Undo` their steps.
+//! After a recovery, or if it is damaged, the target may `Abort`. The migration then gets a new number, and both shards `Undo` their steps.
 
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
@@ -81,9 +81,16 @@ pub enum MigrationStep {
         /// Above all versions that a lost target may have used.
         version: Version,
     },
+    /// The target will never open under this number.
+    Abort {
+        migration: Migration,
+        /// The source's position.
+        position: Position,
+    },
 }
 
-/// Asks for the page that follows a state: at the source while receiving, at the shard itself while cleaning.
+/// Asks for the page that follows a state: at the source while receiving, at the shard itself while cleaning. With
+/// [`Phase::Aborted`], a damaged target asks the source whether it must abort.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PageRequest {
     pub serial: u64,
@@ -116,7 +123,7 @@ pub enum PageEnd {
     Restart,
     /// Deletes foreign rows up to a key, or the last ones. With their heads, the replicas need not read them.
     Cleaned(Vec<(Key, KeyHead)>, Option<Key>),
-    /// The source was recovered at this position, and wants its slots back.
+    /// The source is at this position, and wants its slots back.
     Abort(Position),
 }
 
@@ -152,7 +159,7 @@ pub struct KeyHead {
 
 impl MigrationStep {
     pub(crate) fn aborts(&self) -> bool {
-        matches!(self, MigrationStep::Undo { .. }) || matches!(self, MigrationStep::Load(page) if matches!(page.end, PageEnd::Abort(_)))
+        matches!(self, MigrationStep::Undo { .. } | MigrationStep::Abort { .. })
     }
 }
 

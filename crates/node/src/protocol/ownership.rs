@@ -66,6 +66,15 @@ impl Ownership {
         matches!(self.phase, Phase::Idle | Phase::Aborted(_))
     }
 
+    /// Whether this target has neither opened nor aborted.
+    pub(crate) fn may_abort(&self, migration: Migration) -> bool {
+        match self.phase {
+            Phase::Idle | Phase::Cleaning(_) => self.number < migration.number,
+            Phase::Receiving(own, _) => own == migration,
+            _ => false,
+        }
+    }
+
     pub fn foreign_keys(&self) -> u64 {
         if matches!(self.phase, Phase::Sending(_)) { 0 } else { self.foreign.keys.max(0).unsigned_abs() }
     }
@@ -101,7 +110,8 @@ impl Ownership {
             ..kept
         };
         match migration {
-            Some(migration) if kept.phase == Phase::Released(migration) => Ownership { is_recovered: true, ..kept },
+            Some(migration) if kept.phase == Phase::Released(migration) && kept.is_recovered => kept,
+            Some(migration) if kept.phase == Phase::Released(migration) => Ownership { is_recovered: true, last_change: position, ..kept },
             Some(Migration { number, .. }) if kept.number == number && !matches!(kept.phase, Phase::Sending(_)) => kept,
             // The release may be among the lost entries. Only the target knows whether it has opened.
             Some(migration @ Migration { number, .. }) if slots.covers(migration.slots) => Ownership {

@@ -7,7 +7,7 @@ use super::Shards;
 use super::replica::Replica;
 use crate::control::Stage;
 use crate::effect::{Notice, ReplyTo, Waiter};
-use crate::protocol::migration::{MigrationStep, Pace, PageEnd, PageRequest, Phase};
+use crate::protocol::migration::{Migration, MigrationStep, Pace, PageEnd, PageRequest, Phase};
 use crate::protocol::report::SlotReport;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
@@ -69,17 +69,28 @@ impl Migrator {
     }
 }
 
+/// The migration of which the replica's shard is the target, until it opens or aborts.
+fn incoming(replica: &Replica, cx: &Context) -> Option<Migration> {
+    let record = cx.control.layout.migration_of(replica.key.group.shard()?)?;
+    let is_incoming = record.stage == Stage::Copying && record.migration.target.group() == replica.key.group;
+    Some(record.migration).filter(|migration| is_incoming && replica.ownership.may_abort(*migration))
+}
+
 /// `copy_bytes` is what the rate limit allows.
 fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Request> {
     let (group, own, layout) = (replica.key.group, &replica.ownership, &cx.control.layout);
     let shard = group.shard().filter(|_| replica.is_leader() && !replica.is_restoring() && !cx.is_shutting_down)?;
-    let page = |group, bytes: u64| {
+    let page = |group, phase, bytes: u64| {
         let bytes_max = bytes.min(2 * cx.config.snapshot_chunk_bytes as u64) as u32;
-        Request::ReadShard(group, Arc::new(ShardRead::Page(PageRequest { serial: own.serial, phase: own.phase.clone(), bytes_max })))
+        Request::ReadShard(group, Arc::new(ShardRead::Page(PageRequest { serial: own.serial, phase, bytes_max })))
     };
     match (&own.phase, layout.migration_of(shard)) {
-        (Phase::Receiving(migration, _), _) => Some(page(migration.source.group(), copy_bytes)),
-        (Phase::Cleaning(_), _) => Some(page(group, u64::MAX)),
+        // It cannot load pages. If the source has released the slots, they have no owner until the abort.
+        _ if let Some(migration) = incoming(replica, cx).filter(|_| !replica.accepts_writes()) => {
+            Some(page(migration.source.group(), Phase::Aborted(migration), 0))
+        }
+        (Phase::Receiving(migration, _), _) => Some(page(migration.source.group(), own.phase.clone(), copy_bytes)),
+        (Phase::Cleaning(_), _) => Some(page(group, own.phase.clone(), u64::MAX)),
         (_, Some(record)) if record.stage == Stage::Copying && own.number < record.migration.number => {
             let (migration, owned) = (record.migration, layout.slots.slots_of(shard).unwrap_or_default());
             let version = unused_version(ReplicaId(cx.control.next_replica), cx.time());
@@ -149,6 +160,10 @@ impl Shards {
             Reply::Failed(Failure { reason: FailureReason::DiskFull | FailureReason::Damaged, .. }) => migrator.next_at = now + DISK_PAUSE,
             Reply::Failed(_) => migrator.next_at = now + RETRY_PAUSE,
             Reply::Shard(ShardReply::Sizes(rows, cursor)) => replica.slot_stats.add_sizes(rows, cursor, replica.bytes),
+            Reply::Shard(ShardReply::Page(page)) if let PageEnd::Abort(position) = page.end => match incoming(replica, cx) {
+                Some(migration) => migrator.send(step(*group, MigrationStep::Abort { migration, position }), cx, turn),
+                None => migrator.next_at = now + RETRY_PAUSE,
+            },
             Reply::Shard(ShardReply::Page(page)) => {
                 if let PageEnd::Copied(_, pace) = page.end {
                     let bytes = page.changes.iter().map(|change| (change.key.as_bytes().len() + change.value.len()) as u64).sum::<u64>();

@@ -7,7 +7,7 @@ use crate::effect::{ReplyTo, StoreJob};
 use crate::keyspace::even_range;
 use crate::protocol::migration::{Copied, Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase};
 use crate::protocol::ownership::Ownership;
-use crate::protocol::request::{Failure, Reply, Request};
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply};
 use crate::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Watched};
 use crate::state_machine::PageJob;
@@ -105,12 +105,13 @@ impl Replica {
         let (own, PageRequest { serial, phase, bytes_max }) = (&self.ownership, request.clone());
         let empty_page = |end| Reply::Shard(ShardReply::Page(Box::new(Page { serial, changes: Vec::new(), results: Vec::new(), end })));
         // A copy could take long, or fail on a full or damaged disk. But a source that restarted empty has nothing to serve.
-        let wants_slots_back = own.is_recovered && own.last_change != Position(0);
+        let wants_slots_back = if own.is_recovered { own.last_change != Position(0) } else { matches!(phase, Phase::Aborted(_)) };
         let job = match phase {
             Phase::Cleaning(after) => Some(PageJob::Clean { serial, after, bytes_max }),
-            Phase::Receiving(migration, _) if own.released == migration.number && wants_slots_back => {
+            Phase::Receiving(migration, _) | Phase::Aborted(migration) if own.released == migration.number && wants_slots_back => {
                 return turn.answer(to, empty_page(PageEnd::Abort(self.history.end)));
             }
+            Phase::Aborted(_) => return turn.refuse(to, FailureReason::Damaged, "the target of the migration is damaged"),
             Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || own.released == migration.number => {
                 self.copy_job(request, migration, copied, cx)
             }

@@ -54,6 +54,13 @@ impl<S: StateStore> Work<'_, S> {
                 self.drop_foreign_records(live);
                 Phase::Cleaning(None)
             }
+            (MigrationStep::Abort { migration, position }, _) if own.may_abort(migration) => {
+                own.number = migration.number;
+                // Watches that have followed the release wait here. Their positions must expire.
+                live.state.version = live.state.version.max(position.version());
+                self.writer.changes.has_gap = true;
+                Phase::Aborted(migration)
+            }
             (MigrationStep::Release { number, size, position }, Phase::Sending(migration)) if number == migration.number => {
                 if live.state.transactions.has_locks_in(migration.slots) && !self.faults.has(PlantedFault::ReleaseIgnoresLocks) {
                     return Ok(());
@@ -65,6 +72,13 @@ impl<S: StateStore> Work<'_, S> {
                 Phase::Released(migration)
             }
             (MigrationStep::Clean { number }, Phase::Released(migration)) if number == migration.number => Phase::Cleaning(None),
+            // From earlier builds.
+            (MigrationStep::Load(page), Phase::Receiving(migration, _))
+                if page.serial == own.serial
+                    && let PageEnd::Abort(position) = page.end =>
+            {
+                return self.apply_migration(live, MigrationStep::Abort { migration, position });
+            }
             (MigrationStep::Load(page), phase) if page.serial == own.serial => self.load_page(live, *page, phase)?,
             _ => return Ok(()),
         };
@@ -99,12 +113,6 @@ impl<S: StateStore> Work<'_, S> {
                 // The same migration can begin again.
                 live.state.ownership.number = migration.number - 1;
                 Phase::Cleaning(None)
-            }
-            (PageEnd::Abort(position), Phase::Receiving(migration, _)) => {
-                // Watches that have followed a lost release wait here. Their positions must expire.
-                live.state.version = live.state.version.max(position.version());
-                self.writer.changes.has_gap = true;
-                Phase::Aborted(migration)
             }
             (PageEnd::Cleaned(rows, after), Phase::Cleaning(_)) => {
                 rows.into_iter().try_for_each(|(key, head)| self.write_rows(live, key, Some(head), None))?;

@@ -1,7 +1,7 @@
 //! Three of five machines are lost permanently. An operator recovers the groups from the remaining replicas, while the remaining
 //! machines lose power repeatedly.
 
-use super::{request, seconds, three_voters};
+use super::{request, seconds, three_voters, voters};
 use crate::history::{KeyNumber, Moment};
 use crate::host::{FlippedRow, Process};
 use crate::network::HostNumber;
@@ -82,6 +82,16 @@ impl Test {
             rows.insert((view.group, host), keys.filter_map(value).collect());
         }
         rows
+    }
+
+    /// Damages the row of a key on the first machine.
+    fn damage(&mut self, key: &Key) {
+        self.world.persist_store(0);
+        let store = self.world.hosts[0].store.engine();
+        let (key, good) = store.rows().into_iter().find(|(row, _)| row.ends_with(key.as_bytes())).expect("it was written");
+        let bad = Bytes::from_static(b"damaged");
+        store.tamper(&key, Some(bad.clone()));
+        self.world.hosts[0].flipped_rows.push(FlippedRow { key, good, bad });
     }
 
     /// A remaining machine loses power and restarts.
@@ -259,12 +269,7 @@ fn recovered_source_serves_the_keys_that_it_cannot_hand_over() {
     (0..3).for_each(|host| test.world.deliver(host, Event::DiskRoom { is_low: true }));
     test.run(seconds(5));
     (1..3).for_each(|host| test.world.kill(host, true));
-    test.world.persist_store(0);
-    let store = test.world.hosts[0].store.engine();
-    let (key, good) = store.rows().into_iter().find(|(row, _)| row.ends_with(keys[7].as_bytes())).expect("it was written");
-    let bad = Bytes::from_static(b"damaged");
-    store.tamper(&key, Some(bad.clone()));
-    test.world.hosts[0].flipped_rows.push(FlippedRow { key, good, bad });
+    test.damage(&keys[7]);
     test.run(seconds(10));
     let (_, plan) = test.recover(0, None).expect("a plan");
     test.world.hashes = Default::default();
@@ -283,4 +288,58 @@ fn recovered_source_serves_the_keys_that_it_cannot_hand_over() {
             }
         }
     }
+}
+
+/// The target of a merge is damaged, so it never begins. Then a write finds damage in the source, which is recovered.
+#[test]
+fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
+    let mut test = Test { world: voters(1, 1, None), rng: Rng::new(1), survivors: vec![0, 0] };
+    let ask = |test: &mut Test, what| request(&mut test.world, 0, what, seconds(2));
+    let operate = |test: &mut Test, action| {
+        test.world.send_operator_request(0, AdminRequest { action, dry_run: false, token: None });
+        test.run(seconds(5));
+    };
+    test.run(seconds(5));
+    operate(&mut test, AdminAction::Split { shard: 0, slot: None });
+    // In slots 3300 and 15495. The smaller shard is the source.
+    let [moving, staying] = [("b", 2), ("a", 9)]
+        .map(|(tag, count)| Vec::from_iter((0..count).map(|number| Key::new(format!("{{{tag}}}{number}")).expect("a short key"))));
+    for key in moving.iter().chain(&staying) {
+        assert!(matches!(ask(&mut test, Request::Write(Mutation::put(key.clone(), "v"))), Some(Reply::Written(_))));
+    }
+    test.damage(&staying[0]);
+    test.world.kill(0, false);
+    test.world.schedule(Duration::ZERO, SimEvent::Start(0, test.world.hosts[0].incarnation));
+    test.run(seconds(5));
+    assert!(matches!(ask(&mut test, Request::Get { key: staying[0].clone() }), Some(Reply::Failed(_))));
+    operate(&mut test, AdminAction::Merge { shards: [0, 1] });
+    assert!(views(&test.world).iter().any(|(_, view)| view.ownership.pending().is_some()), "the source has begun");
+
+    test.damage(&moving[0]);
+    assert!(matches!(ask(&mut test, Request::Write(Mutation::put(moving[0].clone(), "w"))), Some(Reply::Failed(_))));
+    test.run(seconds(10));
+    let (_, plan) = test.recover(0, None).expect("a plan");
+    test.world.hashes = Default::default();
+    test.recover(0, plan["plan"].as_str());
+    test.run(seconds(10));
+    let reply = ask(&mut test, Request::Get { key: moving[1].clone() });
+    assert!(matches!(reply, Some(Reply::Value { .. })), "{reply:?}");
+}
+
+#[test]
+fn keys_expire_in_a_shard_that_refuses_writes() {
+    let mut test = Test { world: voters(1, 1, None), rng: Rng::new(1), survivors: vec![0, 0] };
+    let [damaged, lease] = ["damaged", "lease"].map(|name| Key::new(name).expect("a short key"));
+    let ask = |test: &mut Test, what| request(&mut test.world, 0, what, seconds(2));
+    for put in [Mutation::put(damaged.clone(), "v"), Mutation::put_with_ttl(lease.clone(), "v", flotilla_types::Ttl::For(seconds(20)))] {
+        assert!(matches!(ask(&mut test, Request::Write(put)), Some(Reply::Written(_))));
+    }
+    test.damage(&damaged);
+    test.world.kill(0, false);
+    test.world.schedule(Duration::ZERO, SimEvent::Start(0, test.world.hosts[0].incarnation));
+    test.run(seconds(5));
+    assert!(matches!(ask(&mut test, Request::Get { key: damaged }), Some(Reply::Failed(_))));
+    assert!(matches!(ask(&mut test, Request::Get { key: lease.clone() }), Some(Reply::Value { .. })));
+    test.run(seconds(16));
+    assert_eq!(ask(&mut test, Request::Get { key: lease }), Some(Reply::Absent));
 }

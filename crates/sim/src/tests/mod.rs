@@ -39,7 +39,8 @@ fn voters(count: u32, seed: u64, plant: Option<PlantedFault>) -> World {
     scenario.drift_ppm_max = 0;
     let mut world = World::new(seed, scenario, Lines::Dropped);
     world.healed = true;
-    while !verdict::is_placed(&world) {
+    // Only groups with three voters count as placed.
+    while if count == 1 { leader(&world, GROUP).is_none() } else { !verdict::is_placed(&world) } {
         world.run_until(world.now + Duration::from_millis(200));
         assert!(world.now < Moment(0) + seconds(60), "all nodes become voters");
     }

@@ -2,6 +2,7 @@
 //!
 //! The model allows more than the program does. A step that was ever due can arrive at any later time, and a source can release
 //! at any time. A history can expire, and a shard can be recovered from any of its earlier states or from nothing.
+//! A damaged target can abort after the release; that counts as a recovery.
 //! It assumes that serials never repeat, and that a recovery and an undo skip all used versions. It has no sizes, transactions or watches.
 
 use std::collections::BTreeMap;
@@ -231,6 +232,17 @@ impl State {
                 [true, false].into_iter().for_each(|is_put| step(&|state| state.write(at, key, is_put)));
             }
             old.or(may_lag.then(Replica::default)).into_iter().for_each(|kept| step(&|state| state.recover(at, kept, bug)));
+            let number = self.numbers[self.source];
+            let may_abort = match own.phase {
+                Phase::Idle | Phase::Cleaning(_) => own.number < number,
+                phase => matches!(phase, Phase::Receiving(..)),
+            };
+            if may_abort && at != self.source && self.shards[self.source].own.released == number && may_lag {
+                step(&|state| {
+                    (state.shards[at].own.number, state.recoveries_left) = (number, self.recoveries_left - 1);
+                    state.shards[at].enter(Phase::Aborted, bug);
+                });
+            }
             let mut step = |change: &dyn Fn(&mut Shard)| step(&|state| change(&mut state.shards[at]));
             step(&Shard::expire);
             step(&|shard| shard.old = old.or(may_lag.then_some(own)));
