@@ -111,6 +111,8 @@ pub enum ShardReply {
     Page(Box<Page>),
     /// The slot and the bytes of each row, and the last key if more follow.
     Sizes(Vec<(u16, u32)>, Option<Key>),
+    /// After a recovery, the shard does not know how many of its rows belong to other shards.
+    Uncounted,
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.

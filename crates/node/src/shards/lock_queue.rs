@@ -246,6 +246,7 @@ impl Replica {
                 ShardRead::Sizes(after) => turn.effects.store.push(page(PageJob::Sizes(after.clone()))),
                 ShardRead::Page(request) => self.read_page(to, request, cx, turn),
                 ShardRead::State(_) => turn.answer(to, Reply::Shard(ShardReply::State(self.state()))),
+                _ if self.ownership.is_recovered => turn.answer(to, Reply::Shard(ShardReply::Uncounted)),
                 _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_keys()))),
             },
             Request::Step(_, ref step) => {

@@ -61,13 +61,7 @@ pub(super) async fn run(call: KeyspaceCall, server: &RedisServer) -> Result<Valu
         }
         KeyspaceCall::RandomKey => random_key(server).await,
         KeyspaceCall::Count => Ok(Value::Integer(counts(server).await?.iter().sum::<u64>() as i64)),
-        KeyspaceCall::CountInSlot(slot) => {
-            let (mut pages, mut count) = (Pages::new(server, Some(Slots::only(slot)), KeyRange::default()), 0);
-            while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
-                count += keys.len();
-            }
-            Ok(Value::Integer(count as i64))
-        }
+        KeyspaceCall::CountInSlot(slot) => Ok(Value::Integer(count_by_scan(Slots::only(slot), server).await? as i64)),
         KeyspaceCall::Flush => flush(server).await.map_err(|error| match error {
             Value::Error(cause) => Value::error(format_args!("outcome unknown: some keys may be deleted ({cause})")),
             other => other,
@@ -153,28 +147,43 @@ async fn scan(cursor: u64, pattern: &Pattern, mut count: u64, found: &mut Vec<Va
 /// The number of keys in each shard.
 async fn counts(server: &RedisServer) -> Result<Vec<u64>, Value> {
     let mut tries = 0;
-    loop {
+    let known = loop {
         match count_once(server).await {
             Err(Reply::Failed(Failure { reason: FailureReason::Moved(_), .. })) if tries < MOVED_TRIES => {
                 tokio::time::sleep(MOVED_PAUSE).await
             }
             Err(Reply::Failed(failure)) => return Err(server.failure_reply(failure)),
-            result => return result.map_err(|_| unexpected()),
+            result => break result.map_err(|_| unexpected())?,
         }
         tries += 1;
+    };
+    let mut counts = Vec::new();
+    for (slots, count) in known {
+        counts.push(if let Some(count) = count { count } else { count_by_scan(slots, server).await? });
     }
+    Ok(counts)
 }
 
-async fn count_once(server: &RedisServer) -> Result<Vec<u64>, Reply> {
+async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<u64, Value> {
+    let (mut pages, mut count) = (Pages::new(server, Some(slots), KeyRange::default()), 0);
+    while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
+        count += keys.len() as u64;
+    }
+    Ok(count)
+}
+
+/// The slots of each shard, and the number of its keys if it knows that.
+async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<u64>)>, Reply> {
     let _permit = server.node.0.admission.admit().map_err(Reply::Failed)?;
     let (shards, mut counts): (Vec<_>, _) = (server.slots().iter().collect(), Vec::new());
     let ask = |(shard, slots): &(ShardId, Slots)| {
         server.node.request(Request::ReadShard(shard.group(), Arc::new(ShardRead::Count(*slots))), None, TIMEOUT_DEFAULT)
     };
     for shards in shards.chunks(COUNTS_MAX) {
-        for reply in shards.iter().map(ask).collect::<Vec<_>>() {
+        for ((_, slots), reply) in shards.iter().zip(shards.iter().map(ask).collect::<Vec<_>>()) {
             match reply.await {
-                Reply::Shard(ShardReply::Count(count)) => counts.push(count),
+                Reply::Shard(ShardReply::Count(count)) => counts.push((*slots, Some(count))),
+                Reply::Shard(ShardReply::Uncounted) => counts.push((*slots, None)),
                 other => return Err(other),
             }
         }

@@ -5,8 +5,9 @@ use crate::effect::StoreJob;
 use crate::protocol::migration::{Copied, Migration, PageRequest, Phase};
 use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::{RestoreState, RestoreStep};
-use crate::protocol::transaction::Step;
+use crate::protocol::transaction::{ShardRead, ShardReply, Step};
 use crate::protocol::watch::{Listed, Position};
+use crate::shards::clients::Waiting;
 use crate::shards::history::History;
 use crate::state_machine::PageJob;
 use flotilla_types::{Mutation, ShardId, Slots};
@@ -68,6 +69,20 @@ fn recovered_source_sends_rows_only_if_it_restarted_empty() {
         next_page(&mut test, 10).is_some()
     };
     assert_eq!([0, 10].map(sends_rows), [true, false]);
+}
+
+#[test]
+fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
+    let replies = [false, true].map(|is_recovered| {
+        let mut test = TestShards::leading(1, 1 << 20);
+        test.shard().ownership = Ownership { slots: Some(Slots::ALL), is_recovered, ..Ownership::default() };
+        let waiter = Waiter { to: ReplyTo::Local(Ticket(1)), expires: at(9).instant };
+        let count = Waiting::Request(waiter, Request::ReadShard(SHARD.group, ShardRead::Count(Slots::ALL).into()));
+        let replica = test.shards.replicas.get_mut(&SHARD.group).expect("it is here");
+        replica.admit(count, &mut test.shards.scans, &test.cx, &mut test.turn);
+        test.turn.effects.replies.remove(0).1
+    });
+    assert_eq!(replies, [ShardReply::Count(0), ShardReply::Uncounted].map(crate::Reply::Shard));
 }
 
 #[test]
