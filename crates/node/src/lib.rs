@@ -43,6 +43,7 @@ mod turn;
 
 pub use check::StartError;
 pub use config::NodeConfig;
+pub use coordinator::RETURNED_BYTES_MAX;
 pub use effect::{Effects, ReadJob, ReplyTo, StoreJob};
 pub use event::{Event, Now, StoreEvent, Ticket};
 pub use node::Node;

@@ -171,6 +171,28 @@ fn small_commands_cause_limited_work() {
 }
 
 #[test]
+fn pipeline_does_not_wait_for_its_own_large_results() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with(directory.path(), |config| config.shards = Some(8)).await;
+        let (mut client, keys) = (Client::open(address).await, Vec::from_iter((0..24).map(|number| format!("k{number}"))));
+        for key in &keys {
+            while !client.ask(&format!("SETRANGE {key} 8388607 x")).await.starts_with(':') {}
+        }
+        // After small values, the listener runs many reads together.
+        client.expect("SET small v -> +OK").await;
+        let small = (0..24).map(|_| ["GET", "small"]).collect();
+        for commands in [small, Vec::from_iter(keys.iter().map(|key| ["GETDEL", key]))] {
+            client.0.send(&commands.iter().flat_map(|words| encode_command(words)).collect::<Vec<u8>>()).await.expect("it reads");
+            for _ in commands {
+                let reply = client.0.read_redis_reply().await.expect("a reply");
+                assert!(reply.starts_with(b"$"), "{}", reply.escape_ascii());
+            }
+        }
+        server.stop().await;
+    });
+}
+
+#[test]
 fn open_transactions_leave_space_for_requests() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |config| config.limits.request_bytes_max = ByteSize(1 << 20)).await;

@@ -19,6 +19,7 @@ use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;
 use flotilla_types::{GroupId, Instant, PlantedFault, Transaction};
 use read::{Progress, Read};
+pub use space::RETURNED_BYTES_MAX;
 use space::Space;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

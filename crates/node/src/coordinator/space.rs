@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// For first tries, which rarely use their space, and for later ones, which must fit into the queue of a link.
 const POOL_BYTES: [usize; 2] = [256 << 20, 32 << 20];
 /// Values that were returned and not dropped yet. A Redis pipeline keeps them until its slowest shard answers.
-const RETURNED_BYTES_MAX: usize = 128 << 20;
+pub const RETURNED_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Space([Pool; 2]);

@@ -47,6 +47,8 @@ const UNREAD_TIME_MAX: Duration = Duration::from_secs(60);
 const CROWDED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
 /// Connections over the limit that get a reply at the same time. Further ones are only closed.
 const REFUSALS_MAX: usize = 64;
+/// The error code of Redis for a disk that it cannot write to.
+const DISK_FULL: &str = "MISCONF";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisConfig {
@@ -213,7 +215,7 @@ impl RedisServer {
             FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) | FailureReason::ShuttingDown => "CLUSTERDOWN",
             FailureReason::Overloaded | FailureReason::Locked | FailureReason::Timeout => "TRYAGAIN",
             FailureReason::Restoring | FailureReason::Restored(_) => "LOADING",
-            FailureReason::DiskFull => "MISCONF",
+            FailureReason::DiskFull => DISK_FULL,
             FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => "ERR",
         };
         Value::Error(format!("{code} {detail}"))

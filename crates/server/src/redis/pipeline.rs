@@ -1,12 +1,13 @@
 //! Runs consecutive commands of a connection together, if each concerns one shard.
 //!
 //! The writes to a shard become one transaction, which keeps their order. A read joins it if another command has its key. All
-//! other reads run on their own. Different shards run in parallel.
+//! other reads run on their own. Different shards run in parallel. If a full disk refuses a transaction, its reads and deletes run
+//! one by one.
 
-use super::{RedisServer, result_of};
+use super::{DISK_FULL, RedisServer, result_of};
 use flotilla_api::redis::{Call, Plan, Protocol, Shape, Value};
-use flotilla_node::Request;
 use flotilla_node::keyspace::SlotMap;
+use flotilla_node::{RETURNED_BYTES_MAX, Request};
 use flotilla_types::{Change, Key, Operation, OperationResult, ShardId, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -37,13 +38,20 @@ struct Size {
     bytes: usize,
     reads: usize,
     rewrites: usize,
+    needs_space: bool,
     /// By the last bits of the shard. All values of a transaction must fit into its results.
     gets: [u8; 32],
     gets_max: usize,
 }
 
-/// The request of a command, the positions of its operations there, and the shape of its reply.
-type Place = (usize, Range<usize>, Shape);
+/// Where the results of a command are.
+struct Place {
+    request: usize,
+    operations: Range<usize>,
+    shape: Shape,
+    /// Its operations, if they may succeed alone on a full disk.
+    fallback: Option<Vec<Operation>>,
+}
 
 impl<'a> Pipeline<'a> {
     pub(super) fn new(server: &'a RedisServer) -> Pipeline<'a> {
@@ -66,6 +74,7 @@ impl<'a> Pipeline<'a> {
         let of_shard = &mut self.size.gets[shard.0 as usize % 32];
         *of_shard += gets as u8;
         self.size.gets_max = self.size.gets_max.max((*of_shard).into());
+        self.size.needs_space |= needs_space(operations);
         self.size.bytes += bytes;
         self.size.operations += operations.len();
         self.size.reads += operations.iter().filter(|operation| operation.mutation().is_none()).count();
@@ -99,15 +108,24 @@ impl<'a> Pipeline<'a> {
         {
             let result = server.request(request_of(operations)).await.and_then(result_of);
             result.map_or_else(|error| error, |result| reply(shape, &result.results)).write(protocol, out);
-        } else {
-            let (requests, places) = combine(std::mem::take(&mut self.commands), size.reads > 0);
+        }
+        while !self.commands.is_empty() {
+            let (requests, places) = combine(&mut self.commands, &size, RETURNED_BYTES_MAX / server.options.value_bytes_max);
             let replies: Vec<_> = requests.into_iter().map(|operations| server.request(request_of(operations))).collect();
             let mut results = Vec::with_capacity(replies.len());
             for reply in replies {
                 results.push(reply.await.and_then(result_of));
             }
-            for (request, range, shape) in places {
-                results[request].as_ref().map_or_else(Value::clone, |result| reply(shape, &result.results[range])).write(protocol, out);
+            for Place { request, operations, shape, fallback } in places {
+                let value = match (&results[request], fallback) {
+                    (Ok(result), _) => reply(shape, &result.results[operations]),
+                    (Err(Value::Error(error)), Some(operations)) if error.starts_with(DISK_FULL) => {
+                        let result = server.request(request_of(operations)).await.and_then(result_of);
+                        result.map_or_else(|error| error, |result| reply(shape, &result.results))
+                    }
+                    (Err(error), _) => error.clone(),
+                };
+                value.write(protocol, out);
             }
         }
         if size.reads > 0 && read > 1 {
@@ -117,24 +135,37 @@ impl<'a> Pipeline<'a> {
     }
 }
 
-/// Returns the operations of each request, and the place of each command.
-fn combine(commands: Vec<(ShardId, Plan)>, has_reads: bool) -> (Vec<Vec<Operation>>, Vec<Place>) {
+fn needs_space(operations: &[Operation]) -> bool {
+    operations.iter().filter_map(Operation::mutation).any(|mutation| mutation.change != Change::Delete)
+}
+
+/// Takes the commands that can run together. Returns the operations of each request, and the place of each command.
+///
+/// With more than `gets_max` gets in transactions, the last ones could wait for the memory that the results of the first ones hold.
+fn combine(commands: &mut Vec<(ShardId, Plan)>, size: &Size, gets_max: usize) -> (Vec<Vec<Operation>>, Vec<Place>) {
+    let has_reads = size.reads > 0;
     let mut keys: Vec<&Key> = commands.iter().filter(|_| has_reads).flat_map(|(_, plan)| &plan.operations).map(Operation::key).collect();
     keys.sort_unstable();
     let repeated: BTreeSet<Key> = keys.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone()).collect();
     let (mut requests, mut of_shard) = (Vec::<Vec<Operation>>::with_capacity(commands.len()), BTreeMap::new());
+    let is_ordered = |operations: &[Operation]| {
+        !has_reads || operations.iter().any(|operation| operation.mutation().is_some() || repeated.contains(operation.key()))
+    };
+    let has_joined_get =
+        |(_, (_, plan)): &(usize, &(ShardId, Plan))| plan.operations.iter().any(Operation::is_get) && is_ordered(&plan.operations);
+    let count = commands.iter().enumerate().filter(has_joined_get).nth(gets_max.max(1)).map_or(commands.len(), |(at, _)| at);
     let place = |(shard, Plan { operations, shape }): (ShardId, Plan)| {
-        let is_ordered =
-            !has_reads || operations.iter().any(|operation| operation.mutation().is_some() || repeated.contains(operation.key()));
+        let is_ordered = is_ordered(&operations);
         let request = if is_ordered { *of_shard.entry(shard).or_insert(requests.len()) } else { requests.len() };
         let start = requests.get(request).map_or(0, Vec::len);
+        let fallback = (is_ordered && size.needs_space && !needs_space(&operations)).then(|| operations.clone());
         match requests.get_mut(request) {
             Some(earlier) => earlier.extend(operations),
             None => requests.push(operations),
         }
-        (request, start..requests[request].len(), shape)
+        Place { request, operations: start..requests[request].len(), shape, fallback }
     };
-    let places = commands.into_iter().map(place).collect();
+    let places = commands.drain(..count).map(place).collect();
     (requests, places)
 }
 
