@@ -154,6 +154,49 @@ fn damaged_table_does_not_end_writes() {
 }
 
 #[test]
+fn scan_that_skips_damage_returns_exactly_the_readable_rows() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let key = |number: u32| format!("key{number:05}");
+    let store = open(folder.path()).expect("a new store");
+    write(&store, (0..5_000).map(|number| (key(number), Some(vec![1; 100]))));
+    // Each block of the newer table covers many rows of the older one.
+    write(&store, (0..5_000).step_by(10).map(|number| (key(number), (number % 20 == 0).then(|| vec![2; 200]))));
+    drop(store);
+    let table = folder.path().join("tables/1");
+    let mut bytes = std::fs::read(&table).expect("the newer table");
+    bytes[20_000] ^= 1;
+    std::fs::write(table, bytes).expect("a writable file");
+
+    let mut view = RecentStore::new(open(folder.path()).expect("only a block is damaged")).view().expect("a view");
+    assert!(view.scan(&[0], &[0xFF], &mut |_, _| ControlFlow::Continue(())).is_err());
+    let read = |number| Some((key(number).into_bytes(), view.get(key(number).as_bytes()).ok()??.to_vec()));
+    let readable: BTreeMap<_, _> = (0..5_000).filter_map(read).collect();
+    view.skip_damage();
+    assert!(rows(&view) == readable && (4_700..4_750).contains(&readable.len()), "{} rows", readable.len());
+}
+
+/// Some bits are in the filter, which only gets read.
+#[test]
+fn scan_that_skips_damage_returns_all_rows_of_a_scan_that_succeeds() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    write(&open(folder.path()).expect("a new store"), (0..500).map(|number| (format!("key{number}"), Some(Vec::new()))));
+    let table = folder.path().join("tables/0");
+    let (intact, mut failed_gets) = (std::fs::read(&table).expect("a table"), 0);
+    for at in (0..intact.len()).step_by(200) {
+        let mut bytes = intact.clone();
+        bytes[at] ^= 1;
+        std::fs::write(&table, bytes).expect("a writable file");
+        let Ok(mut view) = open(folder.path()).and_then(|store| store.view()) else { continue };
+        if view.get(b"key1").is_err() && view.scan(&[0], &[0xFF], &mut |_, _| ControlFlow::Continue(())).is_ok() {
+            failed_gets += 1;
+            view.skip_damage();
+            assert_eq!(rows(&view).len(), 500);
+        }
+    }
+    assert!(failed_gets > 0);
+}
+
+#[test]
 fn get_reads_few_bytes_if_the_index_exceeds_the_cache() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let store = EngineStore::open(folder.path(), EngineOptions { cache_bytes: ByteSize(64 << 10), ..EngineOptions::default() })

@@ -115,6 +115,11 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Increases while a merge makes progress.
+    fn merged_bytes(&self) -> u64 {
+        0
+    }
+
     /// Deletes the files that only closed views used. A merge does this too.
     fn free_unused(&self) {}
 
@@ -141,6 +146,9 @@ pub type FallibleRowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<Cont
 pub trait StoreView: Send + Sync + 'static {
     /// From now on, only rows with this prefix are read. Views that live long then keep less memory and fewer files.
     fn keep_only(&mut self, _prefix: &[u8]) {}
+
+    /// From now on, scans do not fail at a damaged block. They leave out its rows, and those that it may replace.
+    fn skip_damage(&mut self) {}
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 

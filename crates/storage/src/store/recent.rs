@@ -179,6 +179,10 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         self.engine.merge()
     }
 
+    fn merged_bytes(&self) -> u64 {
+        self.engine.merged_bytes()
+    }
+
     fn free_unused(&self) {
         self.engine.free_unused();
     }
@@ -208,6 +212,10 @@ impl<V: StoreView> StoreView for RecentView<V> {
             layer.keep_only(prefix);
         }
         self.engine.keep_only(prefix);
+    }
+
+    fn skip_damage(&mut self) {
+        self.engine.skip_damage();
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {

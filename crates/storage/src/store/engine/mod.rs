@@ -7,6 +7,8 @@
 
 mod garbage;
 mod tables;
+#[cfg(test)]
+mod tests;
 mod verify;
 
 use super::row_cache::RowCache;
@@ -22,7 +24,7 @@ use lsm_tree::{AbstractTree, AnyTree, Cache, Config, SeqNo, SequenceNumberCounte
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 use tables::Tables;
@@ -33,7 +35,6 @@ pub use tables::EngineView;
 /// Reads look into all runs. With more of them, a write waits for the merge, but only one pause per run: a merge can take minutes.
 const RUNS_SLOW: usize = 64;
 const SLOW_PAUSE: Duration = Duration::from_millis(100);
-/// The apply thread may wait for two writes in a row. After 30 s, the server treats the disk as stuck.
 const PAUSES_MAX: usize = 100;
 /// With more, a write first merges tables itself. The engine stores their number in one byte.
 const RUNS_MAX: usize = 220;
@@ -72,17 +73,20 @@ struct Engine {
     held: Mutex<BTreeMap<TableId, Arc<Table>>>,
     /// Each write and merge reads it, so that no other tables than theirs are unfinished.
     unfinished: RwLock<()>,
-    stop: Stop,
+    merges: Arc<Merges>,
     _lock: <FileDisk as Disk>::Lock,
 }
 
-/// Ends the merge that is in progress.
-#[derive(Clone, Debug, Default)]
-struct Stop(Arc<AtomicBool>);
+/// Shared with the merge in progress.
+#[derive(Debug, Default)]
+struct Merges {
+    stop: AtomicBool,
+    bytes: AtomicU64,
+}
 
 /// The engine passes each row of a merge to it.
 struct MergeWatch {
-    stop: Stop,
+    merges: Arc<Merges>,
     writeback: Writeback,
 }
 
@@ -115,14 +119,14 @@ impl EngineStore {
         }
         // The engine deletes the files that are not listed. First, the list must be durable.
         disk.sync_dir()?;
-        let stop = Stop::default();
+        let merges = Arc::<Merges>::default();
         let (next_write, next_number) = (SequenceNumberCounter::new(1), SequenceNumberCounter::new(1));
         let tree = Config::new(folder, next_write.clone(), next_number.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes.0 / 8 * 5)))
             // The cache refuses large blocks, the more cores the sooner. Each read would load a whole index again.
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true))
-            .with_compaction_filter_factory(Some(Arc::new(MergeWatch { stop: stop.clone(), writeback: Writeback::new(folder) })))
+            .with_compaction_filter_factory(Some(Arc::new(MergeWatch { merges: merges.clone(), writeback: Writeback::new(folder) })))
             .open()
             .map_err(|error| store_error("opening", error))?;
         // The engine does not restore its numbers, which decide which of two values is newer.
@@ -143,7 +147,7 @@ impl EngineStore {
             rows: RowCache::new(options.cache_bytes.0 / 8 * 3),
             merging: Mutex::default(),
             writing: Mutex::default(),
-            stop,
+            merges,
             _lock: lock,
         })))
     }
@@ -294,7 +298,7 @@ impl StateStore for EngineStore {
     fn merge(&self) -> Result<bool, StoreError> {
         let engine = &*self.0;
         let mut survivors = lock(&engine.merging);
-        if engine.stop.is_set() {
+        if engine.merges.is_stopped() {
             return Ok(false);
         }
         let before = engine.tree.current_version().id();
@@ -308,7 +312,11 @@ impl StateStore for EngineStore {
                 Err(error) => merged = Err(error),
             }
         }
-        if engine.stop.is_set() { Ok(false) } else { merged.map(|()| has_more) }
+        if engine.merges.is_stopped() { Ok(false) } else { merged.map(|()| has_more) }
+    }
+
+    fn merged_bytes(&self) -> u64 {
+        self.0.merges.bytes.load(Ordering::Relaxed)
     }
 
     fn free_unused(&self) {
@@ -316,7 +324,7 @@ impl StateStore for EngineStore {
     }
 
     fn stop_merging(&self) {
-        self.0.stop.0.store(true, Ordering::Relaxed);
+        self.0.merges.stop.store(true, Ordering::Relaxed);
     }
 
     fn view(&self) -> Result<EngineView, StoreError> {
@@ -328,9 +336,9 @@ impl StateStore for EngineStore {
     }
 }
 
-impl Stop {
-    fn is_set(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+impl Merges {
+    fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
     }
 }
 
@@ -364,16 +372,18 @@ impl Factory for MergeWatch {
     }
 
     fn make_filter(&self, _context: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(MergeWatch { stop: self.stop.clone(), writeback: self.writeback.clone() })
+        Box::new(MergeWatch { merges: self.merges.clone(), writeback: self.writeback.clone() })
     }
 }
 
 impl CompactionFilter for MergeWatch {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _context: &Context) -> lsm_tree::Result<Verdict> {
-        if self.stop.is_set() {
+        if self.merges.is_stopped() {
             return Err(io::Error::from(ErrorKind::Interrupted).into());
         }
-        if self.writeback.add(item.key().len() + item.value()?.len())
+        let bytes = item.key().len() + item.value()?.len();
+        self.merges.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        if self.writeback.add(bytes)
             && let Some((free, total)) = FileDisk::read_only(&self.writeback.tables).space()
             && free < MERGE_FREE_BYTES_MIN.min(total / MERGE_FREE_PART_MIN)
         {
@@ -398,94 +408,21 @@ fn store_error(attempted: &str, error: lsm_tree::Error) -> StoreError {
         _ => format!("{attempted}: {error:?}"),
     };
     match error {
-        lsm_tree::Error::Io(source) => io_error(detail, source),
-        lsm_tree::Error::InvalidVersion(_) => StoreError::Format(detail),
-        _ => StoreError::Damaged(detail),
-    }
-}
-
-fn io_error(detail: String, source: io::Error) -> StoreError {
-    match source.kind() {
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => StoreError::DiskFull(source),
-        // A table that is too short or has invalid content is damaged.
-        ErrorKind::UnexpectedEof | ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::NotFound => StoreError::Damaged(detail),
-        _ => StoreError::Io { detail, source: Some(source) },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![expect(clippy::disallowed_methods, reason = "the engine uses real files")]
-
-    use super::*;
-    use crate::store::StoreView;
-
-    #[test]
-    fn get_does_not_wait_for_the_lock_of_the_engine() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
-        store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
-        let _syncing = store.0.tree.get_version_history_lock();
-        assert_eq!(store.get(b"k").expect("no fault"), Some("v".into()));
-        assert_eq!(store.view().and_then(|view| view.get(b"k")).expect("no fault"), Some("v".into()));
-    }
-
-    #[test]
-    fn writes_slow_down_during_a_long_merge_but_do_not_wait_for_its_end() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
-        let _merging = lock(&store.0.merging);
-        let write =
-            || store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
-        (0..RUNS_SLOW + 2).for_each(|_| write());
-        let began = std::time::Instant::now();
-        write();
-        assert!(began.elapsed() >= 3 * SLOW_PAUSE);
-        assert!(SLOW_PAUSE * pause_count(RUNS_MAX) as u32 <= Duration::from_secs(10));
-    }
-
-    #[test]
-    fn tables_of_a_closed_view_are_freed_without_a_merge() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
-        for _ in 0..8 {
-            store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
+        _ if is_damage(&error) => StoreError::Damaged(detail),
+        lsm_tree::Error::Io(source) if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            StoreError::DiskFull(source)
         }
-        let (view, files) = (store.view(), || folder.path().join(TABLES).read_dir().expect("a folder").count());
-        while store.merge().expect("no fault") {}
-        let before = files();
-        drop(view);
-        store.free_unused();
-        assert!(files() < before, "{before}");
+        lsm_tree::Error::Io(source) => StoreError::Io { detail, source: Some(source) },
+        _ => StoreError::Format(detail),
     }
+}
 
-    #[test]
-    fn full_disk_is_an_error_if_the_new_list_of_tables_is_in_force() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
-        let full = || store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
-        assert!(matches!(full(), StoreError::DiskFull(_)));
-        let next = store.0.tree.current_version().id() + 1;
-        std::fs::write(folder.path().join(CURRENT), [&next.to_le_bytes()[..], &[0; 17]].concat()).expect("a writable file");
-        assert!(matches!(full(), StoreError::Io { .. }));
-    }
-
-    #[test]
-    fn full_disk_stays_one_while_a_merge_ends() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
-        std::thread::scope(|scope| {
-            let merges = scope.spawn(|| {
-                for _ in 0..40 {
-                    let mut rows = (0..500u32).map(|at| RowWrite { key: at.to_be_bytes().to_vec().into(), value: Some(Bytes::new()) });
-                    store.write_sorted(&mut rows).expect("there is space");
-                    while store.merge().expect("no fault") {}
-                }
-            });
-            while !merges.is_finished() {
-                let full = store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
-                assert!(matches!(full, StoreError::DiskFull(_)), "{full}");
-            }
-        });
+fn is_damage(error: &lsm_tree::Error) -> bool {
+    match error {
+        // The table is too short, has invalid content, or is missing.
+        lsm_tree::Error::Io(source) => {
+            matches!(source.kind(), ErrorKind::UnexpectedEof | ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::NotFound)
+        }
+        error => !matches!(error, lsm_tree::Error::InvalidVersion(_)),
     }
 }

@@ -3,15 +3,17 @@
 //! The engine locks its list while it syncs and deletes files. And while one of its snapshots is open, it keeps every table that was
 //! written since, which can be many times the data.
 
-use super::{Engine, store_error};
+use super::{Engine, is_damage, store_error};
 use crate::store::{RowVisitor, StoreError, StoreView};
 use bytes::Bytes;
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::filter::standard_bloom;
 use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Table, TableId, UserKey};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) struct Tables {
@@ -19,6 +21,7 @@ pub(super) struct Tables {
     pub(super) number: SeqNo,
     /// The newest run first. The tables of a run are sorted and do not overlap.
     runs: Vec<Vec<Arc<Table>>>,
+    skips_damage: bool,
 }
 
 /// A view of the store on disk. It keeps the files of its tables.
@@ -33,7 +36,7 @@ impl Tables {
         let mut hold = |table: &Table| Arc::clone(held.entry(table.id()).or_insert_with(|| Arc::new(table.clone())));
         let version = tree.current_version();
         let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.iter().map(&mut hold).collect()).collect();
-        Arc::new(Tables { number, runs })
+        Arc::new(Tables { number, runs, skips_damage: false })
     }
 
     /// The newest first.
@@ -42,10 +45,7 @@ impl Tables {
     }
 
     pub(super) fn only(&self, keep: impl Fn(&Table) -> bool) -> Tables {
-        Tables {
-            number: self.number,
-            runs: self.runs.iter().map(|run| run.iter().filter(|table| keep(table)).cloned().collect()).collect(),
-        }
+        Tables { runs: self.runs.iter().map(|run| run.iter().filter(|table| keep(table)).cloned().collect()).collect(), ..*self }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -72,13 +72,31 @@ impl Tables {
     /// The rows from `from` (inclusive) to `to` (exclusive).
     pub(super) fn rows(&self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = Result<InternalValue, StoreError>> {
         let bounds = (Bound::Included(UserKey::from(from)), Bound::Excluded(UserKey::from(to)));
+        let has_skipped = Rc::new(Cell::new(false));
         let runs = self.runs.iter().filter(|_| from < to).map(|run| {
-            let bounds = bounds.clone();
-            overlapping(run, from, to).iter().flat_map(move |table| table.range(bounds.clone()))
+            let (bounds, has_skipped) = (bounds.clone(), Rc::clone(&has_skipped));
+            overlapping(run, from, to).iter().flat_map(move |table| {
+                // After an error, the table continues with its next block. It has no more blocks than rows.
+                let (mut skips, has_skipped) = (0..if self.skips_damage { table.metadata.item_count } else { 0 }, Rc::clone(&has_skipped));
+                table.range(bounds.clone()).filter(move |row| {
+                    let is_skipped = row.as_ref().is_err_and(is_damage) && skips.next().is_some();
+                    has_skipped.set(has_skipped.get() || is_skipped);
+                    !is_skipped
+                })
+            })
         });
-        MvccStream::new(Merger::new(runs.collect()))
-            .filter(|row| !row.as_ref().is_ok_and(InternalValue::is_tombstone))
-            .map(|row| row.map_err(|error| store_error("reading rows", error)))
+        MvccStream::new(Merger::new(runs.collect())).filter(|row| !row.as_ref().is_ok_and(InternalValue::is_tombstone)).filter_map(
+            move |row| {
+                match row {
+                    // A skipped block may have a newer value, or a tombstone.
+                    Ok(row) if has_skipped.get() => match self.find(&row.key.user_key) {
+                        Err(StoreError::Damaged(_)) => None,
+                        found => found.transpose(),
+                    },
+                    row => Some(row.map_err(|error| store_error("reading rows", error))),
+                }
+            },
+        )
     }
 }
 
@@ -95,6 +113,10 @@ impl StoreView for EngineView {
             **max >= *prefix && (**min < *prefix || min.starts_with(prefix))
         };
         self.tables = Arc::new(self.tables.only(may_have_prefix));
+    }
+
+    fn skip_damage(&mut self) {
+        self.tables = Arc::new(Tables { skips_damage: true, ..self.tables.only(|_| true) });
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
