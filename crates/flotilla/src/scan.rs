@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// After this time without a response, the scan prints a warning.
 const WARN_AFTER: Duration = Duration::from_secs(3);
+/// A leader that finds damage hands over to another replica, if there is one. Damage is skipped only after this many tries.
+const DAMAGE_TRIES: u32 = 5;
 
 #[derive(Clone, Debug, Default)]
 pub struct ScanRequest {
@@ -25,6 +27,8 @@ pub struct ScanRequest {
     pub reverse: bool,
     /// Omits the values.
     pub keys_only: bool,
+    /// Leaves out damaged keys if no other replica takes over.
+    pub skips_damaged: bool,
 }
 
 #[derive(Debug)]
@@ -37,6 +41,7 @@ pub struct Scan {
     /// When the scan began to wait for the next item.
     waiting_since: Option<Instant>,
     has_warned: bool,
+    damage_tries: u32,
     response: Option<ResponseStream>,
     /// Complete lines that were received.
     lines: VecDeque<Vec<u8>>,
@@ -53,6 +58,7 @@ impl Scan {
             retry_for,
             waiting_since: None,
             has_warned: false,
+            damage_tries: 0,
             response: None,
             lines: VecDeque::new(),
             partial_line: Vec::new(),
@@ -81,7 +87,12 @@ impl Scan {
                     self.lines.clear();
                     self.partial_line.clear();
                     let waited = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed());
-                    if waited + RETRY_INTERVAL >= self.retry_for || !can_retry(&error) {
+                    if self.request.skips_damaged && self.damage_tries < DAMAGE_TRIES && is_damage(&error) {
+                        self.damage_tries += 1;
+                        if self.damage_tries == DAMAGE_TRIES {
+                            eprintln!("flotilla: leaving out damaged keys from here on: {error:#}");
+                        }
+                    } else if waited + RETRY_INTERVAL >= self.retry_for || !can_retry(&error) {
                         return Err(error);
                     }
                     if waited >= WARN_AFTER && !std::mem::replace(&mut self.has_warned, true) {
@@ -132,7 +143,9 @@ impl Scan {
         if let Some(limit) = request.limit {
             parameters.push(format!("limit={}", limit.min(u64::from(u32::MAX))));
         }
-        for (name, is_set) in [("reverse", request.reverse), ("keys_only", request.keys_only)] {
+        for (name, is_set) in
+            [("reverse", request.reverse), ("keys_only", request.keys_only), ("skip_damaged", self.damage_tries == DAMAGE_TRIES)]
+        {
             if is_set {
                 parameters.push(format!("{name}=true"));
             }
@@ -150,6 +163,11 @@ impl Scan {
             self.request.start = [key, &[0]].concat();
         }
     }
+}
+
+fn is_damage(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ClientError::Refused(response)) if response.status == 500)
+        || matches!(error.downcast_ref(), Some(PermanentError { status: Some(500), .. }))
 }
 
 fn can_retry(error: &anyhow::Error) -> bool {

@@ -119,7 +119,7 @@ pub enum StoreJob {
     /// Find keys whose deadline has passed by this clock or by the shard's own.
     FindExpired { replica: ReplicaKey, clock: Timestamp },
     /// Take a view for some shards of a scan, before later entries lock their keys.
-    View { part: u64, shards: Vec<(ReplicaKey, Filing)> },
+    View { part: u64, shards: Vec<(ReplicaKey, Filing)>, skips_damage: bool },
     /// Read several keys, before later entries lock them.
     ReadPart { to: ReplyTo, replica: ReplicaKey, read: Arc<ShardRead>, now: Timestamp },
     /// Begin to read a page of a watch or a migration.

@@ -8,7 +8,7 @@ use crate::state_machine::{
     Applier, ApplyError, InstallError, PageStart, ReplicaState, SharedView, SnapshotReader, StateMachineFaults, read, run_scan,
 };
 use flotilla_storage::store::layout::RowKind;
-use flotilla_storage::store::{Persist, StateStore, StoreError};
+use flotilla_storage::store::{Persist, StateStore, StoreError, StoreView};
 use flotilla_types::{LogIndex, PlantedFault, ReplicaKey};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -127,7 +127,13 @@ impl<S: StateStore> StoreWorker<S> {
                 let found = self.applier.find_expired(replica, clock)?;
                 Some(StoreEvent::ExpiredFound { replica, found })
             }
-            StoreJob::View { part, shards } => Some(StoreEvent::Viewed { part, shards, view: SharedView(Arc::new(self.store().view()?)) }),
+            StoreJob::View { part, shards, skips_damage } => {
+                let mut view = self.store().view()?;
+                if skips_damage {
+                    view.skip_damage();
+                }
+                Some(StoreEvent::Viewed { part, shards, view: SharedView(Arc::new(view)) })
+            }
             StoreJob::ReadPart { to, replica, read, now } => {
                 let read = self.applier.read_part(replica, &read, now);
                 Some(StoreEvent::PartRead { to, reply: self.reply_of(replica, read)? })

@@ -8,7 +8,7 @@ use flotilla_node::router::merge;
 use flotilla_node::run_scan;
 use flotilla_node::state_machine::ScanJob;
 use flotilla_node::state_machine::{Applier, GroupApply, MutationBatch, ReplicaState, SharedView, StateMachineFaults};
-use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX};
+use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX, RowKind, data_row};
 use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
 use flotilla_types::{
     Entry, EntryKind, GroupId, Key, KeyRange, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId, ReplicaKey, Rng, Slots, Term,
@@ -145,6 +145,20 @@ fn replaced_replica_is_reported_and_not_read() {
     let (chunk, gone) = run_scan(&job).unwrap();
     assert_eq!(gone, [GroupId(2), GroupId(3)]);
     assert!(chunk.items.iter().all(|item| shard_of(item.key.as_bytes()) == 0) && !chunk.items.is_empty());
+}
+
+#[test]
+fn damaged_keys_are_skipped_only_on_request() {
+    let mut keys: BTreeMap<Vec<u8>, usize> = (0..9).map(|number| (format!("key{number}").into_bytes(), 4)).collect();
+    let applier = fill(SimulatedStore::new(), &keys);
+    for (key, kind, chunk) in [(&b"key2"[..], RowKind::Key, &[][..]), (b"key6", RowKind::Chunk, &[0; 4])] {
+        let row = data_row(shard(shard_of(key)), 1, kind, &[key, chunk].concat());
+        applier.store().tamper(&row, Some("damaged".into()));
+        keys.remove(key);
+    }
+    let ask = ask(KeyRange::default(), (3, 1 << 20), false);
+    assert!(run_scan(&job(applier.store(), &ask, 0..SHARDS)).is_err());
+    assert_eq!(pages(applier.store(), ScanRequest { fill: PageFill::Readable, ..ask.clone() }), expected(&keys, &ask));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_types::wire::{Reader, Write};
 use flotilla_types::{Key, KeyRange, Timestamp, Version};
 
-pub const SCAN_PARAMETERS: &[&str] = &["prefix", "start", "end", "limit", "reverse", "keys_only", "cursor", "timeout"];
+pub const SCAN_PARAMETERS: &[&str] = &["prefix", "start", "end", "limit", "reverse", "keys_only", "skip_damaged", "cursor", "timeout"];
 pub const DELETE_RANGE_PARAMETERS: &[&str] = &["prefix", "start", "end", "timeout"];
 /// Items per page.
 pub const LIMIT_DEFAULT: u32 = 100;
@@ -29,6 +29,7 @@ pub struct ScanParameters {
     pub limit: Option<u32>,
     pub reverse: bool,
     pub keys_only: bool,
+    pub skips_damaged: bool,
     /// Identifies the scan in its cursors.
     fingerprint: u32,
 }
@@ -39,7 +40,7 @@ impl ScanParameters {
     pub fn parse(query: &Query, limit_max: u32) -> Result<ScanParameters, Problem> {
         let limit = query.value("limit").map(|value| parse_limit(value, limit_max)).transpose()?;
         let (reverse, keys_only) = (query.switch("reverse")?, query.switch("keys_only")?.unwrap_or(false));
-        let bounds = parse_range(query)?;
+        let (skips_damaged, bounds) = (query.switch("skip_damaged")?.unwrap_or(false), parse_range(query)?);
         let requested = (bounds.is_some() || reverse.is_some()).then(|| {
             let (range, reverse) = (bounds.unwrap_or_default(), reverse.unwrap_or(false));
             (fingerprint(&range, reverse), range, reverse)
@@ -47,7 +48,7 @@ impl ScanParameters {
         let Some(cursor) = given(query, "cursor") else {
             let (fingerprint, range, reverse) =
                 requested.unwrap_or_else(|| (fingerprint(&KeyRange::default(), false), KeyRange::default(), false));
-            return Ok(ScanParameters { range, limit, reverse, keys_only, fingerprint });
+            return Ok(ScanParameters { range, limit, reverse, keys_only, skips_damaged, fingerprint });
         };
         let cursor = Cursor::decode(cursor).ok_or_else(|| bad("invalid cursor: expected the cursor of the previous page"))?;
         if requested.is_some_and(|(fingerprint, ..)| fingerprint != cursor.fingerprint) {
@@ -55,7 +56,7 @@ impl ScanParameters {
                 "the cursor belongs to another scan: repeat prefix, start, end and reverse of the first request, or omit all of them",
             ));
         }
-        Ok(ScanParameters { range: cursor.rest, limit, reverse: cursor.reverse, keys_only, fingerprint: cursor.fingerprint })
+        Ok(ScanParameters { range: cursor.rest, limit, reverse: cursor.reverse, keys_only, skips_damaged, fingerprint: cursor.fingerprint })
     }
 
     /// The cursor of the next page. `rest` is the part of the range that it continues with.

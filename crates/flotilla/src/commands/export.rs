@@ -31,6 +31,9 @@ pub(crate) struct ExportArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     range: RangeArgs,
+    /// Leave out damaged keys instead of failing, with a warning.
+    #[arg(long)]
+    skip_damaged: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -54,7 +57,7 @@ struct Progress {
 
 impl ExportArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
-        let mut request = self.range.request();
+        let mut request = ScanRequest { skips_damaged: self.skip_damaged, ..self.range.request() };
         let client = self.target.client();
         let Some(path) = self.file.filter(|file| file != Path::new("-")) else {
             let scan = Scan::new(client, request, RETRY_FOR);

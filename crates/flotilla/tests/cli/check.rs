@@ -50,6 +50,30 @@ fn check_finds_damage_and_changes_nothing() {
 }
 
 #[test]
+fn export_saves_the_readable_keys_of_a_damaged_node() {
+    let mut cluster = Cluster::start_with(1, &["--shards", "2"]);
+    let (endpoint, file) = (cluster.endpoints(), cluster.dir.path().join("keys"));
+    let lines = (0..2_000).map(|number| format!("{{\"key\":\"k{number}\",\"value\":\"{number:0500}\"}}\n"));
+    std::fs::write(&file, lines.collect::<String>()).expect("writable");
+    assert_eq!(flotilla(&["import", file.to_str().expect("text"), "--endpoint", &endpoint]).0, 0);
+    assert!(cluster.nodes[0].1.stop(), "SIGTERM does not stop the node");
+    let tables = files(&cluster.nodes[0].0.data_dir.join("store/tables"));
+    let (table, _, bytes) = tables.iter().max_by_key(|(.., bytes)| bytes.len()).expect("the stop has written a table");
+    flip_bit(table, bytes.len() / 4);
+
+    cluster.restart(0);
+    cluster.wait_settled();
+    let (code, _, error) = flotilla(&["export", "--endpoint", &endpoint]);
+    assert!(code == 1 && error.contains("damaged"), "{code} {error}");
+    let (code, out, error) = flotilla(&["export", "--skip-damaged", "--endpoint", &endpoint]);
+    assert!(
+        code == 0 && error.contains("leaving out damaged keys") && (1_980..2_000).contains(&out.lines().count()),
+        "{code}, {} keys: {error}",
+        out.lines().count()
+    );
+}
+
+#[test]
 fn other_directory_is_usage_error() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (code, _, error) = flotilla(&["check", "--data-dir", dir.path().to_str().expect("text")]);

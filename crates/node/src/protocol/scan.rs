@@ -21,6 +21,8 @@ pub enum PageFill {
     Shares,
     /// Like `Whole`, but only with keys of these slots.
     Slots(Slots),
+    /// Like `Whole`, but damaged keys are left out instead of failing the scan.
+    Readable,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

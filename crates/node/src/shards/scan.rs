@@ -8,7 +8,7 @@ use super::clients::Waiting;
 use super::reads::Reads;
 use super::replica::Replica;
 use crate::effect::{RangeJob, StoreJob};
-use crate::protocol::scan::{ScanChunk, ScanPart, ScanRequest};
+use crate::protocol::scan::{PageFill, ScanChunk, ScanPart, ScanRequest};
 use crate::state_machine::{ScanJob, Scanned, SharedView};
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_storage::store::layout::Filing;
@@ -109,7 +109,8 @@ impl ScanParts {
         let Some(part) = self.parts.get_mut(&number) else { return };
         if !part.ready.is_empty() {
             part.views_missing += 1;
-            turn.effects.store.push(StoreJob::View { part: number, shards: std::mem::take(&mut part.ready) });
+            let skips_damage = part.request.fill == PageFill::Readable;
+            turn.effects.store.push(StoreJob::View { part: number, shards: std::mem::take(&mut part.ready), skips_damage });
         }
         if !part.waiting.is_empty() || part.views_missing > 0 {
             return;

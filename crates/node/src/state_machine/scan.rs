@@ -5,7 +5,7 @@
 use super::read::{clock_in_force, read_chunks};
 use super::rows::KeyHead;
 use crate::protocol::request::{Failure, FailureReason};
-use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
+use crate::protocol::scan::{ITEM_BYTES, PageFill, ScanChunk, ScanItem, ScanRequest};
 use crate::protocol::watch::{ChangeKind, KeyChange, ListRequest, Listed};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
@@ -76,7 +76,7 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
     let mut next: BTreeMap<Key, usize> = BTreeMap::new();
     for (number, source) in sources.iter_mut().enumerate() {
         *at = Some(source.replica);
-        source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
+        source.read_ahead(request, (rows_ahead, bytes_ahead))?;
         next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
     }
     let mut chunk = ScanChunk::default();
@@ -94,18 +94,24 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
         *at = Some(source.replica);
         let Row { key, head, inline } = row;
         let value = match (request.keys_only, head.chunks) {
-            (true, _) => None,
-            (false, 0) => Some(inline),
-            (false, _) => Some(read_chunks(source.view, source.filing, &key, head)?),
+            (true, _) => Ok(None),
+            (false, 0) => Ok(Some(inline)),
+            (false, _) => read_chunks(source.view, source.filing, &key, head).map(Some),
         };
-        bytes += row_bytes;
-        chunk.items.push(ScanItem { key, version: head.version, value, expires_at: head.deadline });
+        if !value.as_ref().is_err_and(|error| is_skipped(error, request)) {
+            bytes += row_bytes;
+            chunk.items.push(ScanItem { key, version: head.version, value: value?, expires_at: head.deadline });
+        }
         if source.ahead.is_empty() {
-            source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
+            source.read_ahead(request, (rows_ahead, bytes_ahead))?;
         }
         next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
     }
     Ok((chunk, gone))
+}
+
+fn is_skipped(error: &StoreError, request: &ScanRequest) -> bool {
+    request.fill == PageFill::Readable && matches!(error, StoreError::Damaged(_))
 }
 
 pub(super) fn range_after(range: KeyRange, after: Option<&Key>) -> KeyRange {
@@ -186,7 +192,7 @@ impl<'a> Source<'a> {
     }
 
     /// Reads up to `rows_max` rows and `bytes_max` bytes ahead.
-    fn read_ahead(&mut self, reverse: bool, (rows_max, bytes_max): (usize, usize)) -> Result<(), StoreError> {
+    fn read_ahead(&mut self, request: &ScanRequest, (rows_max, bytes_max): (usize, usize)) -> Result<(), StoreError> {
         let (view, ahead, clock, slots) = (self.view, &mut self.ahead, self.clock, self.slots);
         let (mut failed, mut bytes, mut last) = (None, 0, None);
         let is_own = |row_key: &[u8]| slots.contains(Slot::of(&row_key[KEY_AT..]));
@@ -202,12 +208,13 @@ impl<'a> Source<'a> {
                 last = Some(row_key.to_vec());
                 ControlFlow::Break(())
             }
+            Err(error) if is_skipped(&error, request) => ControlFlow::Continue(()),
             Err(error) => {
                 failed = Some(error);
                 ControlFlow::Break(())
             }
         };
-        if reverse {
+        if request.reverse {
             view.scan_back(&self.from, &self.to, &mut visit)?
         } else {
             view.scan(&self.from, &self.to, &mut visit)?
@@ -215,7 +222,7 @@ impl<'a> Source<'a> {
         if let Some(error) = failed {
             return Err(error);
         }
-        match (last, reverse) {
+        match (last, request.reverse) {
             (Some(last), true) => self.to = last,
             (Some(last), false) => self.from = [&last[..], &[0]].concat(),
             (None, _) => self.from = self.to.clone(),

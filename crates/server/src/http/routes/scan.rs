@@ -41,7 +41,7 @@ async fn page<B: Backend>(server: &HttpServer<B>, parameters: ScanParameters, ti
         keys_only: parameters.keys_only,
         items_max: parameters.limit.unwrap_or(LIMIT_DEFAULT),
         bytes_max: PAGE_BYTES_MAX,
-        fill: PageFill::Whole,
+        fill: if parameters.skips_damaged { PageFill::Readable } else { PageFill::Whole },
     };
     let ScanPage { items, rest } = fetch_page(server, request, timeout).await?;
     let cursor = rest.map(|rest| parameters.cursor(rest));
@@ -58,7 +58,7 @@ async fn stream<B: Backend>(request: &HttpRequest<'_, B>, parameters: ScanParame
         keys_only: parameters.keys_only,
         items_max: STREAM_ITEMS_MAX,
         bytes_max: PAGE_BYTES_MAX,
-        fill: PageFill::Shares,
+        fill: if parameters.skips_damaged { PageFill::Readable } else { PageFill::Shares },
     };
     let lines = Lines { server, caller, request, timeout, left: parameters.limit.map_or(u64::MAX, u64::from) };
     let page = lines.fetch().await?;
