@@ -6,13 +6,13 @@
 use crate::disk_space::DiskSpace;
 use crate::handle::{NodeHandle, Shared};
 use crate::mailbox::Report;
-use crate::threads::{LogThread, Readers, StoreThread};
+use crate::threads::{LogThread, Readers, StoreThread, Watch};
 use flotilla_node::effect::{Effects, Notice, NoticeLevel, ReplyTo};
 use flotilla_node::event::Event;
 use flotilla_node::protocol::message::PeerMessage;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_storage::store::StateStore;
-use flotilla_types::Outcome;
+use flotilla_types::{Instant, Outcome};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::rc::Rc;
@@ -31,14 +31,29 @@ pub(crate) struct Driver<S> {
     store: StoreThread,
     readers: Readers<S>,
     disk_space: DiskSpace,
+    merges: MergeProgress,
     /// Empty between turns. Only the memory is reused.
     reports: Vec<Report>,
     events: VecDeque<Event>,
 }
 
+/// The merged bytes at the last check.
+#[derive(Default)]
+struct MergeProgress(u64);
+
+impl MergeProgress {
+    /// The apply thread may wait for a merge that takes many minutes. While that makes progress, the disk does not hang.
+    fn excuse(&mut self, apply: &Watch, merged_bytes: u64, now: Instant) {
+        if std::mem::replace(&mut self.0, merged_bytes) != merged_bytes {
+            apply.restart(now);
+        }
+    }
+}
+
 impl<S: StateStore> Driver<S> {
     pub(crate) fn new(handle: &NodeHandle, log: LogThread, store: StoreThread, readers: Readers<S>, disk_space: DiskSpace) -> Driver<S> {
-        Driver { shared: Rc::clone(&handle.0), log, store, readers, disk_space, reports: Vec::new(), events: VecDeque::new() }
+        let (merges, reports, events) = Default::default();
+        Driver { shared: Rc::clone(&handle.0), log, store, readers, disk_space, merges, reports, events }
     }
 
     /// Runs until [`Shared::stop`], or until the process must end for the returned reason.
@@ -75,6 +90,8 @@ impl<S: StateStore> Driver<S> {
     /// Waits until the threads have finished their jobs, and writes all applied rows to the disk.
     pub(crate) fn finish(mut self) {
         self.log.finish();
+        // The apply thread may be waiting for a merge.
+        self.readers.store().stop_merging();
         self.store.finish();
         if let Err(error) = self.readers.finish().persist() {
             tracing::warn!("the next start applies some entries again: {}", crate::error::chain(&error));
@@ -183,6 +200,7 @@ impl<S: StateStore> Driver<S> {
         self.shared.disk_space.set(self.disk_space.found());
         self.shared.node.borrow_mut().figures_mut().disk_free_bytes = self.disk_space.found().map(|space| space.free);
         let now = self.shared.clock.instant();
+        self.merges.excuse(self.store.watch(), self.readers.store().merged_bytes(), now);
         for (name, watch) in [("log", self.log.watch()), ("apply", self.store.watch())] {
             let busy = watch.busy(now);
             if busy > STUCK_AFTER {
@@ -194,7 +212,7 @@ impl<S: StateStore> Driver<S> {
         }
         let mut tickets = self.shared.tickets.borrow_mut();
         let Some(moment) = now.as_nanos().checked_sub(OVERDUE_AFTER.as_nanos() as u64) else { return Ok(()) };
-        for overdue in tickets.overdue(flotilla_types::Instant::from_nanos(moment)) {
+        for overdue in tickets.overdue(Instant::from_nanos(moment)) {
             tracing::error!(ticket = overdue.ticket.0, "the node did not reply to a request: this is a bug");
             let outcome = if overdue.is_write { Outcome::Unknown } else { Outcome::NotApplied };
             let detail = "the node did not reply in time".to_owned();
@@ -224,5 +242,25 @@ fn trace(notice: &Notice) {
         NoticeLevel::Info => event!(INFO),
         NoticeLevel::Warning => event!(WARN),
         NoticeLevel::Error => event!(ERROR),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::Clock;
+
+    #[test]
+    fn job_is_stuck_only_if_merges_make_no_progress() {
+        let (watch, mut merges) = (Watch::default(), MergeProgress::default());
+        let began = watch.begin(&Clock::default());
+        let mut busy_after = |minutes: u64, merged_bytes| {
+            let now = began + Duration::from_secs(60 * minutes);
+            merges.excuse(&watch, merged_bytes, now);
+            watch.busy(now).as_secs()
+        };
+        assert_eq!([busy_after(1, 5), busy_after(20, 9), busy_after(21, 9)], [0, 0, 60]);
+        watch.end();
+        assert_eq!([busy_after(22, 10), busy_after(23, 10)], [0, 0], "an idle thread stays idle");
     }
 }

@@ -39,6 +39,11 @@ impl Watch {
         self.0.store(0, Ordering::Relaxed);
     }
 
+    /// The current job, if there is one, counts as begun now.
+    pub(crate) fn restart(&self, now: Instant) {
+        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |since| (since != 0).then_some(now.as_nanos().max(1)));
+    }
+
     /// The duration of the current job; zero without one.
     pub(crate) fn busy(&self, now: Instant) -> Duration {
         match self.0.load(Ordering::Relaxed) {

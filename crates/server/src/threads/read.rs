@@ -90,6 +90,10 @@ impl<S: StateStore> Readers<S> {
         }
     }
 
+    pub(crate) fn store(&self) -> &S {
+        &self.store
+    }
+
     /// Records the duration of a read on a thread.
     pub(crate) fn note(&mut self, took: Duration) {
         self.pace.note(took);
