@@ -207,7 +207,9 @@ impl StoreFailure {
 
     /// The reason in the note, if there is one.
     pub fn reason(&self) -> Option<String> {
-        fs::read(&self.path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        let bytes = fs::read(&self.path).ok()?;
+        // A crash or a full disk can leave the note empty.
+        Some(if bytes.is_empty() { "the reason was not recorded".to_owned() } else { String::from_utf8_lossy(&bytes).into_owned() })
     }
 
     /// Deletes the note: the store was verified or discarded.
@@ -325,6 +327,15 @@ mod tests {
         fs::create_dir(volume.path().join("lost+found")).expect("a writable directory");
         assert!(open(volume.path()).is_ok());
         assert_eq!(fs::metadata(&volume).expect("it exists").mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn empty_note_is_a_failure_with_a_reason() {
+        let folder = directory();
+        let failure = open(folder.path()).expect("an empty directory").store_failure();
+        assert_eq!(failure.reason(), None);
+        failure.note("");
+        assert!(failure.reason().is_some_and(|reason| !reason.is_empty()));
     }
 
     #[test]

@@ -29,6 +29,7 @@ const REPLACE_WAIT_MAX: Duration = Duration::from_secs(15);
 const FIND_TIME_MAX: Duration = Duration::from_secs(2);
 /// After this time, the status shows the effects of a lost node.
 const DOWN_MS_MIN: u64 = 3_000;
+const ASK_TIME_MIN: Duration = Duration::from_secs(3);
 const ASK_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The nodes of `--join`.
@@ -207,17 +208,22 @@ impl Seeds {
     pub(crate) async fn serve_without(&self, node: NodeId) -> bool {
         let request = Request::new(Method::GET, "/v1/cluster?timeout=1s");
         let ask = async {
-            loop {
+            // The cluster may be waiting for this node. So only members that have just noticed its loss get more time.
+            let (began, mut is_loss_recent) = (Instant::now(), false);
+            while is_loss_recent || began.elapsed() < ASK_TIME_MIN {
                 for target in &self.endpoints {
                     let Ok(response) = self.send(target, &request, FIND_TIME_MAX / 2).await else { continue };
-                    if serde_json::from_slice(&response.body).is_ok_and(|status| serves_without(&status, node)) {
-                        return;
+                    let Ok(status) = serde_json::from_slice(&response.body) else { continue };
+                    if serves_without(&status, node) {
+                        return true;
                     }
+                    is_loss_recent = status.nodes.iter().any(|entry| entry.id == node && entry.down_for_ms < Some(2 * DOWN_MS_MIN));
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
+            false
         };
-        timeout(ASK_TIME_MAX, ask).await.is_ok()
+        timeout(ASK_TIME_MAX, ask).await.unwrap_or(false)
     }
 
     async fn send(&self, target: &Endpoint, request: &Request, time_max: Duration) -> Result<Response, Failure> {
@@ -321,6 +327,12 @@ mod tests {
         ] {
             assert_eq!(join_error(request, response).await, expected);
         }
+    }
+
+    #[tokio::test]
+    async fn node_does_not_wait_long_for_members_that_are_down() {
+        let seeds = Seeds::new(&[], None, None);
+        assert_eq!(timeout(ASK_TIME_MAX - RETRY_INTERVAL, seeds.serve_without(NodeId(1))).await, Ok(false));
     }
 
     #[test]

@@ -294,6 +294,13 @@ fn only_a_member_starts_without_the_file_of_its_token() {
         let member = start(config(&first, |_| ())).await.expect("a start");
         let join = || Some(vec![format!("http://{}", member.started.http)]);
         let deleted = || config(&second, |s| (s.join, s.join_token) = (join(), Some(format!("@{}/token", second.display()))));
+        let missing = flotilla_server::Settings {
+            data_dir: Some(second.clone()),
+            join: join(),
+            join_token: Some("@/no/token".to_owned()),
+            ..Default::default()
+        };
+        assert!(missing.check().is_err_and(|error| error.to_string().contains("cannot read")));
         // A failed join leaves such a directory.
         drop(DataDir::open(&second, Formats { min: 1, max: 1 }, 1).expect("a new directory"));
         let error = start(deleted()).await.err().expect("no join");
