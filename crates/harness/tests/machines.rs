@@ -108,6 +108,46 @@ fn put(key: usize) -> Request {
     Request::new(Method::PUT, format!("/v1/kv/{key}")).body("v")
 }
 
+/// The commands in a section of the README.
+fn readme_commands(section: &str) -> Vec<String> {
+    let (_, text) = include_str!("../../../README.md").split_once(&format!("\n## {section}\n")).expect("the section");
+    let mut commands: Vec<String> = Vec::new();
+    for line in text.lines().take_while(|line| !line.starts_with("## ")).filter_map(|line| line.strip_prefix("    ")) {
+        match commands.last_mut() {
+            Some(command) if line.starts_with(' ') => command.push_str(line),
+            _ => commands.push(line.to_owned()),
+        }
+    }
+    commands
+}
+
+#[test]
+fn first_five_minutes_of_the_readme_work() {
+    if !requirements::has_root_and(&[("ip", "iproute2"), ("iptables", "iptables"), ("curl", "curl"), ("redis-cli", "redis-tools")]) {
+        return;
+    }
+    let mut machines = Machines::create(1);
+    let printed = machines.start(0, r#"env TMPDIR="$PWD" flotilla demo"#, "Ctrl-C");
+    let kill = printed.lines().find(|line| line.contains("kill -9")).expect("a node to kill");
+    for line in readme_commands("First five minutes") {
+        let (command, comment) = line.split_once("  # ").unwrap_or((&line, ""));
+        let (command, code) = match command.split_whitespace().take(2).collect::<Vec<_>>()[..] {
+            // The path is set, and Python needs a library.
+            ["export" | "python3", _] => continue,
+            ["kill", _] => (format!("sh -c '{kill}'"), 0),
+            [_, "watch"] => (format!("timeout 1 {command}"), 124),
+            [_, "bench"] => (format!("{command} --duration 200ms --warmup 0s"), 0),
+            ["curl", _] if comment.is_empty() => (format!("{command} --fail --retry 3"), 0),
+            _ => (command.to_owned(), 0),
+        };
+        let start = read(&machines.directory(0).join("output")).len();
+        let (mut process, output) = machines.run(0, &command);
+        let (status, output) = (process.wait().expect("our child"), read(&output).split_off(start));
+        let shows_comment = !command.starts_with("curl") || output.to_lowercase().contains(&comment.to_lowercase());
+        assert!(status.code() == Some(code) && shows_comment && !output.contains("ERR "), "{line}: {status}: {output}");
+    }
+}
+
 #[test]
 fn printed_command_adds_nodes_to_secure_cluster() {
     if !requirements::has_root_and(&[("ip", "iproute2"), ("iptables", "iptables")]) {
