@@ -86,10 +86,9 @@ fn archive(root: &Path, binary: &Path, files: &Path, name: &str) -> Result<Strin
     fs::create_dir_all(folder.join("man"))?;
     strip(binary, &folder.join("flotilla"))?;
     fs::copy(files.join(LICENSES), folder.join(LICENSES))?;
-    for file in ["LICENSE", "README.md", "CHANGELOG.md", "config/flotilla.toml"] {
-        let path = Path::new(file);
-        fs::copy(root.join(path), folder.join(path.file_name().context("a file")?)).with_context(|| file.to_owned())?;
-    }
+    // With everything that the README links to.
+    let texts = ["LICENSE", "README.md", "CHANGELOG.md", "ARCHITECTURE.md", "SECURITY.md", "config", "deploy", "docs"];
+    run_in(root, Command::new("cp").arg("-r").args(texts).arg(&folder))?;
     run_in(root, Command::new(binary).args(["help", "--man-dir"]).arg(folder.join("man")))?;
     let archive = format!("{name}.tar.gz");
     run_in(files, Command::new("tar").args(["--owner=0", "--group=0", "--sort=name", "-czf", &archive, name]))?;
