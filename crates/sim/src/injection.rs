@@ -199,7 +199,7 @@ impl World {
         if fault == Fault::BitFlip && self.scenario.plant.is_none() && (!is_complete || self.rng.faults.chance(1, 2)) {
             return self.flip_row(host, down);
         }
-        // With a damaged row on another machine, a group of three could lose its quorum: see the known faults in docs/reliability.md.
+        // With a damaged row on another machine, a group of three could lose its quorum: see the limits in docs/reliability.md.
         let is_second = (0..self.hosts.len()).any(|other| other != host && self.has_flipped_row(other));
         if !is_complete || (is_second && self.has_group_with_voters(1..5)) {
             return;
