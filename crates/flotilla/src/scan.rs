@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// After this time without a response, the scan prints a warning.
 const WARN_AFTER: Duration = Duration::from_secs(3);
-/// A leader that finds damage hands over to another replica, if there is one. Damage is skipped only after this many tries.
+/// A leader that finds damage hands over to another replica, if there is one. Damage is skipped only after this many tries in a row.
 const DAMAGE_TRIES: u32 = 5;
 
 #[derive(Clone, Debug, Default)]
@@ -78,6 +78,9 @@ impl Scan {
             match self.read(time_left).await {
                 Ok(Some(item)) => {
                     (self.waiting_since, self.has_warned) = (None, false);
+                    if self.damage_tries < DAMAGE_TRIES {
+                        self.damage_tries = 0;
+                    }
                     self.continue_after(&item.key);
                     return Ok(Some(item));
                 }
@@ -202,6 +205,18 @@ mod tests {
             paths
         });
         (endpoint, server)
+    }
+
+    #[tokio::test]
+    async fn damage_is_skipped_only_if_no_other_replica_takes_over() {
+        const DAMAGED: &str = "HTTP/1.1 500 Error\r\ncontent-length: 0\r\n\r\n";
+        const ITEM_THEN_DAMAGE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 37\r\n\r\n{\"key\":\"a\"}\n{\"error\":{\"status\":500}}\n";
+        const END: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
+        let (endpoint, server) = serve(&[DAMAGED, ITEM_THEN_DAMAGE, DAMAGED, DAMAGED, DAMAGED, DAMAGED, END]).await;
+        let (request, timeout) = (ScanRequest { skips_damaged: true, ..ScanRequest::default() }, Duration::from_secs(30));
+        let mut scan = Scan::new(Client::new(vec![endpoint], timeout), request, timeout);
+        while scan.next().await.expect("it continues").is_some() {}
+        assert_eq!(server.await.expect("no panic").iter().position(|path| path.contains("skip_damaged=true")), Some(6));
     }
 
     #[test]

@@ -5,12 +5,9 @@
 
 use super::Shards;
 use crate::effect::StoreJob;
-use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
+use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch, StopReason};
 use crate::turn::{Context, Turn};
 use flotilla_types::{Change, GroupId, LogIndex, Mutation, ReplicaKey, Timestamp};
-
-/// A read-only shard deletes no keys. It advances its clock this often, so that they still expire.
-const CLOCK_STEP_MS: u64 = 250;
 
 /// The state of one replica. Only leaders use it.
 #[derive(Debug, Default)]
@@ -57,34 +54,20 @@ impl Shards {
         for (group, replica) in self.replicas.iter_mut().filter(|(_, replica)| !replica.is_restoring()) {
             let expiry = &mut replica.expiry;
             let is_idle = !expiry.is_finding && expiry.proposed.is_none();
-            if !is_idle || *group == GroupId::CONTROL || !replica.group.serves_reads() || replica.install.is_some() {
-                continue;
-            }
-            if replica.is_read_only {
-                if !replica.diverged
-                    && wall.0 >= expiry.clock.0 + CLOCK_STEP_MS
-                    && let Ok((_, index)) = replica.group.propose(MutationBatch::default().finish(wall))
-                {
-                    expiry.proposed = Some(index);
-                    self.dirty.insert(*group);
-                }
-            } else if expiry.is_due(wall) {
+            if is_idle && expiry.is_due(wall) && *group != GroupId::CONTROL && replica.group.serves_reads() && replica.install.is_none() {
                 expiry.is_finding = true;
                 turn.effects.store.push(StoreJob::FindExpired { replica: replica.key, clock: wall });
             }
         }
     }
 
-    pub(super) fn handle_expired_found(&mut self, key: ReplicaKey, found: Result<ExpiredKeys, String>, cx: &Context, turn: &mut Turn) {
+    pub(super) fn handle_expired_found(&mut self, key: ReplicaKey, found: Result<ExpiredKeys, StopReason>, cx: &Context, turn: &mut Turn) {
         let clock = cx.time();
         let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
         replica.expiry.is_finding = false;
         let found = match found {
             Ok(found) => found,
-            Err(detail) => {
-                replica.expiry.due = None;
-                return self.handle_damaged_rows(key, &detail, cx, turn);
-            }
+            Err(reason) => return self.stop_replica(key, &reason, turn),
         };
         if found.keys.is_empty() {
             replica.expiry.due = found.next;

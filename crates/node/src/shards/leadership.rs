@@ -4,10 +4,9 @@ use super::Shards;
 use super::replica::Replica;
 use crate::cluster_health::{JOIN_TIME, names};
 use crate::effect::Notice;
-use crate::protocol::message::DegradedReason;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_consensus::RaftRole;
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaId, Role, Timestamp};
+use flotilla_types::{GroupId, Instant, NodeId, ReplicaId, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -31,11 +30,6 @@ impl Replica {
         self.group.forget_leader();
         Some(lost)
     }
-}
-
-/// Whether the replica is a desired voter.
-fn stays(group: GroupId, replica: ReplicaId, cx: &Context) -> bool {
-    cx.control.groups.get(&group).is_some_and(|record| record.role_of(replica) == Some(Role::Voter))
 }
 
 impl Shards {
@@ -119,10 +113,9 @@ impl Shards {
         let replica = self.replicas.get(&group)?;
         let progress = |id: ReplicaId| replica.group.progress(id).filter(|p| p.recently_active && !p.in_snapshot);
         let others = replica.group.membership().voters.iter().filter(|(id, _)| **id != replica.key.replica);
-        let rank = |(id, node): (&ReplicaId, &NodeId)| {
-            Some((cx.peers.can_lead(*node, cx.now.instant), progress(*id)?.matched, stays(group, *id, cx), *id, *node))
-        };
-        others.filter_map(rank).max().map(|(.., id, node)| (id, node))
+        let candidates =
+            others.filter_map(|(id, node)| Some((cx.peers.can_lead(*node, cx.now.instant), progress(*id)?.matched, *id, *node)));
+        candidates.max().map(|(_, _, id, node)| (id, node))
     }
 
     /// Hands over the leadership of a group, if there is another voter.
@@ -199,15 +192,15 @@ impl Shards {
 
     /// Hands over the groups that another node can lead, if this node is degraded.
     pub(super) fn hand_over_if_degraded(&mut self, cx: &Context) {
-        let Some(reason) = cx.peers.degraded(cx.me, cx.now.instant).filter(|_| !cx.is_shutting_down) else { return };
+        if cx.peers.degraded(cx.me, cx.now.instant).is_none() || cx.is_shutting_down {
+            return;
+        }
         let can_hand_over = |group: &GroupId| {
             // Snapshots make disks busy, and the next leader would start this one over.
             if cx.peers.has_busy_disk() && self.transfers.sending(*group, cx.now.instant).is_some() {
                 return false;
             }
-            // A replica that leaves would hand it back.
-            let may_follow = |(replica, _): &(ReplicaId, NodeId)| reason != DegradedReason::DamagedStore || stays(*group, *replica, cx);
-            let successor = self.best_successor(*group, cx).filter(may_follow);
+            let successor = self.best_successor(*group, cx);
             self.is_transfer_due(*group, cx) && successor.is_some_and(|(_, node)| cx.peers.can_lead(node, cx.now.instant))
         };
         let led = self.replicas.iter().filter(|(_, replica)| replica.is_leader() && !replica.group.is_transferring());
