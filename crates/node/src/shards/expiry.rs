@@ -5,9 +5,14 @@
 
 use super::Shards;
 use crate::effect::StoreJob;
-use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch, StopReason};
+use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
 use crate::turn::{Context, Turn};
 use flotilla_types::{Change, GroupId, LogIndex, Mutation, ReplicaKey, Timestamp};
+
+/// A read-only shard deletes no keys. It only advances its clock, in steps, so that they still expire.
+const CLOCK_STEP_MS: u64 = 1_000;
+/// While the store is stuck, all entries stay in memory.
+const STUCK_CLOCK_STEP_MS: u64 = 60_000;
 
 /// The state of one replica. Only leaders use it.
 #[derive(Debug, Default)]
@@ -49,11 +54,11 @@ impl Shards {
         if self.unapplied_bytes > cx.config.unapplied_bytes_max || cx.is_shutting_down || cx.is_paused() {
             return;
         }
-        let wall = cx.time();
+        let (wall, step_ms) = (cx.time(), if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS });
         // A later block of a restore may extend a deadline.
         for (group, replica) in self.replicas.iter_mut().filter(|(_, replica)| !replica.is_restoring()) {
             let expiry = &mut replica.expiry;
-            let is_idle = !expiry.is_finding && expiry.proposed.is_none();
+            let is_idle = !expiry.is_finding && expiry.proposed.is_none() && (!replica.is_read_only || wall.0 >= expiry.clock.0 + step_ms);
             if is_idle && expiry.is_due(wall) && *group != GroupId::CONTROL && replica.group.serves_reads() && replica.install.is_none() {
                 expiry.is_finding = true;
                 turn.effects.store.push(StoreJob::FindExpired { replica: replica.key, clock: wall });
@@ -61,30 +66,30 @@ impl Shards {
         }
     }
 
-    pub(super) fn handle_expired_found(&mut self, key: ReplicaKey, found: Result<ExpiredKeys, StopReason>, cx: &Context, turn: &mut Turn) {
+    pub(super) fn handle_expired_found(&mut self, key: ReplicaKey, found: Result<ExpiredKeys, String>, cx: &Context, turn: &mut Turn) {
         let clock = cx.time();
+        let found = found.inspect_err(|detail| self.handle_damaged_rows(key, detail, cx, turn)).ok();
         let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
         replica.expiry.is_finding = false;
-        let found = match found {
-            Ok(found) => found,
-            Err(reason) => return self.stop_replica(key, &reason, turn),
+        let keys = match found {
+            Some(found) if found.keys.is_empty() => return replica.expiry.due = found.next,
+            _ if replica.is_read_only => Vec::new(),
+            Some(found) => found.keys,
+            // Another replica takes over.
+            None => return replica.expiry.due = None,
         };
-        if found.keys.is_empty() {
-            replica.expiry.due = found.next;
-            return;
-        }
         // There may be more. The next tick asks again when these are deleted.
         replica.expiry.due = Some(Timestamp(0));
-        if !replica.is_leader() || !replica.accepts_writes() {
+        if !replica.is_leader() || replica.diverged {
             return;
         }
         let mut batch = MutationBatch::default();
-        for key in &found.keys {
+        for key in &keys {
             batch.push(&Mutation::new(key.clone(), Change::Expire));
         }
         if let Ok((_, index)) = replica.group.propose(batch.finish(clock)) {
             turn.stats.proposals += 1;
-            turn.stats.mutations += found.keys.len() as u64;
+            turn.stats.mutations += keys.len() as u64;
             replica.expiry.proposed = Some(index);
             self.dirty.insert(key.group);
         }

@@ -340,6 +340,6 @@ fn keys_expire_in_a_shard_that_refuses_writes() {
     test.run(seconds(5));
     assert!(matches!(ask(&mut test, Request::Get { key: damaged }), Some(Reply::Failed(_))));
     assert!(matches!(ask(&mut test, Request::Get { key: lease.clone() }), Some(Reply::Value { .. })));
-    test.run(seconds(16));
+    test.run(seconds(17));
     assert_eq!(ask(&mut test, Request::Get { key: lease }), Some(Reply::Absent));
 }
