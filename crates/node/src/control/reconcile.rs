@@ -58,8 +58,9 @@ pub fn next_step(
         return None;
     }
     if wanted.role_of(leader) != Some(Role::Voter) {
-        let stays = |m: &&Member| actual.voters.contains_key(&m.replica) && caught_up(m.replica);
-        if let Some(successor) = successor(wanted, wanted.voters.iter().filter(stays).map(|m| (m.replica, m.node)), can_lead) {
+        // In a joint configuration, a new voter can take over instead of a degraded one.
+        let stays = |m: &&Member| actual.voters.contains_key(&m.replica) && caught_up(m.replica) && (can_lead(m.node) || steps.len() == 1);
+        if let Some(successor) = successor(wanted, wanted.voters.iter().filter(stays).map(|m| (m.replica, m.node)), &can_lead) {
             return Some(Step::TransferLeadership(successor));
         }
         if steps.len() == 1 {

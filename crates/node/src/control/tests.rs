@@ -208,6 +208,8 @@ fn leaving_leader_transfers_leadership_to_healthy_voter() {
     let next = |degraded: u64| next_step(record, &present, leader, |_| true, |node| node != NodeId(degraded), false);
     assert_eq!(next(0), Some(Step::TransferLeadership(replica_on(2))));
     assert_eq!(next(2), Some(Step::TransferLeadership(replica_on(3))));
+    let step = next_step(record, &present, leader, |_| true, |node| node == NodeId(4), false);
+    assert!(matches!(step, Some(Step::Propose(_))), "the new voter must be able to take over: {step:?}");
 }
 
 /// Otherwise the leader on the old node gets no reports and considers all nodes dead.

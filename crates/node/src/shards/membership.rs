@@ -9,7 +9,7 @@ use crate::control::{GroupRecord, Step, next_step};
 use crate::protocol::message::DegradedReason;
 use crate::turn::Context;
 use bytes::Bytes;
-use flotilla_types::{GroupId, Instant, MembershipChange, NodeId, ReplicaId, Role};
+use flotilla_types::{GroupId, Instant, MembershipChange, NodeId, ReplicaId};
 use std::time::Duration;
 
 /// A node that was just connected gets no leadership for this long.
@@ -47,14 +47,14 @@ impl Shards {
                 continue;
             }
             let is_healthy = |node: NodeId| cx.peers.can_lead(node, cx.now.instant);
-            let mut successors = record.voters.iter().filter(|member| replica.group.membership().voters.contains_key(&member.replica));
-            // A damaged store does not heal, so a leader that must leave does not wait for that. But it never gets the only replica.
-            let must_leave = record.role_of(replica.key.replica) != Some(Role::Voter) && record.voters.len() > 1;
-            let has_no_choice = must_leave && !successors.any(|member| is_healthy(member.node));
+            // A damaged store does not heal, so a joint configuration does not wait for that. But it never gets the only replica.
+            let actual = replica.group.membership();
+            let must_leave = !actual.voters.contains_key(&replica.key.replica) && actual.voters.len() > 1;
+            let has_no_choice = must_leave && !actual.voters.values().copied().any(is_healthy);
             let can_lead = |node: NodeId| {
                 is_healthy(node) || (has_no_choice && cx.peers.degraded(node, cx.now.instant) == Some(DegradedReason::DamagedStore))
             };
-            match next_step(record, replica.group.membership(), replica.key.replica, caught_up, can_lead, replica.change_pending()) {
+            match next_step(record, actual, replica.key.replica, caught_up, can_lead, replica.change_pending()) {
                 Some(Step::Propose(change)) => self.propose_membership(group, &change),
                 Some(Step::LeaveJoint) => self.propose_membership(group, &MembershipChange::leave_joint()),
                 Some(Step::TransferLeadership(to)) => {

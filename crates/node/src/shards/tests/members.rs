@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::protocol::message::DegradedReason;
+use flotilla_types::{MemberStep, MembershipChange};
 
 /// The other voters answer.
 fn hear_voters(test: &mut TestShards) {
@@ -30,31 +31,18 @@ fn leadership_is_not_transferred_to_degraded_or_lost_node() {
 
 #[test]
 fn leaving_leader_does_not_wait_for_a_damaged_store() {
-    let transfers = |(reason, voters)| {
+    let transfers = |(reason, second_step)| {
         let mut test = TestShards::leading(1, 1 << 20);
-        test.record().voters = members()[1..][..voters].to_vec();
+        test.shard().group.apply_membership(&MembershipChange { steps: vec![MemberStep::Remove(SHARD.replica), second_step] });
         [2, 3].into_iter().for_each(|node| test.at(5).cx.peers.handle_degraded(NodeId(node), reason, at(5).instant));
         hear_voters(&mut test);
         test.reconcile(5);
         test.shard().group.is_transferring()
     };
-    assert_eq!(
-        [(DegradedReason::DamagedStore, 2), (DegradedReason::SlowDisk, 2), (DegradedReason::DamagedStore, 1)].map(transfers),
-        [true, false, false]
-    );
-}
-
-#[test]
-fn leader_with_damaged_store_does_not_hand_over_to_leaving_replica() {
-    let transfers = |voters: usize| {
-        let mut test = TestShards::leading(1, 1 << 20);
-        test.record().voters.truncate(voters);
-        let signs = crate::peers::Signs { has_damaged_table: true, ..Default::default() };
-        test.cx.peers.watch_own_health(signs, &mut test.turn.effects, test.cx.now);
-        test.shards.hand_over_if_degraded(&test.cx);
-        test.shard().group.is_transferring()
-    };
-    assert_eq!([3, 2, 1].map(transfers), [true, true, false]);
+    let two_stay = || MemberStep::AddLearner(Member { replica: ReplicaId(4), node: NodeId(4) });
+    assert!(transfers((DegradedReason::DamagedStore, two_stay())));
+    assert!(!transfers((DegradedReason::SlowDisk, two_stay())), "it may recover");
+    assert!(!transfers((DegradedReason::DamagedStore, MemberStep::Remove(ReplicaId(3)))), "it would have the only replica");
 }
 
 #[test]
