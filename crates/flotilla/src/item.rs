@@ -18,11 +18,8 @@ pub struct Item {
 
 /// An error of the cluster that a retry does not solve.
 #[derive(Debug, thiserror::Error)]
-#[error("{detail}")]
-pub(crate) struct PermanentError {
-    pub(crate) status: Option<u16>,
-    detail: String,
-}
+#[error("{0}")]
+pub struct PermanentError(pub String);
 
 /// Whether a request that failed with this status may succeed later.
 pub(crate) fn is_temporary(status: u16) -> bool {
@@ -73,13 +70,13 @@ impl Item {
     /// Parses a line of a response. Newer servers may add fields.
     ///
     /// # Errors
-    /// If the line has no valid key and value, or is an error of the cluster. `PermanentError` if a retry does not help.
+    /// If the line has no valid key and value, or is an error of the cluster. [`PermanentError`] if a retry does not help.
     pub fn parse(line: Vec<u8>) -> anyhow::Result<Item> {
         let parsed: Line<'_> = serde_json::from_slice(&line).context("not a JSON object with a key")?;
         if let Some(error) = parsed.error {
             let detail = error["detail"].as_str().unwrap_or("the server gave no reason").to_owned();
             let status = error["status"].as_u64().and_then(|status| u16::try_from(status).ok());
-            return Err(if status.is_some_and(is_temporary) { anyhow!(detail) } else { PermanentError { status, detail }.into() });
+            return Err(if status.is_some_and(is_temporary) { anyhow!(detail) } else { PermanentError(detail).into() });
         }
         let key = bytes_from_field("key", parsed.key, parsed.key_b64).map_err(anyhow::Error::msg)?.context("missing key")?;
         let value = bytes_from_field("value", parsed.value, parsed.value_b64).map_err(anyhow::Error::msg)?;

@@ -13,8 +13,6 @@ use std::time::{Duration, Instant};
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// After this time without a response, the scan prints a warning.
 const WARN_AFTER: Duration = Duration::from_secs(3);
-/// A leader that finds damage hands over to another replica, if there is one. Damage is skipped only after this many tries in a row.
-const DAMAGE_TRIES: u32 = 5;
 
 #[derive(Clone, Debug, Default)]
 pub struct ScanRequest {
@@ -27,8 +25,6 @@ pub struct ScanRequest {
     pub reverse: bool,
     /// Omits the values.
     pub keys_only: bool,
-    /// Leaves out damaged keys if no other replica takes over.
-    pub skips_damaged: bool,
 }
 
 #[derive(Debug)]
@@ -41,7 +37,6 @@ pub struct Scan {
     /// When the scan began to wait for the next item.
     waiting_since: Option<Instant>,
     has_warned: bool,
-    damage_tries: u32,
     response: Option<ResponseStream>,
     /// Complete lines that were received.
     lines: VecDeque<Vec<u8>>,
@@ -58,7 +53,6 @@ impl Scan {
             retry_for,
             waiting_since: None,
             has_warned: false,
-            damage_tries: 0,
             response: None,
             lines: VecDeque::new(),
             partial_line: Vec::new(),
@@ -78,9 +72,6 @@ impl Scan {
             match self.read(time_left).await {
                 Ok(Some(item)) => {
                     (self.waiting_since, self.has_warned) = (None, false);
-                    if self.damage_tries < DAMAGE_TRIES {
-                        self.damage_tries = 0;
-                    }
                     self.continue_after(&item.key);
                     return Ok(Some(item));
                 }
@@ -90,12 +81,7 @@ impl Scan {
                     self.lines.clear();
                     self.partial_line.clear();
                     let waited = self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed());
-                    if self.request.skips_damaged && self.damage_tries < DAMAGE_TRIES && is_damage(&error) {
-                        self.damage_tries += 1;
-                        if self.damage_tries == DAMAGE_TRIES {
-                            eprintln!("flotilla: leaving out damaged keys from here on: {error:#}");
-                        }
-                    } else if waited + RETRY_INTERVAL >= self.retry_for || !can_retry(&error) {
+                    if waited + RETRY_INTERVAL >= self.retry_for || !can_retry(&error) {
                         return Err(error);
                     }
                     if waited >= WARN_AFTER && !std::mem::replace(&mut self.has_warned, true) {
@@ -146,9 +132,7 @@ impl Scan {
         if let Some(limit) = request.limit {
             parameters.push(format!("limit={}", limit.min(u64::from(u32::MAX))));
         }
-        for (name, is_set) in
-            [("reverse", request.reverse), ("keys_only", request.keys_only), ("skip_damaged", self.damage_tries == DAMAGE_TRIES)]
-        {
+        for (name, is_set) in [("reverse", request.reverse), ("keys_only", request.keys_only)] {
             if is_set {
                 parameters.push(format!("{name}=true"));
             }
@@ -166,11 +150,6 @@ impl Scan {
             self.request.start = [key, &[0]].concat();
         }
     }
-}
-
-fn is_damage(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(ClientError::Refused(response)) if response.status == 500)
-        || matches!(error.downcast_ref(), Some(PermanentError { status: Some(500), .. }))
 }
 
 fn can_retry(error: &anyhow::Error) -> bool {
@@ -205,18 +184,6 @@ mod tests {
             paths
         });
         (endpoint, server)
-    }
-
-    #[tokio::test]
-    async fn damage_is_skipped_only_if_no_other_replica_takes_over() {
-        const DAMAGED: &str = "HTTP/1.1 500 Error\r\ncontent-length: 0\r\n\r\n";
-        const ITEM_THEN_DAMAGE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 37\r\n\r\n{\"key\":\"a\"}\n{\"error\":{\"status\":500}}\n";
-        const END: &str = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
-        let (endpoint, server) = serve(&[DAMAGED, ITEM_THEN_DAMAGE, DAMAGED, DAMAGED, DAMAGED, DAMAGED, END]).await;
-        let (request, timeout) = (ScanRequest { skips_damaged: true, ..ScanRequest::default() }, Duration::from_secs(30));
-        let mut scan = Scan::new(Client::new(vec![endpoint], timeout), request, timeout);
-        while scan.next().await.expect("it continues").is_some() {}
-        assert_eq!(server.await.expect("no panic").iter().position(|path| path.contains("skip_damaged=true")), Some(6));
     }
 
     #[test]

@@ -58,8 +58,9 @@ pub fn next_step(
         return None;
     }
     if wanted.role_of(leader) != Some(Role::Voter) {
-        // In a joint configuration, a new voter can take over instead of a degraded one.
-        let stays = |m: &&Member| actual.voters.contains_key(&m.replica) && caught_up(m.replica) && (can_lead(m.node) || steps.len() == 1);
+        // In a joint configuration, a healthy new voter can take over instead of a degraded one.
+        let has_healthy_heir = steps.len() > 1 && wanted.voters.iter().any(|m| !actual.voters.contains_key(&m.replica) && can_lead(m.node));
+        let stays = |m: &&Member| actual.voters.contains_key(&m.replica) && caught_up(m.replica) && (can_lead(m.node) || !has_healthy_heir);
         if let Some(successor) = successor(wanted, wanted.voters.iter().filter(stays).map(|m| (m.replica, m.node)), &can_lead) {
             return Some(Step::TransferLeadership(successor));
         }

@@ -210,6 +210,8 @@ fn leaving_leader_transfers_leadership_to_healthy_voter() {
     assert_eq!(next(2), Some(Step::TransferLeadership(replica_on(3))));
     let step = next_step(record, &present, leader, |_| true, |node| node == NodeId(4), false);
     assert!(matches!(step, Some(Step::Propose(_))), "the new voter must be able to take over: {step:?}");
+    let step = next_step(record, &present, leader, |_| true, |_| false, false);
+    assert!(matches!(step, Some(Step::TransferLeadership(_))), "a joint configuration could not end: {step:?}");
 }
 
 /// Otherwise the leader on the old node gets no reports and considers all nodes dead.

@@ -6,7 +6,6 @@
 use super::Shards;
 use super::replica::Replica;
 use crate::control::{GroupRecord, Step, next_step};
-use crate::protocol::message::DegradedReason;
 use crate::turn::Context;
 use bytes::Bytes;
 use flotilla_types::{GroupId, Instant, MembershipChange, NodeId, ReplicaId};
@@ -46,15 +45,8 @@ impl Shards {
             if !is_current && confirmed.is_none_or(|at| at <= replica.leads_since) {
                 continue;
             }
-            let is_healthy = |node: NodeId| cx.peers.can_lead(node, cx.now.instant);
-            // A damaged store does not heal, so a joint configuration does not wait for that. But it never gets the only replica.
-            let actual = replica.group.membership();
-            let must_leave = !actual.voters.contains_key(&replica.key.replica) && actual.voters.len() > 1;
-            let has_no_choice = must_leave && !actual.voters.values().copied().any(is_healthy);
-            let can_lead = |node: NodeId| {
-                is_healthy(node) || (has_no_choice && cx.peers.degraded(node, cx.now.instant) == Some(DegradedReason::DamagedStore))
-            };
-            match next_step(record, actual, replica.key.replica, caught_up, can_lead, replica.change_pending()) {
+            let can_lead = |node: NodeId| cx.peers.can_lead(node, cx.now.instant);
+            match next_step(record, replica.group.membership(), replica.key.replica, caught_up, can_lead, replica.change_pending()) {
                 Some(Step::Propose(change)) => self.propose_membership(group, &change),
                 Some(Step::LeaveJoint) => self.propose_membership(group, &MembershipChange::leave_joint()),
                 Some(Step::TransferLeadership(to)) => {

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::protocol::message::DegradedReason;
-use flotilla_types::{MemberStep, MembershipChange};
 
 /// The other voters answer.
 fn hear_voters(test: &mut TestShards) {
@@ -27,22 +26,6 @@ fn leadership_is_not_transferred_to_degraded_or_lost_node() {
     test.cx.peers.handle_link_down(NodeId(2), at(9).instant);
     test.shards.handle_link_down(NodeId(2), true, &test.cx, &mut test.turn);
     assert!(!test.shard().group.is_transferring());
-}
-
-#[test]
-fn leaving_leader_does_not_wait_for_a_damaged_store() {
-    let transfers = |(reason, second_step)| {
-        let mut test = TestShards::leading(1, 1 << 20);
-        test.shard().group.apply_membership(&MembershipChange { steps: vec![MemberStep::Remove(SHARD.replica), second_step] });
-        [2, 3].into_iter().for_each(|node| test.at(5).cx.peers.handle_degraded(NodeId(node), reason, at(5).instant));
-        hear_voters(&mut test);
-        test.reconcile(5);
-        test.shard().group.is_transferring()
-    };
-    let two_stay = || MemberStep::AddLearner(Member { replica: ReplicaId(4), node: NodeId(4) });
-    assert!(transfers((DegradedReason::DamagedStore, two_stay())));
-    assert!(!transfers((DegradedReason::SlowDisk, two_stay())), "it may recover");
-    assert!(!transfers((DegradedReason::DamagedStore, MemberStep::Remove(ReplicaId(3)))), "it would have the only replica");
 }
 
 #[test]
