@@ -57,8 +57,12 @@ const PARTS: &[(&str, &[&str])] = &[
 /// Crates whose code must be deterministic.
 const DETERMINISTIC: &[&str] = &["types", "consensus", "node", "api", "storage"];
 /// Files of these crates that may use files and threads. `memtable.rs` has a hash map, whose order nothing depends on.
-const EXCEPTIONS: &[&str] =
-    &["crates/storage/src/disk/file_disk.rs", "crates/storage/src/store/engine/mod.rs", "crates/storage/src/store/memtable.rs"];
+const EXCEPTIONS: &[&str] = &[
+    "crates/storage/src/disk/file_disk.rs",
+    "crates/storage/src/store/engine/mod.rs",
+    "crates/storage/src/store/engine/tests.rs",
+    "crates/storage/src/store/memtable.rs",
+];
 /// Libraries, and the only place that may use each.
 const LIBRARIES: &[(&str, &str)] = &[("lsm_tree::", "crates/storage/src/store/engine/"), ("raft::", "crates/consensus/")];
 
