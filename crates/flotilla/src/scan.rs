@@ -25,6 +25,7 @@ pub struct ScanRequest {
     pub reverse: bool,
     /// Omits the values.
     pub keys_only: bool,
+    pub skips_damaged: bool,
 }
 
 #[derive(Debug)]
@@ -132,7 +133,7 @@ impl Scan {
         if let Some(limit) = request.limit {
             parameters.push(format!("limit={}", limit.min(u64::from(u32::MAX))));
         }
-        for (name, is_set) in [("reverse", request.reverse), ("keys_only", request.keys_only)] {
+        for (name, is_set) in [("reverse", request.reverse), ("keys_only", request.keys_only), ("skip_damaged", request.skips_damaged)] {
             if is_set {
                 parameters.push(format!("{name}=true"));
             }

@@ -117,7 +117,7 @@ pub enum StoreJob {
     /// Close the view of a scrub.
     CloseScrub { replica: ReplicaKey },
     /// Find keys whose deadline has passed by this clock or by the shard's own.
-    FindExpired { replica: ReplicaKey, clock: Timestamp },
+    FindExpired { replica: ReplicaKey, clock: Timestamp, is_read_only: bool },
     /// Take a view for some shards of a scan, before later entries lock their keys.
     View { part: u64, shards: Vec<(ReplicaKey, Filing)>, skips_damage: bool },
     /// Read several keys, before later entries lock them.

@@ -96,7 +96,7 @@ pub enum StoreEvent {
     },
     /// The result of a [`crate::StoreJob::Recover`]. After an error, nothing was written.
     Recovered { replica: ReplicaKey, state: Result<Box<crate::state_machine::ReplicaState>, String> },
-    /// The result of a [`crate::StoreJob::FindExpired`], or why the replica cannot continue.
+    /// The result of a [`crate::StoreJob::FindExpired`], or the damage that it found.
     ExpiredFound { replica: ReplicaKey, found: Result<crate::state_machine::ExpiredKeys, String> },
     /// The result of a [`crate::StoreJob::View`].
     Viewed { part: u64, shards: Vec<(ReplicaKey, Filing)>, view: SharedView },

@@ -123,7 +123,10 @@ impl<S: StateStore> StoreWorker<S> {
                 self.applier.close_scrub(replica);
                 None
             }
-            StoreJob::FindExpired { replica, clock } => {
+            StoreJob::FindExpired { replica, clock, is_read_only } => {
+                if is_read_only {
+                    self.applier.pass_over_expired(replica);
+                }
                 let found = self.applier.find_expired(replica, clock)?;
                 Some(StoreEvent::ExpiredFound { replica, found })
             }

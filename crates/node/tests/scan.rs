@@ -57,6 +57,7 @@ fn job(store: &impl StateStore, ask: &ScanRequest, shards: std::ops::Range<u32>)
         part: 1,
         shards: shards.map(|number| (shard(number), Filing { under: shard(number), generation: 1 }, Slots::ALL, view.clone())).collect(),
         request: ask.clone(),
+        skipping: (0..SHARDS).filter(|_| ask.fill == PageFill::Readable).map(|number| shard(number).group).collect(),
     }
 }
 

@@ -696,6 +696,17 @@ fn expired_keys_are_found_until_they_are_deleted() {
 }
 
 #[test]
+fn read_only_shard_finds_only_keys_that_its_clock_has_not_passed() {
+    let (shard, mut applier) = (replica(1, 1), fresh(SimulatedStore::new(), replica(1, 1)));
+    apply_one(&mut applier, shard, &[at(1, 100, [put_for(1, "v", 10), put_for(2, "v", 20)])]);
+    for (index, clock, left) in [(2, 105, 2), (3, 110, 1), (4, 120, 0)] {
+        apply_one(&mut applier, shard, &[at(index, clock, [])]);
+        applier.pass_over_expired(shard);
+        assert_eq!(applier.find_expired(shard, Timestamp(999)).unwrap().unwrap().keys.len(), left);
+    }
+}
+
+#[test]
 fn one_entry_can_delete_all_found_keys() {
     let a = replica(1, 1);
     let mut applier = fresh(SimulatedStore::new(), a);

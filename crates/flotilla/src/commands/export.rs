@@ -31,7 +31,7 @@ pub(crate) struct ExportArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     range: RangeArgs,
-    /// Leave out damaged keys instead of failing, with a warning.
+    /// Leave out damaged keys instead of failing, in shards with fewer than three voters.
     #[arg(long)]
     skip_damaged: bool,
     #[command(flatten)]

@@ -21,7 +21,7 @@ pub enum PageFill {
     Shares,
     /// Like `Whole`, but only with keys of these slots.
     Slots(Slots),
-    /// Like `Whole`, but damaged keys are left out instead of failing the scan.
+    /// Like `Whole`, but shards that cannot repair themselves leave out damaged keys instead of failing.
     Readable,
 }
 

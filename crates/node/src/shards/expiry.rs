@@ -61,7 +61,7 @@ impl Shards {
             let is_idle = !expiry.is_finding && expiry.proposed.is_none() && (!replica.is_read_only || wall.0 >= expiry.clock.0 + step_ms);
             if is_idle && expiry.is_due(wall) && *group != GroupId::CONTROL && replica.group.serves_reads() && replica.install.is_none() {
                 expiry.is_finding = true;
-                turn.effects.store.push(StoreJob::FindExpired { replica: replica.key, clock: wall });
+                turn.effects.store.push(StoreJob::FindExpired { replica: replica.key, clock: wall, is_read_only: replica.is_read_only });
             }
         }
     }

@@ -35,6 +35,8 @@ struct Part {
     views_missing: usize,
     viewed: Vec<(ReplicaKey, Filing, Slots, SharedView)>,
     refused: Vec<GroupId>,
+    /// The shards that leave out damaged keys.
+    skipping: BTreeSet<GroupId>,
 }
 
 impl ScanParts {
@@ -54,11 +56,15 @@ impl ScanParts {
             views_missing: 0,
             viewed: Vec::new(),
             refused: Vec::new(),
+            skipping: BTreeSet::new(),
         };
         let is_leaving = cx.is_shutting_down && id.0 != cx.me;
         for (group, slots) in groups {
             match replicas.get_mut(&group).filter(|replica| !is_leaving && replica.may_serve_scans()) {
                 Some(replica) => {
+                    if part.request.fill == PageFill::Readable && replica.group.membership().voters.len() < 3 {
+                        part.skipping.insert(group);
+                    }
                     if part.waiting.insert(group) {
                         replica.clients.add_read(Waiting::Scan { part: number, range: part.request.range.clone(), slots, expires });
                         reads.note_waiting(group);
@@ -107,10 +113,12 @@ impl ScanParts {
 
     fn read(&mut self, number: u64, turn: &mut Turn) {
         let Some(part) = self.parts.get_mut(&number) else { return };
-        if !part.ready.is_empty() {
-            part.views_missing += 1;
-            let skips_damage = part.request.fill == PageFill::Readable;
-            turn.effects.store.push(StoreJob::View { part: number, shards: std::mem::take(&mut part.ready), skips_damage });
+        for skips_damage in [false, true] {
+            let shards: Vec<_> = part.ready.extract_if(.., |(replica, _)| part.skipping.contains(&replica.group) == skips_damage).collect();
+            if !shards.is_empty() {
+                part.views_missing += 1;
+                turn.effects.store.push(StoreJob::View { part: number, shards, skips_damage });
+            }
         }
         if !part.waiting.is_empty() || part.views_missing > 0 {
             return;
@@ -119,7 +127,12 @@ impl ScanParts {
             return self.finish(number, Ok((ScanChunk::default(), Vec::new())), turn);
         }
         turn.stats.reads += part.viewed.len() as u64;
-        let job = ScanJob { part: number, shards: std::mem::take(&mut part.viewed), request: part.request.clone() };
+        let job = ScanJob {
+            part: number,
+            shards: std::mem::take(&mut part.viewed),
+            request: part.request.clone(),
+            skipping: part.skipping.clone(),
+        };
         turn.effects.scans.push(RangeJob::Scan(job));
     }
 

@@ -25,7 +25,7 @@ const DEADLINE_BYTES: usize = 8;
 /// A position in the index.
 pub(super) type Place = (Timestamp, Key);
 
-/// The progress of the search. Invariant: `found` contains all deadlines before `from`.
+/// The progress of the search. Invariant: `found` contains all deadlines before `from`, unless they were passed over.
 #[derive(Debug, Default)]
 pub(super) struct ExpirySweep {
     from: Option<Place>,
@@ -91,6 +91,15 @@ impl<S: StateStore> Work<'_, S> {
 }
 
 impl<S: StateStore> Applier<S> {
+    /// Stops finding the keys that the shard's clock has passed, for a shard that cannot delete them. A restart finds them again.
+    pub fn pass_over_expired(&mut self, replica: ReplicaKey) {
+        if let Some(live) = self.replicas.get_mut(&replica) {
+            let (sweep, clock) = (&mut live.expiry, live.state.clock);
+            sweep.found.retain(|(deadline, _)| *deadline > clock);
+            sweep.from = sweep.from.take().max(Key::new(&b"\0"[..]).ok().map(|first| (Timestamp(clock.0 + 1), first)));
+        }
+    }
+
     /// Finds keys that have expired at this clock or at the shard's clock, earliest deadline first. Keys that are not deleted
     /// yet are found again. The inner error describes a damaged row.
     pub fn find_expired(&mut self, replica: ReplicaKey, clock: Timestamp) -> Result<Result<ExpiredKeys, String>, ApplyError> {

@@ -5,13 +5,13 @@
 use super::read::{clock_in_force, read_chunks};
 use super::rows::KeyHead;
 use crate::protocol::request::{Failure, FailureReason};
-use crate::protocol::scan::{ITEM_BYTES, PageFill, ScanChunk, ScanItem, ScanRequest};
+use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
 use crate::protocol::watch::{ChangeKind, KeyChange, ListRequest, Listed};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StoreError, StoreView};
 use flotilla_types::{GroupId, Key, KeyRange, ReplicaKey, Slot, Slots, Timestamp};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -43,6 +43,8 @@ pub struct ScanJob {
     /// The replicas, and their rows at a moment without locks in the range.
     pub shards: Vec<(ReplicaKey, Filing, Slots, SharedView)>,
     pub request: ScanRequest,
+    /// The shards that leave out damaged keys.
+    pub skipping: BTreeSet<GroupId>,
 }
 
 /// The result of a [`ScanJob`]: the items, and the groups whose replica was replaced meanwhile.
@@ -66,9 +68,12 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
     let mut sources: Vec<Source> = Vec::new();
     for (replica, filing, slots, SharedView(view)) in &job.shards {
         *at = Some(*replica);
+        let skips_damage = job.skipping.contains(&replica.group);
         // Check in the same view: rows of an old generation may be partly deleted.
         match clock_in_force(&**view, *replica, filing.generation)? {
-            Some(clock) => sources.push(Source { clock, slots: *slots, ..Source::new(&**view, *replica, *filing, &request.range) }),
+            Some(clock) => {
+                sources.push(Source { clock, slots: *slots, skips_damage, ..Source::new(&**view, *replica, *filing, &request.range) })
+            }
             None => gone.push(replica.group),
         }
     }
@@ -76,7 +81,7 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
     let mut next: BTreeMap<Key, usize> = BTreeMap::new();
     for (number, source) in sources.iter_mut().enumerate() {
         *at = Some(source.replica);
-        source.read_ahead(request, (rows_ahead, bytes_ahead))?;
+        source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
         next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
     }
     let mut chunk = ScanChunk::default();
@@ -98,20 +103,16 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
             (false, 0) => Ok(Some(inline)),
             (false, _) => read_chunks(source.view, source.filing, &key, head).map(Some),
         };
-        if !value.as_ref().is_err_and(|error| is_skipped(error, request)) {
+        if !(source.skips_damage && matches!(value, Err(StoreError::Damaged(_)))) {
             bytes += row_bytes;
             chunk.items.push(ScanItem { key, version: head.version, value: value?, expires_at: head.deadline });
         }
         if source.ahead.is_empty() {
-            source.read_ahead(request, (rows_ahead, bytes_ahead))?;
+            source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
         }
         next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
     }
     Ok((chunk, gone))
-}
-
-fn is_skipped(error: &StoreError, request: &ScanRequest) -> bool {
-    request.fill == PageFill::Readable && matches!(error, StoreError::Damaged(_))
 }
 
 pub(super) fn range_after(range: KeyRange, after: Option<&Key>) -> KeyRange {
@@ -133,6 +134,7 @@ pub(super) struct Source<'a> {
     clock: Timestamp,
     /// Rows of other slots are skipped.
     slots: Slots,
+    skips_damage: bool,
     /// The unread range, as keys of the store.
     from: Vec<u8>,
     to: Vec<u8>,
@@ -149,7 +151,17 @@ impl<'a> Source<'a> {
     pub(super) fn new(view: &'a dyn StoreView, replica: ReplicaKey, filing: Filing, range: &KeyRange) -> Source<'a> {
         let row = |rest: &[u8]| layout::data_row(filing.under, filing.generation, RowKind::Key, rest);
         let to = range.end.as_ref().map_or_else(|| layout::prefix_end(&row(&[])), |end| row(end));
-        Source { view, replica, filing, clock: Timestamp(0), slots: Slots::ALL, from: row(&range.start), to, ahead: VecDeque::new() }
+        Source {
+            view,
+            replica,
+            filing,
+            clock: Timestamp(0),
+            slots: Slots::ALL,
+            skips_damage: false,
+            from: row(&range.start),
+            to,
+            ahead: VecDeque::new(),
+        }
     }
 
     /// The keys of one page, and how far the list has come.
@@ -192,7 +204,7 @@ impl<'a> Source<'a> {
     }
 
     /// Reads up to `rows_max` rows and `bytes_max` bytes ahead.
-    fn read_ahead(&mut self, request: &ScanRequest, (rows_max, bytes_max): (usize, usize)) -> Result<(), StoreError> {
+    fn read_ahead(&mut self, reverse: bool, (rows_max, bytes_max): (usize, usize)) -> Result<(), StoreError> {
         let (view, ahead, clock, slots) = (self.view, &mut self.ahead, self.clock, self.slots);
         let (mut failed, mut bytes, mut last) = (None, 0, None);
         let is_own = |row_key: &[u8]| slots.contains(Slot::of(&row_key[KEY_AT..]));
@@ -208,13 +220,13 @@ impl<'a> Source<'a> {
                 last = Some(row_key.to_vec());
                 ControlFlow::Break(())
             }
-            Err(error) if is_skipped(&error, request) => ControlFlow::Continue(()),
+            Err(StoreError::Damaged(_)) if self.skips_damage => ControlFlow::Continue(()),
             Err(error) => {
                 failed = Some(error);
                 ControlFlow::Break(())
             }
         };
-        if request.reverse {
+        if reverse {
             view.scan_back(&self.from, &self.to, &mut visit)?
         } else {
             view.scan(&self.from, &self.to, &mut visit)?
@@ -222,7 +234,7 @@ impl<'a> Source<'a> {
         if let Some(error) = failed {
             return Err(error);
         }
-        match (last, request.reverse) {
+        match (last, reverse) {
             (Some(last), true) => self.to = last,
             (Some(last), false) => self.from = [&last[..], &[0]].concat(),
             (None, _) => self.from = self.to.clone(),

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use flotilla_node::control::ShardRules;
 use flotilla_node::keyspace::shard_of;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest, AdminStatus};
+use flotilla_node::protocol::scan::{PageFill, ScanRequest};
 use flotilla_node::state_machine::{VERSION_MARGIN, read};
 use flotilla_node::{Event, FailureReason, Reply, Request};
 use flotilla_types::{GroupId, Key, Mutation, ReplicaKey, Rng, Version};
@@ -84,14 +85,14 @@ impl Test {
         rows
     }
 
-    /// Damages the row of a key on the first machine.
-    fn damage(&mut self, key: &Key) {
-        self.world.persist_store(0);
-        let store = self.world.hosts[0].store.engine();
+    /// Damages the row of a key.
+    fn damage(&mut self, host: HostNumber, key: &Key) {
+        self.world.persist_store(host);
+        let store = self.world.hosts[host].store.engine();
         let (key, good) = store.rows().into_iter().find(|(row, _)| row.ends_with(key.as_bytes())).expect("it was written");
         let bad = Bytes::from_static(b"damaged");
         store.tamper(&key, Some(bad.clone()));
-        self.world.hosts[0].flipped_rows.push(FlippedRow { key, good, bad });
+        self.world.hosts[host].flipped_rows.push(FlippedRow { key, good, bad });
     }
 
     /// A remaining machine loses power and restarts.
@@ -269,7 +270,7 @@ fn recovered_source_serves_the_keys_that_it_cannot_hand_over() {
     (0..3).for_each(|host| test.world.deliver(host, Event::DiskRoom { is_low: true }));
     test.run(seconds(5));
     (1..3).for_each(|host| test.world.kill(host, true));
-    test.damage(&keys[7]);
+    test.damage(0, &keys[7]);
     test.run(seconds(10));
     let (_, plan) = test.recover(0, None).expect("a plan");
     test.world.hashes = Default::default();
@@ -307,7 +308,7 @@ fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
     for key in moving.iter().chain(&staying) {
         assert!(matches!(ask(&mut test, Request::Write(Mutation::put(key.clone(), "v"))), Some(Reply::Written(_))));
     }
-    test.damage(&staying[0]);
+    test.damage(0, &staying[0]);
     test.world.kill(0, false);
     test.world.schedule(Duration::ZERO, SimEvent::Start(0, test.world.hosts[0].incarnation));
     test.run(seconds(5));
@@ -315,7 +316,7 @@ fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
     operate(&mut test, AdminAction::Merge { shards: [0, 1] });
     assert!(views(&test.world).iter().any(|(_, view)| view.ownership.pending().is_some()), "the source has begun");
 
-    test.damage(&moving[0]);
+    test.damage(0, &moving[0]);
     assert!(matches!(ask(&mut test, Request::Write(Mutation::put(moving[0].clone(), "w"))), Some(Reply::Failed(_))));
     test.run(seconds(10));
     let (_, plan) = test.recover(0, None).expect("a plan");
@@ -327,6 +328,19 @@ fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
 }
 
 #[test]
+fn scan_skips_no_keys_that_other_voters_have() {
+    let mut test = Test { world: three_voters(1, None), rng: Rng::new(1), survivors: vec![0, 0] };
+    let key = Key::new("damaged").expect("a short key");
+    assert!(matches!(request(&mut test.world, 0, Request::Write(Mutation::put(key.clone(), "v")), seconds(2)), Some(Reply::Written(_))));
+    test.run(seconds(1));
+    test.damage(super::leader(&test.world, super::GROUP).expect("it has one"), &key);
+    let scan =
+        ScanRequest { range: Default::default(), reverse: false, keys_only: false, items_max: 9, bytes_max: 999, fill: PageFill::Readable };
+    let reply = request(&mut test.world, 0, Request::Scan(scan), seconds(2));
+    assert!(matches!(&reply, Some(Reply::Failed(failure)) if failure.reason == FailureReason::Damaged), "{reply:?}");
+}
+
+#[test]
 fn keys_expire_in_a_shard_that_refuses_writes() {
     let mut test = Test { world: voters(1, 1, None), rng: Rng::new(1), survivors: vec![0, 0] };
     let [damaged, lease] = ["damaged", "lease"].map(|name| Key::new(name).expect("a short key"));
@@ -334,7 +348,7 @@ fn keys_expire_in_a_shard_that_refuses_writes() {
     for put in [Mutation::put(damaged.clone(), "v"), Mutation::put_with_ttl(lease.clone(), "v", flotilla_types::Ttl::For(seconds(20)))] {
         assert!(matches!(ask(&mut test, Request::Write(put)), Some(Reply::Written(_))));
     }
-    test.damage(&damaged);
+    test.damage(0, &damaged);
     test.world.kill(0, false);
     test.world.schedule(Duration::ZERO, SimEvent::Start(0, test.world.hosts[0].incarnation));
     test.run(seconds(5));
