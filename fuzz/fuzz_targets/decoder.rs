@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-static TARGET: LazyLock<String> = LazyLock::new(|| std::env::var("FUZZ_TARGET").expect("`cargo xtask fuzz` sets FUZZ_TARGET"));
+static TARGET: LazyLock<String> =
+    LazyLock::new(|| std::env::var("FUZZ_TARGET").expect("`cargo xtask fuzz` sets FUZZ_TARGET"));
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| flotilla_fuzzing::run(&TARGET, input));

@@ -26,7 +26,8 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 
 pub(crate) fn run() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
     let target = output(Command::new("rustc").args(["--print", "host-tuple"]))?;
     let binary = crate::pgo::build(&root.join("target/pgo"), |flags| build(root, &target, flags))?;
     let version = output(Command::new(&binary).arg("--version"))?;
@@ -36,11 +37,19 @@ pub(crate) fn run() -> Result<()> {
     fs::create_dir_all(&files)?;
     fs::write(files.join(LICENSES), licenses(root, &target)?)?;
     let symbols = format!("flotilla-{version}-{target}.debug");
-    run_in(&files, Command::new("objcopy").args(["--only-keep-debug", "--compress-debug-sections"]).arg(&binary).arg(&symbols))?;
+    run_in(
+        &files,
+        Command::new("objcopy")
+            .args(["--only-keep-debug", "--compress-debug-sections"])
+            .arg(&binary)
+            .arg(&symbols),
+    )?;
     let archive = archive(root, &binary, &files, &format!("flotilla-{version}-{target}"))?;
     let package = package(root, &binary, &files, &version)?;
     let image = image(&binary, &files, &version)?;
-    let sums = output(Command::new("sha256sum").args([&archive, &package, &image, &symbols]).current_dir(&files))?;
+    let sums = output(
+        Command::new("sha256sum").args([&archive, &package, &image, &symbols]).current_dir(&files),
+    )?;
     fs::write(files.join("SHA256SUMS"), format!("{sums}\n"))?;
     println!("{sums}\nin {}", files.display());
     Ok(())
@@ -54,31 +63,43 @@ fn build(root: &Path, target: &str, flags: &[String]) -> Result<PathBuf> {
     let binary = root.join("target").join(target).join("dist/flotilla");
     let linked = Command::new("ldd").arg(&binary).output()?;
     let text = [linked.stdout, linked.stderr].concat();
-    ensure!(String::from_utf8_lossy(&text).contains("static"), "{} is not static", binary.display());
+    ensure!(
+        String::from_utf8_lossy(&text).contains("static"),
+        "{} is not static",
+        binary.display()
+    );
     Ok(binary)
 }
 
 /// The license texts of everything in the binary: Flotilla, its crates and glibc.
 fn licenses(root: &Path, target: &str) -> Result<String> {
-    let cargo = |arguments: &str| output(Command::new("cargo").args(arguments.split(' ')).current_dir(root));
+    let cargo = |arguments: &str| {
+        output(Command::new("cargo").args(arguments.split(' ')).current_dir(root))
+    };
     let used = cargo("tree --package flotilla --edges normal --prefix none")?;
-    let metadata: Value = serde_json::from_str(&cargo(&format!("metadata --format-version 1 --filter-platform {target}"))?)?;
+    let metadata: Value = serde_json::from_str(&cargo(&format!(
+        "metadata --format-version 1 --filter-platform {target}"
+    ))?)?;
     let mut text = fs::read_to_string(root.join("LICENSE"))?;
     for package in metadata["packages"].as_array().context("a list of packages")? {
-        let [name, version, license, manifest] =
-            ["name", "version", "license", "manifest_path"].map(|field| package[field].as_str().unwrap_or_default());
+        let [name, version, license, manifest] = ["name", "version", "license", "manifest_path"]
+            .map(|field| package[field].as_str().unwrap_or_default());
         if !used.contains(&format!("\n{name} v{version}")) {
             continue;
         }
         text += &format!("\n==== {name} {version}: {license} ====\n");
         for entry in fs::read_dir(Path::new(manifest).with_file_name(""))?.flatten() {
             let file = entry.file_name().to_string_lossy().to_uppercase();
-            if entry.path().is_file() && ["LICEN", "COPYING", "NOTICE"].iter().any(|start| file.starts_with(start)) {
+            if entry.path().is_file()
+                && ["LICEN", "COPYING", "NOTICE"].iter().any(|start| file.starts_with(start))
+            {
                 text += &String::from_utf8_lossy(&fs::read(entry.path())?);
             }
         }
     }
-    Ok(text + "\n==== glibc: LGPL-2.1-or-later ====\n" + &fs::read_to_string("/usr/share/common-licenses/LGPL-2.1")?)
+    Ok(text
+        + "\n==== glibc: LGPL-2.1-or-later ====\n"
+        + &fs::read_to_string("/usr/share/common-licenses/LGPL-2.1")?)
 }
 
 fn archive(root: &Path, binary: &Path, files: &Path, name: &str) -> Result<String> {
@@ -87,11 +108,23 @@ fn archive(root: &Path, binary: &Path, files: &Path, name: &str) -> Result<Strin
     strip(binary, &folder.join("flotilla"))?;
     fs::copy(files.join(LICENSES), folder.join(LICENSES))?;
     // With everything that the README links to.
-    let texts = ["LICENSE", "README.md", "CHANGELOG.md", "ARCHITECTURE.md", "SECURITY.md", "config", "deploy", "docs"];
+    let texts = [
+        "LICENSE",
+        "README.md",
+        "CHANGELOG.md",
+        "ARCHITECTURE.md",
+        "SECURITY.md",
+        "config",
+        "deploy",
+        "docs",
+    ];
     run_in(root, Command::new("cp").arg("-r").args(texts).arg(&folder))?;
     run_in(root, Command::new(binary).args(["help", "--man-dir"]).arg(folder.join("man")))?;
     let archive = format!("{name}.tar.gz");
-    run_in(files, Command::new("tar").args(["--owner=0", "--group=0", "--sort=name", "-czf", &archive, name]))?;
+    run_in(
+        files,
+        Command::new("tar").args(["--owner=0", "--group=0", "--sort=name", "-czf", &archive, name]),
+    )?;
     fs::remove_dir_all(folder)?;
     Ok(archive)
 }
@@ -113,17 +146,29 @@ fn package(root: &Path, binary: &Path, files: &Path, version: &str) -> Result<St
         fs::write(place(file)?, output(Command::new(binary).args(["completions", shell]))?)?;
     }
     let manuals = place("usr/share/man/man1/flotilla.1")?;
-    run_in(root, Command::new(binary).args(["help", "--man-dir"]).arg(manuals.parent().context("a directory")?))?;
+    run_in(
+        root,
+        Command::new(binary)
+            .args(["help", "--man-dir"])
+            .arg(manuals.parent().context("a directory")?),
+    )?;
     for script in SCRIPTS {
-        fs::copy(sources.join(script), place(&format!("DEBIAN/{script}"))?).with_context(|| script.to_owned())?;
+        fs::copy(sources.join(script), place(&format!("DEBIAN/{script}"))?)
+            .with_context(|| script.to_owned())?;
     }
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
     let control = fs::read_to_string(sources.join("control"))?;
-    fs::write(place("DEBIAN/control")?, control.replace("VERSION", version).replace("ARCHITECTURE", &architecture))?;
+    fs::write(
+        place("DEBIAN/control")?,
+        control.replace("VERSION", version).replace("ARCHITECTURE", &architecture),
+    )?;
     let package = format!("flotilla_{version}_{architecture}.deb");
     // The modes must not depend on the umask.
     run_in(files, Command::new("chmod").args(["-R", "go=u,go-w", "package"]))?;
-    run_in(files, Command::new("dpkg-deb").args(["--build", "--root-owner-group", "package", &package]))?;
+    run_in(
+        files,
+        Command::new("dpkg-deb").args(["--build", "--root-owner-group", "package", &package]),
+    )?;
     fs::remove_dir_all(folder)?;
     Ok(package)
 }
@@ -139,7 +184,17 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
     strip(binary, &root.join("flotilla"))?;
     fs::copy(files.join(LICENSES), root.join(LICENSES))?;
     // New volumes get the owner of the directory.
-    let owned = ["--owner=65532", "--group=65532", "--sort=name", "--mtime=@0", "-cf", "layer", "-C", "image-root", "."];
+    let owned = [
+        "--owner=65532",
+        "--group=65532",
+        "--sort=name",
+        "--mtime=@0",
+        "-cf",
+        "layer",
+        "-C",
+        "image-root",
+        ".",
+    ];
     run_in(files, Command::new("tar").args(owned))?;
     let blob = |content: &Path| -> Result<(String, u64)> {
         let sum = output(Command::new("sha256sum").arg(content))?;
@@ -181,12 +236,17 @@ fn strip(binary: &Path, to: &Path) -> Result<()> {
 }
 
 fn run_in(folder: &Path, command: &mut Command) -> Result<()> {
-    let status = command.current_dir(folder).status().with_context(|| format!("running {command:?}"))?;
+    let status =
+        command.current_dir(folder).status().with_context(|| format!("running {command:?}"))?;
     if status.success() { Ok(()) } else { bail!("{command:?} failed") }
 }
 
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output = command.output().with_context(|| format!("running {command:?}"))?;
-    ensure!(output.status.success(), "{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
+    ensure!(
+        output.status.success(),
+        "{command:?} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Ok(String::from_utf8(output.stdout)?.trim_end().to_owned())
 }

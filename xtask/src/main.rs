@@ -28,7 +28,8 @@ fn main() -> Result<()> {
         Some("dist") => dist::run(),
         Some("fuzz") => fuzz::run(&rest),
         Some("sim") => {
-            let mut command = vec!["run", "--release", "--quiet", "--package", "flotilla-sim", "--"];
+            let mut command =
+                vec!["run", "--release", "--quiet", "--package", "flotilla-sim", "--"];
             command.extend(rest.iter().map(String::as_str));
             cargo(&command)
         }
@@ -49,7 +50,8 @@ fn ci() -> Result<()> {
 
 /// Rewrites the outputs of all golden scripts. The test `scripts` of each crate runs them.
 fn golden() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
     let mut command = Command::new("cargo");
     command.args(["test", "--tests", "scripts"]).env("UPDATE_GOLDENFILES", "1");
     for entry in root.join("crates").read_dir()? {

@@ -27,9 +27,14 @@ const LOAD: [&str; 12] = [
 const TLS_LOAD: [&str; 1] = ["bench mixed -c 64 --duration 5s --keys 10000 --ca ca.pem"];
 
 /// `compile` builds the binary with more flags for the compiler. `folder` is for temporary files.
-pub(crate) fn build(folder: &Path, compile: impl Fn(&[String]) -> Result<PathBuf>) -> Result<PathBuf> {
+pub(crate) fn build(
+    folder: &Path,
+    compile: impl Fn(&[String]) -> Result<PathBuf>,
+) -> Result<PathBuf> {
     let Some(profdata) = find_profdata()? else {
-        eprintln!("llvm-profdata is missing, so the binary will be slower: run `rustup component add llvm-tools`");
+        eprintln!(
+            "llvm-profdata is missing, so the binary will be slower: run `rustup component add llvm-tools`"
+        );
         return compile(&[]);
     };
     let _ = fs::remove_dir_all(folder);
@@ -46,28 +51,58 @@ pub(crate) fn build(folder: &Path, compile: impl Fn(&[String]) -> Result<PathBuf
 /// The one of rustup, or one on the path with the compiler's version of LLVM.
 fn find_profdata() -> Result<Option<PathBuf>> {
     let versions = output(Command::new("rustc").arg("-vV"))?;
-    let (major, _) = versions.split_once("LLVM version: ").and_then(|(_, rest)| rest.split_once('.')).context("an LLVM version")?;
-    let libraries = PathBuf::from(output(Command::new("rustc").args(["--print", "target-libdir"]))?);
-    let matches =
-        |tool: &PathBuf| output(Command::new(tool).arg("--version")).is_ok_and(|text| text.contains(&format!("version {major}.")));
-    Ok([libraries.with_file_name("bin/llvm-profdata"), format!("llvm-profdata-{major}").into(), "llvm-profdata".into()]
-        .into_iter()
-        .find(matches))
+    let (major, _) = versions
+        .split_once("LLVM version: ")
+        .and_then(|(_, rest)| rest.split_once('.'))
+        .context("an LLVM version")?;
+    let libraries =
+        PathBuf::from(output(Command::new("rustc").args(["--print", "target-libdir"]))?);
+    let matches = |tool: &PathBuf| {
+        output(Command::new(tool).arg("--version"))
+            .is_ok_and(|text| text.contains(&format!("version {major}.")))
+    };
+    Ok([
+        libraries.with_file_name("bin/llvm-profdata"),
+        format!("llvm-profdata-{major}").into(),
+        "llvm-profdata".into(),
+    ]
+    .into_iter()
+    .find(matches))
 }
 
 fn train(binary: &Path, folder: &Path, scheme: &str, load: &[&str]) -> Result<()> {
-    let mut demo = Command::new(binary).args(["demo", "--dir", "data"]).current_dir(folder).stdout(Stdio::piped()).spawn()?;
-    let mut lines = BufReader::new(demo.stdout.take().context("a pipe")?).lines().map_while(Result::ok);
-    let urls = lines.by_ref().filter(|line| line.starts_with("http://")).take(3).collect::<Vec<_>>().join(",");
-    let port = lines.find_map(|line| Some(line.trim().strip_prefix("redis-cli -p ")?.split_once(' ')?.0.to_owned())).unwrap_or_default();
+    let mut demo = Command::new(binary)
+        .args(["demo", "--dir", "data"])
+        .current_dir(folder)
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut lines =
+        BufReader::new(demo.stdout.take().context("a pipe")?).lines().map_while(Result::ok);
+    let urls = lines
+        .by_ref()
+        .filter(|line| line.starts_with("http://"))
+        .take(3)
+        .collect::<Vec<_>>()
+        .join(",");
+    let port = lines
+        .find_map(|line| {
+            Some(line.trim().strip_prefix("redis-cli -p ")?.split_once(' ')?.0.to_owned())
+        })
+        .unwrap_or_default();
     let run = |arguments: &str, urls: &str| {
         let arguments = arguments.replace("REDIS", &format!("127.0.0.1:{port}"));
         eprintln!("=== flotilla {arguments}");
-        output(Command::new(binary).args(arguments.split(' ')).args(["--endpoint", urls, "--timeout", "60s"]).current_dir(folder))
+        output(
+            Command::new(binary)
+                .args(arguments.split(' '))
+                .args(["--endpoint", urls, "--timeout", "60s"])
+                .current_dir(folder),
+        )
     };
     let trained = run("cluster ca", &urls).and_then(|authority| {
         fs::write(folder.join("ca.pem"), authority)?;
-        load.iter().try_for_each(|arguments| run(arguments, &urls.replace("http", scheme)).map(drop))
+        load.iter()
+            .try_for_each(|arguments| run(arguments, &urls.replace("http", scheme)).map(drop))
     });
     // Nodes write their profiles only if they stop in order.
     output(Command::new("sh").args(["-c", &format!("kill {}", demo.id())]))?;

@@ -64,7 +64,8 @@ const EXCEPTIONS: &[&str] = &[
     "crates/storage/src/store/memtable.rs",
 ];
 /// Libraries, and the only place that may use each.
-const LIBRARIES: &[(&str, &str)] = &[("lsm_tree::", "crates/storage/src/store/engine/"), ("raft::", "crates/consensus/")];
+const LIBRARIES: &[(&str, &str)] =
+    &[("lsm_tree::", "crates/storage/src/store/engine/"), ("raft::", "crates/consensus/")];
 
 /// Forbidden in deterministic code.
 const FORBIDDEN: &[&str] = &[
@@ -84,16 +85,18 @@ const FORBIDDEN: &[&str] = &[
 ];
 
 pub(crate) fn run() -> Result<()> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
+    let root =
+        Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
     let mut errors = Vec::new();
     for (name, allowed) in DEPENDENCIES {
         let manifest = root.join("crates").join(name).join("Cargo.toml");
         let Ok(text) = fs::read_to_string(&manifest) else { continue };
         let dependencies = text.split("[dev-dependencies]").next().unwrap_or_default();
         for (other, _) in DEPENDENCIES {
-            let depends = dependencies
-                .lines()
-                .any(|line| line.starts_with(&format!("flotilla-{other}.")) || (*other == "flotilla" && line.starts_with("flotilla.")));
+            let depends = dependencies.lines().any(|line| {
+                line.starts_with(&format!("flotilla-{other}."))
+                    || (*other == "flotilla" && line.starts_with("flotilla."))
+            });
             if depends && !allowed.contains(other) {
                 errors.push(format!("crates/{name} must not depend on {other}"));
             }
@@ -126,16 +129,23 @@ fn check_parts(node: &Path, errors: &mut Vec<String>) -> Result<()> {
     collect(node, &mut files)?;
     for (part, allowed) in PARTS {
         // A part is a directory or a single file.
-        let paths = files.iter().filter(|path| path.with_extension("").starts_with(node.join(part)));
+        let paths =
+            files.iter().filter(|path| path.with_extension("").starts_with(node.join(part)));
         for path in paths.filter(|path| !path.to_string_lossy().contains("tests")) {
             let text = fs::read_to_string(path)?;
             for (number, line) in code_lines(&text) {
                 for import in line.split("crate::").skip(1) {
-                    let import = import.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+                    let import = import
+                        .split(|c: char| !c.is_alphanumeric() && c != '_')
+                        .next()
+                        .unwrap_or_default();
                     if import == *part || allowed.contains(&import) {
                         continue;
                     }
-                    errors.push(format!("{}:{number}: {part} must not import {import}", path.display()));
+                    errors.push(format!(
+                        "{}:{number}: {part} must not import {import}",
+                        path.display()
+                    ));
                 }
             }
         }
@@ -147,7 +157,9 @@ fn check_parts(node: &Path, errors: &mut Vec<String>) -> Result<()> {
 fn check_links(page: &Path, errors: &mut Vec<String>) -> Result<()> {
     let text = fs::read_to_string(page)?;
     for link in text.split("[`").skip(1) {
-        let (name, rest) = link.split_once("`](").with_context(|| format!("invalid link in {}: {link}", page.display()))?;
+        let (name, rest) = link
+            .split_once("`](")
+            .with_context(|| format!("invalid link in {}: {link}", page.display()))?;
         let path = rest.split(')').next().unwrap_or_default();
         let source = fs::read_to_string(page.with_file_name(path)).unwrap_or_default();
         let function = name.rsplit("::").next().unwrap_or(name);
@@ -166,7 +178,8 @@ fn check_tests(crates: &Path, errors: &mut Vec<String>) -> Result<()> {
         for entry in fs::read_dir(&tests)? {
             let path = entry?.path();
             let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-            let is_module = path.join("mod.rs").exists() || path.extension().is_some_and(|extension| extension == "rs");
+            let is_module = path.join("mod.rs").exists()
+                || path.extension().is_some_and(|extension| extension == "rs");
             if is_module && name != "all" && !all.contains(&format!("mod {name};")) {
                 errors.push(format!("{}: add `mod {name};` to all.rs", path.display()));
             }
@@ -182,11 +195,15 @@ fn check_file(relative: &str, text: &str, errors: &mut Vec<String>) {
     }
     for (library, place) in LIBRARIES {
         let is_allowed = relative.starts_with("xtask") || relative.starts_with(place);
-        if is_source && !is_allowed && code_lines(text).any(|(_, line)| contains_word(line, library)) {
+        if is_source
+            && !is_allowed
+            && code_lines(text).any(|(_, line)| contains_word(line, library))
+        {
             errors.push(format!("{relative}: {library} is allowed only in {place}"));
         }
     }
-    let is_deterministic = DETERMINISTIC.iter().any(|name| relative.starts_with(&format!("crates/{name}/src/")));
+    let is_deterministic =
+        DETERMINISTIC.iter().any(|name| relative.starts_with(&format!("crates/{name}/src/")));
     if !is_deterministic || EXCEPTIONS.contains(&relative) {
         return;
     }
@@ -201,7 +218,8 @@ fn check_file(relative: &str, text: &str, errors: &mut Vec<String>) {
 
 /// Whether `word` occurs, but not as the end of a longer one.
 fn contains_word(line: &str, word: &str) -> bool {
-    line.match_indices(word).any(|(at, _)| !line[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_'))
+    line.match_indices(word)
+        .any(|(at, _)| !line[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_'))
 }
 
 /// Lines of code before the unit tests, without comments.

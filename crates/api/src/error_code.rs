@@ -135,10 +135,17 @@ impl ErrorCode {
 
     /// The table in `docs/api.md`.
     pub fn markdown_table() -> String {
-        let mut table = String::from("| code | status | exit | advice | meaning |\n|---|---|---|---|---|\n");
+        let mut table =
+            String::from("| code | status | exit | advice | meaning |\n|---|---|---|---|---|\n");
         for code in ErrorCode::ALL {
             let advice = code.advice();
-            table += &format!("| `{}` | {} | {} | {advice} | {} |\n", code.as_str(), code.status(), code.exit_code(), code.title());
+            table += &format!(
+                "| `{}` | {} | {} | {advice} | {} |\n",
+                code.as_str(),
+                code.status(),
+                code.exit_code(),
+                code.title()
+            );
         }
         table
     }

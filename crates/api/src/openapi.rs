@@ -19,11 +19,24 @@ mod tests {
         let problems = document["components"]["responses"].as_object().expect("responses");
         let statuses: BTreeSet<u16> = ErrorCode::ALL.iter().map(|code| code.status()).collect();
         let named: Vec<String> = statuses.iter().map(|status| format!("Problem{status}")).collect();
-        assert!(named.iter().eq(problems.keys()), "expected {named:?}, found {:?}", problems.keys());
+        assert!(
+            named.iter().eq(problems.keys()),
+            "expected {named:?}, found {:?}",
+            problems.keys()
+        );
         for status in statuses {
-            let own = &problems[&format!("Problem{status}")]["content"][crate::PROBLEM_CONTENT_TYPE]["schema"]["allOf"][1]["properties"];
-            let codes: Vec<_> = ErrorCode::ALL.iter().filter(|code| code.status() == status).map(|code| code.as_str()).collect();
-            assert_eq!(*own, json!({"status": {"const": status}, "code": {"enum": codes}}), "Problem{status}");
+            let own = &problems[&format!("Problem{status}")]["content"]
+                [crate::PROBLEM_CONTENT_TYPE]["schema"]["allOf"][1]["properties"];
+            let codes: Vec<_> = ErrorCode::ALL
+                .iter()
+                .filter(|code| code.status() == status)
+                .map(|code| code.as_str())
+                .collect();
+            assert_eq!(
+                *own,
+                json!({"status": {"const": status}, "code": {"enum": codes}}),
+                "Problem{status}"
+            );
         }
     }
 }

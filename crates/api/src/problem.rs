@@ -24,7 +24,11 @@ impl Problem {
         let mut json = Vec::with_capacity(96 + self.detail.len());
         json.extend_from_slice(b"{\"status\":");
         json.extend_from_slice(itoa::Buffer::new().format(self.code.status()).as_bytes());
-        for (name, text) in [("title", self.code.title()), ("detail", self.detail.as_str()), ("code", self.code.as_str())] {
+        for (name, text) in [
+            ("title", self.code.title()),
+            ("detail", self.detail.as_str()),
+            ("code", self.code.as_str()),
+        ] {
             json.push(b',');
             write_bytes_field(&mut json, name, text.as_bytes());
         }
@@ -40,7 +44,8 @@ mod tests {
     #[test]
     fn problem_with_special_characters_is_json() {
         let problem = Problem::new(ErrorCode::Damaged, "a \"quote\", a \\ and a \u{1} control");
-        let json: serde_json::Value = serde_json::from_slice(&problem.to_json()).expect("valid JSON");
+        let json: serde_json::Value =
+            serde_json::from_slice(&problem.to_json()).expect("valid JSON");
         assert_eq!(
             json,
             serde_json::json!({"status": 500, "title": "Stored data is damaged", "detail": problem.detail, "code": "damaged"})

@@ -26,7 +26,10 @@ impl Token {
     /// A token with which nodes join. It has the hash of the certificate of the cluster's authority, by which they know the cluster,
     /// and the epoch of the control state before its creation.
     pub fn for_join(authority: &[u8], epoch: u64, random: [u8; Token::RANDOM_BYTES]) -> Token {
-        Token::encode(JOIN, &[&Sha256::digest(authority)[..], &random, &epoch.to_le_bytes()].concat())
+        Token::encode(
+            JOIN,
+            &[&Sha256::digest(authority)[..], &random, &epoch.to_le_bytes()].concat(),
+        )
     }
 
     fn encode(prefix: &str, secret: &[u8]) -> Token {
@@ -38,8 +41,13 @@ impl Token {
     /// If this is not a complete token.
     pub fn parse(text: &str) -> Result<Token, &'static str> {
         let secret = |prefix, length| decode(text, prefix).filter(|secret| secret.len() == length);
-        let is_valid = secret(USER, Token::RANDOM_BYTES).or_else(|| secret(JOIN, JOIN_BYTES)).is_some();
-        if is_valid { Ok(Token(text.to_owned())) } else { Err("the token is incomplete: copy it again") }
+        let is_valid =
+            secret(USER, Token::RANDOM_BYTES).or_else(|| secret(JOIN, JOIN_BYTES)).is_some();
+        if is_valid {
+            Ok(Token(text.to_owned()))
+        } else {
+            Err("the token is incomplete: copy it again")
+        }
     }
 
     pub fn is_for_join(&self) -> bool {
@@ -53,7 +61,9 @@ impl Token {
 
     /// Whether this is a join token that was created after this epoch of the control state.
     pub fn is_newer_than(&self, epoch: u64) -> bool {
-        decode(&self.0, JOIN).is_some_and(|secret| secret.last_chunk().is_some_and(|own| u64::from_le_bytes(*own) >= epoch))
+        decode(&self.0, JOIN).is_some_and(|secret| {
+            secret.last_chunk().is_some_and(|own| u64::from_le_bytes(*own) >= epoch)
+        })
     }
 
     /// For clients. A server explains what is wrong, without repeating the secret.
@@ -107,7 +117,11 @@ mod tests {
     fn join_token_has_the_authority_and_the_epoch() {
         let token = Token::for_join(b"authority", 5, [7; Token::RANDOM_BYTES]);
         assert!(token.is_newer_than(5) && !token.is_newer_than(6));
-        assert!(Token::parse(token.as_str()).is_ok() && token.names_authority(b"authority") && !token.names_authority(b"other"));
+        assert!(
+            Token::parse(token.as_str()).is_ok()
+                && token.names_authority(b"authority")
+                && !token.names_authority(b"other")
+        );
         assert!(Token::parse(&token.as_str().replace(JOIN, USER)).is_err());
     }
 }

@@ -7,7 +7,9 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -31,7 +33,10 @@ impl Authorities {
     /// # Errors
     /// If the text has no valid certificate.
     pub fn from_pem(text: &[u8]) -> Result<Authorities, String> {
-        Ok(Authorities { connector: Arc::new(trust(text)?.with_no_client_auth()).into(), name: None })
+        Ok(Authorities {
+            connector: Arc::new(trust(text)?.with_no_client_auth()).into(),
+            name: None,
+        })
     }
 
     /// Trusts the nodes of a cluster at any address, and proves the key of a member to them.
@@ -50,14 +55,24 @@ impl Authorities {
     pub fn of_cluster(token: Token) -> Result<Authorities, String> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = Arc::new(ClusterVerifier { token, provider: Arc::clone(&provider) });
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| error.to_string())?;
         let config =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let config = config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
-        Ok(Authorities { connector: TlsConnector::from(Arc::new(config)), name: Some(CLUSTER_NAME) })
+            config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+        Ok(Authorities {
+            connector: TlsConnector::from(Arc::new(config)),
+            name: Some(CLUSTER_NAME),
+        })
     }
 
-    pub(crate) async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let name = ServerName::try_from(self.name.unwrap_or(host).to_owned()).map_err(io::Error::other)?;
+    pub(crate) async fn connect(
+        &self,
+        host: &str,
+        stream: TcpStream,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let name =
+            ServerName::try_from(self.name.unwrap_or(host).to_owned()).map_err(io::Error::other)?;
         self.connector.connect(name, stream).await
     }
 }
@@ -65,13 +80,20 @@ impl Authorities {
 fn trust(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem) {
-        roots.add(certificate.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
+        roots
+            .add(certificate.map_err(|error| error.to_string())?)
+            .map_err(|error| error.to_string())?;
     }
     if roots.is_empty() {
         return Err("it contains no certificate".to_owned());
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
-    Ok(config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?.with_root_certificates(roots))
+    let config = ClientConfig::builder_with_provider(Arc::new(
+        rustls::crypto::aws_lc_rs::default_provider(),
+    ));
+    Ok(config
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?
+        .with_root_certificates(roots))
 }
 
 impl fmt::Debug for Authorities {
@@ -97,12 +119,25 @@ impl ServerCertVerifier for ClusterVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let authority = others.iter().find(|other| self.token.names_authority(other));
-        let authority =
-            authority.ok_or_else(|| Error::General("the join token is for another cluster, or predates `rotate-ca`".to_owned()))?;
+        let authority = authority.ok_or_else(|| {
+            Error::General(
+                "the join token is for another cluster, or predates `rotate-ca`".to_owned(),
+            )
+        })?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&self.provider)).build();
-        verifier.map_err(|error| Error::General(error.to_string()))?.verify_server_cert(certificate, others, name, ocsp, now)
+        let verifier = WebPkiServerVerifier::builder_with_provider(
+            Arc::new(roots),
+            Arc::clone(&self.provider),
+        )
+        .build();
+        verifier.map_err(|error| Error::General(error.to_string()))?.verify_server_cert(
+            certificate,
+            others,
+            name,
+            ocsp,
+            now,
+        )
     }
 
     fn verify_tls12_signature(
@@ -111,7 +146,12 @@ impl ServerCertVerifier for ClusterVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -120,7 +160,12 @@ impl ServerCertVerifier for ClusterVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

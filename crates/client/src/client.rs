@@ -83,9 +83,16 @@ impl Client {
     ///
     /// # Errors
     /// If the endpoint does not respond, or the status is not 2xx.
-    pub async fn upload(&self, request: &Request, mut next: impl AsyncFnMut() -> Option<Bytes>) -> Result<Response, ClientError> {
+    pub async fn upload(
+        &self,
+        request: &Request,
+        mut next: impl AsyncFnMut() -> Option<Bytes>,
+    ) -> Result<Response, ClientError> {
         let (endpoint, (mut sender, body)) = (&self.endpoints[0], Channel::new(1));
-        let time = AttemptTime { read_by: Instant::now() + self.timeout, deadline: Instant::now() + UPLOAD_TIME_MAX };
+        let time = AttemptTime {
+            read_by: Instant::now() + self.timeout,
+            deadline: Instant::now() + UPLOAD_TIME_MAX,
+        };
         let stall = async {
             while let Some(piece) = next().await {
                 match tokio::time::timeout(self.timeout, sender.send_data(piece)).await {
@@ -117,16 +124,27 @@ impl Client {
         let mut last = ClientError::OutOfTime { timeout: self.timeout };
         for (endpoint, time) in self.attempts() {
             let by = time.response_by(request);
-            let result = match self.open(endpoint, request, Either::Left(Full::new(request.body.clone())), time).await {
+            let result = match self
+                .open(endpoint, request, Either::Left(Full::new(request.body.clone())), time)
+                .await
+            {
                 Ok((head, stream)) if head.status.is_success() => read(head, stream, by).await,
-                Ok((head, stream)) => whole(head, stream, by).await.and_then(|response| Err(ClientError::Refused(Box::new(response)))),
+                Ok((head, stream)) => whole(head, stream, by)
+                    .await
+                    .and_then(|response| Err(ClientError::Refused(Box::new(response)))),
                 Err(error) => Err(error),
             };
             match result {
-                Err(ClientError::Refused(response)) if can_retry(request, &response) => last = ClientError::Refused(response),
+                Err(ClientError::Refused(response)) if can_retry(request, &response) => {
+                    last = ClientError::Refused(response)
+                }
                 Ok(_) | Err(ClientError::Refused(_)) => return result,
                 Err(error)
-                    if request.is_write() && !matches!(error, ClientError::Connect { .. } | ClientError::HandshakeTimedOut { .. }) =>
+                    if request.is_write()
+                        && !matches!(
+                            error,
+                            ClientError::Connect { .. } | ClientError::HandshakeTimedOut { .. }
+                        ) =>
                 {
                     return Err(ClientError::WriteUnknown(Box::new(error)));
                 }
@@ -138,18 +156,28 @@ impl Client {
         Err(last)
     }
 
-    async fn connect(&self, endpoint: &Endpoint, by: Instant) -> Result<Box<dyn Stream>, ClientError> {
+    async fn connect(
+        &self,
+        endpoint: &Endpoint,
+        by: Instant,
+    ) -> Result<Box<dyn Stream>, ClientError> {
         let by = by.min(Instant::now() + CONNECT_TIME_MAX);
         let failed = |source| ClientError::Connect { endpoint: endpoint.clone(), source };
         let connected = timeout_at(by, TcpStream::connect(endpoint.authority())).await;
-        let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(failed)?;
+        let stream =
+            connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(failed)?;
         if !endpoint.is_tls() {
             return Ok(Box::new(stream));
         }
         let unknown = "https:// needs --ca: run `sudo flotilla cluster ca > ca.pem` on a node, then pass --ca ca.pem";
-        let authorities = self.authorities.as_ref().ok_or_else(|| failed(io::Error::other(unknown)))?;
+        let authorities =
+            self.authorities.as_ref().ok_or_else(|| failed(io::Error::other(unknown)))?;
         let secured = timeout_at(by, authorities.connect(endpoint.host(), stream)).await;
-        Ok(Box::new(secured.map_err(|_| ClientError::HandshakeTimedOut { endpoint: endpoint.clone() })?.map_err(failed)?))
+        Ok(Box::new(
+            secured
+                .map_err(|_| ClientError::HandshakeTimedOut { endpoint: endpoint.clone() })?
+                .map_err(failed)?,
+        ))
     }
 
     /// The endpoints with the time that each may take, until the timeout has passed.
@@ -159,7 +187,10 @@ impl Client {
             let now = Instant::now();
             let left = deadline.checked_duration_since(now).filter(|left| !left.is_zero())?;
             let is_last = index + 1 == self.endpoints.len();
-            Some((endpoint, AttemptTime { read_by: now + if is_last { left } else { left / 2 }, deadline }))
+            Some((
+                endpoint,
+                AttemptTime { read_by: now + if is_last { left } else { left / 2 }, deadline },
+            ))
         })
     }
 
@@ -174,7 +205,10 @@ impl Client {
         let socket = self.connect(endpoint, time.read_by).await?;
         let by = time.response_by(request);
         let path = request.path_with_timeout(by.saturating_duration_since(Instant::now()));
-        let mut message = hyper::Request::builder().method(&request.method).uri(path).header("host", endpoint.authority());
+        let mut message = hyper::Request::builder()
+            .method(&request.method)
+            .uri(path)
+            .header("host", endpoint.authority());
         if let Some(token) = endpoint.token() {
             message = message.header("authorization", format!("Bearer {}", token.as_str()));
         }
@@ -186,9 +220,14 @@ impl Client {
             let (mut sender, connection) = http1::handshake(Socket(socket)).await?;
             let driver = tokio::spawn(connection);
             let (head, body) = sender.send_request(message).await?.into_parts();
-            Ok((head, ResponseStream { endpoint: endpoint.clone(), body, driver, timeout: self.timeout }))
+            Ok((
+                head,
+                ResponseStream { endpoint: endpoint.clone(), body, driver, timeout: self.timeout },
+            ))
         };
-        let response = timeout_at(by, exchange).await.map_err(|_| ClientError::TimedOut { endpoint: endpoint.clone() })?;
+        let response = timeout_at(by, exchange)
+            .await
+            .map_err(|_| ClientError::TimedOut { endpoint: endpoint.clone() })?;
         response.map_err(|error| ClientError::of_exchange(endpoint, error))
     }
 }
@@ -216,7 +255,11 @@ fn can_retry(request: &Request, response: &Response) -> bool {
     }
 }
 
-async fn whole(head: Parts, mut stream: ResponseStream, by: Instant) -> Result<Response, ClientError> {
+async fn whole(
+    head: Parts,
+    mut stream: ResponseStream,
+    by: Instant,
+) -> Result<Response, ClientError> {
     let body = timeout_at(by, (&mut stream.body).collect()).await;
     let body = body.map_err(|_| ClientError::TimedOut { endpoint: stream.endpoint.clone() })?;
     let body = body.map_err(|error| ClientError::of_exchange(&stream.endpoint, error))?;

@@ -50,7 +50,9 @@ struct Head {
 /// Builds the bytes of a request. Each of `headers` is a whole line with `\r\n` at its end.
 pub fn encode_request(method: &str, path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
     let length = body.len();
-    let head = format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\n{headers}content-length: {length}\r\n\r\n");
+    let head = format!(
+        "{method} {path} HTTP/1.1\r\nhost: localhost\r\n{headers}content-length: {length}\r\n\r\n"
+    );
     [head.as_bytes(), body].concat()
 }
 
@@ -78,11 +80,17 @@ impl Connection<Box<dyn Stream>> {
     ///
     /// # Errors
     /// If the server does not accept the connection, or cannot prove its identity.
-    pub async fn open_with(address: SocketAddr, authorities: Option<&Authorities>) -> io::Result<Connection<Box<dyn Stream>>> {
+    pub async fn open_with(
+        address: SocketAddr,
+        authorities: Option<&Authorities>,
+    ) -> io::Result<Connection<Box<dyn Stream>>> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(Connection::new(match authorities {
-            Some(authorities) => Box::new(authorities.connect(&address.ip().to_string(), stream).await?) as Box<dyn Stream>,
+            Some(authorities) => {
+                Box::new(authorities.connect(&address.ip().to_string(), stream).await?)
+                    as Box<dyn Stream>
+            }
             None => Box::new(stream),
         }))
     }
@@ -112,7 +120,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // A server may refuse a request before it has read the whole body.
         let sent = self.stream.write_all(request).await;
         match self.read_response().await {
-            Ok(response) => Ok(RawResponse { keep_alive: response.keep_alive && sent.is_ok(), ..response }),
+            Ok(response) => {
+                Ok(RawResponse { keep_alive: response.keep_alive && sent.is_ok(), ..response })
+            }
             Err(error) => Err(sent.err().unwrap_or(error)),
         }
     }
@@ -152,7 +162,11 @@ impl<S: AsyncRead + Unpin> Connection<S> {
             };
             let line = &self.buffer[self.seen..][..=end];
             (self.seen, values_missing) = (self.seen + line.len(), values_missing - 1);
-            match (line[0], parse_integer(line[1..].trim_ascii_end()).and_then(|count| u32::try_from(count).ok())) {
+            match (
+                line[0],
+                parse_integer(line[1..].trim_ascii_end())
+                    .and_then(|count| u32::try_from(count).ok()),
+            ) {
                 (b'$' | b'=', Some(length)) => self.seen += length as usize + 2,
                 (b'*' | b'~', Some(count)) => values_missing += u64::from(count),
                 (b'%', Some(count)) => values_missing += 2 * u64::from(count),
@@ -167,12 +181,17 @@ impl<S: AsyncRead + Unpin> Connection<S> {
         loop {
             let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
             let mut response = httparse::Response::new(&mut headers);
-            if let httparse::Status::Complete(length) = response.parse(&self.buffer).map_err(invalid)? {
+            if let httparse::Status::Complete(length) =
+                response.parse(&self.buffer).map_err(invalid)?
+            {
                 let status = response.code.unwrap_or_default();
-                let (mut body_length, mut is_chunked, mut keep_alive) = (None, false, response.version == Some(1));
+                let (mut body_length, mut is_chunked, mut keep_alive) =
+                    (None, false, response.version == Some(1));
                 for header in response.headers.iter() {
                     if header.name.eq_ignore_ascii_case("content-length") {
-                        body_length = std::str::from_utf8(header.value).ok().and_then(|value| value.parse().ok());
+                        body_length = std::str::from_utf8(header.value)
+                            .ok()
+                            .and_then(|value| value.parse().ok());
                     } else if header.name.eq_ignore_ascii_case("transfer-encoding") {
                         is_chunked = header.value.eq_ignore_ascii_case(b"chunked");
                     } else if header.name.eq_ignore_ascii_case("connection") {
@@ -193,7 +212,8 @@ impl<S: AsyncRead + Unpin> Connection<S> {
     /// Reads the chunks that begin at `end`, and removes the lines between them. Returns the end of the body.
     async fn join_chunks(&mut self, mut end: usize) -> io::Result<usize> {
         loop {
-            let parsed = httparse::parse_chunk_size(&self.buffer[end..]).map_err(|_| invalid("invalid chunk size"))?;
+            let parsed = httparse::parse_chunk_size(&self.buffer[end..])
+                .map_err(|_| invalid("invalid chunk size"))?;
             let httparse::Status::Complete((line_length, length)) = parsed else {
                 self.read().await?;
                 continue;
@@ -225,7 +245,10 @@ impl<S: AsyncRead + Unpin> Connection<S> {
             self.buffer.reserve(READ_BYTES_MIN);
         }
         match self.stream.read_buf(&mut self.buffer).await? {
-            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection")),
+            0 => Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the server closed the connection",
+            )),
             _ => Ok(()),
         }
     }
@@ -237,13 +260,23 @@ impl<'a> RawResponse<'a> {
     }
 
     fn headers(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
-        self.head.lines().skip(1).filter_map(|line| line.split_once(':')).map(|(name, value)| (name, value.trim()))
+        self.head
+            .lines()
+            .skip(1)
+            .filter_map(|line| line.split_once(':'))
+            .map(|(name, value)| (name, value.trim()))
     }
 
     /// Copies the response out of the buffer.
     pub fn to_response(&self) -> Response {
-        let headers = self.headers().filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)));
-        Response { status: self.status, headers: headers.collect::<HeaderMap>(), body: Bytes::copy_from_slice(self.body) }
+        let headers = self
+            .headers()
+            .filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)));
+        Response {
+            status: self.status,
+            headers: headers.collect::<HeaderMap>(),
+            body: Bytes::copy_from_slice(self.body),
+        }
     }
 }
 
@@ -255,7 +288,8 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Er
 mod tests {
     use super::*;
 
-    const PLAIN: &str = "HTTP/1.1 503 x\r\nContent-Length: 5\r\nFlotilla-Outcome: not-applied\r\n\r\nhello";
+    const PLAIN: &str =
+        "HTTP/1.1 503 x\r\nContent-Length: 5\r\nFlotilla-Outcome: not-applied\r\n\r\nhello";
     const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n1;x=y\r\n!\r\n0\r\n\r\n";
 
     #[tokio::test]
@@ -264,10 +298,17 @@ mod tests {
         for cut in 0..text.len() {
             let (start, end) = text.as_bytes().split_at(cut);
             let mut connection = Connection::new(start.chain(end));
-            for (status, body, outcome) in [(503, "hello", Some("not-applied")), (200, "hello!", None), (503, "hello", Some("not-applied"))]
-            {
+            for (status, body, outcome) in [
+                (503, "hello", Some("not-applied")),
+                (200, "hello!", None),
+                (503, "hello", Some("not-applied")),
+            ] {
                 let response = connection.read_response().await.expect("valid");
-                assert_eq!((response.status, response.body), (status, body.as_bytes()), "cut at {cut}");
+                assert_eq!(
+                    (response.status, response.body),
+                    (status, body.as_bytes()),
+                    "cut at {cut}"
+                );
                 assert_eq!(response.header("flotilla-outcome"), outcome);
             }
             let error = connection.read_response().await.expect_err("the stream ended");

@@ -68,7 +68,9 @@ impl FromStr for Endpoint {
             _ => return Err(invalid()),
         };
         let is_bare = uri.path() == "/" && uri.query().is_none();
-        let authority = uri.authority().filter(|authority| is_bare && !authority.host().is_empty() && !authority.as_str().contains('@'));
+        let authority = uri.authority().filter(|authority| {
+            is_bare && !authority.host().is_empty() && !authority.as_str().contains('@')
+        });
         let authority = authority.ok_or_else(invalid)?;
         let port = authority.port_u16().or(port_default).ok_or_else(invalid)?;
         Ok(Endpoint { authority: format!("{}:{port}", authority.host()), is_tls, token: None })
@@ -87,10 +89,16 @@ mod tests {
         assert_eq!(authority("http://proxy"), Ok("proxy:80".into()));
         assert_eq!(authority("localhost:7070"), Ok("localhost:7070".into()));
         assert_eq!(authority("[::1]:7070"), Ok("[::1]:7070".into()));
-        assert_eq!("https://db1".parse::<Endpoint>().map(|endpoint| endpoint.to_string()), Ok("https://db1:443".into()));
+        assert_eq!(
+            "https://db1".parse::<Endpoint>().map(|endpoint| endpoint.to_string()),
+            Ok("https://db1:443".into())
+        );
         assert_eq!("https://[::1]:7070".parse::<Endpoint>().expect("valid").host(), "::1");
         for invalid in ["localhost", "ftp://a:1", "http://a:1/b", "a:1/b", ":7070", "a:x", ""] {
-            assert!(authority(invalid).expect_err(invalid).contains("expected http://HOST:PORT"), "{invalid}");
+            assert!(
+                authority(invalid).expect_err(invalid).contains("expected http://HOST:PORT"),
+                "{invalid}"
+            );
         }
     }
 }

@@ -48,6 +48,10 @@ impl ClientError {
     /// An error of an exchange with `endpoint` that had begun.
     pub(crate) fn of_exchange(endpoint: &Endpoint, source: hyper::Error) -> ClientError {
         let endpoint = endpoint.clone();
-        if source.is_parse() { ClientError::NotHttp { endpoint, source } } else { ClientError::Disconnected { endpoint, source } }
+        if source.is_parse() {
+            ClientError::NotHttp { endpoint, source }
+        } else {
+            ClientError::Disconnected { endpoint, source }
+        }
     }
 }

@@ -47,9 +47,13 @@ impl NodeClient {
     pub async fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
         let (outcome, reason) = match self.exchange("PUT", &self.path(key), value).await {
             Ok(response) if response.is_success() => return Ok(()),
-            Ok(response) => (response.outcome().unwrap_or(Outcome::Unknown), response.status.to_string()),
+            Ok(response) => {
+                (response.outcome().unwrap_or(Outcome::Unknown), response.status.to_string())
+            }
             // Nothing was sent.
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => (Outcome::NotApplied, "connection refused".to_owned()),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                (Outcome::NotApplied, "connection refused".to_owned())
+            }
             Err(error) => (Outcome::Unknown, error.to_string()),
         };
         Err(WriteError { outcome, reason })
@@ -61,13 +65,20 @@ impl NodeClient {
     }
 
     /// Reads the node's own replica, once it has all writes acknowledged before `moment`.
-    pub async fn get_from_replica(&mut self, key: &[u8], moment: Instant) -> io::Result<Option<Vec<u8>>> {
+    pub async fn get_from_replica(
+        &mut self,
+        key: &[u8],
+        moment: Instant,
+    ) -> io::Result<Option<Vec<u8>>> {
         let path = format!("{}&consistency=stale", self.path(key));
         let deadline = Instant::now() + self.timeout;
         loop {
             let sent = Instant::now();
             let response = self.exchange("GET", &path, b"").await?;
-            let lag = response.header("flotilla-lag-ms").and_then(|lag| lag.parse().ok()).map(Duration::from_millis);
+            let lag = response
+                .header("flotilla-lag-ms")
+                .and_then(|lag| lag.parse().ok())
+                .map(Duration::from_millis);
             if lag.is_none_or(|lag| sent.saturating_duration_since(moment) >= lag) {
                 return value(response);
             }
@@ -82,27 +93,45 @@ impl NodeClient {
         format!("/v1/kv/{}?timeout={}ms", encode_key(key), self.timeout.as_millis())
     }
 
-    pub async fn exchange(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<Response> {
+    pub async fn exchange(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> io::Result<Response> {
         self.exchange_with(method, path, "", body).await
     }
 
     /// Each of `headers` ends with `\r\n`.
-    pub async fn exchange_with(&mut self, method: &str, path: &str, headers: &str, body: &[u8]) -> io::Result<Response> {
+    pub async fn exchange_with(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: &[u8],
+    ) -> io::Result<Response> {
         let connection = self.connection.take();
-        let credentials = self.token.as_ref().map(|token| format!("authorization: Bearer {}\r\n", token.as_str()));
+        let credentials = self
+            .token
+            .as_ref()
+            .map(|token| format!("authorization: Bearer {}\r\n", token.as_str()));
         let headers = credentials.unwrap_or_default() + headers;
         let exchange = async {
             let mut connection = match connection {
                 Some(connection) => connection,
                 None => Connection::open(self.address).await?,
             };
-            let response = connection.exchange(&encode_request(method, path, &headers, body)).await?;
-            self.incomplete_errors += u64::from(lacks_headers(&response, !matches!(method, "GET" | "HEAD")));
+            let response =
+                connection.exchange(&encode_request(method, path, &headers, body)).await?;
+            self.incomplete_errors +=
+                u64::from(lacks_headers(&response, !matches!(method, "GET" | "HEAD")));
             let (keep_alive, response) = (response.keep_alive, response.to_response());
             self.connection = keep_alive.then_some(connection);
             Ok(response)
         };
-        tokio::time::timeout(self.timeout + GRACE, exchange).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
+        tokio::time::timeout(self.timeout + GRACE, exchange)
+            .await
+            .unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
     }
 }
 

@@ -18,7 +18,13 @@ pub struct Request {
 impl Request {
     /// `path` starts with `/`, is percent-encoded, and may have a query.
     pub fn new(method: Method, path: impl Into<String>) -> Request {
-        Request { method, path: path.into(), headers: Vec::new(), body: Bytes::new(), is_endless: false }
+        Request {
+            method,
+            path: path.into(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+            is_endless: false,
+        }
     }
 
     #[must_use]

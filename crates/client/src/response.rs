@@ -39,7 +39,9 @@ impl Response {
     pub fn error_text(&self) -> String {
         let (reason, code) = match self.problem() {
             Some(problem) => (problem.reason(), format!(", {}", problem.code)),
-            None => ("unexpected response: is the endpoint a Flotilla node?".to_owned(), String::new()),
+            None => {
+                ("unexpected response: is the endpoint a Flotilla node?".to_owned(), String::new())
+            }
         };
         let outcome = match self.outcome() {
             Some(Outcome::Unknown) => "; the write may have been applied",
@@ -101,9 +103,15 @@ impl ResponseStream {
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {
             let frame = tokio::time::timeout(self.timeout, self.body.frame()).await;
-            let Some(frame) = frame.map_err(|_| ClientError::TimedOut { endpoint: self.endpoint.clone() })? else { return Ok(None) };
+            let Some(frame) =
+                frame.map_err(|_| ClientError::TimedOut { endpoint: self.endpoint.clone() })?
+            else {
+                return Ok(None);
+            };
             // Frames without data are trailers.
-            if let Ok(bytes) = frame.map_err(|error| ClientError::of_exchange(&self.endpoint, error))?.into_data() {
+            if let Ok(bytes) =
+                frame.map_err(|error| ClientError::of_exchange(&self.endpoint, error))?.into_data()
+            {
                 return Ok(Some(bytes));
             }
         }

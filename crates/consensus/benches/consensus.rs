@@ -67,8 +67,14 @@ fn run(clients: usize) -> (f64, usize) {
 }
 
 fn cpu_seconds() -> f64 {
-    let statistics = std::fs::read_to_string("/proc/self/schedstat").expect("Linux with scheduler statistics");
-    statistics.split(' ').next().and_then(|nanos| nanos.parse::<f64>().ok()).expect("the first field is the CPU time in nanoseconds") / 1e9
+    let statistics =
+        std::fs::read_to_string("/proc/self/schedstat").expect("Linux with scheduler statistics");
+    statistics
+        .split(' ')
+        .next()
+        .and_then(|nanos| nanos.parse::<f64>().ok())
+        .expect("the first field is the CPU time in nanoseconds")
+        / 1e9
 }
 
 /// One turn of each node. Adds the number of committed writes of each group to `answered`.
@@ -96,8 +102,12 @@ fn turn(nodes: &mut [Node], answered: &mut [usize]) {
                 }
                 if number % NODES == at {
                     let writes = ready.committed.iter().filter(|entry| !entry.data.is_empty());
-                    answered[number] +=
-                        writes.map(|entry| u64::from_le_bytes(entry.data[..8].try_into().expect("8 bytes")) as usize).sum::<usize>();
+                    answered[number] += writes
+                        .map(|entry| {
+                            u64::from_le_bytes(entry.data[..8].try_into().expect("8 bytes"))
+                                as usize
+                        })
+                        .sum::<usize>();
                 }
             }
         }
@@ -115,11 +125,19 @@ fn deliver(node: &mut Node, frame: Bytes) {
 
 fn node(number: usize) -> Node {
     let groups = (0..GROUPS).map(|group| {
-        let members = (1..=NODES as u64).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) });
+        let members =
+            (1..=NODES as u64).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) });
         let start = (LogIndex(1), Term(1));
-        let restored = Restored { membership: Membership::of_voters(members), applied: start.0, start, ..Restored::default() };
-        let config = GroupConfig { replica: ReplicaId(number as u64 + 1), ..GroupConfig::default() };
-        Group::new(config, restored, Rng::new((number * GROUPS + group) as u64)).expect("a new group")
+        let restored = Restored {
+            membership: Membership::of_voters(members),
+            applied: start.0,
+            start,
+            ..Restored::default()
+        };
+        let config =
+            GroupConfig { replica: ReplicaId(number as u64 + 1), ..GroupConfig::default() };
+        Group::new(config, restored, Rng::new((number * GROUPS + group) as u64))
+            .expect("a new group")
     });
     Node { groups: groups.collect(), outboxes: vec![BytesMut::new(); NODES] }
 }

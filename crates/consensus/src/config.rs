@@ -49,7 +49,9 @@ impl Default for GroupConfig {
 impl GroupConfig {
     pub(crate) fn to_raft(&self, applied: u64) -> Result<raft::Config, ConsensusError> {
         if self.election_ticks_min > self.election_ticks_max {
-            return Err(ConsensusError::Config("election_ticks_min is greater than election_ticks_max".to_owned()));
+            return Err(ConsensusError::Config(
+                "election_ticks_min is greater than election_ticks_max".to_owned(),
+            ));
         }
         let config = raft::Config {
             id: self.replica.0,

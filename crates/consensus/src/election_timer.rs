@@ -16,7 +16,12 @@ pub(crate) struct ElectionTimer {
 
 impl ElectionTimer {
     pub(crate) fn new(ticks_min: usize, ticks_max: usize, rng: Rng) -> ElectionTimer {
-        let mut timer = ElectionTimer { ticks_min: ticks_min as u64, ticks_max: ticks_max as u64, timeout: 0, rng };
+        let mut timer = ElectionTimer {
+            ticks_min: ticks_min as u64,
+            ticks_max: ticks_max as u64,
+            timeout: 0,
+            rng,
+        };
         timer.redraw();
         timer
     }

@@ -38,7 +38,14 @@ impl EntryCache {
     pub(crate) fn new(start: (u64, u64), entries: Vec<Entry>, initial: RaftState) -> EntryCache {
         let (start_index, start_term) = start;
         let snapshots = RefCell::default();
-        let mut cache = EntryCache { start_index, start_term, start_offset: 0, entries: VecDeque::new(), initial, snapshots };
+        let mut cache = EntryCache {
+            start_index,
+            start_term,
+            start_offset: 0,
+            entries: VecDeque::new(),
+            initial,
+            snapshots,
+        };
         cache.append(entries);
         cache
     }
@@ -65,7 +72,10 @@ impl EntryCache {
     /// Adds entries. They replace all entries from their first index on.
     pub(crate) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
-        assert!(self.start_index < first.index && first.index <= self.last() + 1, "new entries must leave no gap");
+        assert!(
+            self.start_index < first.index && first.index <= self.last() + 1,
+            "new entries must leave no gap"
+        );
         self.entries.truncate((first.index - self.start_index - 1) as usize);
         let mut offset = self.last_offset();
         self.entries.extend(entries.into_iter().map(|entry| {
@@ -82,10 +92,16 @@ impl EntryCache {
 
     /// Drops the entries up to `through`.
     pub(crate) fn purge(&mut self, through: u64) {
-        assert!(through <= self.last(), "cannot purge up to {through}: the last entry is {}", self.last());
+        assert!(
+            through <= self.last(),
+            "cannot purge up to {through}: the last entry is {}",
+            self.last()
+        );
         while self.start_index < through {
-            let (offset, entry) = self.entries.pop_front().expect("`through` is not after the last entry");
-            (self.start_index, self.start_term, self.start_offset) = (entry.index, entry.term, offset);
+            let (offset, entry) =
+                self.entries.pop_front().expect("`through` is not after the last entry");
+            (self.start_index, self.start_term, self.start_offset) =
+                (entry.index, entry.term, offset);
         }
     }
 
@@ -123,11 +139,21 @@ impl Storage for EntryCache {
         Ok(self.initial.clone())
     }
 
-    fn entries(&self, low: u64, high: u64, bytes_max: impl Into<Option<u64>>, _: GetEntriesContext) -> raft::Result<Vec<Entry>> {
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        bytes_max: impl Into<Option<u64>>,
+        _: GetEntriesContext,
+    ) -> raft::Result<Vec<Entry>> {
         if low <= self.start_index {
             return Err(Error::Store(StorageError::Compacted));
         }
-        assert!(high <= self.last() + 1, "the library requested entries up to {high}, but the last one is {}", self.last());
+        assert!(
+            high <= self.last() + 1,
+            "the library requested entries up to {high}, but the last one is {}",
+            self.last()
+        );
         let bytes_max = bytes_max.into().unwrap_or(u64::MAX);
         let range = (low - self.start_index - 1) as usize..(high - self.start_index - 1) as usize;
         let mut bytes = 0u64;
@@ -146,8 +172,12 @@ impl Storage for EntryCache {
         if index == self.start_index {
             return Ok(self.start_term);
         }
-        let position = index.checked_sub(self.start_index + 1).ok_or(Error::Store(StorageError::Compacted))?;
-        self.entries.get(position as usize).map(|(_, entry)| entry.term).ok_or(Error::Store(StorageError::Unavailable))
+        let position =
+            index.checked_sub(self.start_index + 1).ok_or(Error::Store(StorageError::Compacted))?;
+        self.entries
+            .get(position as usize)
+            .map(|(_, entry)| entry.term)
+            .ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> raft::Result<u64> {
@@ -161,7 +191,10 @@ impl Storage for EntryCache {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let mut snapshots = self.snapshots.borrow_mut();
         match snapshots.offer.take() {
-            Some((replica, snapshot)) if replica == to && snapshot.get_metadata().index >= request_index.max(self.start_index) => {
+            Some((replica, snapshot))
+                if replica == to
+                    && snapshot.get_metadata().index >= request_index.max(self.start_index) =>
+            {
                 snapshots.waiting.remove(&to);
                 Ok(snapshot)
             }

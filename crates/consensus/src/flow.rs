@@ -45,24 +45,36 @@ impl Group {
 
     /// Closes a follower's window if the library could send more than `inflight_bytes_max`.
     fn limit_window(&mut self, follower: u64) {
-        let Some(matched) = self.raw.raft.prs().get(follower).map(|progress| progress.matched) else { return };
+        let Some(matched) = self.raw.raft.prs().get(follower).map(|progress| progress.matched)
+        else {
+            return;
+        };
         let fits = self.bytes_after(matched) <= self.config.inflight_bytes_max;
-        self.raw.raft.adjust_max_inflight_msgs(follower, if fits { self.config.inflight_messages_max } else { 0 });
+        self.raw.raft.adjust_max_inflight_msgs(
+            follower,
+            if fits { self.config.inflight_messages_max } else { 0 },
+        );
     }
 
     /// Sends an entry that was just appended. Defers it for the followers that the quorum does not need.
     pub(crate) fn send_new_entry(&mut self, preferred: &[NodeId]) {
-        let quorum = (1..=preferred.len()).map(|count| &preferred[..count]).find(|nodes| self.can_commit_with(nodes));
+        let quorum = (1..=preferred.len())
+            .map(|count| &preferred[..count])
+            .find(|nodes| self.can_commit_with(nodes));
         let mut followers = std::mem::take(&mut self.deferred);
         let raft = &self.raw.raft;
         followers.clear();
-        followers.extend(raft.prs().iter().map(|(replica, _)| *replica).filter(|replica| *replica != raft.id));
+        followers.extend(
+            raft.prs().iter().map(|(replica, _)| *replica).filter(|replica| *replica != raft.id),
+        );
         followers.retain(|&follower| {
             let Some(next) = self.replicating(follower).map(|progress| progress.next_idx) else {
                 self.raw.raft.send_append(follower);
                 return false;
             };
-            let is_spare = quorum.zip(self.membership.node_of(ReplicaId(follower))).is_some_and(|(nodes, node)| !nodes.contains(&node));
+            let is_spare = quorum
+                .zip(self.membership.node_of(ReplicaId(follower)))
+                .is_some_and(|(nodes, node)| !nodes.contains(&node));
             let may_wait = is_spare && self.bytes_after(next - 1) <= DEFERRED_BYTES_MAX;
             if !may_wait {
                 self.send_entries(follower);
@@ -74,13 +86,21 @@ impl Group {
 
     /// Whether this leader and the followers on `nodes` are a quorum that accepts entries now.
     fn can_commit_with(&self, nodes: &[NodeId]) -> bool {
-        let accepts = |replica: ReplicaId| self.replicating(replica.0).is_some_and(|progress| !progress.is_paused());
-        self.membership.is_quorum(|replica, node| replica == self.replica() || (nodes.contains(&node) && accepts(replica)))
+        let accepts = |replica: ReplicaId| {
+            self.replicating(replica.0).is_some_and(|progress| !progress.is_paused())
+        };
+        self.membership.is_quorum(|replica, node| {
+            replica == self.replica() || (nodes.contains(&node) && accepts(replica))
+        })
     }
 
     /// The progress of a follower that needs neither a probe nor a snapshot.
     fn replicating(&self, follower: u64) -> Option<&raft::Progress> {
-        self.raw.raft.prs().get(follower).filter(|progress| progress.state == ProgressState::Replicate)
+        self.raw
+            .raft
+            .prs()
+            .get(follower)
+            .filter(|progress| progress.state == ProgressState::Replicate)
     }
 
     /// Whether a follower is left out while an entry from before the last tick still waits for its quorum.
@@ -113,15 +133,21 @@ impl Group {
     /// Sends entries to a follower until its window is full. An empty window has room for any
     /// entry.
     fn send_entries(&mut self, follower: u64) {
-        let (messages_max, bytes_max) = (self.config.inflight_messages_max, self.config.inflight_bytes_max);
+        let (messages_max, bytes_max) =
+            (self.config.inflight_messages_max, self.config.inflight_bytes_max);
         loop {
             let raft = &self.raw.raft;
-            let Some(progress) = raft.prs().get(follower).filter(|_| raft.state == StateRole::Leader) else { return };
+            let Some(progress) =
+                raft.prs().get(follower).filter(|_| raft.state == StateRole::Leader)
+            else {
+                return;
+            };
             let next = progress.next_idx;
             if progress.state != ProgressState::Replicate || next > raft.raft_log.last_index() {
                 break;
             }
-            let (unsent, unanswered) = (self.bytes_after(next - 1), self.bytes_after(progress.matched));
+            let (unsent, unanswered) =
+                (self.bytes_after(next - 1), self.bytes_after(progress.matched));
             // If a follower lost acknowledged entries, `next` is below `matched`.
             let in_flight = unanswered.saturating_sub(unsent);
             let first = unsent - self.bytes_after(next);
@@ -147,11 +173,18 @@ impl Group {
         let raft = &self.raw.raft;
         let is_leader = raft.state == StateRole::Leader && answer.term().0 == raft.term;
         let is_large = |next| {
-            let entries = raft.raft_log.slice(next, next + 1, None, GetEntriesContext::empty(false));
-            entries.is_ok_and(|entries| entries.iter().any(|entry| entry.data.len() > LARGE_ENTRY_BYTES))
+            let entries =
+                raft.raft_log.slice(next, next + 1, None, GetEntriesContext::empty(false));
+            entries.is_ok_and(|entries| {
+                entries.iter().any(|entry| entry.data.len() > LARGE_ENTRY_BYTES)
+            })
         };
         let waits = |progress: &&raft::Progress| match progress.state {
-            ProgressState::Probe => progress.paused && progress.next_idx <= raft.raft_log.last_index() && is_large(progress.next_idx),
+            ProgressState::Probe => {
+                progress.paused
+                    && progress.next_idx <= raft.raft_log.last_index()
+                    && is_large(progress.next_idx)
+            }
             ProgressState::Replicate => progress.ins.full(),
             ProgressState::Snapshot => false,
         };
@@ -159,7 +192,8 @@ impl Group {
             self.stalled.remove(&from);
             return false;
         };
-        let (matched, is_replicating) = (progress.matched, progress.state == ProgressState::Replicate);
+        let (matched, is_replicating) =
+            (progress.matched, progress.state == ProgressState::Replicate);
         let fresh = Stalled { matched, since: ticks, wait: self.config.election_ticks_min as u64 };
         let stalled = self.stalled.entry(from).or_insert(fresh);
         if stalled.matched != matched {
@@ -167,7 +201,8 @@ impl Group {
         }
         if ticks - stalled.since >= stalled.wait {
             // On a slow connection, the entries may still be in flight.
-            (stalled.since, stalled.wait) = (ticks, (2 * stalled.wait).min(STALLED_WAIT_MAX * fresh.wait));
+            (stalled.since, stalled.wait) =
+                (ticks, (2 * stalled.wait).min(STALLED_WAIT_MAX * fresh.wait));
             if is_replicating {
                 self.raw.report_unreachable(from.0);
             }
@@ -183,12 +218,20 @@ impl Group {
     /// snapshot, receives new entries immediately, and lacks few committed ones.
     pub fn is_caught_up(&self, replica: ReplicaId) -> bool {
         let raft = &self.raw.raft;
-        let Some(progress) = raft.prs().get(replica.0).filter(|_| raft.state == StateRole::Leader) else { return false };
+        let Some(progress) = raft.prs().get(replica.0).filter(|_| raft.state == StateRole::Leader)
+        else {
+            return false;
+        };
         // The library keeps a follower that lacks nothing in `Probe` until there is another entry.
-        let is_replicating = progress.state == ProgressState::Replicate || progress.matched == raft.raft_log.last_index();
+        let is_replicating = progress.state == ProgressState::Replicate
+            || progress.matched == raft.raft_log.last_index();
         let committed = raft.raft_log.committed;
-        let lacking_bytes = || self.bytes_after(progress.matched) - self.bytes_after(committed.max(progress.matched));
-        let lacks_few = || progress.matched + CAUGHT_UP_ENTRIES > committed && lacking_bytes() < CAUGHT_UP_BYTES;
+        let lacking_bytes = || {
+            self.bytes_after(progress.matched) - self.bytes_after(committed.max(progress.matched))
+        };
+        let lacks_few = || {
+            progress.matched + CAUGHT_UP_ENTRIES > committed && lacking_bytes() < CAUGHT_UP_BYTES
+        };
         is_replicating && (progress.matched + IN_FLIGHT_ENTRIES >= committed || lacks_few())
     }
 }

@@ -17,7 +17,10 @@ use crate::snapshot::SnapshotMeta;
 use crate::status::RaftRole;
 use crate::{membership, validate};
 use bytes::Bytes;
-use flotilla_types::{Entry, EntryKind, HardState, LogIndex, Membership, MembershipChange, NodeId, ReplicaId, Rng, Term};
+use flotilla_types::{
+    Entry, EntryKind, HardState, LogIndex, Membership, MembershipChange, NodeId, ReplicaId, Rng,
+    Term,
+};
 use raft::eraftpb::{self, EntryType};
 use raft::{Changer, INVALID_ID, RaftState, RawNode, SnapshotStatus, StateRole};
 use std::collections::{BTreeMap, VecDeque};
@@ -75,11 +78,13 @@ impl Group {
             return Err(ConsensusError::AppliedPastEnd { applied, last });
         }
         if membership != Membership::default() {
-            membership::invalid_reason(&membership).map_or(Ok(()), |reason| Err(ConsensusError::Membership(reason)))?;
+            membership::invalid_reason(&membership)
+                .map_or(Ok(()), |reason| Err(ConsensusError::Membership(reason)))?;
         }
         let mut previous = start;
         for entry in &entries {
-            let is_valid = entry.kind == EntryKind::Normal || MembershipChange::decode(entry.data.clone()).is_ok();
+            let is_valid = entry.kind == EntryKind::Normal
+                || MembershipChange::decode(entry.data.clone()).is_ok();
             if entry.index != previous.0.next() || entry.term < previous.1 || !is_valid {
                 return Err(ConsensusError::Entries(entry.index));
             }
@@ -93,13 +98,23 @@ impl Group {
         // truncated log.
         let commit = hard_state.commit.max(applied).min(last);
         let initial = RaftState {
-            hard_state: eraftpb::HardState { term: term.0, vote: vote.map_or(INVALID_ID, |r| r.0), commit: commit.0, ..Default::default() },
+            hard_state: eraftpb::HardState {
+                term: term.0,
+                vote: vote.map_or(INVALID_ID, |r| r.0),
+                commit: commit.0,
+                ..Default::default()
+            },
             conf_state: membership::to_conf_state(&membership),
         };
         let raft_config = config.to_raft(applied.0)?;
-        let cache = EntryCache::new((start.0.0, start.1.0), entries.into_iter().map(entry_to_raft).collect(), initial);
+        let cache = EntryCache::new(
+            (start.0.0, start.1.0),
+            entries.into_iter().map(entry_to_raft).collect(),
+            initial,
+        );
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&raft_config, cache, &logger).map_err(|error| ConsensusError::Config(error.to_string()))?;
+        let raw = RawNode::new(&raft_config, cache, &logger)
+            .map_err(|error| ConsensusError::Config(error.to_string()))?;
         let timer = ElectionTimer::new(config.election_ticks_min, config.election_ticks_max, rng);
         Ok(Group {
             raw,
@@ -196,17 +211,27 @@ impl Group {
             self.resume_campaign();
             return Ok(());
         }
-        if message.kind() == MessageKind::HeartbeatAnswer && self.may_have_appends_in_flight(&message) {
+        if message.kind() == MessageKind::HeartbeatAnswer
+            && self.may_have_appends_in_flight(&message)
+        {
             return Ok(());
         }
         let before = self.term_and_role();
         let (from, snapshot) = (message.from(), message.snapshot_meta());
         let is_append_answer = message.kind() == MessageKind::AppendAnswer;
-        let result = if is_append_answer { self.step_append_answer(message) } else { self.raw.step(message.0) };
+        let result = if is_append_answer {
+            self.step_append_answer(message)
+        } else {
+            self.raw.step(message.0)
+        };
         self.redraw_if_changed(before);
         // The library uses the membership of a snapshot before the snapshot is installed.
         if let Some(meta) = snapshot
-            && self.raw.raft.snap().is_some_and(|pending| pending.get_metadata().index == meta.index.0)
+            && self
+                .raw
+                .raft
+                .snap()
+                .is_some_and(|pending| pending.get_metadata().index == meta.index.0)
         {
             self.membership = meta.membership;
         }
@@ -233,7 +258,11 @@ impl Group {
     /// Like [`Group::propose`], but sends the entry only to as many of the `preferred` nodes as a
     /// quorum needs. The other followers get it with [`Group::send_deferred`]. If these nodes are
     /// not enough, all followers get it now.
-    pub fn propose_to(&mut self, data: Bytes, preferred: &[NodeId]) -> Result<(Term, LogIndex), ProposeError> {
+    pub fn propose_to(
+        &mut self,
+        data: Bytes,
+        preferred: &[NodeId],
+    ) -> Result<(Term, LogIndex), ProposeError> {
         self.check_may_propose()?;
         // The same as a step with `MsgPropose`, but without creating the message.
         let raft = &mut self.raw.raft;
@@ -252,7 +281,10 @@ impl Group {
         if raft.lead_transferee.is_some() { Err(ProposeError::Transferring) } else { Ok(()) }
     }
 
-    pub fn propose_membership(&mut self, change: &MembershipChange) -> Result<(Term, LogIndex), ProposeError> {
+    pub fn propose_membership(
+        &mut self,
+        change: &MembershipChange,
+    ) -> Result<(Term, LogIndex), ProposeError> {
         self.check_may_propose()?;
         if self.raw.raft.has_pending_conf() {
             return Err(ProposeError::ChangePending);
@@ -271,11 +303,18 @@ impl Group {
             (false, None) => changer.simple(&raft_change.changes),
         };
         result.map_err(|_| ProposeError::ChangeImpossible)?;
-        self.raw.propose_conf_change(change.encode().to_vec(), raft_change).map_err(|_| ProposeError::TooMuchUncommitted)?;
+        self.raw
+            .propose_conf_change(change.encode().to_vec(), raft_change)
+            .map_err(|_| ProposeError::TooMuchUncommitted)?;
         let proposed = self.raw.raft.raft_log.unstable_entries().last();
         // If the library refuses a change, it proposes an empty entry instead.
-        let is_change = proposed.is_some_and(|entry| entry.entry_type == EntryType::EntryConfChangeV2);
-        if is_change { Ok((self.term(), self.last_index())) } else { Err(ProposeError::ChangePending) }
+        let is_change =
+            proposed.is_some_and(|entry| entry.entry_type == EntryType::EntryConfChangeV2);
+        if is_change {
+            Ok((self.term(), self.last_index()))
+        } else {
+            Err(ProposeError::ChangePending)
+        }
     }
 
     /// Applies a committed change and returns the new membership. Must be called for each committed
@@ -300,7 +339,10 @@ impl Group {
     /// Transfers leadership to another voter, if this replica is the leader. Until that succeeds,
     /// or an election timeout has passed, proposals fail.
     pub fn transfer_leadership(&mut self, to: ReplicaId) {
-        if self.role() == RaftRole::Leader && (self.membership.voters.contains_key(&to) || self.membership.outgoing.contains_key(&to)) {
+        if self.role() == RaftRole::Leader
+            && (self.membership.voters.contains_key(&to)
+                || self.membership.outgoing.contains_key(&to))
+        {
             self.raw.transfer_leader(to.0);
         }
     }
@@ -334,10 +376,12 @@ impl Group {
         assert_eq!(number, self.number_taken + 1, "the library numbers its `Ready`s consecutively");
         self.number_taken = number;
 
-        let snapshot = (!raft_ready.snapshot().is_empty()).then(|| SnapshotMeta::from_raft(raft_ready.snapshot()));
+        let snapshot = (!raft_ready.snapshot().is_empty())
+            .then(|| SnapshotMeta::from_raft(raft_ready.snapshot()));
         let raft_entries = raft_ready.take_entries();
         let entries: Vec<Entry> = raft_entries.iter().map(entry_from_raft).collect();
-        let committed = raft_ready.take_committed_entries().into_iter().map(entry_of_raft).collect();
+        let committed =
+            raft_ready.take_committed_entries().into_iter().map(entry_of_raft).collect();
         let mut messages = raft_ready.take_messages();
         if messages.is_empty() {
             messages = raft_ready.take_persisted_messages();
@@ -371,14 +415,26 @@ impl Group {
         // slow disks in the quorum.
         let is_term_persisted = self.vote_number <= self.number_persisted;
         let is_leader = self.raw.raft.state == StateRole::Leader;
-        let may_send_now = |message: &Message| is_term_persisted && (is_leader || message.kind() == MessageKind::HeartbeatAnswer);
-        let mut send_when_persisted: Vec<Message> = messages.into_iter().map(Message::from_raft).collect();
+        let may_send_now = |message: &Message| {
+            is_term_persisted && (is_leader || message.kind() == MessageKind::HeartbeatAnswer)
+        };
+        let mut send_when_persisted: Vec<Message> =
+            messages.into_iter().map(Message::from_raft).collect();
         // Usually all or none.
         let send_now = match send_when_persisted.iter().all(may_send_now) {
             true => std::mem::take(&mut send_when_persisted),
             false => send_when_persisted.extract_if(.., |message| may_send_now(message)).collect(),
         };
-        Some(Ready { number, hard_state, entries, snapshot, send_now, send_when_persisted, committed, needs_log })
+        Some(Ready {
+            number,
+            hard_state,
+            entries,
+            snapshot,
+            send_now,
+            send_when_persisted,
+            committed,
+            needs_log,
+        })
     }
 
     /// Called when all `Ready`s up to `number` are synced and their snapshots installed.
@@ -399,7 +455,8 @@ impl Group {
     /// only delays that: the leader refuses proposals until the transfer ends.
     fn resume_campaign(&mut self) {
         let (term, patience) = (self.term(), self.config.election_ticks_min as u64);
-        self.pending_campaign.take_if(|(message, since)| message.term() != term || self.ticks > *since + patience);
+        self.pending_campaign
+            .take_if(|(message, since)| message.term() != term || self.ticks > *since + patience);
         if let Some((message, _)) = self.pending_campaign.as_ref().filter(|_| self.may_campaign()) {
             let before = self.term_and_role();
             let _ = self.raw.step(message.0.clone());
@@ -411,7 +468,10 @@ impl Group {
     pub fn on_applied(&mut self, index: LogIndex) {
         let log = &self.raw.raft.raft_log;
         if index.0 > log.applied {
-            assert!(index.0 <= log.committed.min(log.persisted), "{index} is not committed and synced");
+            assert!(
+                index.0 <= log.committed.min(log.persisted),
+                "{index} is not committed and synced"
+            );
             self.raw.advance_apply_to(index.0);
             self.resume_campaign();
         }
@@ -444,7 +504,10 @@ impl Group {
     /// Called exactly once for each accepted snapshot: when its rows are installed, or when the
     /// transfer failed.
     pub fn report_snapshot(&mut self, replica: ReplicaId, delivered: bool) {
-        self.raw.report_snapshot(replica.0, if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
+        self.raw.report_snapshot(
+            replica.0,
+            if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure },
+        );
     }
 
     /// Followers that need a snapshot. Each is returned once, and again if it answers and still

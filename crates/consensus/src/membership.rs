@@ -6,7 +6,9 @@
 //! it applies the joint entry (see `commit_apply` in raft-rs).
 
 use flotilla_types::{Member, MemberStep, Membership, MembershipChange, NodeId, ReplicaId};
-use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
+use raft::eraftpb::{
+    ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
+};
 use std::collections::BTreeMap;
 
 pub(crate) fn to_conf_state(membership: &Membership) -> ConfState {
@@ -29,8 +31,16 @@ pub(crate) fn to_conf_change(change: &MembershipChange) -> ConfChangeV2 {
         };
         ConfChangeSingle { change_type: kind, node_id: replica.0, ..Default::default() }
     };
-    let transition = if change.steps.len() > 1 { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
-    ConfChangeV2 { transition, changes: change.steps.iter().map(single).collect::<Vec<_>>().into(), ..Default::default() }
+    let transition = if change.steps.len() > 1 {
+        ConfChangeTransition::Explicit
+    } else {
+        ConfChangeTransition::Auto
+    };
+    ConfChangeV2 {
+        transition,
+        changes: change.steps.iter().map(single).collect::<Vec<_>>().into(),
+        ..Default::default()
+    }
 }
 
 /// The membership after `change` was applied to `old`. `state` is the resulting configuration of
@@ -38,13 +48,22 @@ pub(crate) fn to_conf_change(change: &MembershipChange) -> ConfChangeV2 {
 pub(crate) fn after(old: &Membership, change: &MembershipChange, state: &ConfState) -> Membership {
     let mut nodes = old.members();
     for step in &change.steps {
-        if let MemberStep::AddVoter(Member { replica, node }) | MemberStep::AddLearner(Member { replica, node }) = *step {
+        if let MemberStep::AddVoter(Member { replica, node })
+        | MemberStep::AddLearner(Member { replica, node }) = *step
+        {
             // A replica never moves to another node, so its first node stays.
             nodes.entry(replica).or_insert(node);
         }
     }
     let half = |ids: &[u64]| {
-        let with_node = |id: &u64| (ReplicaId(*id), *nodes.get(&ReplicaId(*id)).expect("the change that adds a replica contains its node"));
+        let with_node = |id: &u64| {
+            (
+                ReplicaId(*id),
+                *nodes
+                    .get(&ReplicaId(*id))
+                    .expect("the change that adds a replica contains its node"),
+            )
+        };
         ids.iter().map(with_node).collect()
     };
     Membership {
@@ -58,12 +77,15 @@ pub(crate) fn after(old: &Membership, change: &MembershipChange, state: &ConfSta
 /// Why a membership is invalid, if it is. The library panics on some invalid ones.
 pub(crate) fn invalid_reason(membership: &Membership) -> Option<&'static str> {
     let Membership { voters, outgoing, learners, learners_next } = membership;
-    let meets = |a: &BTreeMap<ReplicaId, NodeId>, b: &BTreeMap<ReplicaId, NodeId>| a.keys().any(|r| b.contains_key(r));
+    let meets = |a: &BTreeMap<ReplicaId, NodeId>, b: &BTreeMap<ReplicaId, NodeId>| {
+        a.keys().any(|r| b.contains_key(r))
+    };
     if voters.is_empty() {
         Some("no voters")
     } else if membership.members().contains_key(&ReplicaId(0)) {
         Some("replica id 0")
-    } else if meets(learners, voters) || meets(learners, outgoing) || meets(learners, learners_next) {
+    } else if meets(learners, voters) || meets(learners, outgoing) || meets(learners, learners_next)
+    {
         Some("a learner has another role too")
     } else if meets(learners_next, voters) {
         Some("an incoming voter is a future learner")

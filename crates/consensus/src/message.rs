@@ -74,7 +74,11 @@ impl MessageKind {
 
 impl Message {
     pub(crate) fn from_raft(message: eraftpb::Message) -> Message {
-        assert!(MessageKind::of(message.msg_type).is_some(), "{:?} is not a message between replicas", message.msg_type);
+        assert!(
+            MessageKind::of(message.msg_type).is_some(),
+            "{:?} is not a message between replicas",
+            message.msg_type
+        );
         Message(message)
     }
 
@@ -97,7 +101,8 @@ impl Message {
 
     /// The last entry of a replica that asks for a pre-vote.
     pub fn candidate_end(&self) -> Option<(Term, LogIndex)> {
-        (self.0.msg_type == MessageType::MsgRequestPreVote).then_some((Term(self.0.log_term), LogIndex(self.0.index)))
+        (self.0.msg_type == MessageType::MsgRequestPreVote)
+            .then_some((Term(self.0.log_term), LogIndex(self.0.index)))
     }
 
     pub fn is_snapshot(&self) -> bool {
@@ -137,7 +142,11 @@ impl Message {
                 out.put_u64_le(m.index);
                 out.put_u64_le(m.commit);
                 out.put_u32_le(m.entries.len() as u32);
-                let continues = m.entries.iter().zip(m.index.saturating_add(1)..).all(|(entry, index)| entry.index == index);
+                let continues = m
+                    .entries
+                    .iter()
+                    .zip(m.index.saturating_add(1)..)
+                    .all(|(entry, index)| entry.index == index);
                 assert!(continues, "the entries do not follow index {}", m.index);
                 for entry in &m.entries {
                     let (kind, data) = kind_and_data(entry);
@@ -184,7 +193,8 @@ impl Message {
     /// Checks only the encoding. [`crate::Group::step`] validates the content.
     pub fn decode(reader: &mut Reader) -> Result<Message, DecodeError> {
         let byte = reader.u8("message kind")?;
-        let (kind, msg_type) = MessageKind::from_byte(byte).ok_or(DecodeError::Invalid("message kind", u64::from(byte)))?;
+        let (kind, msg_type) = MessageKind::from_byte(byte)
+            .ok_or(DecodeError::Invalid("message kind", u64::from(byte)))?;
         let mut m = eraftpb::Message { msg_type, ..Default::default() };
         m.to = reader.u64("receiver")?;
         m.from = reader.u64("sender")?;
@@ -197,12 +207,20 @@ impl Message {
                 let count = reader.count(13, "entries")?;
                 let mut entries = Vec::with_capacity(count);
                 for position in 0..count as u64 {
-                    let index = m.index.checked_add(1 + position).ok_or(DecodeError::Invalid("index of the entry before", m.index))?;
+                    let index = m
+                        .index
+                        .checked_add(1 + position)
+                        .ok_or(DecodeError::Invalid("index of the entry before", m.index))?;
                     let term = Term(reader.u64("entry term")?);
                     let byte = reader.u8("entry kind")?;
-                    let kind = EntryKind::from_byte(byte).ok_or(DecodeError::Invalid("entry kind", u64::from(byte)))?;
+                    let kind = EntryKind::from_byte(byte)
+                        .ok_or(DecodeError::Invalid("entry kind", u64::from(byte)))?;
                     let data = reader.bytes("entry data")?;
-                    let data = if data.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&data) } else { data };
+                    let data = if data.len() <= COPIED_BYTES_MAX {
+                        Bytes::copy_from_slice(&data)
+                    } else {
+                        data
+                    };
                     entries.push(entry_to_raft(Entry { index: LogIndex(index), term, kind, data }));
                 }
                 m.entries = entries.into();
@@ -232,7 +250,9 @@ impl Message {
                 m.commit = reader.u64("commit")?;
                 m.commit_term = reader.u64("term of the commit")?;
             }
-            MessageKind::Heartbeat | MessageKind::HeartbeatAnswer => m.commit = reader.u64("commit")?,
+            MessageKind::Heartbeat | MessageKind::HeartbeatAnswer => {
+                m.commit = reader.u64("commit")?
+            }
             MessageKind::Snapshot => {
                 let index = LogIndex(reader.u64("snapshot index")?);
                 let term = Term(reader.u64("snapshot term")?);
@@ -271,7 +291,8 @@ pub(crate) fn entry_of_raft(entry: eraftpb::Entry) -> Entry {
 
 /// Shares the bytes.
 pub(crate) fn entry_to_raft(entry: Entry) -> eraftpb::Entry {
-    let mut raft = eraftpb::Entry { term: entry.term.0, index: entry.index.0, ..Default::default() };
+    let mut raft =
+        eraftpb::Entry { term: entry.term.0, index: entry.index.0, ..Default::default() };
     match entry.kind {
         EntryKind::Normal => raft.data = entry.data,
         EntryKind::Membership => {
@@ -289,7 +310,11 @@ mod tests {
     /// Found by fuzzing: encoding this decoded message panicked.
     #[test]
     fn probe_at_highest_index_round_trips() {
-        let probe = eraftpb::Message { msg_type: MessageType::MsgAppend, index: u64::MAX, ..Default::default() };
+        let probe = eraftpb::Message {
+            msg_type: MessageType::MsgAppend,
+            index: u64::MAX,
+            ..Default::default()
+        };
         let mut out = BytesMut::new();
         Message(probe).encode(&mut out);
         let decoded = Message::decode(&mut Reader::new(out.freeze())).expect("a valid message");
@@ -298,8 +323,13 @@ mod tests {
 
     #[test]
     fn small_entry_does_not_keep_its_frame_alive() {
-        let entries = vec![eraftpb::Entry { index: 1, data: "small".into(), ..Default::default() }].into();
-        let sent = Message(eraftpb::Message { msg_type: MessageType::MsgAppend, entries, ..Default::default() });
+        let entries =
+            vec![eraftpb::Entry { index: 1, data: "small".into(), ..Default::default() }].into();
+        let sent = Message(eraftpb::Message {
+            msg_type: MessageType::MsgAppend,
+            entries,
+            ..Default::default()
+        });
         let mut frame = BytesMut::new();
         sent.encode(&mut frame);
         let frame = frame.freeze();

@@ -117,7 +117,12 @@ impl ReadRounds {
 
     /// Begins a round for `reads` and returns its id. Groups whose quorum is this node alone are
     /// resolved immediately. For the others, the caller sends the [`ReadRounds::questions`].
-    pub fn begin<'a>(&mut self, now: Instant, reads: impl IntoIterator<Item = ReadToConfirm<'a>>, resolved: &mut Vec<ResolvedRead>) -> u64 {
+    pub fn begin<'a>(
+        &mut self,
+        now: Instant,
+        reads: impl IntoIterator<Item = ReadToConfirm<'a>>,
+        resolved: &mut Vec<ResolvedRead>,
+    ) -> u64 {
         let id = self.first_round + self.rounds.len() as u64;
         let mut round = self.spare.pop().unwrap_or_default();
         round.began = now;
@@ -133,23 +138,38 @@ impl ReadRounds {
 
     /// The requests of a new round: one for each other node with a voter, ordered by node.
     pub fn questions(&self, id: u64) -> Vec<(NodeId, ReadConfirm)> {
-        let Some(round) = self.position(id).map(|position| &self.rounds[position]) else { return Vec::new() };
+        let Some(round) = self.position(id).map(|position| &self.rounds[position]) else {
+            return Vec::new();
+        };
         let mut nodes = round.nodes.clone();
         nodes.sort_unstable();
         nodes.dedup();
         let request = |node: NodeId| {
             let listed = round.items.iter().filter(|item| item.bits_of(&round.nodes, node) != 0);
-            (node, ReadConfirm { round: id, groups: listed.map(|item| (item.group, item.term)).collect() })
+            (
+                node,
+                ReadConfirm {
+                    round: id,
+                    groups: listed.map(|item| (item.group, item.term)).collect(),
+                },
+            )
         };
         nodes.into_iter().filter(|node| *node != self.node).map(request).collect()
     }
 
     /// Handles a node's answer, and adds the groups that now have a quorum to `resolved`. Ignores
     /// answers to ended or unknown rounds.
-    pub fn confirm(&mut self, from: NodeId, answer: &ReadConfirmed, resolved: &mut Vec<ResolvedRead>) {
+    pub fn confirm(
+        &mut self,
+        from: NodeId,
+        answer: &ReadConfirmed,
+        resolved: &mut Vec<ResolvedRead>,
+    ) {
         let Some(position) = self.position(answer.round) else { return };
         let Round { items, nodes, open, .. } = &mut self.rounds[position];
-        let listed = items.iter_mut().filter_map(|item| Some(item.bits_of(nodes, from)).filter(|bits| *bits != 0).map(|bits| (item, bits)));
+        let listed = items.iter_mut().filter_map(|item| {
+            Some(item.bits_of(nodes, from)).filter(|bits| *bits != 0).map(|bits| (item, bits))
+        });
         for (place, (item, bits)) in listed.enumerate() {
             if answer.confirms(place) && item.open {
                 item.confirmed |= bits;
@@ -177,10 +197,18 @@ impl ReadRounds {
     /// Number of recent rounds without any result. The others may wait for a group without a quorum.
     pub fn in_flight(&self, now: Instant) -> usize {
         let is_unanswered = |round: &Round| round.open > 0 && round.open == round.items.len();
-        self.rounds.iter().rev().take_while(|round| is_unanswered(round) && now.saturating_since(round.began) < RECENT).count()
+        self.rounds
+            .iter()
+            .rev()
+            .take_while(|round| is_unanswered(round) && now.saturating_since(round.began) < RECENT)
+            .count()
     }
 
-    fn end_where(&mut self, ends: impl Fn(Instant, &Item) -> bool, resolved: &mut Vec<ResolvedRead>) {
+    fn end_where(
+        &mut self,
+        ends: impl Fn(Instant, &Item) -> bool,
+        resolved: &mut Vec<ResolvedRead>,
+    ) {
         for (id, round) in (self.first_round..).zip(&mut self.rounds) {
             for item in &mut round.items {
                 if item.open && ends(round.began, item) {
@@ -218,7 +246,10 @@ impl Round {
     /// Adds a group. If this node alone is its quorum, returns it instead.
     fn add(&mut self, read: &ReadToConfirm<'_>, this_node: NodeId) -> Option<Item> {
         let Membership { voters, outgoing, .. } = read.membership;
-        assert!(!voters.is_empty() && voters.len() + outgoing.len() <= VOTERS_MAX, "a group has 1 to {VOTERS_MAX} voters");
+        assert!(
+            !voters.is_empty() && voters.len() + outgoing.len() <= VOTERS_MAX,
+            "a group has 1 to {VOTERS_MAX} voters"
+        );
         let start = self.nodes.len();
         self.nodes.extend(voters.values().chain(outgoing.values()));
         let mut item = Item {
@@ -254,11 +285,17 @@ impl Item {
         let incoming_mask = u64::MAX >> (VOTERS_MAX - usize::from(self.incoming));
         let incoming = (self.confirmed & incoming_mask).count_ones();
         let outgoing = (self.confirmed & !incoming_mask).count_ones();
-        incoming > u32::from(self.incoming) / 2 && (self.outgoing == 0 || outgoing > u32::from(self.outgoing) / 2)
+        incoming > u32::from(self.incoming) / 2
+            && (self.outgoing == 0 || outgoing > u32::from(self.outgoing) / 2)
     }
 
     fn resolve(&self, round: u64, confirmed: bool) -> ResolvedRead {
-        ResolvedRead { round, group: self.group, term: self.term, read_index: confirmed.then_some(self.read_index) }
+        ResolvedRead {
+            round,
+            group: self.group,
+            term: self.term,
+            read_index: confirmed.then_some(self.read_index),
+        }
     }
 }
 
@@ -286,7 +323,10 @@ impl ReadConfirm {
         let round = reader.u64("round")?;
         let count = reader.count(12, "groups to confirm")?;
         let group = |_| Ok((GroupId(reader.u32("group")?), Term(reader.u64("term")?)));
-        Ok(ReadConfirm { round, groups: (0..count).map(group).collect::<Result<_, DecodeError>>()? })
+        Ok(ReadConfirm {
+            round,
+            groups: (0..count).map(group).collect::<Result<_, DecodeError>>()?,
+        })
     }
 }
 
@@ -302,6 +342,9 @@ impl ReadConfirmed {
     }
 
     pub fn decode(reader: &mut Reader) -> Result<ReadConfirmed, DecodeError> {
-        Ok(ReadConfirmed { round: reader.u64("round")?, confirmed: reader.bytes("confirmed groups")? })
+        Ok(ReadConfirmed {
+            round: reader.u64("round")?,
+            confirmed: reader.bytes("confirmed groups")?,
+        })
     }
 }

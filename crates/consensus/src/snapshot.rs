@@ -33,7 +33,8 @@ impl SnapshotMeta {
     /// The inverse of [`SnapshotMeta::to_raft`].
     pub(crate) fn from_raft(snapshot: &eraftpb::Snapshot) -> SnapshotMeta {
         let metadata = snapshot.get_metadata();
-        let membership = Membership::decode(&mut Reader::new(snapshot.data.clone())).expect("`to_raft` encoded the data");
+        let membership = Membership::decode(&mut Reader::new(snapshot.data.clone()))
+            .expect("`to_raft` encoded the data");
         SnapshotMeta { index: LogIndex(metadata.index), term: Term(metadata.term), membership }
     }
 }

@@ -25,7 +25,8 @@ pub(crate) fn check(raft: &Raft<EntryCache>, message: &Message) -> Result<(), St
     // For the library, term 0 and sender 0 mean that the message is from this replica itself.
     require(m.from != 0 && m.from != raft.id, "the sender is 0 or this replica")?;
     require(m.term != 0, "the term is 0")?;
-    let numbers = [m.term, m.index, m.log_term, m.commit, m.commit_term, m.reject_hint, m.request_snapshot];
+    let numbers =
+        [m.term, m.index, m.log_term, m.commit, m.commit_term, m.reject_hint, m.request_snapshot];
     require(numbers.into_iter().all(|n| n < NUMBER_MAX), "a term or an index is out of range")?;
     match message.kind() {
         MessageKind::Append => check_append(m),
@@ -36,7 +37,10 @@ pub(crate) fn check(raft: &Raft<EntryCache>, message: &Message) -> Result<(), St
         }
         MessageKind::Heartbeat => check_heartbeat(raft, m),
         MessageKind::Snapshot => check_snapshot(raft, m),
-        MessageKind::PreVoteAnswer | MessageKind::VoteAnswer | MessageKind::HeartbeatAnswer | MessageKind::CampaignNow => Ok(()),
+        MessageKind::PreVoteAnswer
+        | MessageKind::VoteAnswer
+        | MessageKind::HeartbeatAnswer
+        | MessageKind::CampaignNow => Ok(()),
     }
 }
 
@@ -51,15 +55,24 @@ fn would_follow(raft: &Raft<EntryCache>, m: &eraftpb::Message) -> bool {
 
 fn check_append(m: &eraftpb::Message) -> Result<(), StepError> {
     // Term 0 would match each position after the end of the log, and leave a gap.
-    require((m.log_term == 0) == (m.index == 0), "index and term of the previous entry must both be 0 or neither")?;
+    require(
+        (m.log_term == 0) == (m.index == 0),
+        "index and term of the previous entry must both be 0 or neither",
+    )?;
     let mut term = m.log_term;
     for (position, entry) in m.entries.iter().enumerate() {
         require(entry.index == m.index + 1 + position as u64, "the entries are not consecutive")?;
-        require(entry.term >= term.max(1) && entry.term <= m.term, "the terms of the entries decrease, or exceed the term of the message")?;
+        require(
+            entry.term >= term.max(1) && entry.term <= m.term,
+            "the terms of the entries decrease, or exceed the term of the message",
+        )?;
         term = entry.term;
         if entry.entry_type != EntryType::EntryNormal {
             // After the commit, no replica could apply it.
-            require(MembershipChange::decode(entry.context.clone()).is_ok(), "a membership entry cannot be decoded")?;
+            require(
+                MembershipChange::decode(entry.context.clone()).is_ok(),
+                "a membership entry cannot be decoded",
+            )?;
         }
     }
     require(m.log_term <= m.term, "the term of the previous entry exceeds the term of the message")
@@ -70,7 +83,10 @@ fn check_append_answer(raft: &Raft<EntryCache>, m: &eraftpb::Message) -> Result<
     let is_answer_to_us = raft.state == StateRole::Leader && m.term == raft.term;
     let last = raft.raft_log.last_index();
     require(!is_answer_to_us || m.index <= last, "it acknowledges entries that were never sent")?;
-    require(!is_answer_to_us || m.request_snapshot <= last, "it requests a snapshot after the end of the log")
+    require(
+        !is_answer_to_us || m.request_snapshot <= last,
+        "it requests a snapshot after the end of the log",
+    )
 }
 
 fn check_heartbeat(raft: &Raft<EntryCache>, m: &eraftpb::Message) -> Result<(), StepError> {
@@ -84,12 +100,19 @@ fn check_heartbeat(raft: &Raft<EntryCache>, m: &eraftpb::Message) -> Result<(), 
 fn check_snapshot(raft: &Raft<EntryCache>, m: &eraftpb::Message) -> Result<(), StepError> {
     let snapshot = m.get_snapshot();
     let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
-    require(index > 0 && index < NUMBER_MAX && term > 0 && term <= m.term, "the position of the snapshot is out of range")?;
+    require(
+        index > 0 && index < NUMBER_MAX && term > 0 && term <= m.term,
+        "the position of the snapshot is out of range",
+    )?;
     let membership = Membership::decode(&mut Reader::new(snapshot.data.clone()));
-    let is_valid = membership.is_ok_and(|membership| membership::invalid_reason(&membership).is_none());
+    let is_valid =
+        membership.is_ok_and(|membership| membership::invalid_reason(&membership).is_none());
     require(is_valid, "the membership of the snapshot is invalid")?;
     // The library would delete the log and install another history under the applied state.
-    if would_follow(raft, m) && index == raft.raft_log.committed && raft.raft_log.term(index).is_ok_and(|ours| ours != term) {
+    if would_follow(raft, m)
+        && index == raft.raft_log.committed
+        && raft.raft_log.term(index).is_ok_and(|ours| ours != term)
+    {
         return Err(StepError::Diverged(LogIndex(index)));
     }
     Ok(())

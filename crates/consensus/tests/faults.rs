@@ -2,9 +2,13 @@
 
 use crate::cluster::{self, Cluster, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, START, membership, open};
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_consensus::{ConsensusError, Group, GroupConfig, Message, ProposeError, RaftRole, Restored, StepError};
+use flotilla_consensus::{
+    ConsensusError, Group, GroupConfig, Message, ProposeError, RaftRole, Restored, StepError,
+};
 use flotilla_types::wire::Reader;
-use flotilla_types::{Entry, EntryKind, HardState, LogIndex, MemberStep, MembershipChange, ReplicaId, Rng, Term};
+use flotilla_types::{
+    Entry, EntryKind, HardState, LogIndex, MemberStep, MembershipChange, ReplicaId, Rng, Term,
+};
 
 fn message(kind: u8, from: u64, to: u64, term: u64, rest: &[u64]) -> Message {
     let mut bytes = BytesMut::new();
@@ -13,7 +17,13 @@ fn message(kind: u8, from: u64, to: u64, term: u64, rest: &[u64]) -> Message {
     Message::decode(&mut Reader::new(bytes.freeze())).expect("a message")
 }
 
-fn append(term: u64, log_term: u64, index: u64, commit: u64, entries: &[(u64, EntryKind, &[u8])]) -> Message {
+fn append(
+    term: u64,
+    log_term: u64,
+    index: u64,
+    commit: u64,
+    entries: &[(u64, EntryKind, &[u8])],
+) -> Message {
     let mut bytes = BytesMut::new();
     bytes.put_u8(1);
     [2, 1, term, log_term, index, commit].iter().for_each(|number| bytes.put_u64_le(*number));
@@ -46,7 +56,11 @@ fn invalid_messages_are_rejected() {
     let group = cluster.group(2);
     let normal = EntryKind::Normal;
     let claimed = StepError::CommitPastEnd { claimed: LogIndex(9), last: LogIndex(3) };
-    assert_eq!(group.step(message(7, 1, 2, 2, &[9])), Err(claimed), "a commit index after the end of the log");
+    assert_eq!(
+        group.step(message(7, 1, 2, 2, &[9])),
+        Err(claimed),
+        "a commit index after the end of the log"
+    );
     assert_eq!(group.step(message(7, 1, 3, 2, &[3])), Err(StepError::OtherReplica(ReplicaId(3))));
     let invalid = [
         ("sender 0", message(7, 0, 2, 2, &[3])),
@@ -55,9 +69,15 @@ fn invalid_messages_are_rejected() {
         ("the highest possible term", message(7, 1, 2, u64::MAX, &[3])),
         ("entries after a gap, with term 0", append(2, 0, 9, 9, &[(2, normal, b"x")])),
         ("entries with a term above the leader's", append(2, 2, 3, 3, &[(3, normal, b"x")])),
-        ("entries with decreasing terms", append(3, 2, 3, 3, &[(3, normal, b"x"), (2, normal, b"y")])),
+        (
+            "entries with decreasing terms",
+            append(3, 2, 3, 3, &[(3, normal, b"x"), (2, normal, b"y")]),
+        ),
         ("a previous entry with a term above the leader's", append(2, 3, 9, 3, &[])),
-        ("a membership entry that cannot be decoded", append(2, 2, 3, 3, &[(2, EntryKind::Membership, b"?")])),
+        (
+            "a membership entry that cannot be decoded",
+            append(2, 2, 3, 3, &[(2, EntryKind::Membership, b"?")]),
+        ),
     ];
     for (case, message) in invalid {
         assert!(matches!(group.step(message), Err(StepError::Invalid(_))), "{case}");
@@ -86,7 +106,8 @@ fn random_messages_cause_no_panic_and_lose_no_committed_entry() {
         let mut cluster = cluster_with_leader();
         for _ in 0..40 {
             let to = rng.between(1, 3);
-            let number = |rng: &mut Rng| if rng.chance(1, 8) { rng.next_u64() } else { rng.below(7) };
+            let number =
+                |rng: &mut Rng| if rng.chance(1, 8) { rng.next_u64() } else { rng.below(7) };
             let mut bytes = BytesMut::new();
             bytes.put_u8(rng.between(1, 10) as u8);
             bytes.put_u64_le(to);
@@ -97,7 +118,11 @@ fn random_messages_cause_no_panic_and_lose_no_committed_entry() {
                 bytes.put_u8(rng.below(2) as u8);
             }
             for _ in 0..rng.below(9) {
-                if rng.chance(1, 4) { bytes.put_u32_le(rng.below(3) as u32) } else { bytes.put_u64_le(number(&mut rng)) }
+                if rng.chance(1, 4) {
+                    bytes.put_u32_le(rng.below(3) as u32)
+                } else {
+                    bytes.put_u64_le(number(&mut rng))
+                }
             }
             if let Ok(message) = Message::decode(&mut Reader::new(bytes.freeze()))
                 && !message.is_snapshot()
@@ -127,7 +152,10 @@ fn truncated_messages_do_not_decode() {
         let bytes = bytes.freeze();
         assert_eq!(Message::decode(&mut Reader::new(bytes.clone())), Ok(message));
         for length in 0..bytes.len() {
-            assert!(Message::decode(&mut Reader::new(bytes.slice(..length))).is_err(), "{length} bytes");
+            assert!(
+                Message::decode(&mut Reader::new(bytes.slice(..length))).is_err(),
+                "{length} bytes"
+            );
         }
     }
 }
@@ -138,36 +166,70 @@ fn entry(index: u64, term: u64) -> Entry {
 
 fn restore(restored: Restored) -> Result<Group, ConsensusError> {
     let config = GroupConfig { replica: ReplicaId(1), ..GroupConfig::default() };
-    Group::new(config, Restored { membership: membership(&[1], &[]), start: START, ..restored }, Rng::new(1))
+    Group::new(
+        config,
+        Restored { membership: membership(&[1], &[]), start: START, ..restored },
+        Rng::new(1),
+    )
 }
 
 #[test]
 fn commit_index_after_the_end_of_the_log_is_lowered() {
     let hard_state = HardState { term: Term(2), vote: None, commit: LogIndex(99) };
-    let group = restore(Restored { hard_state, applied: LogIndex(2), entries: vec![entry(2, 1), entry(3, 2)], ..Restored::default() });
+    let group = restore(Restored {
+        hard_state,
+        applied: LogIndex(2),
+        entries: vec![entry(2, 1), entry(3, 2)],
+        ..Restored::default()
+    });
     assert_eq!(group.map(|group| group.commit()).ok(), Some(LogIndex(3)));
 }
 
 #[test]
 fn commit_index_below_the_applied_index_is_raised() {
-    let group = restore(Restored { applied: LogIndex(2), entries: vec![entry(2, 1), entry(3, 2)], ..Restored::default() });
+    let group = restore(Restored {
+        applied: LogIndex(2),
+        entries: vec![entry(2, 1), entry(3, 2)],
+        ..Restored::default()
+    });
     let group = group.expect("log and store match");
-    assert_eq!((group.commit(), group.term()), (LogIndex(2), Term(2)), "the term is that of the last entry");
+    assert_eq!(
+        (group.commit(), group.term()),
+        (LogIndex(2), Term(2)),
+        "the term is that of the last entry"
+    );
 }
 
 #[test]
 fn log_must_match_the_store() {
-    let of = |applied, entries| restore(Restored { applied: LogIndex(applied), entries, ..Restored::default() }).err();
-    assert_eq!(of(5, vec![]), Some(ConsensusError::AppliedPastEnd { applied: LogIndex(5), last: LogIndex(1) }));
-    assert_eq!(of(0, vec![]), Some(ConsensusError::AppliedBeforeStart { applied: LogIndex(0), start: LogIndex(1) }));
+    let of = |applied, entries| {
+        restore(Restored { applied: LogIndex(applied), entries, ..Restored::default() }).err()
+    };
+    assert_eq!(
+        of(5, vec![]),
+        Some(ConsensusError::AppliedPastEnd { applied: LogIndex(5), last: LogIndex(1) })
+    );
+    assert_eq!(
+        of(0, vec![]),
+        Some(ConsensusError::AppliedBeforeStart { applied: LogIndex(0), start: LogIndex(1) })
+    );
     assert_eq!(of(1, vec![entry(3, 1)]), Some(ConsensusError::Entries(LogIndex(3))));
     assert_eq!(of(1, vec![entry(2, 2), entry(3, 1)]), Some(ConsensusError::Entries(LogIndex(3))));
 }
 
 #[test]
 fn uncommitted_bytes_are_limited() {
-    let config = GroupConfig { replica: ReplicaId(1), uncommitted_bytes_max: 1 << 20, ..GroupConfig::default() };
-    let restored = Restored { membership: membership(&[1], &[]), start: START, applied: START.0, ..Restored::default() };
+    let config = GroupConfig {
+        replica: ReplicaId(1),
+        uncommitted_bytes_max: 1 << 20,
+        ..GroupConfig::default()
+    };
+    let restored = Restored {
+        membership: membership(&[1], &[]),
+        start: START,
+        applied: START.0,
+        ..Restored::default()
+    };
     let mut group = Group::new(config, restored, Rng::new(1)).expect("a new group");
     assert_eq!(group.propose(Bytes::new()), Err(ProposeError::NotLeader));
     group.campaign();
@@ -185,7 +247,12 @@ fn same_seed_gives_same_history() {
     let history = |seed: u64| {
         let mut cluster = Cluster { seed, ..Cluster::default() };
         for id in 1..=3 {
-            let disk = cluster::Disk { start: START, applied: START.0, membership: membership(&[1, 2, 3], &[]), ..Default::default() };
+            let disk = cluster::Disk {
+                start: START,
+                applied: START.0,
+                membership: membership(&[1, 2, 3], &[]),
+                ..Default::default()
+            };
             cluster.add(id, disk);
         }
         for turn in 0..500 {
@@ -206,7 +273,12 @@ fn same_seed_gives_same_history() {
 #[test]
 fn election_timeouts_are_within_their_limits() {
     for seed in 0..50 {
-        let disk = cluster::Disk { start: START, applied: START.0, membership: membership(&[1, 2, 3], &[]), ..Default::default() };
+        let disk = cluster::Disk {
+            start: START,
+            applied: START.0,
+            membership: membership(&[1, 2, 3], &[]),
+            ..Default::default()
+        };
         let mut group = open(1, &disk, seed);
         let ticks = (1..=61).find(|_| {
             group.tick();
@@ -227,7 +299,11 @@ fn heartbeat_answers_do_not_resend_a_large_append_in_flight() {
         (0..ticks).for_each(|_| cluster.group(1).tick());
         cluster.group(1).step(message(8, 2, 1, 2, &[3])).expect("a valid answer");
         let ready = cluster.group(1).take_ready().expect("at least heartbeats");
-        let count = ready.send_now.iter().filter(|message| message.to() == ReplicaId(2) && message.entry_count() > 0).count();
+        let count = ready
+            .send_now
+            .iter()
+            .filter(|message| message.to() == ReplicaId(2) && message.entry_count() > 0)
+            .count();
         cluster.persist_one(1, ready);
         count
     };

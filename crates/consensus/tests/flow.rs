@@ -26,17 +26,30 @@ fn propose(cluster: &mut Cluster, bytes: usize, count: usize) {
 /// Bytes of entries in each append to n2 in flight.
 fn appends(cluster: &Cluster) -> Vec<usize> {
     let to_follower = cluster.network.iter().filter(|(_, to, _)| *to == 2);
-    let messages = to_follower.map(|(_, _, bytes)| Message::decode(&mut Reader::new(bytes.clone())).expect("a valid message"));
-    messages.filter(|message| message.entry_count() > 0).map(|message| message.entries_bytes()).collect()
+    let messages = to_follower.map(|(_, _, bytes)| {
+        Message::decode(&mut Reader::new(bytes.clone())).expect("a valid message")
+    });
+    messages
+        .filter(|message| message.entry_count() > 0)
+        .map(|message| message.entries_bytes())
+        .collect()
 }
 
 #[test]
 fn bytes_in_flight_to_a_follower_are_limited() {
     let mut cluster = three_voters();
     propose(&mut cluster, MIB / 2, 40);
-    assert_eq!(appends(&cluster).iter().sum::<usize>(), 7 * MIB / 2, "the next one would exceed 4 MiB");
+    assert_eq!(
+        appends(&cluster).iter().sum::<usize>(),
+        7 * MIB / 2,
+        "the next one would exceed 4 MiB"
+    );
     cluster.settle();
-    assert_eq!(cluster.replicas[&2].group.last_index(), cluster.replicas[&1].group.last_index(), "the rest follows after the answers");
+    assert_eq!(
+        cluster.replicas[&2].group.last_index(),
+        cluster.replicas[&1].group.last_index(),
+        "the rest follows after the answers"
+    );
 }
 
 #[test]
@@ -116,10 +129,20 @@ fn size_of_messages_and_readies_is_limited() {
     cluster.work();
     cluster.deliver();
     cluster.work();
-    assert!(appends(&cluster).iter().all(|bytes| *bytes == 200 << 10), "two entries fit into 256 KiB: {:?}", appends(&cluster));
+    assert!(
+        appends(&cluster).iter().all(|bytes| *bytes == 200 << 10),
+        "two entries fit into 256 KiB: {:?}",
+        appends(&cluster)
+    );
 
-    let restored = Restored { membership: membership(&[1], &[]), start: START, applied: START.0, ..Restored::default() };
-    let config = GroupConfig { replica: ReplicaId(1), committed_bytes_per_ready_max: MIB as u64, ..config };
+    let restored = Restored {
+        membership: membership(&[1], &[]),
+        start: START,
+        applied: START.0,
+        ..Restored::default()
+    };
+    let config =
+        GroupConfig { replica: ReplicaId(1), committed_bytes_per_ready_max: MIB as u64, ..config };
     let mut alone = Group::new(config, restored, Rng::new(1)).expect("a new group");
     alone.campaign();
     for _ in 0..4 {
@@ -127,7 +150,8 @@ fn size_of_messages_and_readies_is_limited() {
     }
     let ready = alone.take_ready().expect("entries to write");
     alone.on_persisted(ready.number);
-    let committed: Vec<usize> = std::iter::from_fn(|| alone.take_ready()).map(|ready| ready.committed.len()).collect();
+    let committed: Vec<usize> =
+        std::iter::from_fn(|| alone.take_ready()).map(|ready| ready.committed.len()).collect();
     assert_eq!(committed, [3, 2], "the first entry is empty");
 }
 

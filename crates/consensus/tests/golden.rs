@@ -19,7 +19,11 @@ struct Runner {
 #[test]
 fn scripts() {
     let list = |directory: &Path| -> Vec<PathBuf> {
-        let mut paths: Vec<_> = directory.read_dir().expect("a directory").map(|e| e.expect("a directory entry").path()).collect();
+        let mut paths: Vec<_> = directory
+            .read_dir()
+            .expect("a directory")
+            .map(|e| e.expect("a directory entry").path())
+            .collect();
         paths.sort();
         paths
     };
@@ -27,8 +31,13 @@ fn scripts() {
     let scripts: Vec<PathBuf> = areas.iter().flat_map(|area| list(area)).collect();
     assert!(!scripts.is_empty(), "there are no scripts");
     for script in scripts {
-        let mut runner = Runner { cluster: Cluster::default(), rounds: ReadRounds::new(NodeId(101)), requests: Vec::new() };
-        goldenscript::run(&mut runner, &script).unwrap_or_else(|error| panic!("{}: {error}", script.display()));
+        let mut runner = Runner {
+            cluster: Cluster::default(),
+            rounds: ReadRounds::new(NodeId(101)),
+            requests: Vec::new(),
+        };
+        goldenscript::run(&mut runner, &script)
+            .unwrap_or_else(|error| panic!("{}: {error}", script.display()));
     }
 }
 
@@ -90,7 +99,9 @@ impl Runner {
                 let (from, to) = (id(next()?)?, id(next()?)?);
                 self.cluster.group(from).transfer_leadership(ReplicaId(to));
             }
-            "transferring" => return Ok(format!("{}\n", self.cluster.group(id(next()?)?).is_transferring())),
+            "transferring" => {
+                return Ok(format!("{}\n", self.cluster.group(id(next()?)?).is_transferring()));
+            }
             // stall n1: its disk completes no writes until `persist`
             "stall" => self.cluster.replica(id(next()?)?).stalled = true,
             "persist" => {
@@ -109,7 +120,9 @@ impl Runner {
             "deliver" => self.cluster.deliver(),
             "settle" => self.cluster.settle(),
             "status" => return Ok(self.cluster.status()),
-            "serves-reads" => return Ok(format!("{}\n", self.cluster.group(id(next()?)?).serves_reads())),
+            "serves-reads" => {
+                return Ok(format!("{}\n", self.cluster.group(id(next()?)?).serves_reads()));
+            }
             // read n1: the leader n1 begins a round
             "read" => return self.read(id(next()?)?),
             // answer n2: the node of n2 answers the last round
@@ -127,22 +140,33 @@ impl Runner {
 
     fn read(&mut self, leader: u64) -> Result<String, Box<dyn Error>> {
         let group = self.cluster.group(leader);
-        let read = ReadToConfirm { group: GroupId(1), term: group.term(), read_index: group.commit(), membership: group.membership() };
+        let read = ReadToConfirm {
+            group: GroupId(1),
+            term: group.term(),
+            read_index: group.commit(),
+            membership: group.membership(),
+        };
         let mut resolved = Vec::new();
         let round = self.rounds.begin(Instant::ZERO, [read], &mut resolved);
         self.requests = self.rounds.questions(round);
-        let nodes: Vec<_> = self.requests.iter().map(|(node, _)| format!("n{}", node_replica(*node))).collect();
+        let nodes: Vec<_> =
+            self.requests.iter().map(|(node, _)| format!("n{}", node_replica(*node))).collect();
         Ok(format!("round {round} asks ({})\n{}", nodes.join(" "), show_resolved(&resolved)))
     }
 
     fn answer(&mut self, of: u64) -> Result<String, Box<dyn Error>> {
         let node = NodeId(of + 100);
-        let (_, request) = self.requests.iter().find(|(to, _)| *to == node).ok_or("the round did not ask this node")?;
+        let (_, request) = self
+            .requests
+            .iter()
+            .find(|(to, _)| *to == node)
+            .ok_or("the round did not ask this node")?;
         let term = self.cluster.replicas[&of].group.term();
         let answer = request.answer(|_, requested| requested == term);
         let mut resolved = Vec::new();
         self.rounds.confirm(node, &answer, &mut resolved);
-        let shares = if answer.confirmed[..] == [1] { "shares the term" } else { "does not share the term" };
+        let shares =
+            if answer.confirmed[..] == [1] { "shares the term" } else { "does not share the term" };
         Ok(format!("n{of} {shares}\n{}", show_resolved(&resolved)))
     }
 }

@@ -8,11 +8,21 @@ use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, Term};
 use std::time::Duration;
 
 fn read(group: u32, membership: &Membership) -> ReadToConfirm<'_> {
-    ReadToConfirm { group: GroupId(group), term: Term(u64::from(group)), read_index: LogIndex(10 + u64::from(group)), membership }
+    ReadToConfirm {
+        group: GroupId(group),
+        term: Term(u64::from(group)),
+        read_index: LogIndex(10 + u64::from(group)),
+        membership,
+    }
 }
 
 fn confirmed(round: u64, group: u32) -> ResolvedRead {
-    ResolvedRead { round, group: GroupId(group), term: Term(group.into()), read_index: Some(LogIndex(10 + u64::from(group))) }
+    ResolvedRead {
+        round,
+        group: GroupId(group),
+        term: Term(group.into()),
+        read_index: Some(LogIndex(10 + u64::from(group))),
+    }
 }
 
 /// Replica `n` is on node `100 + n`.
@@ -22,10 +32,15 @@ fn node(replica: u64) -> NodeId {
 
 #[test]
 fn each_node_gets_one_request_for_the_groups_it_votes_in() {
-    let (all, some, alone) = (membership(&[1, 2, 3], &[]), membership(&[1, 3, 4], &[2]), membership(&[1], &[2]));
+    let (all, some, alone) =
+        (membership(&[1, 2, 3], &[]), membership(&[1, 3, 4], &[2]), membership(&[1], &[2]));
     let mut rounds = ReadRounds::new(node(1));
     let mut resolved = Vec::new();
-    let round = rounds.begin(Instant::ZERO, [read(1, &all), read(2, &alone), read(3, &some)], &mut resolved);
+    let round = rounds.begin(
+        Instant::ZERO,
+        [read(1, &all), read(2, &alone), read(3, &some)],
+        &mut resolved,
+    );
     assert_eq!(resolved, [confirmed(round, 2)], "a lone voter needs no answer");
     let both = vec![(GroupId(1), Term(1)), (GroupId(3), Term(3))];
     let expected = vec![
@@ -42,7 +57,11 @@ fn each_node_gets_one_request_for_the_groups_it_votes_in() {
     assert_eq!(resolved, [confirmed(round, 3)]);
     resolved.clear();
     rounds.confirm(node(3), &expected[1].1.answer(|group, _| group == GroupId(3)), &mut resolved);
-    assert_eq!(resolved, [], "group 3 is already confirmed, and n3 does not share the term of group 1");
+    assert_eq!(
+        resolved,
+        [],
+        "group 3 is already confirmed, and n3 does not share the term of group 1"
+    );
     rounds.confirm(node(2), &expected[0].1.answer(yes), &mut resolved);
     assert_eq!((resolved, rounds.in_flight(Instant::ZERO)), (vec![confirmed(round, 1)], 0));
 }
@@ -59,9 +78,17 @@ fn answer_counts_only_for_its_round() {
     assert_eq!(resolved, [confirmed(second, 1)]);
     rounds.confirm(node(2), &answer(second), &mut resolved);
     rounds.confirm(node(9), &answer(first), &mut resolved);
-    rounds.confirm(node(2), &ReadConfirmed { round: first, confirmed: Bytes::new() }, &mut resolved);
+    rounds.confirm(
+        node(2),
+        &ReadConfirmed { round: first, confirmed: Bytes::new() },
+        &mut resolved,
+    );
     rounds.confirm(node(2), &answer(second + 1), &mut resolved);
-    assert_eq!(resolved.len(), 1, "answers that are repeated, empty, from other nodes or for unknown rounds have no effect");
+    assert_eq!(
+        resolved.len(),
+        1,
+        "answers that are repeated, empty, from other nodes or for unknown rounds have no effect"
+    );
     rounds.confirm(node(3), &answer(first), &mut resolved);
     assert_eq!(resolved[1..], [confirmed(first, 1)]);
 }
@@ -72,10 +99,17 @@ fn group_without_a_quorum_does_not_hold_up_others() {
     let (mut rounds, mut resolved) = (ReadRounds::new(node(1)), Vec::new());
     let round = rounds.begin(Instant::ZERO, [read(1, &healthy), read(2, &lost)], &mut resolved);
     assert_eq!(rounds.in_flight(Instant::ZERO), 1);
-    rounds.confirm(node(2), &ReadConfirmed { round, confirmed: Bytes::from_static(&[1]) }, &mut resolved);
+    rounds.confirm(
+        node(2),
+        &ReadConfirmed { round, confirmed: Bytes::from_static(&[1]) },
+        &mut resolved,
+    );
     assert_eq!((resolved, rounds.in_flight(Instant::ZERO)), (vec![confirmed(round, 1)], 0));
     rounds.begin(Instant::ZERO, [read(2, &lost)], &mut Vec::new());
-    assert_eq!([1, 50].map(|ms| rounds.in_flight(Instant::ZERO + Duration::from_millis(ms))), [1, 0]);
+    assert_eq!(
+        [1, 50].map(|ms| rounds.in_flight(Instant::ZERO + Duration::from_millis(ms))),
+        [1, 0]
+    );
 }
 
 #[test]
@@ -88,16 +122,27 @@ fn timeout_and_lost_leadership_end_rounds() {
     let second = rounds.begin(late, [read(2, &all)], &mut resolved);
     rounds.drop_group(GroupId(1), &mut resolved);
     rounds.expire(late, Duration::from_millis(600), &mut resolved);
-    let ended: Vec<_> = resolved.iter().map(|read| (read.round, read.group, read.read_index)).collect();
+    let ended: Vec<_> =
+        resolved.iter().map(|read| (read.round, read.group, read.read_index)).collect();
     assert_eq!(ended, [(first, GroupId(1), None), (first, GroupId(2), None)]);
     assert_eq!(rounds.in_flight(Instant::ZERO), 1);
-    rounds.confirm(node(2), &ReadConfirmed { round: second, confirmed: Bytes::from_static(&[1]) }, &mut resolved);
-    assert_eq!((resolved.last(), rounds.in_flight(Instant::ZERO)), (Some(&confirmed(second, 2)), 0));
+    rounds.confirm(
+        node(2),
+        &ReadConfirmed { round: second, confirmed: Bytes::from_static(&[1]) },
+        &mut resolved,
+    );
+    assert_eq!(
+        (resolved.last(), rounds.in_flight(Instant::ZERO)),
+        (Some(&confirmed(second, 2)), 0)
+    );
 }
 
 #[test]
 fn requests_and_answers_round_trip() {
-    let request = ReadConfirm { round: 7, groups: (0..9).map(|n| (GroupId(n), Term(u64::from(n) + 1))).collect() };
+    let request = ReadConfirm {
+        round: 7,
+        groups: (0..9).map(|n| (GroupId(n), Term(u64::from(n) + 1))).collect(),
+    };
     let answer = request.answer(|group, term| group.0 % 2 == 0 && term.0 < 9);
     let mut out = BytesMut::new();
     request.encode(&mut out);

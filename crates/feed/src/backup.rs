@@ -52,7 +52,11 @@ impl Backup {
     ///
     /// # Errors
     /// If the id is invalid, or the cluster is being restored.
-    pub async fn open(node: Rc<dyn Gateway>, random: u64, id: Option<&[u8]>) -> Result<Backup, FeedError> {
+    pub async fn open(
+        node: Rc<dyn Gateway>,
+        random: u64,
+        id: Option<&[u8]>,
+    ) -> Result<Backup, FeedError> {
         let restoring = FeedError::Failed(Failure::restoring());
         if node.states(node.slots().iter(), BLOCK_TIME).await.contains(&Err(restoring.clone())) {
             return Err(restoring);
@@ -61,10 +65,22 @@ impl Backup {
         let mut reader = Reader::new(node, Filter::default(), page_bytes);
         let progress = match id.map(borsh::from_slice::<(Progress, Vec<u8>)>) {
             None => Progress { backup: random, blocks: 0, ranges: vec![(0, 0); total] },
-            Some(Ok((progress, id))) if (1..=SLOT_COUNT as usize).contains(&progress.ranges.len()) && reader.resume(&id) => progress,
+            Some(Ok((progress, id)))
+                if (1..=SLOT_COUNT as usize).contains(&progress.ranges.len())
+                    && reader.resume(&id) =>
+            {
+                progress
+            }
             Some(_) => return Err(FeedError::Expired),
         };
-        Ok(Backup { reader, progress, point: None, pause: FIRST_PAUSE, first_try: None, next_try: Instant::ZERO })
+        Ok(Backup {
+            reader,
+            progress,
+            point: None,
+            pause: FIRST_PAUSE,
+            first_try: None,
+            next_try: Instant::ZERO,
+        })
     }
 
     /// # Errors
@@ -79,36 +95,55 @@ impl Backup {
             }
             match self.reader.take() {
                 Some(Item::Change(change)) => {
-                    let (keys, _) = &mut self.progress.ranges[shard_of(&change.key, ranges_total).0 as usize];
+                    let (keys, _) =
+                        &mut self.progress.ranges[shard_of(&change.key, ranges_total).0 as usize];
                     *keys = keys.wrapping_add_signed(change.kind.growth());
                     bytes += change.bytes();
                     changes.push(change);
                 }
                 Some(Item::Expired(expired)) => {
-                    let ranges = (0..ranges_total).map(|range| (range, even_range(range, ranges_total)));
-                    for (range, slots) in ranges.filter(|(_, slots)| slots.intersection(expired).is_some()) {
+                    let ranges =
+                        (0..ranges_total).map(|range| (range, even_range(range, ranges_total)));
+                    for (range, slots) in
+                        ranges.filter(|(_, slots)| slots.intersection(expired).is_some())
+                    {
                         self.discard(range as usize, slots)?;
                         changes.retain(|change| !slots.has_key(&change.key));
-                        discarded.extend((!node.has_fault(PlantedFault::ExpiredKeysKept)).then_some(range));
+                        discarded.extend(
+                            (!node.has_fault(PlantedFault::ExpiredKeysKept)).then_some(range),
+                        );
                     }
                 }
                 Some(Item::Synced) => {}
                 None if let Some(end) = self.end()? => break Some(end),
                 None if deadline <= node.now() => break None,
-                None if self.needs_point() && self.next_try <= node.now() => self.try_point().await?,
+                None if self.needs_point() && self.next_try <= node.now() => {
+                    self.try_point().await?
+                }
                 None => self.reader.fetch(false, deadline).await,
             }
         };
         if let Some(shard) = self.reader.failing_for(PATIENCE).first() {
             return Err(failed(
                 FailureReason::NoQuorum,
-                format!("shard {} has not answered for 10 minutes: see `flotilla cluster status`", shard.0),
+                format!(
+                    "shard {} has not answered for 10 minutes: see `flotilla cluster status`",
+                    shard.0
+                ),
             ));
         }
         self.progress.blocks = self.progress.blocks.wrapping_add(1);
-        let id = borsh::to_vec(&(&self.progress, self.reader.id())).expect("lengths are below 4 GiB");
+        let id =
+            borsh::to_vec(&(&self.progress, self.reader.id())).expect("lengths are below 4 GiB");
         let sequel = end.map_or(Sequel::More { id, keys: self.keys() }, Sequel::End);
-        Ok(Block { backup: self.progress.backup, number: self.progress.blocks, ranges_total, discarded, changes, sequel })
+        Ok(Block {
+            backup: self.progress.backup,
+            number: self.progress.blocks,
+            ranges_total,
+            discarded,
+            changes,
+            sequel,
+        })
     }
 
     fn needs_point(&self) -> bool {
@@ -135,14 +170,26 @@ impl Backup {
     /// The end, if all shards have reached the restore point.
     fn end(&self) -> Result<Option<End>, FeedError> {
         let Some((point, states)) = &self.point else { return Ok(None) };
-        if self.reader.places.iter().zip(self.reader.ends.iter().flatten()).any(|(place, end)| place.position < *end) {
+        if self
+            .reader
+            .places
+            .iter()
+            .zip(self.reader.ends.iter().flatten())
+            .any(|(place, end)| place.position < *end)
+        {
             return Ok(None);
         }
         let (counted, keys) = (states.iter().map(|state| state.keys).sum::<u64>(), self.keys());
         if counted != keys && states.iter().all(|state| !state.is_uncounted) {
-            return Err(FeedError::Invalid(format!("the shards count {counted} keys, but {keys} were read: run `flotilla doctor`")));
+            return Err(FeedError::Invalid(format!(
+                "the shards count {counted} keys, but {keys} were read: run `flotilla doctor`"
+            )));
         }
-        Ok(Some(End { point: *point, keys, positions: states.iter().map(|state| state.position).collect() }))
+        Ok(Some(End {
+            point: *point,
+            keys,
+            positions: states.iter().map(|state| state.position).collect(),
+        }))
     }
 
     pub fn places(&self) -> &[Place] {
@@ -170,7 +217,10 @@ impl Backup {
             Err(error) => Err(error),
         };
         self.next_try = node.now() + 5 * self.pause;
-        self.reader.ends = found.as_ref().ok().map(|(_, states)| owners.iter().map(|at| states[*at].position).collect());
+        self.reader.ends = found
+            .as_ref()
+            .ok()
+            .map(|(_, states)| owners.iter().map(|at| states[*at].position).collect());
         self.point = if node.now() < first_try + PATIENCE { found.ok() } else { Some(found?) };
         Ok(())
     }
@@ -179,7 +229,11 @@ impl Backup {
         self.reader.node.states(map.iter(), PAUSE_MAX).await.into_iter().collect()
     }
 
-    async fn read_until_equal(&self, map: &SlotMap, mut before: Vec<ShardState>) -> Result<(Timestamp, Vec<ShardState>), FeedError> {
+    async fn read_until_equal(
+        &self,
+        map: &SlotMap,
+        mut before: Vec<ShardState>,
+    ) -> Result<(Timestamp, Vec<ShardState>), FeedError> {
         let node = &self.reader.node;
         let deadline = node.now() + self.pause;
         let is_busy = |(before, after): (&ShardState, &ShardState)| {
@@ -188,13 +242,17 @@ impl Backup {
         };
         loop {
             let (now, time, after) = (node.now(), node.time(), self.read_states(map).await?);
-            let Some((ShardId(shard), _)) = before.iter().zip(&after).position(is_busy).and_then(|at| map.iter().nth(at)) else {
+            let Some((ShardId(shard), _)) =
+                before.iter().zip(&after).position(is_busy).and_then(|at| map.iter().nth(at))
+            else {
                 return Ok((time, after));
             };
             if now >= deadline {
                 return Err(failed(
                     FailureReason::Timeout,
-                    format!("shard {shard} had no quiet moment for 10 minutes: run `flotilla doctor`"),
+                    format!(
+                        "shard {shard} had no quiet moment for 10 minutes: run `flotilla doctor`"
+                    ),
                 ));
             }
             before = after;

@@ -49,7 +49,9 @@ pub struct End {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
-    #[error("not a Flotilla backup, or one of a newer release: decompress it first, or use `flotilla import` for an export")]
+    #[error(
+        "not a Flotilla backup, or one of a newer release: decompress it first, or use `flotilla import` for an export"
+    )]
     Foreign,
     #[error("the backup is damaged in block {0}: use another copy")]
     Damaged(u64),
@@ -69,7 +71,13 @@ pub struct BlockReader {
 }
 
 fn frame(magic: [u8; 8], body: &[u8]) -> Vec<u8> {
-    [&magic[..], &(body.len() as u32).to_le_bytes(), &xxh3_64_with_seed(body, u64::from_le_bytes(magic)).to_le_bytes(), body].concat()
+    [
+        &magic[..],
+        &(body.len() as u32).to_le_bytes(),
+        &xxh3_64_with_seed(body, u64::from_le_bytes(magic)).to_le_bytes(),
+        body,
+    ]
+    .concat()
 }
 
 pub fn error_block(reason: &str) -> Vec<u8> {
@@ -104,21 +112,33 @@ impl BlockReader {
     /// If it is not the next block of this backup.
     pub fn next_block(&mut self) -> Result<Option<(Block, Bytes)>, BlockError> {
         let Some(mut header) = self.buffer.get(..HEADER_BYTES) else { return Ok(None) };
-        let (magic, length, checksum) = (header.get_u64_le(), header.get_u32_le() as usize, header.get_u64_le());
+        let (magic, length, checksum) =
+            (header.get_u64_le(), header.get_u32_le() as usize, header.get_u64_le());
         let damaged = BlockError::Damaged(self.blocks + 1);
         match magic.to_le_bytes() {
-            MAGIC | ERROR_MAGIC if length > BLOCK_BYTES_MAX || self.end.is_some() => return Err(damaged),
+            MAGIC | ERROR_MAGIC if length > BLOCK_BYTES_MAX || self.end.is_some() => {
+                return Err(damaged);
+            }
             MAGIC | ERROR_MAGIC if self.buffer.len() < HEADER_BYTES + length => return Ok(None),
             MAGIC | ERROR_MAGIC => {}
             _ => return Err(if self.blocks == 0 { BlockError::Foreign } else { damaged }),
         }
         let bytes = self.buffer.split_to(HEADER_BYTES + length).freeze();
-        let body = Some(&bytes[HEADER_BYTES..]).filter(|body| xxh3_64_with_seed(body, magic) == checksum).ok_or(damaged.clone())?;
+        let body = Some(&bytes[HEADER_BYTES..])
+            .filter(|body| xxh3_64_with_seed(body, magic) == checksum)
+            .ok_or(damaged.clone())?;
         if magic.to_le_bytes() == ERROR_MAGIC {
             return Err(BlockError::Failed(String::from_utf8_lossy(body).into_owned()));
         }
-        let is_next = |block: &Block| block.number == self.blocks + 1 && self.backup.is_none_or(|backup| backup == block.backup);
-        let block = borsh::from_slice(body).ok().filter(is_next).filter(Block::is_plausible).ok_or(damaged)?;
+        let is_next = |block: &Block| {
+            block.number == self.blocks + 1
+                && self.backup.is_none_or(|backup| backup == block.backup)
+        };
+        let block = borsh::from_slice(body)
+            .ok()
+            .filter(is_next)
+            .filter(Block::is_plausible)
+            .ok_or(damaged)?;
         (self.backup, self.blocks) = (Some(block.backup), block.number);
         if let Sequel::End(end) = &block.sequel {
             self.end = Some(end.clone());
@@ -142,8 +162,17 @@ mod tests {
 
     fn block(backup: u64, number: u64) -> Vec<u8> {
         let end = End { point: Timestamp(1), keys: 0, positions: vec![Position(2)] };
-        let sequel = if number == 3 { Sequel::End(end) } else { Sequel::More { id: vec![1], keys: 0 } };
-        Block { backup, number, ranges_total: 1, discarded: Vec::new(), changes: Vec::new(), sequel }.encode()
+        let sequel =
+            if number == 3 { Sequel::End(end) } else { Sequel::More { id: vec![1], keys: 0 } };
+        Block {
+            backup,
+            number,
+            ranges_total: 1,
+            discarded: Vec::new(),
+            changes: Vec::new(),
+            sequel,
+        }
+        .encode()
     }
 
     fn verify(file: &[u8]) -> Result<End, BlockError> {
@@ -167,6 +196,9 @@ mod tests {
     #[test]
     fn missing_and_foreign_blocks_are_found() {
         assert_eq!(verify(&[block(7, 1), block(7, 3)].concat()), Err(BlockError::Damaged(2)));
-        assert_eq!(verify(&[block(7, 1), block(8, 2), block(7, 3)].concat()), Err(BlockError::Damaged(2)));
+        assert_eq!(
+            verify(&[block(7, 1), block(8, 2), block(7, 3)].concat()),
+            Err(BlockError::Damaged(2))
+        );
     }
 }

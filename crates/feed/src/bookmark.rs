@@ -26,14 +26,21 @@ impl Place {
 
     /// Whether the nodes were rolled back: the shard's clock never showed this time, or the shard was behind the position after it.
     pub(crate) fn is_undone(&self, state: &ShardState) -> bool {
-        let contradicts = |mark: &Mark| self.clock < mark.clock && (mark.since < self.clock || mark.position < self.position);
+        let contradicts = |mark: &Mark| {
+            self.clock < mark.clock && (mark.since < self.clock || mark.position < self.position)
+        };
         self.is_dated() && (self.clock > state.clock || state.marks.iter().any(contradicts))
     }
 }
 
 /// `seed` stands for the cluster and the parameters.
 pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
-    let lowest = places.iter().filter(|place| place.listed != Listed::None).map(|place| place.position.0).min().unwrap_or(0);
+    let lowest = places
+        .iter()
+        .filter(|place| place.listed != Listed::None)
+        .map(|place| place.position.0)
+        .min()
+        .unwrap_or(0);
     let latest = places.iter().map(|place| place.clock.0).max().unwrap_or(0);
     let (mut id, mut sorted) = (Vec::with_capacity(26 + 9 * places.len()), Vec::from_iter(places));
     sorted.sort_by_key(|place| place.slots);
@@ -44,7 +51,14 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
         put_number(&mut id, slots.width().into());
         put_number(&mut id, shard.0.into());
         put_number(&mut id, latest - clock.0);
-        put_number(&mut id, if *listed == Listed::None { 0 } else { 2 * (position.0 - lowest + 1) + u64::from(*listed != Listed::All) });
+        put_number(
+            &mut id,
+            if *listed == Listed::None {
+                0
+            } else {
+                2 * (position.0 - lowest + 1) + u64::from(*listed != Listed::All)
+            },
+        );
         if let Listed::Through(key) = listed {
             put_number(&mut id, key.as_bytes().len() as u64);
             id.extend(key.as_bytes());
@@ -56,13 +70,17 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
 
 /// The places must add up to `open`. Clients can forge ids, and each place costs requests, so there must not be many more than `shards`.
 pub(crate) fn decode(id: &[u8], mut open: Slots, shards: u32, seed: u64) -> Option<Vec<Place>> {
-    let (body, _) = id.split_last_chunk().filter(|(body, sum)| xxh3_64_with_seed(body, seed).to_le_bytes() == **sum)?;
+    let (body, _) = id
+        .split_last_chunk()
+        .filter(|(body, sum)| xxh3_64_with_seed(body, seed).to_le_bytes() == **sum)?;
     let rest = &mut body.strip_prefix(&[FORMAT])?;
     let (lowest, latest, mut places) = (take_number(rest)?, take_number(rest)?, Vec::new());
     while !open.is_empty() {
-        let width = take_number(rest).filter(|width| (1..=open.width().into()).contains(width))? as u16;
+        let width =
+            take_number(rest).filter(|width| (1..=open.width().into()).contains(width))? as u16;
         let shard = ShardId(take_number(rest).filter(|shard| *shard < u32::MAX.into())? as u32);
-        let (clock, number) = (Timestamp(latest.checked_sub(take_number(rest)?)?), take_number(rest)?);
+        let (clock, number) =
+            (Timestamp(latest.checked_sub(take_number(rest)?)?), take_number(rest)?);
         let listed = match number {
             0 => Listed::None,
             _ if number % 2 == 1 => {
@@ -94,7 +112,11 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
 /// Positions have 54 bits, so 8 bytes are enough.
 fn take_number(rest: &mut &[u8]) -> Option<u64> {
     let last = rest.iter().take(8).position(|byte| *byte < 0x80)?;
-    Some(rest.split_off(..=last)?.iter().rfold(0, |number, byte| number << 7 | u64::from(byte & 0x7F)))
+    Some(
+        rest.split_off(..=last)?
+            .iter()
+            .rfold(0, |number, byte| number << 7 | u64::from(byte & 0x7F)),
+    )
 }
 
 #[cfg(test)]
@@ -111,11 +133,19 @@ mod tests {
             listed,
         };
         let cursor = Listed::Through(Key::new("k").expect("a key"));
-        let places = vec![place(0, 7, Listed::All), place(1, (1 << 54) - 1, cursor), place(2, 7, Listed::None)];
-        let (id, read) = (encode(&places, 1), |id: &[u8], seed| decode(id, Slots { start: 0, end: 3 }, 3, seed));
+        let places = vec![
+            place(0, 7, Listed::All),
+            place(1, (1 << 54) - 1, cursor),
+            place(2, 7, Listed::None),
+        ];
+        let (id, read) =
+            (encode(&places, 1), |id: &[u8], seed| decode(id, Slots { start: 0, end: 3 }, 3, seed));
         assert_eq!((read(&id, 1), read(&id, 2)), (Some(places), None));
         assert!((0..id.len()).all(|length| read(&id[..length], 1).is_none()));
         let many = encode(&Vec::from_iter((0..100).map(|shard| place(shard, 7, Listed::All))), 1);
-        assert_eq!([6, 48].map(|shards| decode(&many, Slots { start: 0, end: 100 }, shards, 1).is_some()), [false, true]);
+        assert_eq!(
+            [6, 48].map(|shards| decode(&many, Slots { start: 0, end: 100 }, shards, 1).is_some()),
+            [false, true]
+        );
     }
 }

@@ -28,7 +28,9 @@ use flotilla_node::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, ShardId, Slots, Timestamp};
+use flotilla_types::{
+    ClusterId, GroupId, Instant, NodeId, PlantedFault, ShardId, Slots, Timestamp,
+};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +70,9 @@ pub trait Gateway {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FeedError {
-    #[error("this id is too old, or belongs to another cluster or watch: start again with --initial or initial=true")]
+    #[error(
+        "this id is too old, or belongs to another cluster or watch: start again with --initial or initial=true"
+    )]
     Expired,
     #[error("{0}")]
     NotEmpty(&'static str),
@@ -91,11 +95,22 @@ impl dyn Gateway {
     }
 
     /// Reads the shards in parallel. Each read is linearizable. A shard that is being restored counts as a failure.
-    async fn states(&self, shards: impl Iterator<Item = (ShardId, Slots)>, timeout: Duration) -> Vec<Result<ShardState, FeedError>> {
+    async fn states(
+        &self,
+        shards: impl Iterator<Item = (ShardId, Slots)>,
+        timeout: Duration,
+    ) -> Vec<Result<ShardState, FeedError>> {
         let mut states = Vec::new();
-        for reply in shards.map(|(shard, slots)| self.read(shard, ShardRead::State(slots), timeout)).collect::<Vec<_>>() {
+        for reply in shards
+            .map(|(shard, slots)| self.read(shard, ShardRead::State(slots), timeout))
+            .collect::<Vec<_>>()
+        {
             states.push(match reply.await {
-                Reply::Shard(ShardReply::State(state)) if state.restore.is_none_or(|restore| !restore.is_closed()) => Ok(*state),
+                Reply::Shard(ShardReply::State(state))
+                    if state.restore.is_none_or(|restore| !restore.is_closed()) =>
+                {
+                    Ok(*state)
+                }
                 Reply::Shard(ShardReply::State(_)) => Err(FeedError::Failed(Failure::restoring())),
                 other => Err(error_of(other)),
             });
@@ -107,6 +122,9 @@ impl dyn Gateway {
 fn error_of(reply: Reply) -> FeedError {
     FeedError::Failed(match reply {
         Reply::Failed(failure) => failure,
-        _ => Failure::not_applied(FailureReason::Damaged, "the node answered a different request: this is a bug"),
+        _ => Failure::not_applied(
+            FailureReason::Damaged,
+            "the node answered a different request: this is a bug",
+        ),
     })
 }

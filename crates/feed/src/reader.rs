@@ -10,7 +10,9 @@ use crate::{Gateway, Pending};
 use flotilla_node::protocol::migration::Departure;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
-use flotilla_node::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched};
+use flotilla_node::protocol::watch::{
+    Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched,
+};
 use flotilla_types::{Instant, Key, NodeId, PlantedFault, ShardId, Slots, Timestamp};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -99,7 +101,13 @@ pub(crate) enum Item {
 fn unlisted(node: &dyn Gateway, slots: Slots) -> Vec<Place> {
     node.slots()
         .parts_of(slots)
-        .map(|(shard, slots)| Place { slots, shard, position: Position(0), clock: Timestamp(0), listed: Listed::None })
+        .map(|(shard, slots)| Place {
+            slots,
+            shard,
+            position: Position(0),
+            clock: Timestamp(0),
+            listed: Listed::None,
+        })
         .collect()
 }
 
@@ -113,17 +121,41 @@ fn outside(range: Slots, hole: Slots) -> impl Iterator<Item = Slots> {
 impl Reader {
     pub(crate) fn new(node: Rc<dyn Gateway>, filter: Filter, page_bytes: u32) -> Reader {
         let key = Key::new(filter.prefix.clone()).ok().filter(|_| filter.is_exact);
-        let slots = key.map(|key| key.slot()).or_else(|| filter.range().slot()).map_or(Slots::ALL, Slots::only);
+        let slots = key
+            .map(|key| key.slot())
+            .or_else(|| filter.range().slot())
+            .map_or(Slots::ALL, Slots::only);
         let places = unlisted(&*node, slots);
-        let seed = xxh3_64(&borsh::to_vec(&(node.cluster().0, &filter)).expect("lengths are below 4 GiB"));
-        let (contacts, (ends, calls, page, ready, rounds)) = (vec![Contact::default(); places.len()], Default::default());
-        Reader { since: node.now(), node, places, ends, slots, filter, page_bytes, seed, contacts, calls, page, ready, rounds }
+        let seed =
+            xxh3_64(&borsh::to_vec(&(node.cluster().0, &filter)).expect("lengths are below 4 GiB"));
+        let (contacts, (ends, calls, page, ready, rounds)) =
+            (vec![Contact::default(); places.len()], Default::default());
+        Reader {
+            since: node.now(),
+            node,
+            places,
+            ends,
+            slots,
+            filter,
+            page_bytes,
+            seed,
+            contacts,
+            calls,
+            page,
+            ready,
+            rounds,
+        }
     }
 
     /// Forgets the keys of these slots.
     pub(crate) fn list_again(&mut self, slots: Slots) {
-        let kept = self.places.iter().flat_map(|place| outside(place.slots, slots).map(|slots| Place { slots, ..place.clone() }));
-        self.set_places(kept.chain(unlisted(&*self.node, slots.intersection(self.slots).unwrap_or_default())).collect());
+        let kept = self.places.iter().flat_map(|place| {
+            outside(place.slots, slots).map(|slots| Place { slots, ..place.clone() })
+        });
+        self.set_places(
+            kept.chain(unlisted(&*self.node, slots.intersection(self.slots).unwrap_or_default()))
+                .collect(),
+        );
     }
 
     /// Drops all that has not been taken. It is requested again.
@@ -152,7 +184,8 @@ impl Reader {
             let mut places = self.places.clone();
             places.sort_by_key(|place| place.slots);
             places.dedup_by(|next, place| {
-                let is_same = (next.shard, next.position, &next.listed) == (place.shard, place.position, &place.listed);
+                let is_same = (next.shard, next.position, &next.listed)
+                    == (place.shard, place.position, &place.listed);
                 place.slots.end = if is_same { next.slots.end } else { place.slots.end };
                 is_same
             });
@@ -169,8 +202,12 @@ impl Reader {
             self.contacts.push(Contact::default());
             self.ends.iter_mut().for_each(|ends| ends.push(ends[at]));
         }
-        self.places[at] =
-            Place { slots: before.slots.intersection(slots).unwrap_or_default(), shard: target, clock: Timestamp(0), ..before };
+        self.places[at] = Place {
+            slots: before.slots.intersection(slots).unwrap_or_default(),
+            shard: target,
+            clock: Timestamp(0),
+            ..before
+        };
         self.contacts[at] = Contact::default();
         self.page.take_if(|(own, _)| *own == at);
     }
@@ -185,14 +222,21 @@ impl Reader {
 
     /// For a new reader. Returns whether the id is valid.
     pub(crate) fn resume(&mut self, id: &[u8]) -> bool {
-        let Some(places) = bookmark::decode(id, self.slots, self.node.slots().shard_count(), self.seed) else { return false };
+        let Some(places) =
+            bookmark::decode(id, self.slots, self.node.slots().shard_count(), self.seed)
+        else {
+            return false;
+        };
         self.set_places(places);
         self.doubt_places();
         true
     }
 
     fn doubt_places(&mut self) {
-        self.contacts.iter_mut().zip(&self.places).for_each(|(contact, place)| contact.is_in_doubt = place.is_dated());
+        self.contacts
+            .iter_mut()
+            .zip(&self.places)
+            .for_each(|(contact, place)| contact.is_in_doubt = place.is_dated());
     }
 
     /// The caller has compared the place with the state of its shard.
@@ -210,8 +254,14 @@ impl Reader {
 
     /// The shards whose requests have failed for this long.
     pub(crate) fn failing_for(&self, time: Duration) -> Vec<ShardId> {
-        let is_failing = |contact: &Contact| contact.failing_since.is_some_and(|since| since + time <= self.node.now());
-        self.shards().zip(&self.contacts).filter(|(_, contact)| is_failing(contact)).map(|((shard, _), _)| shard).collect()
+        let is_failing = |contact: &Contact| {
+            contact.failing_since.is_some_and(|since| since + time <= self.node.now())
+        };
+        self.shards()
+            .zip(&self.contacts)
+            .filter(|(_, contact)| is_failing(contact))
+            .map(|((shard, _), _)| shard)
+            .collect()
     }
 
     /// Takes the next item that has arrived.
@@ -226,7 +276,8 @@ impl Reader {
                 Step::Advance(position) => place.position = position,
                 Step::Change(position, change) => {
                     place.position = position;
-                    let is_skipped = place.listed != Listed::All && self.node.has_fault(PlantedFault::ListedChangesSkipped);
+                    let is_skipped = place.listed != Listed::All
+                        && self.node.has_fault(PlantedFault::ListedChangesSkipped);
                     if place.listed.contains(&change.key) && !is_skipped {
                         return Some(Item::Change(change));
                     }
@@ -248,9 +299,13 @@ impl Reader {
     }
 
     fn release_page(&mut self) {
-        let fits = |place: &Place, page: &ListPage| place.listed == Listed::None || place.position == page.position;
+        let fits = |place: &Place, page: &ListPage| {
+            place.listed == Listed::None || place.position == page.position
+        };
         let is_planted = self.node.has_fault(PlantedFault::PageBeforeChanges);
-        if let Some((at, page)) = self.page.take_if(|(at, page)| fits(&self.places[*at], page) || is_planted) {
+        if let Some((at, page)) =
+            self.page.take_if(|(at, page)| fits(&self.places[*at], page) || is_planted)
+        {
             (self.places[at].position, self.places[at].clock) = (page.position, page.clock);
             let steps = page.keys.into_iter().map(Step::List).chain([Step::EndPage(page.listed)]);
             self.ready.extend(steps.map(|step| (at, step)));
@@ -281,19 +336,30 @@ impl Reader {
     }
 
     fn end_of(&self, at: usize) -> Option<Position> {
-        self.page.as_ref().filter(|(own, _)| *own == at).map(|(_, page)| page.position).or(self.ends.as_ref().map(|ends| ends[at]))
+        self.page
+            .as_ref()
+            .filter(|(own, _)| *own == at)
+            .map(|(_, page)| page.position)
+            .or(self.ends.as_ref().map(|ends| ends[at]))
     }
 
     /// Returns when a paused shard is due.
     fn send_calls(&mut self, may_wait: bool) -> Option<Instant> {
         let (now, mut batches) = (self.node.now(), BTreeMap::<_, Vec<usize>>::new());
         // After a split, several lists can be unfinished. The first continues, and the others only follow their changes.
-        let listing = self.places.iter().position(|place| matches!(place.listed, Listed::Through(_)));
-        let is_behind = self.contacts.iter().any(|contact| contact.has_more && contact.failing_since.is_none());
-        let mut may_list = !is_behind && self.page.is_none() && self.calls.iter().all(|call| call.kind != CallKind::List);
+        let listing =
+            self.places.iter().position(|place| matches!(place.listed, Listed::Through(_)));
+        let is_behind =
+            self.contacts.iter().any(|contact| contact.has_more && contact.failing_since.is_none());
+        let mut may_list = !is_behind
+            && self.page.is_none()
+            && self.calls.iter().all(|call| call.kind != CallKind::List);
         for at in 0..self.places.len() {
             let (place, contact, end) = (&self.places[at], &self.contacts[at], self.end_of(at));
-            if contact.is_busy || contact.not_before > now || end.is_some_and(|end| place.position >= end) {
+            if contact.is_busy
+                || contact.not_before > now
+                || end.is_some_and(|end| place.position >= end)
+            {
                 continue;
             }
             let Some(route) = self.node.route_of(place.shard.group()) else {
@@ -302,50 +368,89 @@ impl Reader {
             };
             let only_follows = place.listed != Listed::None && listing != Some(at);
             if contact.is_in_doubt {
-                self.call(CallKind::Check, route, vec![at], ShardRead::State(if contact.has_moved { Slots::NONE } else { place.slots }));
+                self.call(
+                    CallKind::Check,
+                    route,
+                    vec![at],
+                    ShardRead::State(if contact.has_moved { Slots::NONE } else { place.slots }),
+                );
             } else if only_follows || end.is_some() || contact.has_moved || contact.has_more {
                 // A reply must show soon that a shard is back. A client with short connections needs a newer id from each.
                 let waits = may_wait && contact.has_answered && contact.failing_since.is_none();
-                batches.entry((route, waits, (contact.refused_by == Some(route)).then_some(at))).or_default().push(at);
+                batches
+                    .entry((route, waits, (contact.refused_by == Some(route)).then_some(at)))
+                    .or_default()
+                    .push(at);
             } else if may_list && listing.is_none_or(|own| own == at) {
                 let (slots, after) = (place.slots, place.listed.cursor());
-                let request = ListRequest { slots, filter: self.filter.clone(), after, bytes_max: self.page_bytes, is_for_restore: false };
+                let request = ListRequest {
+                    slots,
+                    filter: self.filter.clone(),
+                    after,
+                    bytes_max: self.page_bytes,
+                    is_for_restore: false,
+                };
                 self.call(CallKind::List, route, vec![at], ShardRead::List(request));
                 may_list = false;
             }
         }
         for ((route, waits, _), mut shards) in batches {
             // One waiting request for each node is enough. The reply to the replaced one is ignored.
-            let replaced = self.calls.extract_if(.., |call| waits && call.kind == CallKind::Wait && call.route == route);
+            let replaced = self
+                .calls
+                .extract_if(.., |call| waits && call.kind == CallKind::Wait && call.route == route);
             shards.extend(replaced.flat_map(|call| call.shards));
             self.rounds += 1;
             let first = xxh3_64(&self.rounds.to_le_bytes()) as usize % shards.len();
             shards.rotate_left(first);
-            let positions =
-                shards.iter().map(|at| (self.places[*at].shard.group(), self.places[*at].slots, self.places[*at].position)).collect();
+            let positions = shards
+                .iter()
+                .map(|at| {
+                    (
+                        self.places[*at].shard.group(),
+                        self.places[*at].slots,
+                        self.places[*at].position,
+                    )
+                })
+                .collect();
             let (kind, wait_ms) = if waits {
                 (CallKind::Wait, (4 * (now - self.since)).clamp(PAUSE, WAIT_MAX).as_millis() as u32)
             } else {
                 (CallKind::Poll, 0)
             };
-            let request = WatchRequest { filter: self.filter.clone(), positions, bytes_max: self.page_bytes, wait_ms };
+            let request = WatchRequest {
+                filter: self.filter.clone(),
+                positions,
+                bytes_max: self.page_bytes,
+                wait_ms,
+            };
             self.call(kind, route, shards, ShardRead::Watch(request));
         }
-        let retry_at = self.contacts.iter().map(|contact| contact.not_before).filter(|at| *at > now).min();
-        debug_assert!(self.is_synced() || !self.calls.is_empty() || retry_at.is_some(), "the list is stuck at {:?}", self.places);
+        let retry_at =
+            self.contacts.iter().map(|contact| contact.not_before).filter(|at| *at > now).min();
+        debug_assert!(
+            self.is_synced() || !self.calls.is_empty() || retry_at.is_some(),
+            "the list is stuck at {:?}",
+            self.places
+        );
         retry_at
     }
 
     fn call(&mut self, kind: CallKind, route: NodeId, shards: Vec<usize>, read: ShardRead) {
         shards.iter().for_each(|at| self.contacts[*at].is_busy = true);
-        let reply = self.node.read(self.places[shards[0]].shard, read, if kind == CallKind::Wait { WAIT_MAX + TIMEOUT } else { TIMEOUT });
+        let reply = self.node.read(
+            self.places[shards[0]].shard,
+            read,
+            if kind == CallKind::Wait { WAIT_MAX + TIMEOUT } else { TIMEOUT },
+        );
         self.calls.push(Call { kind, route, shards, reply });
     }
 
     /// Paused shards become due together, so that they share a request.
     fn pause(&mut self, at: usize, time: Duration) {
         let now = self.node.now();
-        self.contacts[at].not_before = now + (time - Duration::from_nanos(now.as_nanos() % time.as_nanos() as u64));
+        self.contacts[at].not_before =
+            now + (time - Duration::from_nanos(now.as_nanos() % time.as_nanos() as u64));
     }
 
     fn note_failure(&mut self, at: usize) {
@@ -360,18 +465,27 @@ impl Reader {
         // The reads are linearizable, so a later position does not exist.
         let is_ahead_of = |position| place.listed != Listed::None && place.position > position;
         match reply {
-            Reply::Shard(ShardReply::Listed(page)) if is_ahead_of(page.position) => self.ready.push_back((first, Step::Expire)),
-            Reply::Shard(ShardReply::Listed(page)) => (self.contacts[first], self.page) = (Contact::default(), Some((first, page))),
+            Reply::Shard(ShardReply::Listed(page)) if is_ahead_of(page.position) => {
+                self.ready.push_back((first, Step::Expire))
+            }
+            Reply::Shard(ShardReply::Listed(page)) => {
+                (self.contacts[first], self.page) = (Contact::default(), Some((first, page)))
+            }
             Reply::Shard(ShardReply::State(state)) => {
                 // The target of a migration reaches the position only when it opens.
                 let is_ahead = is_ahead_of(state.position) && !self.contacts[first].has_moved;
-                self.ready.extend((is_ahead || place.is_undone(&state)).then_some((first, Step::Expire)));
+                self.ready
+                    .extend((is_ahead || place.is_undone(&state)).then_some((first, Step::Expire)));
                 self.contacts[first].is_in_doubt = false;
             }
             Reply::Shard(ShardReply::Watched(shards)) => {
-                call.shards.iter().zip(shards).for_each(|(at, watched)| self.handle_watched(*at, watched, call.route, may_wait));
+                call.shards.iter().zip(shards).for_each(|(at, watched)| {
+                    self.handle_watched(*at, watched, call.route, may_wait)
+                });
             }
-            Reply::Failed(Failure { reason: FailureReason::Moved(_), .. }) if matches!(call.kind, CallKind::List | CallKind::Check) => {
+            Reply::Failed(Failure { reason: FailureReason::Moved(_), .. })
+                if matches!(call.kind, CallKind::List | CallKind::Check) =>
+            {
                 self.contacts[first].has_moved = place.listed != Listed::None;
                 self.note_failure(first);
             }
@@ -380,7 +494,9 @@ impl Reader {
     }
 
     fn handle_watched(&mut self, at: usize, watched: Watched, route: NodeId, may_wait: bool) {
-        let limit = self.end_of(at).filter(|_| self.ends.is_none() || !self.node.has_fault(PlantedFault::ChangesAfterPoint));
+        let limit = self.end_of(at).filter(|_| {
+            self.ends.is_none() || !self.node.has_fault(PlantedFault::ChangesAfterPoint)
+        });
         match watched {
             Watched::Expired => self.ready.push_back((at, Step::Expire)),
             Watched::Behind => {
@@ -403,14 +519,21 @@ impl Reader {
                     // With the newest id, the client needs no `progress` after it.
                     *position = end;
                 }
-                let (changes, is_planted) = (changes.into_iter(), self.node.has_fault(PlantedFault::IdAheadOfEvents));
-                self.ready.extend(changes.map(|(position, change)| (at, Step::Change(if is_planted { end } else { position }, change))));
+                let (changes, is_planted) =
+                    (changes.into_iter(), self.node.has_fault(PlantedFault::IdAheadOfEvents));
+                self.ready.extend(changes.map(|(position, change)| {
+                    (at, Step::Change(if is_planted { end } else { position }, change))
+                }));
                 self.ready.push_back((at, departure.map_or(Step::Advance(end), Step::Move)));
                 if !leads {
                     self.contacts[at].refused_by = Some(route);
                     return self.note_failure(at);
                 }
-                self.contacts[at] = Contact { has_answered: true, has_more: has_more && limit != Some(end), ..Contact::default() };
+                self.contacts[at] = Contact {
+                    has_answered: true,
+                    has_more: has_more && limit != Some(end),
+                    ..Contact::default()
+                };
                 if !may_wait && !has_more && limit != Some(end) {
                     self.pause(at, PAUSE);
                 }

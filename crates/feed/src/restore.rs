@@ -21,9 +21,11 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(45);
 /// The clocks of two clusters may differ by this much.
 const CLOCK_ERROR_MS: u64 = 5_000;
 const HAS_KEYS: &str = "the cluster has keys: restore into a new cluster";
-const HAS_BACKUP: &str = "this backup was already restored here: to restore it again, use a new cluster";
+const HAS_BACKUP: &str =
+    "this backup was already restored here: to restore it again, use a new cluster";
 const IS_STUCK: &str = "`cluster recover` has interrupted this restore: restore into a new cluster";
-const HAS_OTHER: &str = "the cluster is restoring another backup: complete that one, or restore into a new cluster";
+const HAS_OTHER: &str =
+    "the cluster is restoring another backup: complete that one, or restore into a new cluster";
 
 pub struct Restore {
     node: Rc<dyn Gateway>,
@@ -48,8 +50,12 @@ impl Restore {
         let deadline = node.now() + RETRY_TIME_MAX;
         loop {
             match Restore::try_begin(Rc::clone(&node), backup).await {
-                Err(error) if error.is_moved() && node.now() < deadline => node.sleep_until(node.now() + 5 * RETRY_PAUSE).await,
-                Err(error) if error.is_moved() && Restore::is_stuck(&node).await => return Err(FeedError::NotEmpty(IS_STUCK)),
+                Err(error) if error.is_moved() && node.now() < deadline => {
+                    node.sleep_until(node.now() + 5 * RETRY_PAUSE).await
+                }
+                Err(error) if error.is_moved() && Restore::is_stuck(&node).await => {
+                    return Err(FeedError::NotEmpty(IS_STUCK));
+                }
                 result => return result,
             }
         }
@@ -58,7 +64,8 @@ impl Restore {
     /// A migration that is planned just as the shards close waits for the restore. A recovery then makes the restore wait for it.
     async fn is_stuck(node: &Rc<dyn Gateway>) -> bool {
         for (shard, _) in node.slots().iter() {
-            if let Reply::Shard(ShardReply::State(state)) = node.read(shard, ShardRead::State(Slots::NONE), TIMEOUT).await
+            if let Reply::Shard(ShardReply::State(state)) =
+                node.read(shard, ShardRead::State(Slots::NONE), TIMEOUT).await
                 && state.is_migrating
                 && state.restore.is_some_and(RestoreState::is_closed)
             {
@@ -76,39 +83,76 @@ impl Restore {
             blocks: BTreeMap::new(),
         };
         let mut states = restore.states().await?;
-        if restore.node.has_migrations() && states.iter().all(|state| state.keys == 0 && state.restore.is_none()) {
+        if restore.node.has_migrations()
+            && states.iter().all(|state| state.keys == 0 && state.restore.is_none())
+        {
             return Err(FeedError::Failed(Failure::migrating()));
         }
         // The step of an interrupted attempt may still arrive. So one shard starts first, and decides which attempt all continue.
         for count in [1, usize::MAX] {
             restore.adopt(&states);
-            let others: Vec<_> = restore.shards().zip(&states).filter(|(_, state)| restore.own(state.restore).is_none()).collect();
-            if others.iter().all(|(_, state)| state.keys == 0 && !state.is_migrating && !state.restore.is_some_and(RestoreState::is_closed))
-            {
-                let start =
-                    |(shard, state): (_, &ShardState)| step(shard, RestoreStep::Start { expected: state.position, state: restore.start });
+            let others: Vec<_> = restore
+                .shards()
+                .zip(&states)
+                .filter(|(_, state)| restore.own(state.restore).is_none())
+                .collect();
+            if others.iter().all(|(_, state)| {
+                state.keys == 0
+                    && !state.is_migrating
+                    && !state.restore.is_some_and(RestoreState::is_closed)
+            }) {
+                let start = |(shard, state): (_, &ShardState)| {
+                    step(
+                        shard,
+                        RestoreStep::Start { expected: state.position, state: restore.start },
+                    )
+                };
                 restore.send(others.into_iter().take(count).map(start)).await?;
                 states = restore.states().await?;
             }
         }
         // A shard that is open again has all blocks, and may have split since.
         let loaded = |state: RestoreState| if state.is_closed() { state.block } else { u64::MAX };
-        if let Some(blocks) =
-            restore.shards().zip(&states).map(|(shard, state)| Some((shard, (0, loaded(restore.own(state.restore)?))))).collect()
+        if let Some(blocks) = restore
+            .shards()
+            .zip(&states)
+            .map(|(shard, state)| Some((shard, (0, loaded(restore.own(state.restore)?)))))
+            .collect()
         {
             return Ok(Restore { blocks, ..restore });
         }
         // A client, a migration or another restore was faster. The shards that are closed must not stay so.
-        if states.iter().filter_map(|state| restore.own(state.restore)).all(|state| state == restore.start) {
-            let closed = restore.shards().zip(&states).filter(|(_, state)| state.restore == Some(restore.start));
-            restore.send(closed.map(|(shard, _)| step(shard, RestoreStep::Cancel { expected: restore.start }))).await?;
+        if states
+            .iter()
+            .filter_map(|state| restore.own(state.restore))
+            .all(|state| state == restore.start)
+        {
+            let closed = restore
+                .shards()
+                .zip(&states)
+                .filter(|(_, state)| state.restore == Some(restore.start));
+            restore
+                .send(
+                    closed.map(|(shard, _)| {
+                        step(shard, RestoreStep::Cancel { expected: restore.start })
+                    }),
+                )
+                .await?;
         }
-        Err(FeedError::NotEmpty(match states.iter().filter_map(|state| state.restore).find(|state| restore.own(Some(*state)).is_none()) {
-            Some(other) if other.is_closed() => HAS_OTHER,
-            Some(other) if other.backup == backup => HAS_BACKUP,
-            _ if states.iter().all(|state| state.keys == 0) => return Err(FeedError::Failed(Failure::migrating())),
-            _ => HAS_KEYS,
-        }))
+        Err(FeedError::NotEmpty(
+            match states
+                .iter()
+                .filter_map(|state| state.restore)
+                .find(|state| restore.own(Some(*state)).is_none())
+            {
+                Some(other) if other.is_closed() => HAS_OTHER,
+                Some(other) if other.backup == backup => HAS_BACKUP,
+                _ if states.iter().all(|state| state.keys == 0) => {
+                    return Err(FeedError::Failed(Failure::migrating()));
+                }
+                _ => HAS_KEYS,
+            },
+        ))
     }
 
     /// Call this for each block, in order.
@@ -125,11 +169,17 @@ impl Restore {
                 parts.entry(shard).or_default();
             }
         }
-        block.changes.into_iter().for_each(|change| parts.entry(self.map.shard_of(&change.key)).or_default().push(change));
+        block.changes.into_iter().for_each(|change| {
+            parts.entry(self.map.shard_of(&change.key)).or_default().push(change)
+        });
         let mut requests = Vec::new();
         for (shard, changes) in parts {
-            let (expected, (last, loaded)) = (self.expected(shard), self.blocks.entry(shard).or_default());
-            requests.extend((*loaded < number).then(|| step(shard, RestoreStep::Load { expected, block: number, changes })));
+            let (expected, (last, loaded)) =
+                (self.expected(shard), self.blocks.entry(shard).or_default());
+            requests.extend(
+                (*loaded < number)
+                    .then(|| step(shard, RestoreStep::Load { expected, block: number, changes })),
+            );
             *last = number;
         }
         self.apply(requests, |state| state.block >= number).await
@@ -148,7 +198,11 @@ impl Restore {
         }
         // If a shard is open, an earlier attempt has counted, and clients may have written since.
         let keys: u64 = states.iter().map(|state| state.keys).sum();
-        if keys != end.keys && states.iter().all(|state| self.own(state.restore).is_none_or(RestoreState::is_closed)) {
+        if keys != end.keys
+            && states
+                .iter()
+                .all(|state| self.own(state.restore).is_none_or(RestoreState::is_closed))
+        {
             return Err(FeedError::Invalid(format!(
                 "the backup has {} keys, but {keys} were loaded: restore into a new cluster",
                 end.keys
@@ -158,14 +212,23 @@ impl Restore {
         let highest = end.positions.iter().max().map_or(0, |position| position.version().0);
         let since_ms = now.0 + CLOCK_ERROR_MS - end.point.0;
         let version = Version((highest + 1_000 * since_ms).max(1_000 * now.0)).min(VERSION_MAX);
-        let version = if self.node.has_fault(PlantedFault::VersionNotRaised) { Version(0) } else { version };
-        let finish = |shard| step(shard, RestoreStep::Finish { expected: self.expected(shard), point: end.point, version });
+        let version =
+            if self.node.has_fault(PlantedFault::VersionNotRaised) { Version(0) } else { version };
+        let finish = |shard| {
+            step(
+                shard,
+                RestoreStep::Finish { expected: self.expected(shard), point: end.point, version },
+            )
+        };
         self.apply(self.shards().map(finish).collect(), |state| !state.is_closed()).await
     }
 
     /// Continues an incomplete restore of the same backup.
     fn adopt(&mut self, states: &[ShardState]) {
-        let earlier = states.iter().filter_map(|state| state.restore).find(|state| state.is_closed() && state.backup == self.start.backup);
+        let earlier = states
+            .iter()
+            .filter_map(|state| state.restore)
+            .find(|state| state.is_closed() && state.backup == self.start.backup);
         self.start.began = earlier.unwrap_or(self.start).began;
     }
 
@@ -183,46 +246,92 @@ impl Restore {
 
     /// Deletes keys between two blocks, page by page.
     async fn delete(&self, shard: ShardId, slots: Slots) -> Result<(), FeedError> {
-        let (filter, expected) = (Filter { keys_only: true, ..Filter::default() }, self.expected(shard));
-        let mut list = ListRequest { slots, filter, after: None, bytes_max: 4 * self.node.page_bytes(), is_for_restore: true };
+        let (filter, expected) =
+            (Filter { keys_only: true, ..Filter::default() }, self.expected(shard));
+        let mut list = ListRequest {
+            slots,
+            filter,
+            after: None,
+            bytes_max: 4 * self.node.page_bytes(),
+            is_for_restore: true,
+        };
         loop {
-            let page = match self.send([Request::ReadShard(shard.group(), Arc::new(ShardRead::List(list.clone())))]).await?.remove(0) {
+            let page = match self
+                .send([Request::ReadShard(shard.group(), Arc::new(ShardRead::List(list.clone())))])
+                .await?
+                .remove(0)
+            {
                 Reply::Shard(ShardReply::Listed(page)) => page,
                 other => return Err(error_of(other)),
             };
             list.after = page.listed.cursor();
-            let changes = page.keys.into_iter().map(|key| KeyChange { kind: ChangeKind::Delete, ..key }).collect();
-            self.send([step(shard, RestoreStep::Load { expected, block: expected.block, changes })]).await?;
+            let changes = page
+                .keys
+                .into_iter()
+                .map(|key| KeyChange { kind: ChangeKind::Delete, ..key })
+                .collect();
+            self.send([step(
+                shard,
+                RestoreStep::Load { expected, block: expected.block, changes },
+            )])
+            .await?;
             if list.after.is_none() {
                 return Ok(());
             }
         }
     }
 
-    async fn apply(&self, steps: Vec<Request>, is_done: impl Fn(RestoreState) -> bool) -> Result<(), FeedError> {
+    async fn apply(
+        &self,
+        steps: Vec<Request>,
+        is_done: impl Fn(RestoreState) -> bool,
+    ) -> Result<(), FeedError> {
         let is_done = |reply: &Reply| matches!(reply, Reply::Shard(ShardReply::Restored(state)) if self.own(*state).is_some_and(&is_done));
-        let error = || FeedError::Invalid("another restore or a recovery has changed a shard: run the restore again".to_owned());
+        let error = || {
+            FeedError::Invalid(
+                "another restore or a recovery has changed a shard: run the restore again"
+                    .to_owned(),
+            )
+        };
         self.send(steps).await?.iter().all(is_done).then_some(()).ok_or_else(error)
     }
 
     async fn states(&self) -> Result<Vec<ShardState>, FeedError> {
-        let replies =
-            self.send(self.map.iter().map(|(shard, slots)| Request::ReadShard(shard.group(), Arc::new(ShardRead::State(slots))))).await?;
+        let replies = self
+            .send(self.map.iter().map(|(shard, slots)| {
+                Request::ReadShard(shard.group(), Arc::new(ShardRead::State(slots)))
+            }))
+            .await?;
         replies
             .into_iter()
-            .map(|reply| if let Reply::Shard(ShardReply::State(state)) = reply { Ok(*state) } else { Err(error_of(reply)) })
+            .map(|reply| {
+                if let Reply::Shard(ShardReply::State(state)) = reply {
+                    Ok(*state)
+                } else {
+                    Err(error_of(reply))
+                }
+            })
             .collect()
     }
 
     /// Sends requests in parallel, and repeats those that fail.
-    async fn send(&self, requests: impl IntoIterator<Item = Request>) -> Result<Vec<Reply>, FeedError> {
+    async fn send(
+        &self,
+        requests: impl IntoIterator<Item = Request>,
+    ) -> Result<Vec<Reply>, FeedError> {
         let (node, mut replies) = (&self.node, Vec::new());
         let deadline = node.now() + RETRY_TIME_MAX;
-        for (reply, request) in requests.into_iter().map(|request| (node.send(request.clone(), TIMEOUT), request)).collect::<Vec<_>>() {
+        for (reply, request) in requests
+            .into_iter()
+            .map(|request| (node.send(request.clone(), TIMEOUT), request))
+            .collect::<Vec<_>>()
+        {
             let mut reply = reply.await;
             while let Reply::Failed(Failure { reason, .. }) = reply {
-                if matches!(reason, FailureReason::DiskFull | FailureReason::Moved(_) | FailureReason::ShuttingDown)
-                    || node.now() >= deadline
+                if matches!(
+                    reason,
+                    FailureReason::DiskFull | FailureReason::Moved(_) | FailureReason::ShuttingDown
+                ) || node.now() >= deadline
                 {
                     return Err(error_of(reply));
                 }
@@ -252,7 +361,8 @@ mod tests {
 
     impl Gateway for Splitting {
         fn send(&self, request: Request, _: Duration) -> Pending<Reply> {
-            let (position, restore, is_migrating) = (Position(0), self.restore, self.restore.is_some());
+            let (position, restore, is_migrating) =
+                (Position(0), self.restore, self.restore.is_some());
             let Request::ReadShard(_, read) = request else { panic!("the shard must not close") };
             let state = ShardState {
                 position,
@@ -266,9 +376,13 @@ mod tests {
                 restore,
             };
             let has_moved = is_migrating && *read == ShardRead::State(Slots::ALL);
-            Box::pin(
-                async move { if has_moved { Reply::Failed(Failure::moved(1)) } else { Reply::Shard(ShardReply::State(state.into())) } },
-            )
+            Box::pin(async move {
+                if has_moved {
+                    Reply::Failed(Failure::moved(1))
+                } else {
+                    Reply::Shard(ShardReply::State(state.into()))
+                }
+            })
         }
         fn sleep_until(&self, instant: Instant) -> Pending<()> {
             self.now.set(instant);
@@ -300,9 +414,18 @@ mod tests {
     #[test]
     fn restore_waits_for_a_planned_split_and_reports_one_that_blocks_it() {
         let closed = RestoreState { backup: 7, began: Timestamp(1), block: 1, point: None };
-        for (restore, expected) in [(None, FeedError::Failed(Failure::migrating())), (Some(closed), FeedError::NotEmpty(IS_STUCK))] {
-            let begin = std::pin::pin!(Restore::begin(Rc::new(Splitting { restore, now: Cell::default() }), 7));
-            assert_eq!(begin.poll(&mut Context::from_waker(Waker::noop())).map(Result::err), Poll::Ready(Some(expected)));
+        for (restore, expected) in [
+            (None, FeedError::Failed(Failure::migrating())),
+            (Some(closed), FeedError::NotEmpty(IS_STUCK)),
+        ] {
+            let begin = std::pin::pin!(Restore::begin(
+                Rc::new(Splitting { restore, now: Cell::default() }),
+                7
+            ));
+            assert_eq!(
+                begin.poll(&mut Context::from_waker(Waker::noop())).map(Result::err),
+                Poll::Ready(Some(expected))
+            );
         }
     }
 }

@@ -33,7 +33,13 @@ fn state(since: u64, clock: u64, position: Position) -> ShardState {
 }
 
 fn place(clock: u64) -> Place {
-    Place { slots: Slots::ALL, shard: ShardId(0), position: POSITION, clock: Timestamp(clock), listed: Listed::All }
+    Place {
+        slots: Slots::ALL,
+        shard: ShardId(0),
+        position: POSITION,
+        clock: Timestamp(clock),
+        listed: Listed::All,
+    }
 }
 
 /// One shard that was rolled back, and has reached the position again. It only tells its state.
@@ -94,7 +100,10 @@ fn roll_back(slots: Slots) -> (Rc<dyn Gateway>, Vec<u8>) {
 }
 
 fn run<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
-    let Poll::Ready(result) = std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())) else { panic!("nothing waits") };
+    let Poll::Ready(result) = std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop()))
+    else {
+        panic!("nothing waits")
+    };
     result.expect("no error")
 }
 

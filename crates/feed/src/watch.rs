@@ -43,18 +43,36 @@ impl Watch {
     pub fn with_list(node: Rc<dyn Gateway>, filter: Filter, id: Option<&[u8]>) -> Watch {
         let page_bytes = node.page_bytes();
         let mut reader = Reader::new(node, filter, page_bytes);
-        let first =
-            if id.is_some_and(|id| reader.resume(id)) { WatchEvent::Progress { unavailable: Vec::new() } } else { WatchEvent::Reset };
-        Watch { reader, has_list: true, has_expired: false, first: Some(first), sent: Default::default(), unavailable: Vec::new() }
+        let first = if id.is_some_and(|id| reader.resume(id)) {
+            WatchEvent::Progress { unavailable: Vec::new() }
+        } else {
+            WatchEvent::Reset
+        };
+        Watch {
+            reader,
+            has_list: true,
+            has_expired: false,
+            first: Some(first),
+            sent: Default::default(),
+            unavailable: Vec::new(),
+        }
     }
 
     /// Has the changes after `id`, or after this call.
     ///
     /// # Errors
     /// If the id has expired. Without an id: if a shard does not answer.
-    pub async fn of_changes(node: Rc<dyn Gateway>, filter: Filter, id: Option<&[u8]>, timeout: Duration) -> Result<Watch, FeedError> {
+    pub async fn of_changes(
+        node: Rc<dyn Gateway>,
+        filter: Filter,
+        id: Option<&[u8]>,
+        timeout: Duration,
+    ) -> Result<Watch, FeedError> {
         let mut watch = Watch { has_list: false, ..Watch::with_list(node, filter, id) };
-        if watch.first.replace(WatchEvent::Progress { unavailable: Vec::new() }) == Some(WatchEvent::Reset) && id.is_some() {
+        if watch.first.replace(WatchEvent::Progress { unavailable: Vec::new() })
+            == Some(WatchEvent::Reset)
+            && id.is_some()
+        {
             return Err(FeedError::Expired);
         }
         if id.is_some() {
@@ -69,13 +87,21 @@ impl Watch {
         let node = Rc::clone(&self.reader.node);
         let deadline = node.now() + timeout;
         let states: Vec<_> = loop {
-            match node.states(self.reader.shards(), deadline.saturating_since(node.now())).await.into_iter().collect::<Result<_, _>>() {
-                Err(error) if error.is_moved() && node.now() + PAUSE < deadline => node.sleep_until(node.now() + PAUSE).await,
+            match node
+                .states(self.reader.shards(), deadline.saturating_since(node.now()))
+                .await
+                .into_iter()
+                .collect::<Result<_, _>>()
+            {
+                Err(error) if error.is_moved() && node.now() + PAUSE < deadline => {
+                    node.sleep_until(node.now() + PAUSE).await
+                }
                 result => break result?,
             }
             self.reader.list_again(Slots::ALL);
         };
-        for (place, ShardState { position, clock, .. }) in self.reader.places.iter_mut().zip(states) {
+        for (place, ShardState { position, clock, .. }) in self.reader.places.iter_mut().zip(states)
+        {
             (place.position, place.clock, place.listed) = (position, clock, Listed::All);
         }
         Ok(())
@@ -84,14 +110,20 @@ impl Watch {
     /// A client must learn at the start that its id has expired. Otherwise, it would reconnect forever.
     async fn check_places(&mut self) -> Result<(), FeedError> {
         let node = Rc::clone(&self.reader.node);
-        let states = node.states(self.reader.shards().map(|(shard, _)| (shard, Slots::NONE)), RESUME_TIME_MAX).await;
+        let states = node
+            .states(self.reader.shards().map(|(shard, _)| (shard, Slots::NONE)), RESUME_TIME_MAX)
+            .await;
         for (at, state) in states.into_iter().enumerate() {
             let place = &self.places()[at];
             // The target of a migration reaches the position when it opens.
             let is_outside = |state: &ShardState| {
-                place.position < state.oldest || place.is_undone(state) || (place.position > state.position && !state.is_migrating)
+                place.position < state.oldest
+                    || place.is_undone(state)
+                    || (place.position > state.position && !state.is_migrating)
             };
-            if place.listed != Listed::None && (state.as_ref().is_ok_and(is_outside) || node.is_dropped(place.shard)) {
+            if place.listed != Listed::None
+                && (state.as_ref().is_ok_and(is_outside) || node.is_dropped(place.shard))
+            {
                 return Err(FeedError::Expired);
             }
             if state.is_ok() {
@@ -118,7 +150,8 @@ impl Watch {
             if let Some(event) = self.try_next()? {
                 return Ok(event);
             }
-            let due = self.sent.0 + if self.sent.1 == self.sum() { SILENCE_MAX } else { PROGRESS_AFTER };
+            let due =
+                self.sent.0 + if self.sent.1 == self.sum() { SILENCE_MAX } else { PROGRESS_AFTER };
             let unavailable = self.reader.failing_for(UNAVAILABLE_AFTER);
             if due <= self.reader.node.now() || unavailable != self.unavailable {
                 self.unavailable.clone_from(&unavailable);

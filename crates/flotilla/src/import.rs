@@ -93,7 +93,13 @@ impl Import {
     /// Starts at `offset` of the input. Must run inside a `LocalSet`.
     pub fn new(plan: ImportPlan, offset: u64) -> Import {
         let lanes = (0..plan.lanes.max(1)).map(|_| Lane::default()).collect();
-        Import { plan, lanes, in_flight: JoinSet::new(), count: ImportCount::default(), end_offset: offset }
+        Import {
+            plan,
+            lanes,
+            in_flight: JoinSet::new(),
+            count: ImportCount::default(),
+            end_offset: offset,
+        }
     }
 
     /// Adds a line, which ends at `end_offset`. Waits while its lane is full.
@@ -130,7 +136,8 @@ impl Import {
     pub async fn finish(&mut self) -> anyhow::Result<()> {
         loop {
             for lane in 0..self.lanes.len() {
-                if self.lanes[lane].in_flight_from.is_none() && !self.lanes[lane].pending.is_empty() {
+                if self.lanes[lane].in_flight_from.is_none() && !self.lanes[lane].pending.is_empty()
+                {
                     self.send(lane);
                 }
             }
@@ -151,7 +158,10 @@ impl Import {
 
     /// All lines before this offset are acknowledged. Another import can start here.
     pub fn acknowledged_offset(&self) -> u64 {
-        let unacknowledged = self.lanes.iter().flat_map(|lane| [lane.in_flight_from, lane.pending.first().map(|put| put.offset)]);
+        let unacknowledged = self
+            .lanes
+            .iter()
+            .flat_map(|lane| [lane.in_flight_from, lane.pending.first().map(|put| put.offset)]);
         unacknowledged.flatten().min().unwrap_or(self.end_offset)
     }
 
@@ -166,7 +176,10 @@ impl Import {
         }
     }
 
-    fn finish_batch(&mut self, finished: Result<(usize, anyhow::Result<ImportCount>), JoinError>) -> anyhow::Result<()> {
+    fn finish_batch(
+        &mut self,
+        finished: Result<(usize, anyhow::Result<ImportCount>), JoinError>,
+    ) -> anyhow::Result<()> {
         let (lane, count) = finished?;
         // After a failure, `in_flight_from` stays set: the lines after it are not acknowledged either.
         let count = count?;
@@ -220,7 +233,10 @@ impl ImportPlan {
             count.repeated += puts.len() as u64;
             if last_success.elapsed() > self.retry_for {
                 let line = puts.first().map_or(0, |put| put.line);
-                return Err(failure.context(format!("cannot write line {line}: retried for {:?}", self.retry_for)));
+                return Err(failure.context(format!(
+                    "cannot write line {line}: retried for {:?}",
+                    self.retry_for
+                )));
             }
             tokio::time::sleep(retry_interval).await;
             retry_interval = (retry_interval * 2).min(RETRY_INTERVAL_MAX);
@@ -229,16 +245,29 @@ impl ImportPlan {
     }
 
     /// Sends `puts`, and removes those that succeed. Fails if any are left.
-    async fn send_once(&self, puts: &mut Vec<Put>, count: &mut ImportCount) -> Result<(), BatchError> {
+    async fn send_once(
+        &self,
+        puts: &mut Vec<Put>,
+        count: &mut ImportCount,
+    ) -> Result<(), BatchError> {
         let mut body = b"{\"ops\":[".to_vec();
         for (index, put) in puts.iter().enumerate() {
             body.extend_from_slice(if index == 0 { b"\n" } else { b",\n" });
             let if_version = self.only_absent.then_some(0);
-            PutOp { key: &put.key, value: &put.value, if_version, expires_at_ms: put.expires_at_ms }.write(&mut body);
+            PutOp {
+                key: &put.key,
+                value: &put.value,
+                if_version,
+                expires_at_ms: put.expires_at_ms,
+            }
+            .write(&mut body);
         }
         body.extend_from_slice(b"]}\n");
-        let request = Request::new(Method::POST, "/v1/batch").header("content-type", "application/json").body(body);
-        let client = Client::new(self.endpoints.clone(), self.timeout).with_authorities(self.authorities.clone());
+        let request = Request::new(Method::POST, "/v1/batch")
+            .header("content-type", "application/json")
+            .body(body);
+        let client = Client::new(self.endpoints.clone(), self.timeout)
+            .with_authorities(self.authorities.clone());
         let response = client.send(&request).await.and_then(|response| response.into_success());
         let response = response.map_err(|error| match error {
             ClientError::Refused(response) if !is_temporary(response.status) => {
@@ -246,9 +275,14 @@ impl ImportPlan {
             }
             error => BatchError::Temporary(error.into()),
         })?;
-        let response: BatchResponse = serde_json::from_slice(&response.body).map_err(|error| BatchError::Permanent(error.into()))?;
+        let response: BatchResponse = serde_json::from_slice(&response.body)
+            .map_err(|error| BatchError::Permanent(error.into()))?;
         if response.results.len() != puts.len() {
-            return Err(BatchError::Permanent(anyhow!("the server sent {} results for {} lines", response.results.len(), puts.len())));
+            return Err(BatchError::Permanent(anyhow!(
+                "the server sent {} results for {} lines",
+                response.results.len(),
+                puts.len()
+            )));
         }
         let (mut failed, mut failure): (Vec<Put>, _) = (Vec::new(), None);
         // If a line of a key failed, its later lines must follow in the next attempt.
@@ -260,10 +294,13 @@ impl ImportPlan {
                 200..300 => count.written += 1,
                 412 if self.only_absent => count.skipped += 1,
                 status => {
-                    let detail = result.detail.unwrap_or_else(|| "the server gave no reason".to_owned());
+                    let detail =
+                        result.detail.unwrap_or_else(|| "the server gave no reason".to_owned());
                     let error = anyhow!("{detail} (status {status})");
                     if !is_temporary(status) {
-                        return Err(BatchError::Permanent(error.context(format!("line {} was refused", put.line))));
+                        return Err(BatchError::Permanent(
+                            error.context(format!("line {} was refused", put.line)),
+                        ));
                     }
                     failure.get_or_insert(error);
                     failed_keys.insert(put.key.clone());
@@ -300,13 +337,19 @@ mod tests {
                     let count = stream.read(&mut bytes).await.expect("a request");
                     text += std::str::from_utf8(&bytes[..count]).expect("text");
                 }
-                received.borrow_mut().push(text.split("\r\n\r\n").nth(1).expect("a body").to_owned());
+                received
+                    .borrow_mut()
+                    .push(text.split("\r\n\r\n").nth(1).expect("a body").to_owned());
                 if statuses.is_empty() {
                     continue;
                 }
-                let results: Vec<String> = statuses.iter().map(|status| format!("{{\"status\":{status},\"detail\":\"reason\"}}")).collect();
+                let results: Vec<String> = statuses
+                    .iter()
+                    .map(|status| format!("{{\"status\":{status},\"detail\":\"reason\"}}"))
+                    .collect();
                 let body = format!("{{\"results\":[{}]}}", results.join(","));
-                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                let response =
+                    format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
                 stream.write_all(response.as_bytes()).await.expect("the client reads");
             }
         });
@@ -319,11 +362,22 @@ mod tests {
 
     fn import(endpoint: Endpoint, only_absent: bool) -> Import {
         let (timeout, retry_for) = (Duration::from_secs(20), Duration::from_secs(60));
-        Import::new(ImportPlan { endpoints: vec![endpoint], authorities: None, timeout, lanes: 1, retry_for, only_absent }, 0)
+        Import::new(
+            ImportPlan {
+                endpoints: vec![endpoint],
+                authorities: None,
+                timeout,
+                lanes: 1,
+                retry_for,
+                only_absent,
+            },
+            0,
+        )
     }
 
     fn run(test: impl Future<Output = ()>) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         LocalSet::new().block_on(&runtime, test);
     }
 
@@ -332,16 +386,26 @@ mod tests {
         run(async {
             let (endpoint, bodies) = serve(&[&[], &[503, 200, 200], &[201, 200]]).await;
             let mut import = import(endpoint, false);
-            for (line, (key, value)) in [("a", "1"), ("b", "1"), ("a", "2")].into_iter().enumerate() {
-                import.put(put(line as u64, key, value), line as u64 * 10 + 10).await.expect("no failure");
+            for (line, (key, value)) in [("a", "1"), ("b", "1"), ("a", "2")].into_iter().enumerate()
+            {
+                import
+                    .put(put(line as u64, key, value), line as u64 * 10 + 10)
+                    .await
+                    .expect("no failure");
             }
             assert_eq!(import.acknowledged_offset(), 0);
             import.finish().await.expect("the third attempt succeeds");
             assert_eq!(import.acknowledged_offset(), 30);
-            assert_eq!(import.count(), ImportCount { written: 3, repeated: 5, ..ImportCount::default() });
+            assert_eq!(
+                import.count(),
+                ImportCount { written: 3, repeated: 5, ..ImportCount::default() }
+            );
             let bodies = bodies.borrow();
             assert_eq!(bodies[0], bodies[1], "a batch without a response is sent again");
-            assert_eq!(bodies[2], "{\"ops\":[\n{\"put\":{\"key\":\"a\",\"value\":\"1\"}},\n{\"put\":{\"key\":\"a\",\"value\":\"2\"}}]}\n");
+            assert_eq!(
+                bodies[2],
+                "{\"ops\":[\n{\"put\":{\"key\":\"a\",\"value\":\"1\"}},\n{\"put\":{\"key\":\"a\",\"value\":\"2\"}}]}\n"
+            );
         });
     }
 
@@ -351,11 +415,18 @@ mod tests {
             let (endpoint, _) = serve(&[&[200, 413]]).await;
             let mut import = import(endpoint, false);
             for line in 1..3 {
-                import.put(put(line, &format!("k{line}"), "v"), line * 10 + 10).await.expect("no failure");
+                import
+                    .put(put(line, &format!("k{line}"), "v"), line * 10 + 10)
+                    .await
+                    .expect("no failure");
             }
             let error = import.finish().await.expect_err("status 413");
             assert_eq!(format!("{error:#}"), "line 2 was refused: reason (status 413)");
-            assert_eq!(import.acknowledged_offset(), 10, "no line of the batch counts as acknowledged");
+            assert_eq!(
+                import.acknowledged_offset(),
+                10,
+                "no line of the batch counts as acknowledged"
+            );
         });
     }
 

@@ -72,14 +72,22 @@ impl Item {
     /// # Errors
     /// If the line has no valid key and value, or is an error of the cluster. [`PermanentError`] if a retry does not help.
     pub fn parse(line: Vec<u8>) -> anyhow::Result<Item> {
-        let parsed: Line<'_> = serde_json::from_slice(&line).context("not a JSON object with a key")?;
+        let parsed: Line<'_> =
+            serde_json::from_slice(&line).context("not a JSON object with a key")?;
         if let Some(error) = parsed.error {
             let detail = error["detail"].as_str().unwrap_or("the server gave no reason").to_owned();
             let status = error["status"].as_u64().and_then(|status| u16::try_from(status).ok());
-            return Err(if status.is_some_and(is_temporary) { anyhow!(detail) } else { PermanentError(detail).into() });
+            return Err(if status.is_some_and(is_temporary) {
+                anyhow!(detail)
+            } else {
+                PermanentError(detail).into()
+            });
         }
-        let key = bytes_from_field("key", parsed.key, parsed.key_b64).map_err(anyhow::Error::msg)?.context("missing key")?;
-        let value = bytes_from_field("value", parsed.value, parsed.value_b64).map_err(anyhow::Error::msg)?;
+        let key = bytes_from_field("key", parsed.key, parsed.key_b64)
+            .map_err(anyhow::Error::msg)?
+            .context("missing key")?;
+        let value = bytes_from_field("value", parsed.value, parsed.value_b64)
+            .map_err(anyhow::Error::msg)?;
         let expires_at_ms = parsed.expires_at_ms;
         Ok(Item { line, key, value, expires_at_ms })
     }

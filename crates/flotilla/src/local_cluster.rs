@@ -47,7 +47,13 @@ pub struct NodeProcess {
 
 impl NodeSpec {
     /// Stores the data and the output in `dir`.
-    pub fn new(name: &str, dir: &Path, http: SocketAddr, peer: SocketAddr, join: Vec<SocketAddr>) -> NodeSpec {
+    pub fn new(
+        name: &str,
+        dir: &Path,
+        http: SocketAddr,
+        peer: SocketAddr,
+        join: Vec<SocketAddr>,
+    ) -> NodeSpec {
         let (data_dir, output) = (dir.join(name), dir.join(format!("{name}.output")));
         NodeSpec {
             name: name.to_owned(),
@@ -65,7 +71,8 @@ impl NodeSpec {
 
     /// The arguments of the binary.
     pub fn arguments(&self) -> Vec<OsString> {
-        let mut arguments: Vec<OsString> = vec!["serve".into(), "--data-dir".into(), self.data_dir.clone().into()];
+        let mut arguments: Vec<OsString> =
+            vec!["serve".into(), "--data-dir".into(), self.data_dir.clone().into()];
         let mut flag = |name: &str, value: String| arguments.extend([name.into(), value.into()]);
         flag("--name", self.name.clone());
         flag("--http-addr", self.http.to_string());
@@ -74,7 +81,8 @@ impl NodeSpec {
             flag("--resp-addr", address.to_string());
         }
         if !self.join.is_empty() {
-            let urls: Vec<String> = self.join.iter().map(|address| format!("http://{address}")).collect();
+            let urls: Vec<String> =
+                self.join.iter().map(|address| format!("http://{address}")).collect();
             flag("--join", urls.join(","));
         }
         arguments.extend(self.flags.iter().cloned());
@@ -87,7 +95,9 @@ impl NodeSpec {
 
     /// The last lines of the output, for error messages.
     pub fn output_tail(&self) -> String {
-        let text = fs::read(&self.output).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
+        let text = fs::read(&self.output)
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(5)..].join("\n")
     }
@@ -95,18 +105,26 @@ impl NodeSpec {
     /// # Errors
     /// If the process cannot be started. The node may still fail later.
     pub fn start(&self, binary: &Path) -> anyhow::Result<NodeProcess> {
-        let output =
-            File::options().create(true).append(true).open(&self.output).with_context(|| format!("opening {}", self.output.display()))?;
+        let output = File::options()
+            .create(true)
+            .append(true)
+            .open(&self.output)
+            .with_context(|| format!("opening {}", self.output.display()))?;
         let mut words = self.wrapper.iter().cloned().chain([binary.into()]).chain(self.arguments());
         let program = words.next().context("no program")?;
         let mut command = Command::new(&program);
         command.args(words).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         // These variables may belong to another node.
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("FLOTILLA_")) {
+        for (name, _) in
+            std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("FLOTILLA_"))
+        {
             command.env_remove(name);
         }
         command.envs(self.environment.iter().cloned());
-        Ok(NodeProcess { child: spawn_bound(&mut command).with_context(|| format!("starting {}", program.display()))? })
+        Ok(NodeProcess {
+            child: spawn_bound(&mut command)
+                .with_context(|| format!("starting {}", program.display()))?,
+        })
     }
 }
 
@@ -188,7 +206,9 @@ pub fn spawn_bound(command: &mut Command) -> std::io::Result<Child> {
 /// If there are not enough free ports.
 pub fn free_addresses(count: usize, preferred: Option<u16>) -> std::io::Result<Vec<SocketAddr>> {
     let bind = |port: u16| TcpListener::bind(("127.0.0.1", port));
-    let consecutive = preferred.and_then(|first| (0..count as u16).map(|i| bind(first + i)).collect::<Result<Vec<_>, _>>().ok());
+    let consecutive = preferred.and_then(|first| {
+        (0..count as u16).map(|i| bind(first + i)).collect::<Result<Vec<_>, _>>().ok()
+    });
     let listeners = consecutive.map_or_else(|| (0..count).map(|_| bind(0)).collect(), Ok)?;
     listeners.iter().map(reserve).collect()
 }
@@ -205,7 +225,11 @@ fn reserve(listener: &TcpListener) -> std::io::Result<SocketAddr> {
 ///
 /// # Errors
 /// If the node is not ready after `time_max`, or its process ends.
-pub async fn wait_ready(spec: &NodeSpec, process: &mut NodeProcess, time_max: Duration) -> anyhow::Result<()> {
+pub async fn wait_ready(
+    spec: &NodeSpec,
+    process: &mut NodeProcess,
+    time_max: Duration,
+) -> anyhow::Result<()> {
     let client = Client::new(vec![spec.endpoint()], Duration::from_secs(1));
     let deadline = Instant::now() + time_max;
     let mut last = String::new();
@@ -226,13 +250,18 @@ pub async fn wait_ready(spec: &NodeSpec, process: &mut NodeProcess, time_max: Du
 ///
 /// # Errors
 /// If the cluster is not settled after `time_max`.
-pub async fn wait_settled(client: &Client, node_count: usize, time_max: Duration) -> anyhow::Result<ClusterStatus> {
+pub async fn wait_settled(
+    client: &Client,
+    node_count: usize,
+    time_max: Duration,
+) -> anyhow::Result<ClusterStatus> {
     let deadline = Instant::now() + time_max;
     let mut last = String::new();
     while Instant::now() < deadline {
         match client.get("/v1/cluster").await {
             Ok(body) => {
-                let status: ClusterStatus = serde_json::from_slice(&body).context("invalid response of /v1/cluster")?;
+                let status: ClusterStatus =
+                    serde_json::from_slice(&body).context("invalid response of /v1/cluster")?;
                 if status.is_settled() && status.members().count() == node_count {
                     return Ok(status);
                 }
@@ -262,7 +291,8 @@ mod tests {
 
     #[test]
     fn ports_are_not_handed_out_twice() {
-        let addresses: std::collections::BTreeSet<_> = (0..500).flat_map(|_| free_addresses(1, None).expect("a free port")).collect();
+        let addresses: std::collections::BTreeSet<_> =
+            (0..500).flat_map(|_| free_addresses(1, None).expect("a free port")).collect();
         assert_eq!(addresses.len(), 500);
     }
 
@@ -270,7 +300,8 @@ mod tests {
     fn ports_in_use_are_skipped() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("bound");
-        let found = free_addresses(2, Some(address.port().saturating_sub(1).max(1024))).expect("free ports");
+        let found = free_addresses(2, Some(address.port().saturating_sub(1).max(1024)))
+            .expect("free ports");
         assert!(!found.contains(&address));
     }
 }

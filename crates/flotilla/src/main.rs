@@ -25,14 +25,17 @@ fn main() -> ExitCode {
     #[cfg(target_feature = "crt-static")]
     static_binary::use_own_name_lookup();
     let matches = Flotilla::command().get_matches();
-    let Flotilla { command } = Flotilla::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let Flotilla { command } =
+        Flotilla::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let error = match command.run(&matches) {
         Ok(code) => return code,
         Err(error) => error,
     };
     match &error {
         CommandError::Usage(message) => eprintln!("flotilla: {message}"),
-        CommandError::Failed(error) => eprintln!("flotilla: {}", format!("{error:#}").replace('\n', " ")),
+        CommandError::Failed(error) => {
+            eprintln!("flotilla: {}", format!("{error:#}").replace('\n', " "))
+        }
     }
     error.exit_code()
 }
@@ -42,7 +45,10 @@ mod static_binary {
     #![expect(unsafe_code, reason = "glibc has no safe interface for this")]
 
     unsafe extern "C" {
-        fn __nss_configure_lookup(database: *const libc::c_char, services: *const libc::c_char) -> libc::c_int;
+        fn __nss_configure_lookup(
+            database: *const libc::c_char,
+            services: *const libc::c_char,
+        ) -> libc::c_int;
     }
 
     /// A static binary must not load the lookup services of the host's glibc, which may have another version. `files` and `dns` are part

@@ -69,7 +69,9 @@ impl Scan {
             if self.request.limit == Some(0) {
                 return Ok(None);
             }
-            let time_left = self.retry_for.saturating_sub(self.waiting_since.get_or_insert_with(Instant::now).elapsed());
+            let time_left = self
+                .retry_for
+                .saturating_sub(self.waiting_since.get_or_insert_with(Instant::now).elapsed());
             match self.read(time_left).await {
                 Ok(Some(item)) => {
                     (self.waiting_since, self.has_warned) = (None, false);
@@ -86,7 +88,10 @@ impl Scan {
                         return Err(error);
                     }
                     if waited >= WARN_AFTER && !std::mem::replace(&mut self.has_warned, true) {
-                        eprintln!("flotilla: no response yet, retrying for up to {} s: {error:#}", self.retry_for.as_secs());
+                        eprintln!(
+                            "flotilla: no response yet, retrying for up to {} s: {error:#}",
+                            self.retry_for.as_secs()
+                        );
                     }
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
@@ -125,7 +130,9 @@ impl Scan {
     fn http_request(&self) -> Request {
         let request = &self.request;
         let mut parameters = Vec::new();
-        for (name, value) in [("prefix", &request.prefix), ("start", &request.start), ("end", &request.end)] {
+        for (name, value) in
+            [("prefix", &request.prefix), ("start", &request.start), ("end", &request.end)]
+        {
             if !value.is_empty() {
                 parameters.push(format!("{name}={}", encode_segment(value)));
             }
@@ -133,12 +140,17 @@ impl Scan {
         if let Some(limit) = request.limit {
             parameters.push(format!("limit={}", limit.min(u64::from(u32::MAX))));
         }
-        for (name, is_set) in [("reverse", request.reverse), ("keys_only", request.keys_only), ("skip_damaged", request.skips_damaged)] {
+        for (name, is_set) in [
+            ("reverse", request.reverse),
+            ("keys_only", request.keys_only),
+            ("skip_damaged", request.skips_damaged),
+        ] {
             if is_set {
                 parameters.push(format!("{name}=true"));
             }
         }
-        Request::new(Method::GET, format!("/v1/kv?{}", parameters.join("&"))).header("accept", NDJSON_CONTENT_TYPE)
+        Request::new(Method::GET, format!("/v1/kv?{}", parameters.join("&")))
+            .header("accept", NDJSON_CONTENT_TYPE)
     }
 
     fn continue_after(&mut self, key: &[u8]) {
@@ -168,7 +180,9 @@ mod tests {
     use tokio::net::TcpListener;
 
     /// Sends one response per connection. Returns the requested paths without their timeouts.
-    async fn serve(responses: &'static [&'static str]) -> (Endpoint, tokio::task::JoinHandle<Vec<String>>) {
+    async fn serve(
+        responses: &'static [&'static str],
+    ) -> (Endpoint, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let endpoint = Endpoint::from(listener.local_addr().expect("bound"));
         let server = tokio::spawn(async move {
@@ -189,10 +203,13 @@ mod tests {
 
     #[test]
     fn broken_scan_continues_after_its_last_item() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
-            const BROKEN: &str =
-                concat!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n", "1a\r\n{\"key\":\"a\",\"value\":\"1\"}\n{\"\r\n");
+            const BROKEN: &str = concat!(
+                "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n",
+                "1a\r\n{\"key\":\"a\",\"value\":\"1\"}\n{\"\r\n"
+            );
             const TEMPORARY_ERROR: &str = concat!(
                 "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n",
                 "29\r\n{\"error\":{\"status\":503,\"detail\":\"later\"}}\r\n1\r\n\n\r\n"
@@ -211,7 +228,10 @@ mod tests {
             assert_eq!((&second.key[..], second.value.as_deref()), (&b"b"[..], Some(&b"\xff"[..])));
             assert_eq!(scan.next().await.expect("a response"), None);
             let paths = server.await.expect("no panic");
-            assert_eq!(paths, ["/v1/kv?limit=9", "/v1/kv?start=a%00&limit=8", "/v1/kv?start=a%00&limit=8"]);
+            assert_eq!(
+                paths,
+                ["/v1/kv?limit=9", "/v1/kv?start=a%00&limit=8", "/v1/kv?start=a%00&limit=8"]
+            );
         });
     }
 }

@@ -5,7 +5,20 @@ use flotilla_types::Rng;
 /// Longer inputs are truncated.
 const INPUT_BYTES_MAX: usize = 64 << 10;
 /// Numbers that often reveal bugs.
-const EDGES: [u64; 12] = [0, 1, 2, 7, 0x7f, 0x80, 0xff, 0xffff, 0x7fff_ffff, 0xffff_ffff, 0x7fff_ffff_ffff_ffff, 0xffff_ffff_ffff_ffff];
+const EDGES: [u64; 12] = [
+    0,
+    1,
+    2,
+    7,
+    0x7f,
+    0x80,
+    0xff,
+    0xffff,
+    0x7fff_ffff,
+    0xffff_ffff,
+    0x7fff_ffff_ffff_ffff,
+    0xffff_ffff_ffff_ffff,
+];
 
 pub struct Inputs {
     seeds: Vec<Vec<u8>>,

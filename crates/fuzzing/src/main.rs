@@ -51,7 +51,10 @@ fn execute(arguments: &Arguments) -> Result<bool, String> {
         [] => TARGETS.iter().collect(),
         names => {
             let known = || TARGETS.iter().map(|target| target.name).collect::<Vec<_>>().join(", ");
-            let find = |name: &String| target(name).ok_or_else(|| format!("unknown target {name}: expected one of {}", known()));
+            let find = |name: &String| {
+                target(name)
+                    .ok_or_else(|| format!("unknown target {name}: expected one of {}", known()))
+            };
             names.iter().map(find).collect::<Result<_, _>>()?
         }
     };
@@ -62,7 +65,8 @@ fn execute(arguments: &Arguments) -> Result<bool, String> {
     }
     if let Some(directory) = &arguments.write_seeds {
         for target in targets {
-            write_seeds(&directory.join(target.name), target).map_err(|error| format!("{}: {error}", directory.display()))?;
+            write_seeds(&directory.join(target.name), target)
+                .map_err(|error| format!("{}: {error}", directory.display()))?;
             println!("{}", target.name);
         }
         return Ok(true);
@@ -85,7 +89,10 @@ fn fuzz(target: &Target, arguments: &Arguments) -> bool {
                 Ok(()) => file,
                 Err(error) => format!("cannot write {file}: {error}"),
             };
-            eprintln!("{}: input {count} with seed {} failed: {written}", target.name, arguments.seed);
+            eprintln!(
+                "{}: input {count} with seed {} failed: {written}",
+                target.name, arguments.seed
+            );
             return false;
         }
     }

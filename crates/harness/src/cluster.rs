@@ -30,7 +30,8 @@ impl Cluster {
     /// Starts the nodes, and waits until each shard has its replicas.
     pub async fn start(binary: &Path, specs: Vec<NodeSpec>) -> anyhow::Result<Cluster> {
         let nodes = specs.into_iter().map(|spec| (spec, None)).collect();
-        let mut cluster = Cluster { binary: binary.to_owned(), nodes, unexpected_ends: Vec::new(), token: None };
+        let mut cluster =
+            Cluster { binary: binary.to_owned(), nodes, unexpected_ends: Vec::new(), token: None };
         cluster.launch_missing().await?;
         Ok(cluster)
     }
@@ -79,7 +80,11 @@ impl Cluster {
 
     /// `http://HOST:PORT,…`
     pub fn endpoints(&self) -> String {
-        self.addresses().iter().map(|address| format!("http://{address}")).collect::<Vec<_>>().join(",")
+        self.addresses()
+            .iter()
+            .map(|address| format!("http://{address}"))
+            .collect::<Vec<_>>()
+            .join(",")
     }
 
     pub fn process_ids(&self) -> Vec<u32> {
@@ -91,7 +96,10 @@ impl Cluster {
     }
 
     pub fn client(&self) -> Client {
-        Client::new((0..self.size()).map(|node| self.endpoint(node)).collect(), Duration::from_secs(5))
+        Client::new(
+            (0..self.size()).map(|node| self.endpoint(node)).collect(),
+            Duration::from_secs(5),
+        )
     }
 
     pub fn operator(&self) -> Operator {
@@ -99,19 +107,26 @@ impl Cluster {
     }
 
     pub async fn create_user(&self, user: &serde_json::Value) -> anyhow::Result<Token> {
-        let response = self.client().send(&Request::new(Method::POST, "/v1/users").body(user.to_string())).await?.into_success()?;
+        let response = self
+            .client()
+            .send(&Request::new(Method::POST, "/v1/users").body(user.to_string()))
+            .await?
+            .into_success()?;
         let response: serde_json::Value = serde_json::from_slice(&response.body)?;
         let token = Token::unchecked(response["token"].as_str().context("the user has no token")?)?;
         // The other nodes learn of it a little later.
         for address in self.addresses() {
-            Operator::new(vec![address], Some(token.clone())).send_until("GET", "/v1/cluster", &[200], START_TIME_MAX).await?;
+            Operator::new(vec![address], Some(token.clone()))
+                .send_until("GET", "/v1/cluster", &[200], START_TIME_MAX)
+                .await?;
         }
         Ok(token)
     }
 
     /// Restarts all nodes with credentials for clients and TLS between nodes.
     pub async fn secure(&mut self) -> anyhow::Result<()> {
-        self.token = Some(self.create_user(&serde_json::json!({"name": "admin", "admin": true})).await?);
+        self.token =
+            Some(self.create_user(&serde_json::json!({"name": "admin", "admin": true})).await?);
         let secure = self.secure_flags().await?;
         self.stop();
         self.nodes.iter_mut().for_each(|(spec, _)| spec.flags.extend(secure.clone()));
@@ -120,9 +135,16 @@ impl Cluster {
 
     /// With a new join token.
     pub async fn secure_flags(&self) -> anyhow::Result<Vec<OsString>> {
-        let response = self.operator().send_until("POST", "/v1/cluster/join-tokens", &[200], START_TIME_MAX).await?;
+        let response = self
+            .operator()
+            .send_until("POST", "/v1/cluster/join-tokens", &[200], START_TIME_MAX)
+            .await?;
         let response: serde_json::Value = serde_json::from_slice(&response.body)?;
-        Ok(flags(&["--require-credentials", "--join-token", response["token"].as_str().context("no join token")?]))
+        Ok(flags(&[
+            "--require-credentials",
+            "--join-token",
+            response["token"].as_str().context("no join token")?,
+        ]))
     }
 
     /// Runs a command of `flotilla`, which must succeed. Returns its output.
@@ -131,7 +153,11 @@ impl Cluster {
         command.args(arguments).args(["--endpoint", &self.endpoints()]);
         command.envs(self.token.as_ref().map(|token| ("FLOTILLA_TOKEN", token.as_str())));
         let output = tokio::task::spawn_blocking(move || command.output()).await??;
-        ensure!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+        ensure!(
+            output.status.success(),
+            "{arguments:?}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok(output.stdout)
     }
 
@@ -170,7 +196,11 @@ impl Cluster {
 
     /// Whether the last output of the node says that it was removed from the cluster.
     pub fn reports_removal(&self, node: usize) -> bool {
-        self.spec(node).output_tail().lines().last().is_some_and(|line| line.contains("was removed"))
+        self.spec(node)
+            .output_tail()
+            .lines()
+            .last()
+            .is_some_and(|line| line.contains("was removed"))
     }
 
     pub fn signal(&self, node: usize, signal: i32) {
@@ -194,7 +224,11 @@ impl Cluster {
     fn record_end(&mut self, node: usize) {
         let (spec, process) = &mut self.nodes[node];
         if let Some(Ok(Some(status))) = process.as_mut().map(NodeProcess::ended) {
-            self.unexpected_ends.push(format!("{} ended ({status}): {}", spec.name, spec.output_tail()));
+            self.unexpected_ends.push(format!(
+                "{} ended ({status}): {}",
+                spec.name,
+                spec.output_tail()
+            ));
             *process = None;
         }
     }
@@ -215,7 +249,11 @@ impl Cluster {
             process.stop();
             let status = process.ended();
             if !matches!(status, Ok(Some(status)) if status.success()) {
-                self.unexpected_ends.push(format!("{} did not stop with exit code 0 ({status:?}): {}", spec.name, spec.output_tail()));
+                self.unexpected_ends.push(format!(
+                    "{} did not stop with exit code 0 ({status:?}): {}",
+                    spec.name,
+                    spec.output_tail()
+                ));
             }
         }
         self.unexpected_ends.clone()
@@ -244,9 +282,14 @@ impl Cluster {
         self.stop();
         let mut rows = Vec::new();
         for (spec, _) in &self.nodes {
-            let output = flotilla_command(&self.binary).args(["check", "--json", "--data-dir"]).arg(&spec.data_dir).output()?;
-            let summary = String::from_utf8(output.stdout)?.lines().last().unwrap_or_default().to_owned();
-            let summary: serde_json::Value = serde_json::from_str(&summary).context("parsing the output of flotilla check")?;
+            let output = flotilla_command(&self.binary)
+                .args(["check", "--json", "--data-dir"])
+                .arg(&spec.data_dir)
+                .output()?;
+            let summary =
+                String::from_utf8(output.stdout)?.lines().last().unwrap_or_default().to_owned();
+            let summary: serde_json::Value =
+                serde_json::from_str(&summary).context("parsing the output of flotilla check")?;
             rows.push(summary["rows"].as_u64().context("flotilla check prints no rows")?);
         }
         self.launch_missing().await?;
@@ -258,7 +301,15 @@ impl Cluster {
 pub fn loopback_specs(directory: &Path, count: usize) -> anyhow::Result<Vec<NodeSpec>> {
     let addresses = free_addresses(2 * count, None).context("finding free ports")?;
     let join = |node: usize| if node == 0 { Vec::new() } else { vec![addresses[0]] };
-    let spec = |node| NodeSpec::new(&format!("n{}", node + 1), directory, addresses[node], addresses[count + node], join(node));
+    let spec = |node| {
+        NodeSpec::new(
+            &format!("n{}", node + 1),
+            directory,
+            addresses[node],
+            addresses[count + node],
+            join(node),
+        )
+    };
     Ok((0..count).map(spec).collect())
 }
 
@@ -266,7 +317,11 @@ pub fn loopback_specs(directory: &Path, count: usize) -> anyhow::Result<Vec<Node
 pub fn redis_specs(directory: &Path, count: usize) -> anyhow::Result<Vec<NodeSpec>> {
     // The first nodes get the ports of further ones.
     let specs = loopback_specs(directory, 2 * count)?;
-    Ok(specs.iter().zip(&specs[count..]).map(|(spec, spare)| NodeSpec { resp: Some(spare.http), ..spec.clone() }).collect())
+    Ok(specs
+        .iter()
+        .zip(&specs[count..])
+        .map(|(spec, spare)| NodeSpec { resp: Some(spare.http), ..spec.clone() })
+        .collect())
 }
 
 pub fn flags(words: &[&str]) -> Vec<OsString> {
@@ -280,8 +335,13 @@ mod tests {
     #[test]
     fn process_that_ended_before_its_kill_is_reported() {
         let directory = tempfile::tempdir().expect("a directory");
-        let nodes = loopback_specs(directory.path(), 1).expect("free ports").into_iter().map(|spec| (spec, None)).collect();
-        let mut cluster = Cluster { binary: "false".into(), nodes, unexpected_ends: Vec::new(), token: None };
+        let nodes = loopback_specs(directory.path(), 1)
+            .expect("free ports")
+            .into_iter()
+            .map(|spec| (spec, None))
+            .collect();
+        let mut cluster =
+            Cluster { binary: "false".into(), nodes, unexpected_ends: Vec::new(), token: None };
         cluster.launch(0).expect("it starts");
         while !cluster.has_ended(0) {
             std::thread::yield_now();

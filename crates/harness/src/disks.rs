@@ -37,24 +37,43 @@ impl LoopDisk {
 
     fn mount(&self) -> anyhow::Result<()> {
         // Without a sync, the kernel must not write its journal within a run.
-        run("mount", &["-o", "loop,commit=300", &self.image.to_string_lossy(), &self.mount_point.to_string_lossy()])
+        run(
+            "mount",
+            &[
+                "-o",
+                "loop,commit=300",
+                &self.image.to_string_lossy(),
+                &self.mount_point.to_string_lossy(),
+            ],
+        )
     }
 
     /// Data that was not synced is lost. Later writes fail.
     pub fn cut_power(&self) -> anyhow::Result<()> {
         let root = File::open(&self.mount_point)?;
         // SAFETY: the ioctl reads one u32, which lives through the call.
-        let result = unsafe { libc::ioctl(root.as_raw_fd(), FS_IOC_SHUTDOWN, &SHUTDOWN_NO_LOG_FLUSH) };
-        ensure!(result == 0, "shutting down {}: {}", self.mount_point.display(), std::io::Error::last_os_error());
+        let result =
+            unsafe { libc::ioctl(root.as_raw_fd(), FS_IOC_SHUTDOWN, &SHUTDOWN_NO_LOG_FLUSH) };
+        ensure!(
+            result == 0,
+            "shutting down {}: {}",
+            self.mount_point.display(),
+            std::io::Error::last_os_error()
+        );
         Ok(())
     }
 
     /// Replays the journal of the file system and mounts it, as a machine does when it starts.
     pub fn restore_power(&self) -> anyhow::Result<()> {
         run("umount", &[&self.mount_point.to_string_lossy()])?;
-        let output = Command::new("e2fsck").arg("-p").arg(&self.image).output().context("running e2fsck")?;
+        let output =
+            Command::new("e2fsck").arg("-p").arg(&self.image).output().context("running e2fsck")?;
         // 1: errors were corrected.
-        ensure!(matches!(output.status.code(), Some(0 | 1)), "e2fsck: {}", String::from_utf8_lossy(&output.stdout));
+        ensure!(
+            matches!(output.status.code(), Some(0 | 1)),
+            "e2fsck: {}",
+            String::from_utf8_lossy(&output.stdout)
+        );
         self.mount()
     }
 }

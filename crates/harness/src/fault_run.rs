@@ -70,7 +70,11 @@ impl FaultRun {
 
     /// A fault must not hide that a node has already ended.
     pub fn ensure_running(&mut self, node: usize) -> anyhow::Result<()> {
-        anyhow::ensure!(!self.cluster.has_ended(node), "a node ended without a signal: {}", self.cluster.spec(node).output_tail());
+        anyhow::ensure!(
+            !self.cluster.has_ended(node),
+            "a node ended without a signal: {}",
+            self.cluster.spec(node).output_tail()
+        );
         Ok(())
     }
 }
@@ -78,14 +82,20 @@ impl FaultRun {
 /// Starts nodes and clients, causes the fault, and checks all requests.
 pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Result<Report> {
     let options = context.options.clone();
-    let networks = matches!(nodes, Nodes::Networks | Nodes::SecureNetworks).then(|| Networks::create(options.nodes)).transpose()?;
+    let networks = matches!(nodes, Nodes::Networks | Nodes::SecureNetworks)
+        .then(|| Networks::create(options.nodes))
+        .transpose()?;
     let mut specs = match &networks {
         Some(networks) => networks.specs(&context.directory),
         None => loopback_specs(&context.directory, options.nodes)?,
     };
     specs.iter_mut().for_each(|spec| spec.flags.extend(flags(&["--log-level", "info"])));
     specs[0].flags.extend(options.shards.map(|shards| format!("--shards={shards}").into()));
-    let disks = if nodes == Nodes::Disks { power::prepare(&context.directory, &mut specs, options.no_sync)? } else { Vec::new() };
+    let disks = if nodes == Nodes::Disks {
+        power::prepare(&context.directory, &mut specs, options.no_sync)?
+    } else {
+        Vec::new()
+    };
     if nodes == Nodes::Clocks {
         clocks::prepare(&context.directory, &mut specs)?;
     }
@@ -98,7 +108,8 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     let mut report = Report::default();
     if options.ballast_keys > 0 {
         log("writing ballast");
-        ballast::write(&cluster, options.ballast_keys, options.ballast_value_bytes, &mut report).await?;
+        ballast::write(&cluster, options.ballast_keys, options.ballast_value_bytes, &mut report)
+            .await?;
     }
     if let Some(limit) = options.bytes_per_second {
         let path = format!("/v1/cluster/rebalance?bytes_per_second={limit}B");
@@ -110,13 +121,34 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     let recorders = Recorders::start(&cluster, options.history_timeout, &mut rng);
     let tellers = Tellers::start(options.tellers, &cluster, options.history_timeout, &mut rng);
     let writers = Writers::start(load(&options, &cluster)?);
-    let has_clients = view.shards.iter().all(|shard| writers.clients_in(shard.slots).next().is_some());
-    anyhow::ensure!(has_clients, "some of the {} shards have no client: raise --clients", view.shards_total);
+    let has_clients =
+        view.shards.iter().all(|shard| writers.clients_in(shard.slots).next().is_some());
+    anyhow::ensure!(
+        has_clients,
+        "some of the {} shards have no client: raise --clients",
+        view.shards_total
+    );
     let expected = ballast::sample(options.ballast_keys, options.ballast_value_bytes);
-    let mut run = FaultRun { options, cluster, networks, disks, operator, writers, recorders, tellers, expected, rng, report };
+    let mut run = FaultRun {
+        options,
+        cluster,
+        networks,
+        disks,
+        operator,
+        writers,
+        recorders,
+        tellers,
+        expected,
+        rng,
+        report,
+    };
     // Nodes without a replica would forward the reads below to another node.
     let result = match fault(&mut run).await {
-        Ok(()) => run.operator.wait_balanced(run.operator.addresses().len(), run.options.settle_time_max).await.map(drop),
+        Ok(()) => run
+            .operator
+            .wait_balanced(run.operator.addresses().len(), run.options.settle_time_max)
+            .await
+            .map(drop),
         Err(error) => Err(error),
     };
     // Even if the fault cannot be completed, the report shows lost writes.
@@ -135,17 +167,29 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
     report.figure("failed requests", &written.failures);
     report.require(written.acknowledged > 0, "no write was acknowledged");
     report.add_faults(written.faults);
-    verify_all(run.operator.addresses(), run.cluster.token.as_ref(), written.expected, report).await;
+    verify_all(run.operator.addresses(), run.cluster.token.as_ref(), written.expected, report)
+        .await;
     if run.options.ballast_keys > 0 {
-        report.case("ballast", ballast::verify(&run.cluster, run.options.ballast_keys, run.options.ballast_value_bytes).await);
+        report.case(
+            "ballast",
+            ballast::verify(
+                &run.cluster,
+                run.options.ballast_keys,
+                run.options.ballast_value_bytes,
+            )
+            .await,
+        );
     }
     report.add_faults(run.cluster.stop());
     Ok(run.report)
 }
 
 fn load(options: &Options, cluster: &Cluster) -> anyhow::Result<Load> {
-    let values =
-        if options.real_data { packages()?.into_values().take(options.packages.unwrap_or(usize::MAX)).collect() } else { Vec::new() };
+    let values = if options.real_data {
+        packages()?.into_values().take(options.packages.unwrap_or(usize::MAX)).collect()
+    } else {
+        Vec::new()
+    };
     Ok(Load {
         clients: options.clients,
         keys_per_client: options.keys.div_ceil(options.clients.max(1) as u64),

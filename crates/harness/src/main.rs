@@ -10,9 +10,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 fn main() -> anyhow::Result<ExitCode> {
     let (run, options) = parse(std::env::args().skip(1).collect())?;
-    let temporary = tempfile::Builder::new().prefix("flotilla-harness-").tempdir().context("creating a temporary directory")?;
+    let temporary = tempfile::Builder::new()
+        .prefix("flotilla-harness-")
+        .tempdir()
+        .context("creating a temporary directory")?;
     let directory = options.dir.clone().unwrap_or_else(|| temporary.path().to_owned());
-    std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+    std::fs::create_dir_all(&directory)
+        .with_context(|| format!("creating {}", directory.display()))?;
     let context = RunContext { binary: flotilla_binary()?, directory, options };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // After an interrupt, destructors must still remove nodes, networks and disks.
@@ -24,6 +28,9 @@ fn main() -> anyhow::Result<ExitCode> {
             _ = terminate.recv() => bail!("interrupted"),
         }
     })?;
-    println!("{}", if context.options.json { format!("{:#}", report.json()) } else { report.text() });
+    println!(
+        "{}",
+        if context.options.json { format!("{:#}", report.json()) } else { report.text() }
+    );
     Ok(if report.is_fine() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -39,8 +39,11 @@ pub struct Networks {
 
 impl Networks {
     pub fn create(count: usize) -> anyhow::Result<Networks> {
-        let is_free = |subnet: &u8| run("ip", &["link", "add", &format!("flotilla{subnet}"), "type", "bridge"]).is_ok();
-        let subnet = (1..=254).find(is_free).context("cannot create a network bridge: root is needed")?;
+        let is_free = |subnet: &u8| {
+            run("ip", &["link", "add", &format!("flotilla{subnet}"), "type", "bridge"]).is_ok()
+        };
+        let subnet =
+            (1..=254).find(is_free).context("cannot create a network bridge: root is needed")?;
         let namespaces = (0..count).map(|node| format!("flotilla{subnet}n{node}")).collect();
         let networks = Networks { namespaces, bridge: format!("flotilla{subnet}"), subnet };
         let bridge = networks.bridge.as_str();
@@ -49,7 +52,10 @@ impl Networks {
         for (node, namespace) in networks.namespaces.iter().enumerate() {
             let (link, address) = (networks.link(node), format!("{}/24", networks.address(node)));
             run("ip", &["netns", "add", namespace])?;
-            run("ip", &["link", "add", &link, "type", "veth", "peer", "name", "eth0", "netns", namespace])?;
+            run(
+                "ip",
+                &["link", "add", &link, "type", "veth", "peer", "name", "eth0", "netns", namespace],
+            )?;
             run("ip", &["link", "set", &link, "master", bridge, "up"])?;
             run("ip", &["-n", namespace, "addr", "add", &address, "dev", "eth0"])?;
             run("ip", &["-n", namespace, "link", "set", "eth0", "up"])?;
@@ -76,7 +82,13 @@ impl Networks {
         let at = |node: usize, port: u16| (self.address(node), port).into();
         let spec = |node: usize| {
             let join = if node == 0 { Vec::new() } else { vec![at(0, HTTP_PORT)] };
-            let mut spec = NodeSpec::new(&format!("n{}", node + 1), directory, at(node, HTTP_PORT), at(node, PEER_PORT), join);
+            let mut spec = NodeSpec::new(
+                &format!("n{}", node + 1),
+                directory,
+                at(node, HTTP_PORT),
+                at(node, PEER_PORT),
+                join,
+            );
             spec.resp = Some(at(node, REDIS_PORT));
             spec.flags = flags(&["--insecure", "--certificate-lifetime=1m"]);
             spec.wrapper = self.wrapper(node).map(Into::into).to_vec();
@@ -87,7 +99,11 @@ impl Networks {
 
     /// The cut between a node and all others. Clients still reach it.
     pub fn isolation(&self, node: usize) -> Cut {
-        Cut { node, others: (0..self.namespaces.len()).filter(|other| *other != node).collect(), direction: Direction::Both }
+        Cut {
+            node,
+            others: (0..self.namespaces.len()).filter(|other| *other != node).collect(),
+            direction: Direction::Both,
+        }
     }
 
     pub fn cut(&self, cut: &Cut) -> anyhow::Result<()> {
@@ -99,11 +115,24 @@ impl Networks {
     }
 
     fn change_rules(&self, cut: &Cut, action: &str) -> anyhow::Result<()> {
-        let others = cut.others.iter().map(|other| self.address(*other).to_string()).collect::<Vec<_>>().join(",");
-        for (chain, side, other_direction) in [("INPUT", "-s", Direction::Out), ("OUTPUT", "-d", Direction::In)] {
+        let others = cut
+            .others
+            .iter()
+            .map(|other| self.address(*other).to_string())
+            .collect::<Vec<_>>()
+            .join(",");
+        for (chain, side, other_direction) in
+            [("INPUT", "-s", Direction::Out), ("OUTPUT", "-d", Direction::In)]
+        {
             if cut.direction != other_direction {
                 let namespace = &self.namespaces[cut.node];
-                run("ip", &["netns", "exec", namespace, "iptables", "-w", action, chain, side, &others, "-j", "DROP"])?;
+                run(
+                    "ip",
+                    &[
+                        "netns", "exec", namespace, "iptables", "-w", action, chain, side, &others,
+                        "-j", "DROP",
+                    ],
+                )?;
             }
         }
         Ok(())

@@ -31,9 +31,14 @@ impl Operator {
     /// Sends a request to each node in turn until one can answer it. The request must be safe to repeat.
     pub async fn send(&mut self, method: &str, path: &str) -> anyhow::Result<Response> {
         let mut last = String::new();
-        let path = format!("{path}{}timeout={}ms", if path.contains('?') { '&' } else { '?' }, REQUEST_TIMEOUT.as_millis());
+        let path = format!(
+            "{path}{}timeout={}ms",
+            if path.contains('?') { '&' } else { '?' },
+            REQUEST_TIMEOUT.as_millis()
+        );
         for _ in 0..self.addresses.len() {
-            let client = NodeClient::new(self.addresses[self.next % self.addresses.len()], REQUEST_TIMEOUT);
+            let client =
+                NodeClient::new(self.addresses[self.next % self.addresses.len()], REQUEST_TIMEOUT);
             match client.with_token(self.token.clone()).exchange(method, &path, b"").await {
                 Ok(response) if !matches!(response.status, 500 | 503 | 504) => return Ok(response),
                 Ok(response) => last = response.error_text(),
@@ -45,7 +50,13 @@ impl Operator {
     }
 
     /// Repeats a request until its response has one of these statuses.
-    pub async fn send_until(&mut self, method: &str, path: &str, statuses: &[u16], time_max: Duration) -> anyhow::Result<Response> {
+    pub async fn send_until(
+        &mut self,
+        method: &str,
+        path: &str,
+        statuses: &[u16],
+        time_max: Duration,
+    ) -> anyhow::Result<Response> {
         let deadline = Instant::now() + time_max;
         loop {
             let last = match self.send(method, path).await {
@@ -65,7 +76,11 @@ impl Operator {
         serde_json::from_slice(&response.body).context("parsing the response of /v1/cluster")
     }
 
-    pub async fn wait_until(&mut self, time_max: Duration, holds: impl Fn(&ClusterStatus) -> bool) -> anyhow::Result<ClusterStatus> {
+    pub async fn wait_until(
+        &mut self,
+        time_max: Duration,
+        holds: impl Fn(&ClusterStatus) -> bool,
+    ) -> anyhow::Result<ClusterStatus> {
         let deadline = Instant::now() + time_max;
         loop {
             let last = match self.view().await {
@@ -81,10 +96,17 @@ impl Operator {
     }
 
     /// Waits until no replica moves and all nodes have equal shares of replicas and leaders.
-    pub async fn wait_balanced(&mut self, nodes: usize, time_max: Duration) -> anyhow::Result<ClusterStatus> {
+    pub async fn wait_balanced(
+        &mut self,
+        nodes: usize,
+        time_max: Duration,
+    ) -> anyhow::Result<ClusterStatus> {
         let is_balanced = |view: &ClusterStatus| {
-            let is_even = |count| spread(view, count).is_some_and(|(fewest, most)| most - fewest <= 1);
-            let has_damage = view.members().any(|node| matches!(node.unfit.as_deref(), Some("damaged-store" | "stuck-store")));
+            let is_even =
+                |count| spread(view, count).is_some_and(|(fewest, most)| most - fewest <= 1);
+            let has_damage = view
+                .members()
+                .any(|node| matches!(node.unfit.as_deref(), Some("damaged-store" | "stuck-store")));
             view.members().count() == nodes
                 && view.is_settled()
                 && is_even(|node| node.replicas)
@@ -112,8 +134,18 @@ pub fn spread(view: &ClusterStatus, count: fn(&NodeStatus) -> u64) -> Option<(u6
 }
 
 fn describe(view: &ClusterStatus) -> String {
-    let node = |node: &NodeStatus| format!("{} {} with {} replicas, {} leaders", node.name, node.state, node.replicas, node.leaders);
+    let node = |node: &NodeStatus| {
+        format!(
+            "{} {} with {} replicas, {} leaders",
+            node.name, node.state, node.replicas, node.leaders
+        )
+    };
     let nodes: Vec<String> = view.members().map(node).collect();
     let moves: Vec<_> = view.moves.iter().take(6).collect();
-    format!("{}; {}; moves: {moves:?}; migrations: {:?}", view.health, nodes.join(", "), view.migrations)
+    format!(
+        "{}; {}; moves: {moves:?}; migrations: {:?}",
+        view.health,
+        nodes.join(", "),
+        view.migrations
+    )
 }

@@ -14,8 +14,16 @@ pub fn bars(title: &str, series: [&str; 3], groups: &[(String, [f64; 3])]) -> St
         body += &format!("<text x='10' y='{}'>{name}</text>\n", top + ROW + 12);
         for (at, value) in values.iter().enumerate() {
             let (y, width) = (top + ROW * at, (BAR_WIDTH_MAX * value / most) as usize);
-            body += &format!("<rect x='{LEFT}' y='{y}' width='{width}' height='15' fill='{}'/>", COLORS[at]);
-            body += &format!("<text x='{}' y='{}'>{value:.0}: {}</text>\n", LEFT + width + 6, y + 12, series[at]);
+            body += &format!(
+                "<rect x='{LEFT}' y='{y}' width='{width}' height='15' fill='{}'/>",
+                COLORS[at]
+            );
+            body += &format!(
+                "<text x='{}' y='{}'>{value:.0}: {}</text>\n",
+                LEFT + width + 6,
+                y + 12,
+                series[at]
+            );
         }
     }
     let size = format!("width='800' height='{}'", 2 * ROW + 4 * ROW * groups.len());

@@ -11,7 +11,11 @@ pub fn flotilla_binary() -> anyhow::Result<PathBuf> {
     }
     let this = std::env::current_exe().context("finding this program")?;
     // target/PROFILE/flotilla-harness, or target/PROFILE/deps/TEST-HASH.
-    let directory = this.ancestors().skip(1).find(|path| !path.ends_with("deps")).context("the program has no directory")?;
+    let directory = this
+        .ancestors()
+        .skip(1)
+        .find(|path| !path.ends_with("deps"))
+        .context("the program has no directory")?;
     // There, `cargo test --workspace` has just built it. Cargo would build it again with other features.
     if std::env::var_os("CI").is_none() {
         build(directory)?;
@@ -25,7 +29,9 @@ pub fn flotilla_binary() -> anyhow::Result<PathBuf> {
 fn build(directory: &Path) -> anyhow::Result<()> {
     let target = directory.parent().context("a build directory is in target")?;
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.args(["build", "--quiet", "--workspace", "--bin", "flotilla", "--target-dir"]).arg(target);
+    command
+        .args(["build", "--quiet", "--workspace", "--bin", "flotilla", "--target-dir"])
+        .arg(target);
     if !directory.ends_with("debug") {
         command.arg("--profile").args(directory.file_name());
     }
@@ -44,14 +50,23 @@ pub fn flotilla_command(binary: &Path) -> Command {
 
 /// Runs a command that must succeed.
 pub fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
-    let output = Command::new(program).args(arguments).output().with_context(|| format!("running {program}"))?;
-    ensure!(output.status.success(), "{program} {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+    let output = Command::new(program)
+        .args(arguments)
+        .output()
+        .with_context(|| format!("running {program}"))?;
+    ensure!(
+        output.status.success(),
+        "{program} {}: {}",
+        arguments.join(" "),
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(())
 }
 
 /// Compiles a C library that replaces functions of libc (`LD_PRELOAD`).
 pub fn compile_library(directory: &Path, name: &str, source: &str) -> anyhow::Result<PathBuf> {
-    let (file, library) = (directory.join(format!("{name}.c")), directory.join(format!("{name}.so")));
+    let (file, library) =
+        (directory.join(format!("{name}.c")), directory.join(format!("{name}.so")));
     std::fs::write(&file, source)?;
     run("cc", &["-shared", "-fPIC", "-o", &library.to_string_lossy(), &file.to_string_lossy()])?;
     Ok(library)

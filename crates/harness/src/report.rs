@@ -92,7 +92,10 @@ mod tests {
 
     #[test]
     fn quantiles_are_measured_values() {
-        assert_eq!(Summary::of([4.0, 1.0, 3.0, 2.0]), Summary { count: 4, median: 2.0, p99: 4.0, worst: 4.0 });
+        assert_eq!(
+            Summary::of([4.0, 1.0, 3.0, 2.0]),
+            Summary { count: 4, median: 2.0, p99: 4.0, worst: 4.0 }
+        );
         assert_eq!(Summary::of([]).worst, 0.0);
     }
 

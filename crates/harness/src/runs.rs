@@ -1,11 +1,15 @@
 //! The table of all runs.
 
-use crate::fault::{Fault, churn, clocks, damage, hot_slot, isolate, kill, moves, power, resize, restart, split, split_kill};
+use crate::fault::{
+    Fault, churn, clocks, damage, hot_slot, isolate, kill, moves, power, resize, restart, split,
+    split_kill,
+};
 use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
 use crate::scenario::{
-    bulk, compare_etcd, compare_redis, dashboard, idle, mass_expiry, pairs, pressure, redis_pressure, scan, starts, watchers,
+    bulk, compare_etcd, compare_redis, dashboard, idle, mass_expiry, pairs, pressure,
+    redis_pressure, scan, starts, watchers,
 };
 use anyhow::bail;
 use clap::Parser;
@@ -25,7 +29,10 @@ enum RunKind {
     Custom(Scenario),
 }
 
-type Scenario = for<'a> fn(&'a RunContext, &'a mut Report) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
+type Scenario = for<'a> fn(
+    &'a RunContext,
+    &'a mut Report,
+) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
 
 use RunKind::{Custom, WithFault};
 
@@ -146,7 +153,12 @@ pub const RUNS: &[Run] = &[
         options: "",
         kind: Custom(|context, report| Box::pin(bulk::run(context, report))),
     },
-    Run { name: "starts", about: "invalid starts", options: "", kind: Custom(|context, report| Box::pin(starts::run(context, report))) },
+    Run {
+        name: "starts",
+        about: "invalid starts",
+        options: "",
+        kind: Custom(|context, report| Box::pin(starts::run(context, report))),
+    },
     Run {
         name: "disks",
         about: "a full disk and a read-only disk (root)",
@@ -195,12 +207,18 @@ pub const RUNS: &[Run] = &[
 pub fn parse(words: Vec<String>) -> anyhow::Result<(&'static Run, Options)> {
     let parse = |defaults: &str| {
         let defaults = defaults.split_whitespace().map(str::to_owned);
-        let words = ["flotilla-harness".to_owned()].into_iter().chain(defaults).chain(words.iter().cloned());
+        let words = ["flotilla-harness".to_owned()]
+            .into_iter()
+            .chain(defaults)
+            .chain(words.iter().cloned());
         Options::try_parse_from(words).unwrap_or_else(|error| error.exit())
     };
     let name = parse("").run;
     let Some(run) = RUNS.iter().find(|run| Some(run.name) == name.as_deref()) else {
-        let lines: Vec<String> = RUNS.iter().map(|run| format!("  {:13}{}\n{:15}{}", run.name, run.about, "", run.options)).collect();
+        let lines: Vec<String> = RUNS
+            .iter()
+            .map(|run| format!("  {:13}{}\n{:15}{}", run.name, run.about, "", run.options))
+            .collect();
         bail!("expected one of these runs (their default options are below):\n{}", lines.join("\n"))
     };
     Ok((run, parse(run.options)))

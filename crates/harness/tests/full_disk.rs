@@ -19,30 +19,46 @@ async fn reads_and_deletes_of_a_pipeline_do_not_fail_with_its_puts() {
     }
     let folder = tempfile::tempdir().expect("a temporary directory");
     let mount_point = folder.path().join("disk");
-    let _disk = LoopDisk::create(&folder.path().join("image"), &mount_point, 256 << 20).expect("a file system");
+    let _disk = LoopDisk::create(&folder.path().join("image"), &mount_point, 256 << 20)
+        .expect("a file system");
     let addresses = free_addresses(3, None).expect("free ports");
-    let spec = NodeSpec { resp: Some(addresses[2]), ..NodeSpec::new("n1", &mount_point, addresses[0], addresses[1], Vec::new()) };
+    let spec = NodeSpec {
+        resp: Some(addresses[2]),
+        ..NodeSpec::new("n1", &mount_point, addresses[0], addresses[1], Vec::new())
+    };
     let mut process = spec.start(&flotilla_binary().expect("the binary")).expect("it starts");
     wait_ready(&spec, &mut process, WAIT_MAX).await.expect("it is ready");
     let mut connection = Connection::open(addresses[2]).await.expect("a connection");
     let mut run = async |commands: &[&[&str]]| {
-        connection.send(&commands.iter().flat_map(|words| encode_command(words)).collect::<Vec<u8>>()).await.expect("it reads");
+        connection
+            .send(&commands.iter().flat_map(|words| encode_command(words)).collect::<Vec<u8>>())
+            .await
+            .expect("it reads");
         let mut replies = String::new();
         for _ in commands {
-            replies += &String::from_utf8_lossy(connection.read_redis_reply().await.expect("a reply"));
+            replies +=
+                &String::from_utf8_lossy(connection.read_redis_reply().await.expect("a reply"));
         }
         replies
     };
     assert_eq!(run(&[&["SET", "{a}old", "v"]]).await, "+OK\r\n");
 
     // Less than the node's reserve stays free.
-    let (mut filler, deadline) = (std::fs::File::create(mount_point.join("filler")).expect("a file"), Instant::now() + WAIT_MAX);
+    let (mut filler, deadline) = (
+        std::fs::File::create(mount_point.join("filler")).expect("a file"),
+        Instant::now() + WAIT_MAX,
+    );
     while filler.write_all(&[0; 1 << 20]).is_ok() {}
     filler.set_len(filler.metadata().expect("a file").len() - (16 << 20)).expect("a shorter file");
     while !run(&[&["SET", "{a}new", "v"]]).await.starts_with("-MISCONF") {
         assert!(Instant::now() < deadline, "puts are not refused");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let replies = run(&[&["SET", "{a}old", "w"], &["GET", "{a}old"], &["DEL", "{a}old"], &["GET", "{a}old"]]).await;
-    assert!(replies.starts_with("-MISCONF") && replies.ends_with("\r\n$1\r\nv\r\n:1\r\n$-1\r\n"), "{replies}");
+    let replies =
+        run(&[&["SET", "{a}old", "w"], &["GET", "{a}old"], &["DEL", "{a}old"], &["GET", "{a}old"]])
+            .await;
+    assert!(
+        replies.starts_with("-MISCONF") && replies.ends_with("\r\n$1\r\nv\r\n:1\r\n$-1\r\n"),
+        "{replies}"
+    );
 }

@@ -28,7 +28,12 @@ impl Machines {
     fn create(count: usize) -> Machines {
         let networks = Networks::create(count).expect("network namespaces");
         let binary = flotilla_binary().expect("the binary");
-        Machines { networks, folder: tempfile::tempdir().expect("a temporary directory"), binary, processes: Vec::new() }
+        Machines {
+            networks,
+            folder: tempfile::tempdir().expect("a temporary directory"),
+            binary,
+            processes: Vec::new(),
+        }
     }
 
     fn directory(&self, machine: usize) -> PathBuf {
@@ -42,10 +47,21 @@ impl Machines {
         let path = directory.join("output");
         let output = File::options().create(true).append(true).open(&path).expect("created");
         let [program, arguments @ ..] = self.networks.wrapper(machine);
-        let search = format!("{}:{}", self.binary.parent().expect("a directory").display(), std::env::var("PATH").expect("a path"));
+        let search = format!(
+            "{}:{}",
+            self.binary.parent().expect("a directory").display(),
+            std::env::var("PATH").expect("a path")
+        );
         let mut command = Command::new(program);
-        command.args(arguments).args(["sh", "-c", &format!("exec {line}")]).env("PATH", search).env_remove("SUDO_USER");
-        command.env("XDG_RUNTIME_DIR", &directory).env("FLOTILLA_DATA_DIR", "data").current_dir(directory);
+        command
+            .args(arguments)
+            .args(["sh", "-c", &format!("exec {line}")])
+            .env("PATH", search)
+            .env_remove("SUDO_USER");
+        command
+            .env("XDG_RUNTIME_DIR", &directory)
+            .env("FLOTILLA_DATA_DIR", "data")
+            .current_dir(directory);
         command.stdin(Stdio::null()).stdout(output.try_clone().expect("a file")).stderr(output);
         (spawn_bound(&mut command).expect("it starts"), path)
     }
@@ -69,9 +85,16 @@ impl Machines {
     /// Stops a node. If it runs on a terminal, that ends too.
     fn stop(&mut self, machine: usize) {
         let namespace = self.networks.wrapper(machine)[3].clone();
-        let processes = Command::new("ip").args(["netns", "pids", &namespace]).output().expect("iproute2").stdout;
+        let processes = Command::new("ip")
+            .args(["netns", "pids", &namespace])
+            .output()
+            .expect("iproute2")
+            .stdout;
         let processes = String::from_utf8(processes).expect("numbers");
-        let is_node = |process: &&str| fs::read_to_string(format!("/proc/{process}/comm")).is_ok_and(|name| name == "flotilla\n");
+        let is_node = |process: &&str| {
+            fs::read_to_string(format!("/proc/{process}/comm"))
+                .is_ok_and(|name| name == "flotilla\n")
+        };
         let node = processes.split_whitespace().find(is_node).expect("it runs");
         assert!(Command::new("kill").arg(node).status().expect("a command").success());
         self.processes[machine].wait().expect("our child");
@@ -82,7 +105,11 @@ impl Machines {
     }
 
     fn client_of(&self, machines: Range<usize>) -> Client {
-        let endpoint = |machine: usize| format!("{}:7070", self.networks.address(machine)).parse::<Endpoint>().expect("an address");
+        let endpoint = |machine: usize| {
+            format!("{}:7070", self.networks.address(machine))
+                .parse::<Endpoint>()
+                .expect("an address")
+        };
         Client::new(machines.map(endpoint).collect(), Duration::from_secs(5))
     }
 }
@@ -101,7 +128,11 @@ fn read(path: &Path) -> String {
 }
 
 fn block_on<F: Future>(future: F) -> F::Output {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
+        .block_on(future)
 }
 
 fn put(key: usize) -> Request {
@@ -110,9 +141,15 @@ fn put(key: usize) -> Request {
 
 /// The commands in a section of the README.
 fn readme_commands(section: &str) -> Vec<String> {
-    let (_, text) = include_str!("../../../README.md").split_once(&format!("\n## {section}\n")).expect("the section");
+    let (_, text) = include_str!("../../../README.md")
+        .split_once(&format!("\n## {section}\n"))
+        .expect("the section");
     let mut commands: Vec<String> = Vec::new();
-    for line in text.lines().take_while(|line| !line.starts_with("## ")).filter_map(|line| line.strip_prefix("    ")) {
+    for line in text
+        .lines()
+        .take_while(|line| !line.starts_with("## "))
+        .filter_map(|line| line.strip_prefix("    "))
+    {
         match commands.last_mut() {
             Some(command) if line.starts_with(' ') => command.push_str(line),
             _ => commands.push(line.to_owned()),
@@ -123,7 +160,12 @@ fn readme_commands(section: &str) -> Vec<String> {
 
 #[test]
 fn first_five_minutes_of_the_readme_work() {
-    if !requirements::has_root_and(&[("ip", "iproute2"), ("iptables", "iptables"), ("curl", "curl"), ("redis-cli", "redis-tools")]) {
+    if !requirements::has_root_and(&[
+        ("ip", "iproute2"),
+        ("iptables", "iptables"),
+        ("curl", "curl"),
+        ("redis-cli", "redis-tools"),
+    ]) {
         return;
     }
     let mut machines = Machines::create(1);
@@ -143,8 +185,12 @@ fn first_five_minutes_of_the_readme_work() {
         let start = read(&machines.directory(0).join("output")).len();
         let (mut process, output) = machines.run(0, &command);
         let (status, output) = (process.wait().expect("our child"), read(&output).split_off(start));
-        let shows_comment = !command.starts_with("curl") || output.to_lowercase().contains(&comment.to_lowercase());
-        assert!(status.code() == Some(code) && shows_comment && !output.contains("ERR "), "{line}: {status}: {output}");
+        let shows_comment =
+            !command.starts_with("curl") || output.to_lowercase().contains(&comment.to_lowercase());
+        assert!(
+            status.code() == Some(code) && shows_comment && !output.contains("ERR "),
+            "{line}: {status}: {output}"
+        );
     }
 }
 
@@ -156,11 +202,26 @@ fn printed_command_adds_nodes_to_secure_cluster() {
     let mut machines = Machines::create(3);
     // Only a terminal shows the tokens.
     let on_terminal = |line: &str| format!("script -qefc '{line}' /dev/null");
-    let create = format!("flotilla serve --shards 4 --http-addr {}:7070", machines.networks.address(0));
+    let create =
+        format!("flotilla serve --shards 4 --http-addr {}:7070", machines.networks.address(0));
     let printed = machines.start(0, &on_terminal(&create), "--join-token");
-    let word = |prefix: &str| printed.split_whitespace().find(|word| word.starts_with(prefix)).expect("it is printed").to_owned();
-    let (admin, join) = (Token::unchecked(&word("ft_")).expect("text"), Token::parse(&word("fj_")).expect("a token"));
-    let next = printed.lines().find_map(|line| line.strip_prefix("  ")).expect("a command").trim().to_owned();
+    let word = |prefix: &str| {
+        printed
+            .split_whitespace()
+            .find(|word| word.starts_with(prefix))
+            .expect("it is printed")
+            .to_owned()
+    };
+    let (admin, join) = (
+        Token::unchecked(&word("ft_")).expect("text"),
+        Token::parse(&word("fj_")).expect("a token"),
+    );
+    let next = printed
+        .lines()
+        .find_map(|line| line.strip_prefix("  "))
+        .expect("a command")
+        .trim()
+        .to_owned();
     for machine in 1..3 {
         machines.start(machine, &next, "has joined cluster");
     }
@@ -168,7 +229,8 @@ fn printed_command_adds_nodes_to_secure_cluster() {
     let client = |machine: usize, token: Option<Token>| {
         let url = format!("https://{}:7070", machines.networks.address(machine));
         let endpoint = url.parse::<Endpoint>().expect("a URL").with_token(token);
-        Client::new(vec![endpoint], Duration::from_secs(5)).with_authorities(Some(authorities.clone()))
+        Client::new(vec![endpoint], Duration::from_secs(5))
+            .with_authorities(Some(authorities.clone()))
     };
     let [first, second, third] = [0, 1, 2].map(|machine| client(machine, Some(admin.clone())));
     block_on(async {
@@ -176,7 +238,11 @@ fn printed_command_adds_nodes_to_secure_cluster() {
         assert!(second.send(&put(1)).await.expect("a response").is_success());
         assert_eq!(third.get("/v1/kv/1").await.expect("a value"), "v");
         assert_eq!(client(2, None).send(&put(2)).await.expect("a response").status, 401);
-        assert_eq!(machines.client_of(2..3).send(&put(2)).await.expect("a response").status, 400, "only HTTPS is accepted");
+        assert_eq!(
+            machines.client_of(2..3).send(&put(2)).await.expect("a response").status,
+            400,
+            "only HTTPS is accepted"
+        );
         // The nodes know each other by their keys, so their tokens may end.
         let rotate = Request::new(Method::POST, "/v1/cluster/join-tokens?rotate=true");
         assert!(first.send(&rotate).await.expect("a response").is_success());
@@ -200,9 +266,12 @@ fn printed_command_starts_nodes_on_other_machines() {
     }
     let mut machines = Machines::create(3);
     let first = machines.networks.address(0);
-    let line = format!("flotilla serve --data-dir data --insecure --http-addr {first}:7070 --peer-addr {first}:7071");
+    let line = format!(
+        "flotilla serve --data-dir data --insecure --http-addr {first}:7070 --peer-addr {first}:7071"
+    );
     let printed = machines.start(0, &line, "--join");
-    let next = printed.lines().find_map(|line| line.strip_prefix("  ")).expect("a command").to_owned();
+    let next =
+        printed.lines().find_map(|line| line.strip_prefix("  ")).expect("a command").to_owned();
 
     // On loopback, only nodes of its own machine reach a node.
     let local = format!(
@@ -221,13 +290,19 @@ fn printed_command_starts_nodes_on_other_machines() {
         let broken = Cut { node: 0, others: vec![1], direction: Direction::Both };
         machines.networks.cut(&broken).expect("iptables");
         for machine in 0..3 {
-            let (client, deadline) = (machines.client_of(machine..machine + 1), Instant::now() + WAIT_MAX);
+            let (client, deadline) =
+                (machines.client_of(machine..machine + 1), Instant::now() + WAIT_MAX);
             for key in 0..100 {
                 while !client.send(&put(key)).await.is_ok_and(|answer| answer.is_success()) {
-                    assert!(Instant::now() < deadline, "machine {machine} does not serve key {key}");
+                    assert!(
+                        Instant::now() < deadline,
+                        "machine {machine} does not serve key {key}"
+                    );
                 }
             }
-            let status: serde_json::Value = serde_json::from_slice(&client.get("/v1/cluster").await.expect("a status")).expect("JSON");
+            let status: serde_json::Value =
+                serde_json::from_slice(&client.get("/v1/cluster").await.expect("a status"))
+                    .expect("JSON");
             assert_eq!(status["health"]["level"], "degraded", "{}", status["health"]);
         }
         machines.networks.heal(&broken).expect("iptables");
@@ -238,8 +313,16 @@ fn printed_command_starts_nodes_on_other_machines() {
             machines.processes[machine].wait().expect("our child");
             let deadline = Instant::now() + WAIT_MAX;
             for key in 0..200 {
-                while !machines.client().send(&put(key)).await.is_ok_and(|answer| answer.is_success()) {
-                    assert!(Instant::now() < deadline, "no leader of key {key} without machine {machine}");
+                while !machines
+                    .client()
+                    .send(&put(key))
+                    .await
+                    .is_ok_and(|answer| answer.is_success())
+                {
+                    assert!(
+                        Instant::now() < deadline,
+                        "no leader of key {key} without machine {machine}"
+                    );
                 }
             }
             let (process, _) = machines.run(machine, if machine == 0 { &line } else { &next });

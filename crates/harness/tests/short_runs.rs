@@ -21,13 +21,21 @@ static MACHINE: RwLock<()> = RwLock::new(());
 
 /// Runs a command line of the harness. The bars are for a release build on an idle machine, so they do not matter here.
 fn run(command: &str) -> Report {
-    let (run, options) = parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
+    let (run, options) =
+        parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
     let _alone = run.name.ends_with("pressure").then(|| MACHINE.write());
     let _shared = (!run.name.ends_with("pressure")).then(|| MACHINE.read());
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let context = RunContext { binary: flotilla_binary().expect("the binary"), directory: directory.path().to_owned(), options };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    tokio::task::LocalSet::new().block_on(&runtime, run.execute(&context)).expect("the run is possible")
+    let context = RunContext {
+        binary: flotilla_binary().expect("the binary"),
+        directory: directory.path().to_owned(),
+        options,
+    };
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    tokio::task::LocalSet::new()
+        .block_on(&runtime, run.execute(&context))
+        .expect("the run is possible")
 }
 
 fn expect_no_faults(command: &str) {
@@ -61,13 +69,17 @@ fn redis_pressure() {
 #[test]
 fn moves() {
     // Slow moves, so that a kill hits one.
-    expect_no_faults("moves --rounds 2 --nodes 4 --ballast-keys 1000 --bytes-per-second 262144 --think-time 100ms");
+    expect_no_faults(
+        "moves --rounds 2 --nodes 4 --ballast-keys 1000 --bytes-per-second 262144 --think-time 100ms",
+    );
 }
 
 #[test]
 fn churn() {
     if has_root_and(&NETWORK_PROGRAMS) {
-        expect_no_faults("churn --duration 15s --nodes 4 --clients 12 --keys 12 --ballast-keys 500 --pause 1s");
+        expect_no_faults(
+            "churn --duration 15s --nodes 4 --clients 12 --keys 12 --ballast-keys 500 --pause 1s",
+        );
     }
 }
 
@@ -75,7 +87,9 @@ fn churn() {
 #[test]
 fn pairs() {
     if has_root_and(&DISK_PROGRAMS) {
-        expect_no_faults("pairs --pairs restore+restart,growth+damage,shrink+upgrade,move+tls-renewal,split+full-disk,split+lost-quorum");
+        expect_no_faults(
+            "pairs --pairs restore+restart,growth+damage,shrink+upgrade,move+tls-renewal,split+full-disk,split+lost-quorum",
+        );
     }
 }
 

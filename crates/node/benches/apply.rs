@@ -7,11 +7,14 @@
 #![expect(clippy::unwrap_used, reason = "a measurement ends when it cannot go on")]
 
 use bytes::Bytes;
-use flotilla_node::state_machine::{Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults, read};
+use flotilla_node::state_machine::{
+    Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults, read,
+};
 use flotilla_storage::store::layout::Filing;
 use flotilla_storage::store::{EngineOptions, EngineStore, StateStore, StoreView, layout};
 use flotilla_types::{
-    Entry, EntryKind, GroupId, Key, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId, ReplicaKey, Rng, Term, Timestamp,
+    Entry, EntryKind, GroupId, Key, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId,
+    ReplicaKey, Rng, Term, Timestamp,
 };
 use std::time::Instant;
 
@@ -55,8 +58,14 @@ fn run(name: &str, replicas: usize, mutations_each: usize) {
                     batch.push(&Mutation::put(key(rng.below(KEYS)), value.clone()));
                 }
                 let data = batch.finish(Timestamp(index));
-                let entry = Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Normal, data };
-                GroupApply { replica: replica(number), entries: vec![entry], memberships: vec![], answers_wanted: true }
+                let entry =
+                    Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Normal, data };
+                GroupApply {
+                    replica: replica(number),
+                    entries: vec![entry],
+                    memberships: vec![],
+                    answers_wanted: true,
+                }
             })
             .collect()
     };
@@ -66,14 +75,21 @@ fn run(name: &str, replicas: usize, mutations_each: usize) {
         applier.apply(job(index as u64 + 1)).unwrap();
     }
     let prepared: Vec<_> = (warm..jobs).map(|index| job(index as u64 + 1)).collect();
-    let (wall, thread, process) = (Instant::now(), cpu_ns("/proc/thread-self/schedstat"), process_cpu_ns());
+    let (wall, thread, process) =
+        (Instant::now(), cpu_ns("/proc/thread-self/schedstat"), process_cpu_ns());
     for job in prepared {
         std::hint::black_box(applier.apply(job).unwrap());
     }
     let count = ((jobs - warm) * replicas * mutations_each) as u64;
     let wall_ns = wall.elapsed().as_nanos() as u64;
-    let (thread_ns, process_ns) = (cpu_ns("/proc/thread-self/schedstat") - thread, process_cpu_ns() - process);
-    println!("{name:<28} {:>14} {:>14} {:>14}", wall_ns / count, thread_ns / count, process_ns / count);
+    let (thread_ns, process_ns) =
+        (cpu_ns("/proc/thread-self/schedstat") - thread, process_cpu_ns() - process);
+    println!(
+        "{name:<28} {:>14} {:>14} {:>14}",
+        wall_ns / count,
+        thread_ns / count,
+        process_ns / count
+    );
     if replicas == 1 && mutations_each == 64 {
         reads(applier.store());
     }
@@ -86,10 +102,16 @@ fn reads(store: &EngineStore) {
         for _ in 0..count {
             read(&key(rng.below(KEYS)));
         }
-        println!("{name:<28} {:>14} {:>14}", "", (cpu_ns("/proc/thread-self/schedstat") - before) / count);
+        println!(
+            "{name:<28} {:>14} {:>14}",
+            "",
+            (cpu_ns("/proc/thread-self/schedstat") - before) / count
+        );
     };
     timed("read::get", &mut |key| {
-        drop(std::hint::black_box(read::get(store, replica(0), Filing { under: replica(0), generation: 1 }, key).unwrap()))
+        drop(std::hint::black_box(
+            read::get(store, replica(0), Filing { under: replica(0), generation: 1 }, key).unwrap(),
+        ))
     });
     timed("a get through a view", &mut |key| {
         let row = layout::key_row(replica(0), 1, key.as_bytes());

@@ -82,7 +82,9 @@ pub struct NodeData {
 pub enum BootError {
     #[error("the node's identity cannot be read: {0}")]
     Identity(DecodeError),
-    #[error("it has a state store but no raft log: restore the log directory, or start with an empty data directory, --join and --replace")]
+    #[error(
+        "it has a state store but no raft log: restore the log directory, or start with an empty data directory, --join and --replace"
+    )]
     NoLog,
     #[error(
         "damage in the Raft log hides which cluster it belongs to: restore the log directory, or start with an empty data directory, --join and --replace"
@@ -92,7 +94,9 @@ pub enum BootError {
         "it belongs to node {recorded}, not to {given}: start it with --name {recorded} or without --name, or use another data directory"
     )]
     OtherName { recorded: String, given: String },
-    #[error("the state store is damaged ({damage}), and no other node has all of its data: restore the data directory or a backup")]
+    #[error(
+        "the state store is damaged ({damage}), and no other node has all of its data: restore the data directory or a backup"
+    )]
     LastReplicaDamaged { damage: String },
 }
 
@@ -157,7 +161,11 @@ impl Boot {
             }
         };
         if identity.cluster.is_none() {
-            return if self.has_data() { self.find_cluster(identity) } else { Ok(self.enter_cluster(identity)) };
+            return if self.has_data() {
+                self.find_cluster(identity)
+            } else {
+                Ok(self.enter_cluster(identity))
+            };
         }
         if let Some(given) = self.options.name.as_ref().filter(|name| **name != identity.name) {
             return Err(BootError::OtherName { recorded: identity.name, given: given.clone() });
@@ -165,19 +173,29 @@ impl Boot {
         match &self.store {
             Store::Closed { .. } => Ok(BootStep::OpenStore),
             Store::Damaged { .. } => Ok(BootStep::OpenDamagedStore),
-            Store::OpenDamaged { damage, states } if !may_have_last_replica(&identity, &self.recovered, Some(states))? => {
+            Store::OpenDamaged { damage, states }
+                if !may_have_last_replica(&identity, &self.recovered, Some(states))? =>
+            {
                 // The stores of the other voters may be damaged too.
-                let log_has_all = !self.recovered.may_hide_replicas && self.recovered.replicas.values().all(is_in_log);
-                match (self.is_dispensable.or(log_has_all.then_some(true)), identity.last_control().map_err(BootError::Identity)?) {
+                let log_has_all = !self.recovered.may_hide_replicas
+                    && self.recovered.replicas.values().all(is_in_log);
+                match (
+                    self.is_dispensable.or(log_has_all.then_some(true)),
+                    identity.last_control().map_err(BootError::Identity)?,
+                ) {
                     (Some(true), _) => Ok(BootStep::DiscardStore { damage: damage.clone() }),
-                    (None, Some(control)) => Ok(BootStep::AskMembers(identity.node, Box::new(control))),
+                    (None, Some(control)) => {
+                        Ok(BootStep::AskMembers(identity.node, Box::new(control)))
+                    }
                     _ => Ok(self.run(identity)),
                 }
             }
-            Store::Unusable { damage } => match may_have_last_replica(&identity, &self.recovered, None)? {
-                true => Err(BootError::LastReplicaDamaged { damage: damage.clone() }),
-                false => Ok(BootStep::DiscardStore { damage: damage.clone() }),
-            },
+            Store::Unusable { damage } => {
+                match may_have_last_replica(&identity, &self.recovered, None)? {
+                    true => Err(BootError::LastReplicaDamaged { damage: damage.clone() }),
+                    false => Ok(BootStep::DiscardStore { damage: damage.clone() }),
+                }
+            }
             Store::Open(_) | Store::OpenDamaged { .. } => Ok(self.run(identity)),
         }
     }
@@ -232,8 +250,11 @@ impl Boot {
             Store::Open(states) => states,
             _ => return Err(BootError::UnknownCluster),
         };
-        let mut controls = states.values().filter_map(|state| state.as_ref().ok()?.control.as_ref());
-        let control = controls.find(|control| control.nodes.contains_key(&identity.node)).ok_or(BootError::UnknownCluster)?;
+        let mut controls =
+            states.values().filter_map(|state| state.as_ref().ok()?.control.as_ref());
+        let control = controls
+            .find(|control| control.nodes.contains_key(&identity.node))
+            .ok_or(BootError::UnknownCluster)?;
         Ok(BootStep::WriteLog(joined(identity, control).1))
     }
 
@@ -250,24 +271,35 @@ impl Boot {
         match (self.options.new_node, self.accepted.take()) {
             (NewNode::CreateCluster { shards, replicas }, _) => {
                 self.start = StartKind::CreatedCluster;
-                BootStep::WriteLog(genesis(identity, self.options.new_ids.1, profile, shards, replicas).1)
+                BootStep::WriteLog(
+                    genesis(identity, self.options.new_ids.1, profile, shards, replicas).1,
+                )
             }
             (NewNode::JoinCluster { .. }, Some(state)) => {
                 self.start = StartKind::JoinedCluster;
                 BootStep::WriteLog(joined(identity, &state).1)
             }
-            (NewNode::JoinCluster { replace }, None) => BootStep::Join(JoinRequest { id: identity.node, profile, replace, token: None }),
+            (NewNode::JoinCluster { replace }, None) => {
+                BootStep::Join(JoinRequest { id: identity.node, profile, replace, token: None })
+            }
         }
     }
 
     fn run(&mut self, identity: Identity) -> BootStep {
-        let (stored, store_damage) = match std::mem::replace(&mut self.store, Store::Closed { exists: true }) {
-            Store::Open(states) => (states, None),
-            Store::OpenDamaged { damage, states } => (states, Some(damage)),
-            _ => unreachable!("the store is open"),
-        };
+        let (stored, store_damage) =
+            match std::mem::replace(&mut self.store, Store::Closed { exists: true }) {
+                Store::Open(states) => (states, None),
+                Store::OpenDamaged { damage, states } => (states, Some(damage)),
+                _ => unreachable!("the store is open"),
+            };
         let recovered = std::mem::take(&mut self.recovered);
-        BootStep::Run(Box::new(NodeData { identity, recovered, stored, start: self.start, store_damage }))
+        BootStep::Run(Box::new(NodeData {
+            identity,
+            recovered,
+            stored,
+            start: self.start,
+            store_damage,
+        }))
     }
 }
 
@@ -278,10 +310,18 @@ fn is_in_log(replica: &RecoveredReplica) -> bool {
 
 /// Whether a damaged store may have the last replica of a shard that the log cannot rebuild. `states` is `None` if the store cannot be
 /// opened.
-fn may_have_last_replica(identity: &Identity, recovered: &Recovered, states: Option<&StoredStates>) -> Result<bool, BootError> {
+fn may_have_last_replica(
+    identity: &Identity,
+    recovered: &Recovered,
+    states: Option<&StoredStates>,
+) -> Result<bool, BootError> {
     let control = identity.last_control().map_err(BootError::Identity)?;
-    let is_only_here =
-        |group| control.as_ref().and_then(|state| state.groups.get(&group)).is_none_or(|record| record.is_only_on(identity.node));
+    let is_only_here = |group| {
+        control
+            .as_ref()
+            .and_then(|state| state.groups.get(&group))
+            .is_none_or(|record| record.is_only_on(identity.node))
+    };
     let Some(states) = states else {
         let groups: BTreeSet<GroupId> = match &control {
             // The log may have lost all records of a replica.
@@ -290,18 +330,29 @@ fn may_have_last_replica(identity: &Identity, recovered: &Recovered, states: Opt
             _ => recovered.replicas.keys().map(|key| key.group).collect(),
         };
         let can_rebuild = |group: GroupId| {
-            let mut replicas = recovered.replicas.iter().filter(|(key, _)| key.group == group).map(|(_, replica)| replica).peekable();
+            let mut replicas = recovered
+                .replicas
+                .iter()
+                .filter(|(key, _)| key.group == group)
+                .map(|(_, replica)| replica)
+                .peekable();
             replicas.peek().is_some() && replicas.all(is_in_log)
         };
         return Ok(groups.into_iter().any(|group| is_only_here(group) && !can_rebuild(group)));
     };
     let keys: BTreeSet<&ReplicaKey> = recovered.replicas.keys().chain(states.keys()).collect();
-    Ok(keys.into_iter().filter(|key| !recovered.tombstones.contains(key)).any(|key| match (recovered.replicas.get(key), states.get(key)) {
-        (Some(replica), _) if is_in_log(replica) => false,
-        // The process ended before the log had the new replica.
-        (None, Some(Ok(state))) if state.applied <= GENESIS_START && !recovered.may_hide_replicas => false,
-        // While a cluster grows, the desired voters include nodes that have no data yet. So the applied voters count.
-        (_, Some(Ok(state))) => !state.membership.is_quorum(|_, node| node != identity.node),
-        _ => is_only_here(key.group),
+    Ok(keys.into_iter().filter(|key| !recovered.tombstones.contains(key)).any(|key| {
+        match (recovered.replicas.get(key), states.get(key)) {
+            (Some(replica), _) if is_in_log(replica) => false,
+            // The process ended before the log had the new replica.
+            (None, Some(Ok(state)))
+                if state.applied <= GENESIS_START && !recovered.may_hide_replicas =>
+            {
+                false
+            }
+            // While a cluster grows, the desired voters include nodes that have no data yet. So the applied voters count.
+            (_, Some(Ok(state))) => !state.membership.is_quorum(|_, node| node != identity.node),
+            _ => is_only_here(key.group),
+        }
     }))
 }

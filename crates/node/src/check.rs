@@ -19,27 +19,39 @@ pub enum StartError {
 
 /// Why the stored state cannot be the result of this log, if it cannot.
 fn contradiction(recovered: &RecoveredReplica, state: &ReplicaState) -> Option<String> {
-    let (mut begins, mut ends) = (recovered.start.0, recovered.entries.last().map_or(recovered.start.0, |entry| entry.index));
+    let (mut begins, mut ends) = (
+        recovered.start.0,
+        recovered.entries.last().map_or(recovered.start.0, |entry| entry.index),
+    );
     match recovered.install {
         // The store switched before the crash: the log is to follow.
         Some((InstallPhase::Installing, install)) if state.generation == install.generation => {
             (begins, ends) = (install.index, install.index);
         }
         Some((InstallPhase::Installed, install)) if state.generation < install.generation => {
-            return Some(format!("the log recorded generation {} as installed and the store does not have it", install.generation));
+            return Some(format!(
+                "the log recorded generation {} as installed and the store does not have it",
+                install.generation
+            ));
         }
         _ => {}
     }
     let applied = state.applied.0;
     if applied < begins {
-        return Some(format!("the store has applied up to {applied}, and the log begins after {begins}"));
+        return Some(format!(
+            "the store has applied up to {applied}, and the log begins after {begins}"
+        ));
     }
-    (applied > ends).then(|| format!("the store has applied up to {applied}, and the log ends at {ends}"))
+    (applied > ends)
+        .then(|| format!("the store has applied up to {applied}, and the log ends at {ends}"))
 }
 
 /// Why a replica cannot run on its log and its stored state, if it cannot. Without a readable state it can be built from the
 /// log, as long as no entries were purged.
-pub fn damage(log: &RecoveredReplica, stored: Option<&Result<ReplicaState, String>>) -> Option<String> {
+pub fn damage(
+    log: &RecoveredReplica,
+    stored: Option<&Result<ReplicaState, String>>,
+) -> Option<String> {
     match stored {
         _ if log.is_lost => Some("records of it in the log are damaged".to_owned()),
         Some(Ok(state)) => contradiction(log, state),
@@ -52,16 +64,30 @@ pub fn damage(log: &RecoveredReplica, stored: Option<&Result<ReplicaState, Strin
 /// Compares a log with the states in its store, and gives each replica that could not run on them.
 pub fn compare(recovered: &Recovered, stored: &StoredStates) -> Vec<(ReplicaKey, String)> {
     // The next start records a successor in the log.
-    let whole = recovered.replicas.iter().filter(|(key, log)| !log.is_lost && successor(**key, recovered, stored).is_none());
+    let whole = recovered
+        .replicas
+        .iter()
+        .filter(|(key, log)| !log.is_lost && successor(**key, recovered, stored).is_none());
     whole.filter_map(|(key, log)| Some((*key, damage(log, stored.get(key))?))).collect()
 }
 
 /// The replica that a recovery has made of this one. The store has it, but the log does not yet.
-pub(crate) fn successor(from: ReplicaKey, recovered: &Recovered, states: &StoredStates) -> Option<ReplicaKey> {
+pub(crate) fn successor(
+    from: ReplicaKey,
+    recovered: &Recovered,
+    states: &StoredStates,
+) -> Option<ReplicaKey> {
     if states.contains_key(&from) {
         return None;
     }
-    let is_new = |key: &ReplicaKey| !recovered.replicas.contains_key(key) && !recovered.tombstones.contains(key);
-    let is_filed = |state: &Result<ReplicaState, String>| state.as_ref().is_ok_and(|state| state.filed_under.is_some());
-    states.iter().find(|(key, state)| key.group == from.group && is_filed(state) && is_new(key)).map(|(key, _)| *key)
+    let is_new = |key: &ReplicaKey| {
+        !recovered.replicas.contains_key(key) && !recovered.tombstones.contains(key)
+    };
+    let is_filed = |state: &Result<ReplicaState, String>| {
+        state.as_ref().is_ok_and(|state| state.filed_under.is_some())
+    };
+    states
+        .iter()
+        .find(|(key, state)| key.group == from.group && is_filed(state) && is_new(key))
+        .map(|(key, _)| *key)
 }

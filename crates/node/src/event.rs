@@ -95,7 +95,10 @@ pub enum StoreEvent {
         state: Option<Box<crate::state_machine::ReplicaState>>,
     },
     /// The result of a [`crate::StoreJob::Recover`]. After an error, nothing was written.
-    Recovered { replica: ReplicaKey, state: Result<Box<crate::state_machine::ReplicaState>, String> },
+    Recovered {
+        replica: ReplicaKey,
+        state: Result<Box<crate::state_machine::ReplicaState>, String>,
+    },
     /// The result of a [`crate::StoreJob::FindExpired`], or the damage that it found.
     ExpiredFound { replica: ReplicaKey, found: Result<crate::state_machine::ExpiredKeys, String> },
     /// The result of a [`crate::StoreJob::View`].

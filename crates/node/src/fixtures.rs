@@ -7,7 +7,10 @@ use crate::peers::Peers;
 use crate::protocol::report::GroupReport;
 use crate::protocol::request::NodeProfile;
 use crate::turn::Context;
-use flotilla_types::{ClusterId, GroupId, Instant, LogIndex, Member, Membership, NodeId, ReplicaId, ReplicaKey, Term, Timestamp};
+use flotilla_types::{
+    ClusterId, GroupId, Instant, LogIndex, Member, Membership, NodeId, ReplicaId, ReplicaKey, Term,
+    Timestamp,
+};
 use std::time::Duration;
 
 /// The only shard, and its replica on node 1.

@@ -55,7 +55,10 @@ impl SlotMap {
     pub fn assign(&mut self, moved: Slots, target: ShardId) {
         let (source, slots) = self.find(Slot(moved.start));
         if source != target {
-            let changed = [(source, slots.before(moved)), (target, self.slots_of(target).unwrap_or_default().with(moved))];
+            let changed = [
+                (source, slots.before(moved)),
+                (target, self.slots_of(target).unwrap_or_default().with(moved)),
+            ];
             self.0.retain(|(shard, _)| *shard != source && *shard != target);
             self.0.extend(changed.into_iter().filter(|(_, slots)| !slots.is_empty()));
             self.0.sort_by_key(|(_, slots)| *slots);
@@ -63,7 +66,9 @@ impl SlotMap {
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        self.iter().try_fold(0, |at, (_, slots)| (slots.start == at && !slots.is_empty()).then_some(slots.end)) == Some(Slots::ALL.end)
+        self.iter().try_fold(0, |at, (_, slots)| {
+            (slots.start == at && !slots.is_empty()).then_some(slots.end)
+        }) == Some(Slots::ALL.end)
     }
 }
 
@@ -76,7 +81,11 @@ mod tests {
         for shards in [1, 3, 6, 64, 1000, SLOT_COUNT] {
             let map = SlotMap::even(shards);
             assert!(map.is_complete());
-            assert!((0..SLOT_COUNT).all(|slot| map.find(Slot(slot as u16)).0 == ShardId(slot * shards / SLOT_COUNT)));
+            assert!(
+                (0..SLOT_COUNT).all(
+                    |slot| map.find(Slot(slot as u16)).0 == ShardId(slot * shards / SLOT_COUNT)
+                )
+            );
         }
     }
 

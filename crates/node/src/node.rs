@@ -86,11 +86,19 @@ impl Node {
     ) -> Result<Node, StartError> {
         let mut control = identity
             .last_control()
-            .map_err(|error| StartError::Damaged(format!("the control state in the identity: {error}")))?
+            .map_err(|error| {
+                StartError::Damaged(format!("the control state in the identity: {error}"))
+            })?
             .ok_or(StartError::NoCluster)?;
         // The store may have a later control state than the identity.
-        for state in stored.iter().filter(|(key, _)| key.group == GroupId::CONTROL).filter_map(|(_, state)| state.as_ref().ok()) {
-            if let Some(later) = state.control.as_ref().filter(|stored| stored.epoch >= control.epoch) {
+        for state in stored
+            .iter()
+            .filter(|(key, _)| key.group == GroupId::CONTROL)
+            .filter_map(|(_, state)| state.as_ref().ok())
+        {
+            if let Some(later) =
+                state.control.as_ref().filter(|stored| stored.epoch >= control.epoch)
+            {
                 control = ControlState::clone(later);
             }
         }
@@ -152,7 +160,9 @@ impl Node {
         self.set_time(now);
         self.busy_until = self.busy_until.max(match &event {
             Event::Timer => Instant::ZERO,
-            Event::Messages { messages, .. } if messages.iter().all(PeerMessage::is_periodic) => Instant::ZERO,
+            Event::Messages { messages, .. } if messages.iter().all(PeerMessage::is_periodic) => {
+                Instant::ZERO
+            }
             // Ticks enforce the deadline.
             Event::Request { expires, .. } => *expires + IDLE_AFTER,
             _ => now.instant + IDLE_AFTER,
@@ -160,9 +170,15 @@ impl Node {
         let Node { cx, turn, shards, cluster, .. } = self;
         match event {
             Event::Request { ticket, request, expires } if cx.is_paused() && request.is_write() => {
-                self.held.push((now.instant + (expires - now.instant) / 2, Waiter { to: ReplyTo::Local(ticket), expires }, request));
+                self.held.push((
+                    now.instant + (expires - now.instant) / 2,
+                    Waiter { to: ReplyTo::Local(ticket), expires },
+                    request,
+                ));
             }
-            Event::Request { ticket, request, expires } => self.handle_request(Waiter { to: ReplyTo::Local(ticket), expires }, request),
+            Event::Request { ticket, request, expires } => {
+                self.handle_request(Waiter { to: ReplyTo::Local(ticket), expires }, request)
+            }
             Event::Messages { from, messages } => {
                 cx.peers.note_heard(from, now.instant);
                 for message in messages {
@@ -172,10 +188,13 @@ impl Node {
             }
             Event::LinkUp { peer } => self.handle_link_up(peer),
             Event::LinkDown { peer, refused } => self.handle_link_down(peer, refused),
-            Event::PeerAt { peer, address } => cx.peers.note_address(peer, address, &cx.control, &mut turn.effects),
+            Event::PeerAt { peer, address } => {
+                cx.peers.note_address(peer, address, &cx.control, &mut turn.effects)
+            }
             Event::Removed { by } => {
                 if cluster.control_copy.believes(by, &shards.control_group(), cx) {
-                    turn.effects.fatal = Some(format!("{REMOVED} (reported by {})", cx.control.name_of(by)));
+                    turn.effects.fatal =
+                        Some(format!("{REMOVED} (reported by {})", cx.control.name_of(by)));
                 }
             }
             Event::LogSynced { job } => shards.handle_log_synced(job, cx, turn),
@@ -195,56 +214,103 @@ impl Node {
         let now = cx.now.instant;
         match message {
             // Replicas.
-            PeerMessage::Raft { group, message } => shards.handle_raft(from, group, message, cx, turn),
+            PeerMessage::Raft { group, message } => {
+                shards.handle_raft(from, group, message, cx, turn)
+            }
             PeerMessage::Gone { group, replica } => shards.handle_gone(group, replica, cx, turn),
             PeerMessage::ReadConfirm(question) => shards.handle_read_confirm(from, &question, turn),
             PeerMessage::ReadConfirmed(answer) => shards.handle_read_confirmed(from, &answer),
-            PeerMessage::SnapshotChunk { .. } => shards.handle_snapshot_chunk(from, message, cx, turn),
+            PeerMessage::SnapshotChunk { .. } => {
+                shards.handle_snapshot_chunk(from, message, cx, turn)
+            }
             PeerMessage::SnapshotTaken { transfer, number, accepted, .. } => {
                 shards.handle_snapshot_taken(from, transfer, number, accepted, cx, turn);
             }
             PeerMessage::LeaderCommits(commits) => shards.handle_commits(from, &commits, cx, turn),
-            PeerMessage::Checkpoint { group, replica, index, hash } => shards.handle_checkpoint(group, replica, index, hash, turn),
+            PeerMessage::Checkpoint { group, replica, index, hash } => {
+                shards.handle_checkpoint(group, replica, index, hash, turn)
+            }
             PeerMessage::Scrubbed { group, replica, index, term, hash } => {
                 shards.handle_scrub_answer(group, replica, (index, term), hash, cx, turn);
             }
-            PeerMessage::Diverged { group, replica, index } => shards.handle_diverged(group, replica, index, turn),
+            PeerMessage::Diverged { group, replica, index } => {
+                shards.handle_diverged(group, replica, index, turn)
+            }
             PeerMessage::InventoryRequest { number } => {
-                turn.send(from, PeerMessage::Inventory { number, holdings: shards.inventory(cx).encode() });
+                turn.send(
+                    from,
+                    PeerMessage::Inventory { number, holdings: shards.inventory(cx).encode() },
+                );
             }
             // Requests of clients.
-            PeerMessage::Forward(forward) => router.handle_forward(from, forward, &|group| shards.local(group), cx, turn),
+            PeerMessage::Forward(forward) => {
+                router.handle_forward(from, forward, &|group| shards.local(group), cx, turn)
+            }
             PeerMessage::Reply { id, reply, leader } => {
-                router.handle_reply(from, (id, reply, leader), &|group| shards.local(group), cx, turn);
+                router.handle_reply(
+                    from,
+                    (id, reply, leader),
+                    &|group| shards.local(group),
+                    cx,
+                    turn,
+                );
             }
             PeerMessage::Scan(ScanForward { number, expires_in_ms, groups, request }) => {
                 let expires = now + Duration::from_millis(u64::from(expires_in_ms));
-                shards.serve_scan(ScanPartRequest { id: (from, number), groups, request, expires }, cx, turn);
+                shards.serve_scan(
+                    ScanPartRequest { id: (from, number), groups, request, expires },
+                    cx,
+                    turn,
+                );
             }
             PeerMessage::Pause(ms) => self.pause(ms),
-            PeerMessage::Finish(id, participants) => self.coordinator.finish(id, participants, cx, turn),
+            PeerMessage::Finish(id, participants) => {
+                self.coordinator.finish(id, participants, cx, turn)
+            }
             PeerMessage::ScanPart { number, answer } => {
-                router.handle_scan_part((from, number), answer, &|group| shards.local(group), cx, turn);
+                router.handle_scan_part(
+                    (from, number),
+                    answer,
+                    &|group| shards.local(group),
+                    cx,
+                    turn,
+                );
             }
             // The cluster.
-            PeerMessage::Report(bytes) => cluster.handle_report(from, bytes, &shards.control_group(), cx, turn),
+            PeerMessage::Report(bytes) => {
+                cluster.handle_report(from, bytes, &shards.control_group(), cx, turn)
+            }
             PeerMessage::ReportAsk => self.report_is_due = true,
             PeerMessage::ControlCopy(bytes) => {
-                if let Some(control) = cluster.control_copy.handle_copy(from, bytes, &shards.control_group(), cx, turn) {
+                if let Some(control) =
+                    cluster.control_copy.handle_copy(from, bytes, &shards.control_group(), cx, turn)
+                {
                     self.adopt_control(&control);
                 }
             }
-            PeerMessage::ControlAsk { epoch, orphan } => control_copy::handle_ask(from, epoch, orphan, cx, turn),
+            PeerMessage::ControlAsk { epoch, orphan } => {
+                control_copy::handle_ask(from, epoch, orphan, cx, turn)
+            }
             PeerMessage::ControlEpoch { epoch, report_at } => {
-                cluster.control_copy.handle_epoch(from, (epoch, report_at), &shards.control_group(), cx, turn);
+                cluster.control_copy.handle_epoch(
+                    from,
+                    (epoch, report_at),
+                    &shards.control_group(),
+                    cx,
+                    turn,
+                );
             }
             PeerMessage::Inventory { number, holdings } => {
                 cluster.handle_inventory(from, number, holdings, &shards.control_group(), cx, turn);
             }
             PeerMessage::RecoveryOrder(order) => recovery::handle_order(order, cx, turn),
             // The other nodes.
-            PeerMessage::Addresses(addresses) => cx.peers.handle_addresses(addresses, &cx.control, &mut turn.effects),
-            PeerMessage::LeaderCommitsSeen { asked, clock } => cx.peers.handle_monotonic_clock(from, asked, clock, now),
+            PeerMessage::Addresses(addresses) => {
+                cx.peers.handle_addresses(addresses, &cx.control, &mut turn.effects)
+            }
+            PeerMessage::LeaderCommitsSeen { asked, clock } => {
+                cx.peers.handle_monotonic_clock(from, asked, clock, now)
+            }
             PeerMessage::Degraded { reason } => cx.peers.handle_degraded(from, reason, now),
             PeerMessage::Clock { wall } => cx.peers.handle_clock(from, wall, cx.now),
         }
@@ -261,28 +327,53 @@ impl Node {
             match follow_up {
                 FollowUp::Serve(served) => match served.request {
                     request @ (Request::Join(_) | Request::Admin(_) | Request::ClusterStatus) => {
-                        cluster.handle_request(served.waiter, request, &shards.control_group(), cx, turn);
+                        cluster.handle_request(
+                            served.waiter,
+                            request,
+                            &shards.control_group(),
+                            cx,
+                            turn,
+                        );
                     }
                     _ => shards.serve(served, cx, turn),
                 },
                 FollowUp::Route { group, waiter, request } => {
-                    router.route_again(group, waiter, request, &|group| shards.local(group), cx, turn);
+                    router.route_again(
+                        group,
+                        waiter,
+                        request,
+                        &|group| shards.local(group),
+                        cx,
+                        turn,
+                    );
                 }
-                FollowUp::Send { waiter, request } => router.route(waiter, request, &|group| shards.local(group), cx, turn),
+                FollowUp::Send { waiter, request } => {
+                    router.route(waiter, request, &|group| shards.local(group), cx, turn)
+                }
                 FollowUp::Answered { task, reply, .. } if shards.has_migration_task(task) => {
                     shards.handle_migration_reply(task, reply, cx, turn)
                 }
-                FollowUp::Answered { task, participant, reply } => self.coordinator.handle_reply(task, participant, reply, cx, turn),
-                FollowUp::Moved { waiter, request, released } => self.handle_moved(waiter, request, released),
-                FollowUp::Finish(id, participants) => self.coordinator.finish(id, participants, cx, turn),
-                FollowUp::LeaderFound(group) => router.handle_leader_found(group, &|group| shards.local(group), cx, turn),
+                FollowUp::Answered { task, participant, reply } => {
+                    self.coordinator.handle_reply(task, participant, reply, cx, turn)
+                }
+                FollowUp::Moved { waiter, request, released } => {
+                    self.handle_moved(waiter, request, released)
+                }
+                FollowUp::Finish(id, participants) => {
+                    self.coordinator.finish(id, participants, cx, turn)
+                }
+                FollowUp::LeaderFound(group) => {
+                    router.handle_leader_found(group, &|group| shards.local(group), cx, turn)
+                }
                 FollowUp::ServeScan(part) => shards.serve_scan(part, cx, turn),
                 FollowUp::ScanServed { part, answer } => {
                     router.handle_scan_served(part, answer, &|group| shards.local(group), cx, turn);
                 }
                 FollowUp::ControlApplied(applied) => self.handle_control_applied(applied),
                 FollowUp::ControlConfirmed => shards.replace_hidden_replicas(cx, turn),
-                FollowUp::ReportSoon => self.next_report = self.next_report.min(cx.now.instant + REPORT_SOON),
+                FollowUp::ReportSoon => {
+                    self.next_report = self.next_report.min(cx.now.instant + REPORT_SOON)
+                }
                 FollowUp::Propose { mut command, proposer } => {
                     if cx.config.has_fault(PlantedFault::OpenWithFewerVoters) {
                         command.plant_single_voter();
@@ -290,7 +381,9 @@ impl Node {
                     let at = shards.propose_control(&command, turn);
                     cluster.handle_proposed(proposer, at, turn);
                 }
-                FollowUp::RecoverControl(recovery) => shards.begin_control_recovery(*recovery, cx, turn),
+                FollowUp::RecoverControl(recovery) => {
+                    shards.begin_control_recovery(*recovery, cx, turn)
+                }
             }
             self.deliver();
         }
@@ -322,8 +415,10 @@ impl Node {
         if control.epoch < cx.control.epoch {
             return;
         }
-        let has_only_voter = |control: &ControlState| control.groups.values().any(|record| record.is_only_on(cx.me));
-        let (peers_before, had_only_voter) = (cx.peers.list(&cx.control), has_only_voter(&cx.control));
+        let has_only_voter =
+            |control: &ControlState| control.groups.values().any(|record| record.is_only_on(cx.me));
+        let (peers_before, had_only_voter) =
+            (cx.peers.list(&cx.control), has_only_voter(&cx.control));
         let has_only_voter = has_only_voter(control);
         let has_new_access = (&control.users, &control.authorities, &control.join_tokens)
             != (&cx.control.users, &cx.control.authorities, &cx.control.join_tokens);
@@ -337,7 +432,9 @@ impl Node {
         let peers = cx.peers.list(&cx.control);
         let has_new_peers = peers != peers_before;
         if has_new_peers {
-            if !cx.config.has_fault(PlantedFault::RemovedKeyAccepted) || peers.removed == peers_before.removed {
+            if !cx.config.has_fault(PlantedFault::RemovedKeyAccepted)
+                || peers.removed == peers_before.removed
+            {
                 turn.effects.peers = Some(peers);
             }
             for node in cx.peers.drop_removed(&cx.control) {
@@ -356,7 +453,11 @@ impl Node {
         shards.handle_control(cx, turn);
         let control = shards.control_group();
         if control.leads {
-            for (node, _) in cx.control.members().filter(|(node, _)| cx.peers.is_linked(*node) && !control.has_replica_on(*node)) {
+            for (node, _) in cx
+                .control
+                .members()
+                .filter(|(node, _)| cx.peers.is_linked(*node) && !control.has_replica_on(*node))
+            {
                 turn.send(node, PeerMessage::ControlCopy(cx.control.encode()));
             }
         }
@@ -382,7 +483,8 @@ impl Node {
     fn handle_link_down(&mut self, peer: NodeId, refused: bool) {
         let Node { cx, turn, router, shards, .. } = self;
         let was_up = cx.peers.handle_link_down(peer, cx.now.instant);
-        let line = if refused { "the link is down: its process has ended" } else { "the link is down" };
+        let line =
+            if refused { "the link is down: its process has ended" } else { "the link is down" };
         let notice = if was_up { Notice::info(line) } else { Notice::debug(line) };
         turn.notify(notice.of_peer(cx.control.name_of(peer)));
         router.handle_link_down(peer, cx, turn);
@@ -403,8 +505,11 @@ impl Node {
         self.shards.send_jobs(&self.cx, &mut self.turn);
         // The next turn usually has as many.
         let Effects { messages, replies, .. } = &self.turn.effects;
-        let next =
-            Effects { messages: Vec::with_capacity(messages.len()), replies: Vec::with_capacity(replies.len()), ..Effects::default() };
+        let next = Effects {
+            messages: Vec::with_capacity(messages.len()),
+            replies: Vec::with_capacity(replies.len()),
+            ..Effects::default()
+        };
         std::mem::replace(&mut self.turn.effects, next)
     }
 
@@ -416,7 +521,11 @@ impl Node {
         if let Some(due) = self.shards.next_copy_step() {
             return due.max(self.cx.now.instant).min(self.next_tick);
         }
-        if self.cx.now.instant > self.busy_until { self.next_tick + TICK * self.idle_ticks } else { self.next_tick }
+        if self.cx.now.instant > self.busy_until {
+            self.next_tick + TICK * self.idle_ticks
+        } else {
+            self.next_tick
+        }
     }
 
     pub fn id(&self) -> NodeId {
@@ -462,7 +571,8 @@ impl Node {
         let stats = &mut self.turn.stats;
         self.shards.add_stats(stats);
         stats.last_backup_ms = self.cx.control.last_backup.0;
-        (stats.shards, stats.migrations) = (self.cx.slots.shard_count().into(), self.cx.control.layout.ended);
+        (stats.shards, stats.migrations) =
+            (self.cx.slots.shard_count().into(), self.cx.control.layout.ended);
         stats.scan_bytes = self.router.scan_bytes() as u64;
         stats
     }

@@ -5,7 +5,8 @@ use crate::effect::{RangeJob, ReadJob, StoreJob};
 use crate::event::{Event, SnapshotRead, StoreEvent};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::state_machine::{
-    Applier, ApplyError, InstallError, PageStart, ReplicaState, SharedView, SnapshotReader, StateMachineFaults, read, run_scan,
+    Applier, ApplyError, InstallError, PageStart, ReplicaState, SharedView, SnapshotReader,
+    StateMachineFaults, read, run_scan,
 };
 use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{Persist, StateStore, StoreError, StoreView};
@@ -36,7 +37,10 @@ impl<S: StateStore> StoreWorker<S> {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn open(store: S, fault: Option<PlantedFault>) -> Result<(StoreWorker<S>, StoredStates), ApplyError> {
+    pub fn open(
+        store: S,
+        fault: Option<PlantedFault>,
+    ) -> Result<(StoreWorker<S>, StoredStates), ApplyError> {
         let fault = fault.filter(|_| PlantedFault::ENABLED);
         let faults = StateMachineFaults { planted: fault };
         let not_in_snapshot = match fault {
@@ -46,8 +50,12 @@ impl<S: StateStore> StoreWorker<S> {
         };
         let (applier, states) = Applier::open(store, faults)?;
         let damaged = applier.damaged().iter().map(|(key, reason)| (*key, Err(reason.clone())));
-        let states = states.into_iter().map(|(key, state)| (key, Ok(state))).chain(damaged).collect();
-        Ok((StoreWorker { applier, sending: BTreeMap::new(), not_in_snapshot, damage: None }, states))
+        let states =
+            states.into_iter().map(|(key, state)| (key, Ok(state))).chain(damaged).collect();
+        Ok((
+            StoreWorker { applier, sending: BTreeMap::new(), not_in_snapshot, damage: None },
+            states,
+        ))
     }
 
     /// The store, for reads.
@@ -89,26 +97,37 @@ impl<S: StateStore> StoreWorker<S> {
             }
             StoreJob::Recover(job) => {
                 let replica = job.to;
-                Some(StoreEvent::Recovered { replica, state: self.applier.recover(*job)?.map(Box::new) })
+                Some(StoreEvent::Recovered {
+                    replica,
+                    state: self.applier.recover(*job)?.map(Box::new),
+                })
             }
             StoreJob::Destroy { replica } => {
                 self.applier.destroy(replica)?;
                 None
             }
             StoreJob::ReadSnapshot { transfer, replica, first, bytes_max } => {
-                Some(StoreEvent::SnapshotChunk { transfer, chunk: self.read_snapshot(transfer, replica, first, bytes_max)?.map(Box::new) })
+                Some(StoreEvent::SnapshotChunk {
+                    transfer,
+                    chunk: self.read_snapshot(transfer, replica, first, bytes_max)?.map(Box::new),
+                })
             }
             StoreJob::CloseSnapshot { transfer } => {
                 self.sending.remove(&transfer);
                 None
             }
             StoreJob::InstallRows { replica, generation, first, chunk } => {
-                let begun = if first { self.applier.begin_install(replica, generation) } else { Ok(()) };
-                let accepted = accepted(begun.and_then(|()| self.applier.install_rows(replica, generation, chunk)))?.is_some();
+                let begun =
+                    if first { self.applier.begin_install(replica, generation) } else { Ok(()) };
+                let accepted = accepted(
+                    begun.and_then(|()| self.applier.install_rows(replica, generation, chunk)),
+                )?
+                .is_some();
                 Some(StoreEvent::SnapshotRows { replica, generation, accepted })
             }
             StoreJob::FinishInstall { replica, generation, state } => {
-                let state = accepted(self.applier.finish_install(replica, generation, *state))?.map(Box::new);
+                let state = accepted(self.applier.finish_install(replica, generation, *state))?
+                    .map(Box::new);
                 Some(StoreEvent::SnapshotInstalled { replica, generation, state })
             }
             StoreJob::AbortInstall { replica, generation } => {
@@ -141,16 +160,26 @@ impl<S: StateStore> StoreWorker<S> {
                 let read = self.applier.read_part(replica, &read, now);
                 Some(StoreEvent::PartRead { to, reply: self.reply_of(replica, read)? })
             }
-            StoreJob::ReadPage { to, replica, job } => Some(match self.applier.begin_page(replica, *job).transpose()? {
-                Some(PageStart::Read(read)) => StoreEvent::PageViewed { to, read: Box::new(read) },
-                Some(PageStart::Done(reply)) => StoreEvent::PartRead { to, reply },
-                None => StoreEvent::PartRead { to, reply: self.reply_of(replica, None)? },
-            }),
-            StoreJob::Sweep => self.applier.sweep(SWEEP_ROWS)?.then_some(StoreEvent::SweepUnfinished),
+            StoreJob::ReadPage { to, replica, job } => {
+                Some(match self.applier.begin_page(replica, *job).transpose()? {
+                    Some(PageStart::Read(read)) => {
+                        StoreEvent::PageViewed { to, read: Box::new(read) }
+                    }
+                    Some(PageStart::Done(reply)) => StoreEvent::PartRead { to, reply },
+                    None => StoreEvent::PartRead { to, reply: self.reply_of(replica, None)? },
+                })
+            }
+            StoreJob::Sweep => {
+                self.applier.sweep(SWEEP_ROWS)?.then_some(StoreEvent::SweepUnfinished)
+            }
         })
     }
 
-    fn reply_of(&mut self, replica: ReplicaKey, read: Option<Result<Reply, StoreError>>) -> Result<Reply, StoreError> {
+    fn reply_of(
+        &mut self,
+        replica: ReplicaKey,
+        read: Option<Result<Reply, StoreError>>,
+    ) -> Result<Reply, StoreError> {
         match read {
             Some(Err(StoreError::Damaged(detail))) => {
                 self.damage = Some(StoreEvent::Damaged { replica, detail: detail.clone() });
@@ -169,7 +198,10 @@ impl<S: StateStore> StoreWorker<S> {
         bytes_max: usize,
     ) -> Result<Option<SnapshotRead>, ApplyError> {
         if first {
-            let Some(mut reader) = SnapshotReader::open(self.applier.store().view()?, replica)? else { return Ok(None) };
+            let Some(mut reader) = SnapshotReader::open(self.applier.store().view()?, replica)?
+            else {
+                return Ok(None);
+            };
             if let Some(kind) = self.not_in_snapshot {
                 reader.leave_out(kind);
             }
@@ -189,19 +221,31 @@ impl<S: StateStore> StoreWorker<S> {
             self.sending.remove(&transfer);
             return Ok(None);
         };
-        Ok(Some(SnapshotRead { group: replica.group, state: reader.state().clone(), bytes, last: reader.is_finished() }))
+        Ok(Some(SnapshotRead {
+            group: replica.group,
+            state: reader.state().clone(),
+            bytes,
+            last: reader.is_finished(),
+        }))
     }
 }
 
 /// Runs a scan or reads a page. Returns the events for the node.
 pub fn run_range(job: RangeJob) -> Vec<Event> {
     let (to, replica, result) = match job {
-        RangeJob::Scan(job) => return vec![Event::Scanned { part: job.part, scanned: run_scan(&job) }],
+        RangeJob::Scan(job) => {
+            return vec![Event::Scanned { part: job.part, scanned: run_scan(&job) }];
+        }
         RangeJob::Page(to, read) => (to, read.replica, read.run()),
     };
-    let damage =
-        if let Err(StoreError::Damaged(detail)) = &result { Some(StoreEvent::Damaged { replica, detail: detail.clone() }) } else { None };
-    let reply = result.unwrap_or_else(|error| Reply::Failed(Failure::not_applied(FailureReason::Damaged, error.to_string())));
+    let damage = if let Err(StoreError::Damaged(detail)) = &result {
+        Some(StoreEvent::Damaged { replica, detail: detail.clone() })
+    } else {
+        None
+    };
+    let reply = result.unwrap_or_else(|error| {
+        Reply::Failed(Failure::not_applied(FailureReason::Damaged, error.to_string()))
+    });
     damage.into_iter().chain([StoreEvent::PartRead { to, reply }]).map(Event::Store).collect()
 }
 
@@ -269,16 +313,24 @@ pub fn run_read<S: StateStore>(store: &S, job: &ReadJob) -> (Reply, Option<Store
 fn read_reply<S: StateStore>(store: &S, job: &ReadJob, damage: &mut Option<StoreEvent>) -> Reply {
     let found = read::get_at(store, job.filing, &job.key, job.clock);
     // The rows may have been deleted meanwhile, after a snapshot or a move.
-    if !matches!(found, Ok(Some(_))) && matches!(read::is_in_force(store, job.replica, job.filing.generation, &job.key), Ok(false)) {
+    if !matches!(found, Ok(Some(_)))
+        && matches!(
+            read::is_in_force(store, job.replica, job.filing.generation, &job.key),
+            Ok(false)
+        )
+    {
         return Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED));
     }
     let reply = match found {
-        Ok(Some((head, value))) => Reply::Value { version: head.version, value, expires_at: head.deadline },
+        Ok(Some((head, value))) => {
+            Reply::Value { version: head.version, value, expires_at: head.deadline }
+        }
         Ok(None) => Reply::Absent,
         Err(error) => {
             let detail = format!("reading {} from {}: {}", job.key, job.replica, describe(&error));
             if let StoreError::Damaged(_) = error {
-                *damage = Some(StoreEvent::Damaged { replica: job.replica, detail: detail.clone() });
+                *damage =
+                    Some(StoreEvent::Damaged { replica: job.replica, detail: detail.clone() });
             }
             return Reply::Failed(Failure::not_applied(FailureReason::Damaged, detail));
         }

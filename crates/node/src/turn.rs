@@ -14,7 +14,9 @@ use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::scan::{ScanPart, ScanRequest};
 use crate::protocol::transaction::TransactionId;
 use crate::stats::NodeStats;
-use flotilla_types::{GroupId, Instant, Key, LogIndex, Membership, NodeId, ReplicaKey, Slots, Term, Timestamp};
+use flotilla_types::{
+    GroupId, Instant, Key, LogIndex, Membership, NodeId, ReplicaKey, Slots, Term, Timestamp,
+};
 use std::sync::Arc;
 
 /// What all parts can read.
@@ -220,8 +222,12 @@ impl Turn {
     pub(crate) fn answer(&mut self, to: ReplyTo, reply: Reply) {
         match to {
             ReplyTo::Local(ticket) => self.effects.replies.push((ticket, reply)),
-            ReplyTo::Task { task, participant } => self.follow_ups.push(FollowUp::Answered { task, participant, reply }),
-            ReplyTo::Peer { node, id } => self.send(node, PeerMessage::Reply { id, reply, leader: None }),
+            ReplyTo::Task { task, participant } => {
+                self.follow_ups.push(FollowUp::Answered { task, participant, reply })
+            }
+            ReplyTo::Peer { node, id } => {
+                self.send(node, PeerMessage::Reply { id, reply, leader: None })
+            }
         }
     }
 

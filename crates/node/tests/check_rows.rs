@@ -4,12 +4,14 @@
 
 use bytes::Bytes;
 use flotilla_node::state_machine::check::RowCheck;
-use flotilla_node::state_machine::{Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults};
+use flotilla_node::state_machine::{
+    Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults,
+};
 use flotilla_storage::store::layout::{self, CHUNK_BYTES};
 use flotilla_storage::store::{SimulatedStore, StateStore, StoreView};
 use flotilla_types::{
-    Change, Entry, EntryKind, GroupId, Key, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId, ReplicaKey, RequestId, Term,
-    Timestamp, Ttl,
+    Change, Entry, EntryKind, GroupId, Key, LogIndex, Member, Membership, Mutation, NodeId,
+    ReplicaId, ReplicaKey, RequestId, Term, Timestamp, Ttl,
 };
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -33,19 +35,35 @@ fn rows() -> Rows {
     let entry = |index, clock, mutations: &[Mutation]| {
         let mut batch = MutationBatch::default();
         assert!(mutations.iter().all(|mutation| batch.push(mutation)));
-        Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Normal, data: batch.finish(Timestamp(clock)) }
+        Entry {
+            index: LogIndex(index),
+            term: Term(1),
+            kind: EntryKind::Normal,
+            data: batch.finish(Timestamp(clock)),
+        }
     };
     let first = [
         Mutation::put(key("long"), long.clone()),
         Mutation::put(key("longer"), long.clone()),
         Mutation::put(key("short"), "value"),
         Mutation::put_with_ttl(key("brief"), "value", Ttl::For(Duration::from_secs(5))),
-        Mutation { request_id: Some(RequestId(5)), ..Mutation::new(key("sum"), Change::Increment { by: 3 }) },
+        Mutation {
+            request_id: Some(RequestId(5)),
+            ..Mutation::new(key("sum"), Change::Increment { by: 3 })
+        },
     ];
     let fill = |index| entry(index, 1000, &first);
-    let after = [Mutation::put(key("longer"), long[..CHUNK_BYTES].to_vec()), Mutation::new(key("short"), Change::Delete)];
+    let after = [
+        Mutation::put(key("longer"), long[..CHUNK_BYTES].to_vec()),
+        Mutation::new(key("short"), Change::Delete),
+    ];
     let after = entry(2, 2000, &after);
-    let group = |replica, entries| GroupApply { replica, entries, memberships: vec![], answers_wanted: false };
+    let group = |replica, entries| GroupApply {
+        replica,
+        entries,
+        memberships: vec![],
+        answers_wanted: false,
+    };
     applier.apply(vec![group(REPLICA, vec![fill(1), after]), group(gone, vec![fill(1)])]).unwrap();
     applier.destroy(gone).unwrap();
     let mut rows = Rows::new();
@@ -70,7 +88,8 @@ fn findings(rows: &Rows) -> Vec<String> {
 
 /// The check cannot count stored results, because they may be deleted at any time.
 fn is_counted(key: &[u8]) -> bool {
-    key[0] != layout::TABLE_DATA || key[layout::GENERATION_PREFIX_BYTES] != layout::RowKind::Idempotency as u8
+    key[0] != layout::TABLE_DATA
+        || key[layout::GENERATION_PREFIX_BYTES] != layout::RowKind::Idempotency as u8
 }
 
 #[test]
@@ -83,7 +102,10 @@ fn applied_rows_are_valid() {
 #[test]
 fn missing_or_changed_row_is_found() {
     let whole = rows();
-    let ours = |key: &&Vec<u8>| key.starts_with(&layout::data_prefix(REPLICA, 1)) || key.starts_with(&layout::state_key(REPLICA));
+    let ours = |key: &&Vec<u8>| {
+        key.starts_with(&layout::data_prefix(REPLICA, 1))
+            || key.starts_with(&layout::state_key(REPLICA))
+    };
     for key in whole.keys().filter(ours) {
         let mut rows = whole.clone();
         rows.get_mut(key).unwrap()[0] ^= 1;
@@ -104,8 +126,17 @@ fn additional_row_is_found() {
     let behind = |key: &[u8]| key[layout::GENERATION_PREFIX_BYTES..].to_vec();
     let mut body = vec![0];
     body.extend_from_slice(&Bytes::from_static(&[1, 0, 0, 0, 0, 0, 0, 0, b'v']));
-    assert!(put(layout::key_row(REPLICA, 1, b"made up"), &behind, &body)[0].contains("the state counts"));
-    assert!(put(layout::key_row(REPLICA, 2, b"made up"), &behind, &body)[0].contains("neither current nor listed"));
-    assert!(put(layout::dead_key(REPLICA, 1).to_vec(), &|key| key.to_vec(), &[])[0].contains("both current and dead"));
+    assert!(
+        put(layout::key_row(REPLICA, 1, b"made up"), &behind, &body)[0]
+            .contains("the state counts")
+    );
+    assert!(
+        put(layout::key_row(REPLICA, 2, b"made up"), &behind, &body)[0]
+            .contains("neither current nor listed")
+    );
+    assert!(
+        put(layout::dead_key(REPLICA, 1).to_vec(), &|key| key.to_vec(), &[])[0]
+            .contains("both current and dead")
+    );
     assert!(put(vec![9, 9], &|key| key.to_vec(), &[])[0].contains("unknown row"));
 }

@@ -1,10 +1,14 @@
 //! The state machine on a disk with little space.
 
 use bytes::Bytes;
-use flotilla_node::state_machine::{Applier, ChunkError, InstallError, ReplicaState, SnapshotReader, StateMachineFaults};
+use flotilla_node::state_machine::{
+    Applier, ChunkError, InstallError, ReplicaState, SnapshotReader, StateMachineFaults,
+};
 use flotilla_storage::store::layout;
 use flotilla_storage::store::simulated::SimulatedView;
-use flotilla_storage::store::{RecentStore, SimulatedStore, StateStore, StoreError, StoreView, WriteBatch};
+use flotilla_storage::store::{
+    RecentStore, SimulatedStore, StateStore, StoreError, StoreView, WriteBatch,
+};
 use flotilla_types::{GroupId, Member, Membership, NodeId, ReplicaId, ReplicaKey};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -28,7 +32,11 @@ impl StateStore for SmallStore {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
-        let bytes: usize = batch.writes().iter().map(|row| row.key.len() + row.value.as_ref().map_or(0, Bytes::len)).sum();
+        let bytes: usize = batch
+            .writes()
+            .iter()
+            .map(|row| row.key.len() + row.value.as_ref().map_or(0, Bytes::len))
+            .sum();
         self.free.store(self.free.load(SeqCst).saturating_sub(bytes), SeqCst);
         self.store.write(batch)
     }
@@ -55,11 +63,16 @@ impl StateStore for SmallStore {
 }
 
 fn store(free: usize) -> SmallStore {
-    SmallStore { store: SimulatedStore::new(), free: Arc::new(AtomicUsize::new(free)), is_persist_due: Arc::default() }
+    SmallStore {
+        store: SimulatedStore::new(),
+        free: Arc::new(AtomicUsize::new(free)),
+        is_persist_due: Arc::default(),
+    }
 }
 
 fn applier<S: StateStore>(store: S) -> Applier<S> {
-    let (mut applier, _) = Applier::open(store, StateMachineFaults::default()).expect("an empty store");
+    let (mut applier, _) =
+        Applier::open(store, StateMachineFaults::default()).expect("an empty store");
     let members = Membership::of_voters([Member { replica: ReplicaId(1), node: NodeId(9) }]);
     applier.create(REPLICA, ReplicaState::new(members)).expect("there is space");
     applier
@@ -70,7 +83,9 @@ fn deleted_rows_do_not_fill_the_memory() {
     let store = store(usize::MAX);
     let mut applier = applier(store.clone());
     let mut batch = WriteBatch::default();
-    (0..9u8).for_each(|row| batch.put(layout::key_row(REPLICA, 1, &[row]).into(), Bytes::from_static(b"value")));
+    (0..9u8).for_each(|row| {
+        batch.put(layout::key_row(REPLICA, 1, &[row]).into(), Bytes::from_static(b"value"))
+    });
     store.write(batch).expect("there is space");
     applier.destroy(REPLICA).expect("there is space");
     let count = || {
@@ -80,7 +95,11 @@ fn deleted_rows_do_not_fill_the_memory() {
             rows += 1;
             ControlFlow::Continue(())
         };
-        store.view().expect("a view").scan(&prefix, &layout::prefix_end(&prefix), visit).expect("rows");
+        store
+            .view()
+            .expect("a view")
+            .scan(&prefix, &layout::prefix_end(&prefix), visit)
+            .expect("rows");
         rows
     };
     // The disk has no space for a checkpoint.
@@ -95,7 +114,9 @@ fn deleted_rows_do_not_fill_the_memory() {
 fn snapshot_is_refused_beside_a_checkpoint_that_fills_the_disk() {
     let mut source = applier(SimulatedStore::new());
     let other = ReplicaKey { replica: ReplicaId(2), ..REPLICA };
-    let mut reader = SnapshotReader::open(source.store().view().expect("a view"), REPLICA).expect("valid").expect("a replica");
+    let mut reader = SnapshotReader::open(source.store().view().expect("a view"), REPLICA)
+        .expect("valid")
+        .expect("a replica");
     let chunk = reader.next_chunk(1 << 20).expect("valid").expect("the first chunk");
     source.destroy(REPLICA).expect("there is space");
 
@@ -107,9 +128,20 @@ fn snapshot_is_refused_beside_a_checkpoint_that_fills_the_disk() {
     store.write(batch).expect("memory");
     let checkpoint = store.begin_persist().expect("there is space");
     disk.free.store(28 << 10, SeqCst);
-    target.create(other, ReplicaState::new(Membership::of_voters([Member { replica: other.replica, node: NodeId(9) }]))).expect("memory");
+    target
+        .create(
+            other,
+            ReplicaState::new(Membership::of_voters([Member {
+                replica: other.replica,
+                node: NodeId(9),
+            }])),
+        )
+        .expect("memory");
     target.begin_install(other, 2).expect("memory");
     let installed = target.install_rows(other, 2, chunk);
-    assert!(matches!(installed, Err(InstallError::Refused { source: ChunkError::DiskFull, .. })), "{installed:?}");
+    assert!(
+        matches!(installed, Err(InstallError::Refused { source: ChunkError::DiskFull, .. })),
+        "{installed:?}"
+    );
     checkpoint().expect("there was space");
 }

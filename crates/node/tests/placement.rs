@@ -1,5 +1,8 @@
 //! Compares placement with a naive version and checks its guarantees.
-#![expect(clippy::disallowed_methods, reason = "the ignored scale test prints how long planning takes")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the ignored scale test prints how long planning takes"
+)]
 #![expect(clippy::print_stdout, reason = "the ignored scale test prints its timing")]
 
 use flotilla_node::placement::{Electorate, NodeWeight, assign, assign_leaders, exchange_for_load};
@@ -11,8 +14,9 @@ type Nodes = BTreeMap<NodeId, NodeWeight>;
 type Placement = BTreeMap<GroupId, Vec<NodeId>>;
 
 fn nodes(zones_and_weights: &[(usize, u32)]) -> Nodes {
-    let node =
-        |(i, (zone, weight)): (usize, &(usize, u32))| (NodeId(i as u64 + 1), NodeWeight { zone: format!("z{zone}"), weight: *weight });
+    let node = |(i, (zone, weight)): (usize, &(usize, u32))| {
+        (NodeId(i as u64 + 1), NodeWeight { zone: format!("z{zone}"), weight: *weight })
+    };
     zones_and_weights.iter().enumerate().map(node).collect()
 }
 
@@ -39,11 +43,16 @@ fn moved_min(before: &Placement, nodes: &Nodes, replicas: usize) -> usize {
     let (floor, rest) = (total / nodes.len(), total % nodes.len());
     let mut loads: Vec<usize> = nodes.keys().map(|n| load(before, *n)).collect();
     loads.sort_unstable_by(|a, b| b.cmp(a));
-    loads.iter().enumerate().map(|(i, load)| (floor + usize::from(i < rest)).saturating_sub(*load)).sum()
+    loads
+        .iter()
+        .enumerate()
+        .map(|(i, load)| (floor + usize::from(i < rest)).saturating_sub(*load))
+        .sum()
 }
 
 fn check(nodes: &Nodes, placement: &Placement, replicas: usize) {
-    let usable: Nodes = nodes.iter().filter(|(_, n)| n.weight > 0).map(|(i, n)| (*i, n.clone())).collect();
+    let usable: Nodes =
+        nodes.iter().filter(|(_, n)| n.weight > 0).map(|(i, n)| (*i, n.clone())).collect();
     let replicas = replicas.min(usable.len());
     let zones: BTreeSet<&str> = usable.values().map(|n| n.zone.as_str()).collect();
     let zone_size = |zone: &str| usable.values().filter(|n| n.zone == zone).count();
@@ -54,7 +63,10 @@ fn check(nodes: &Nodes, placement: &Placement, replicas: usize) {
         let count = |zone: &str| members.iter().filter(|n| usable[n].zone == zone).count();
         for a in &zones {
             for b in &zones {
-                assert!(count(a) <= count(b) + 1 || count(b) == zone_size(b), "{members:?}: {a} has too many, {b} too few");
+                assert!(
+                    count(a) <= count(b) + 1 || count(b) == zone_size(b),
+                    "{members:?}: {a} has too many, {b} too few"
+                );
             }
         }
     }
@@ -64,11 +76,19 @@ fn check(nodes: &Nodes, placement: &Placement, replicas: usize) {
 /// node.
 fn naive_ideals(nodes: &Nodes, groups: usize, replicas: usize) -> BTreeMap<NodeId, f64> {
     let mut ideals = BTreeMap::new();
-    let mut open: BTreeMap<NodeId, f64> = nodes.iter().filter(|(_, n)| n.weight > 0).map(|(i, n)| (*i, f64::from(n.weight))).collect();
+    let mut open: BTreeMap<NodeId, f64> = nodes
+        .iter()
+        .filter(|(_, n)| n.weight > 0)
+        .map(|(i, n)| (*i, f64::from(n.weight)))
+        .collect();
     let mut left = (groups * replicas.min(open.len())) as f64;
     while !open.is_empty() {
         let sum: f64 = open.values().sum();
-        let full: Vec<NodeId> = open.iter().filter(|(_, w)| left * **w / sum >= groups as f64).map(|(n, _)| *n).collect();
+        let full: Vec<NodeId> = open
+            .iter()
+            .filter(|(_, w)| left * **w / sum >= groups as f64)
+            .map(|(n, _)| *n)
+            .collect();
         if full.is_empty() {
             ideals.extend(open.iter().map(|(n, w)| (*n, left * w / sum)));
             break;
@@ -91,12 +111,20 @@ fn joining_and_leaving_nodes_cause_few_moves() {
         let mut without_two = even(5);
         without_two.remove(&NodeId(2));
         let four_again = assign(&without_two, five.clone(), 3);
-        for (before, after, nodes) in [(&three, &four, &even(4)), (&four, &five, &even(5)), (&five, &four_again, &without_two)] {
+        for (before, after, nodes) in [
+            (&three, &four, &even(4)),
+            (&four, &five, &even(5)),
+            (&five, &four_again, &without_two),
+        ] {
             check(nodes, after, 3);
             let (moved, min) = (moved(before, after), moved_min(before, nodes, 3));
             assert!(moved as f64 <= 1.10 * min as f64, "{moved} moved, {min} would do");
         }
-        assert_eq!(assign(&without_two, four_again.clone(), 3), four_again, "a balanced placement does not change");
+        assert_eq!(
+            assign(&without_two, four_again.clone(), 3),
+            four_again,
+            "a balanced placement does not change"
+        );
     }
 }
 
@@ -109,12 +137,17 @@ fn placement_scales_to_1000_nodes_and_16384_shards() {
     let grown = assign(&nodes(&many), assign(&nodes(&many[..500]), empty(16_384), 3), 3);
     let doubled = start.elapsed() - placed;
     let mut rng = Rng::new(1);
-    let mut electorates: BTreeMap<GroupId, Electorate> =
-        grown.iter().map(|(g, n)| (*g, Electorate { voters: n.clone(), present: rng.pick(n).copied() })).collect();
+    let mut electorates: BTreeMap<GroupId, Electorate> = grown
+        .iter()
+        .map(|(g, n)| (*g, Electorate { voters: n.clone(), present: rng.pick(n).copied() }))
+        .collect();
     let weights = nodes(&many).iter().map(|(n, w)| (*n, w.weight)).collect();
     let start = std::time::Instant::now();
     let leaders = assign_leaders(&weights, &electorates);
-    println!("placed in {placed:?}, 500 and then 1000 nodes in {doubled:?}, leaders in {:?}", start.elapsed());
+    println!(
+        "placed in {placed:?}, 500 and then 1000 nodes in {doubled:?}, leaders in {:?}",
+        start.elapsed()
+    );
     for (group, node) in &leaders {
         electorates.get_mut(group).expect("asked for").present = Some(*node);
     }
@@ -191,12 +224,27 @@ fn leaders_are_exchanged_until_gain_is_small() {
     let nodes: BTreeMap<NodeId, u32> = (1..=3).map(|node| (NodeId(node), 100)).collect();
     let voters: Vec<NodeId> = nodes.keys().copied().collect();
     let mut groups: BTreeMap<GroupId, Electorate> = (1..=12)
-        .map(|group| (GroupId(group), Electorate { voters: voters.clone(), present: Some(NodeId(u64::from(group) % 3 + 1)) }))
+        .map(|group| {
+            (
+                GroupId(group),
+                Electorate {
+                    voters: voters.clone(),
+                    present: Some(NodeId(u64::from(group) % 3 + 1)),
+                },
+            )
+        })
         .collect();
     // One node has two busy shards.
-    let loads: BTreeMap<GroupId, u64> = groups.keys().map(|group| (*group, if matches!(group.0, 3 | 6) { 3_000 } else { 100 })).collect();
+    let loads: BTreeMap<GroupId, u64> = groups
+        .keys()
+        .map(|group| (*group, if matches!(group.0, 3 | 6) { 3_000 } else { 100 }))
+        .collect();
     let sum = |groups: &BTreeMap<GroupId, Electorate>, node: u64| -> u64 {
-        groups.iter().filter(|(_, e)| e.present == Some(NodeId(node))).map(|(group, _)| loads[group]).sum()
+        groups
+            .iter()
+            .filter(|(_, e)| e.present == Some(NodeId(node)))
+            .map(|(group, _)| loads[group])
+            .sum()
     };
     assert_eq!(sum(&groups, 1), 6_200);
     let mut exchanges = 0;
@@ -207,6 +255,10 @@ fn leaders_are_exchanged_until_gain_is_small() {
         exchanges += 1;
     }
     let led = |node| groups.values().filter(|e| e.present == Some(NodeId(node))).count();
-    assert_eq!((exchanges, [1, 2, 3].map(led)), (1, [4, 4, 4]), "one exchange, and each leads as many as before");
+    assert_eq!(
+        (exchanges, [1, 2, 3].map(led)),
+        (1, [4, 4, 4]),
+        "one exchange, and each leads as many as before"
+    );
     assert_eq!([1, 2, 3].map(|node| sum(&groups, node)).iter().max(), Some(&3_300));
 }

@@ -7,12 +7,16 @@ use flotilla_node::protocol::scan::{PageFill, ScanRequest};
 use flotilla_node::router::merge;
 use flotilla_node::run_scan;
 use flotilla_node::state_machine::ScanJob;
-use flotilla_node::state_machine::{Applier, GroupApply, MutationBatch, ReplicaState, SharedView, StateMachineFaults};
-use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX, RowKind, data_row};
+use flotilla_node::state_machine::{
+    Applier, GroupApply, MutationBatch, ReplicaState, SharedView, StateMachineFaults,
+};
+use flotilla_storage::store::layout::{
+    CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX, RowKind, data_row,
+};
 use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
 use flotilla_types::{
-    Entry, EntryKind, GroupId, Key, KeyRange, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId, ReplicaKey, Rng, Slots, Term,
-    Timestamp, Ttl,
+    Entry, EntryKind, GroupId, Key, KeyRange, LogIndex, Member, Membership, Mutation, NodeId,
+    ReplicaId, ReplicaKey, Rng, Slots, Term, Timestamp, Ttl,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -36,8 +40,14 @@ fn fill<S: StateStore>(store: S, keys: &BTreeMap<Vec<u8>, usize>) -> Applier<S> 
             batch.push(&Mutation::put(Key::new(key.clone()).unwrap(), value(key, *size)));
         }
         let data = batch.finish(Timestamp(1));
-        let entries = vec![Entry { index: LogIndex(1), term: Term(1), kind: EntryKind::Normal, data }];
-        let group = GroupApply { replica: shard(number), entries, memberships: vec![], answers_wanted: false };
+        let entries =
+            vec![Entry { index: LogIndex(1), term: Term(1), kind: EntryKind::Normal, data }];
+        let group = GroupApply {
+            replica: shard(number),
+            entries,
+            memberships: vec![],
+            answers_wanted: false,
+        };
         applier.apply(vec![group]).unwrap();
     }
     applier
@@ -55,9 +65,21 @@ fn job(store: &impl StateStore, ask: &ScanRequest, shards: std::ops::Range<u32>)
     let view = SharedView(std::sync::Arc::new(store.view().unwrap()));
     ScanJob {
         part: 1,
-        shards: shards.map(|number| (shard(number), Filing { under: shard(number), generation: 1 }, Slots::ALL, view.clone())).collect(),
+        shards: shards
+            .map(|number| {
+                (
+                    shard(number),
+                    Filing { under: shard(number), generation: 1 },
+                    Slots::ALL,
+                    view.clone(),
+                )
+            })
+            .collect(),
         request: ask.clone(),
-        skipping: (0..SHARDS).filter(|_| ask.fill == PageFill::Readable).map(|number| shard(number).group).collect(),
+        skipping: (0..SHARDS)
+            .filter(|_| ask.fill == PageFill::Readable)
+            .map(|number| shard(number).group)
+            .collect(),
     }
 }
 
@@ -79,7 +101,9 @@ fn pages<S: StateStore>(store: &S, mut ask: ScanRequest) -> Vec<(Vec<u8>, Option
 
 fn expected(keys: &BTreeMap<Vec<u8>, usize>, ask: &ScanRequest) -> Vec<(Vec<u8>, Option<Bytes>)> {
     let within = keys.iter().filter(|(key, _)| ask.range.contains(key));
-    let mut found: Vec<_> = within.map(|(key, size)| (key.clone(), (!ask.keys_only).then(|| value(key, *size)))).collect();
+    let mut found: Vec<_> = within
+        .map(|(key, size)| (key.clone(), (!ask.keys_only).then(|| value(key, *size))))
+        .collect();
     if ask.reverse {
         found.reverse();
     }
@@ -87,7 +111,14 @@ fn expected(keys: &BTreeMap<Vec<u8>, usize>, ask: &ScanRequest) -> Vec<(Vec<u8>,
 }
 
 fn ask(range: KeyRange, bounds: (u32, u32), reverse: bool) -> ScanRequest {
-    ScanRequest { range, reverse, keys_only: bounds.0.is_multiple_of(4), items_max: bounds.0, bytes_max: bounds.1, fill: PageFill::Whole }
+    ScanRequest {
+        range,
+        reverse,
+        keys_only: bounds.0.is_multiple_of(4),
+        items_max: bounds.0,
+        bytes_max: bounds.1,
+        fill: PageFill::Whole,
+    }
 }
 
 proptest! {
@@ -111,8 +142,9 @@ proptest! {
 fn real_store_behaves_like_simulated_store() {
     let folder = tempfile::tempdir().unwrap();
     let mut rng = Rng::new(7);
-    let keys: BTreeMap<Vec<u8>, usize> =
-        (0..2_000).map(|_| (format!("key{}", rng.below(9_999)).into_bytes(), rng.below(3) as usize)).collect();
+    let keys: BTreeMap<Vec<u8>, usize> = (0..2_000)
+        .map(|_| (format!("key{}", rng.below(9_999)).into_bytes(), rng.below(3) as usize))
+        .collect();
     let applier = fill(EngineStore::open(folder.path(), EngineOptions::default()).unwrap(), &keys);
     for (prefix, reverse) in [(&b""[..], false), (b"key1", true), (b"key", true)] {
         let ask = ask(KeyRange::of_prefix(prefix), (101, 50_000), reverse);
@@ -125,7 +157,10 @@ fn chunk_has_limits_and_reports_more_items() {
     let keys: BTreeMap<Vec<u8>, usize> = (b'a'..=b'z').map(|name| (vec![name], 2)).collect();
     let applier = fill(SimulatedStore::new(), &keys);
     let run = |items_max, bytes_max| {
-        let ask = ScanRequest { keys_only: false, ..ask(KeyRange::default(), (items_max, bytes_max), false) };
+        let ask = ScanRequest {
+            keys_only: false,
+            ..ask(KeyRange::default(), (items_max, bytes_max), false)
+        };
         let (chunk, _) = run_scan(&job(applier.store(), &ask, 0..SHARDS)).unwrap();
         (chunk.items.len(), chunk.more)
     };
@@ -145,21 +180,30 @@ fn replaced_replica_is_reported_and_not_read() {
     job.shards[2].0.replica = ReplicaId(8);
     let (chunk, gone) = run_scan(&job).unwrap();
     assert_eq!(gone, [GroupId(2), GroupId(3)]);
-    assert!(chunk.items.iter().all(|item| shard_of(item.key.as_bytes()) == 0) && !chunk.items.is_empty());
+    assert!(
+        chunk.items.iter().all(|item| shard_of(item.key.as_bytes()) == 0)
+            && !chunk.items.is_empty()
+    );
 }
 
 #[test]
 fn damaged_keys_are_skipped_only_on_request() {
-    let mut keys: BTreeMap<Vec<u8>, usize> = (0..9).map(|number| (format!("key{number}").into_bytes(), 4)).collect();
+    let mut keys: BTreeMap<Vec<u8>, usize> =
+        (0..9).map(|number| (format!("key{number}").into_bytes(), 4)).collect();
     let applier = fill(SimulatedStore::new(), &keys);
-    for (key, kind, chunk) in [(&b"key2"[..], RowKind::Key, &[][..]), (b"key6", RowKind::Chunk, &[0; 4])] {
+    for (key, kind, chunk) in
+        [(&b"key2"[..], RowKind::Key, &[][..]), (b"key6", RowKind::Chunk, &[0; 4])]
+    {
         let row = data_row(shard(shard_of(key)), 1, kind, &[key, chunk].concat());
         applier.store().tamper(&row, Some("damaged".into()));
         keys.remove(key);
     }
     let ask = ask(KeyRange::default(), (3, 1 << 20), false);
     assert!(run_scan(&job(applier.store(), &ask, 0..SHARDS)).is_err());
-    assert_eq!(pages(applier.store(), ScanRequest { fill: PageFill::Readable, ..ask.clone() }), expected(&keys, &ask));
+    assert_eq!(
+        pages(applier.store(), ScanRequest { fill: PageFill::Readable, ..ask.clone() }),
+        expected(&keys, &ask)
+    );
 }
 
 #[test]
@@ -168,15 +212,29 @@ fn expired_keys_are_skipped() {
     let mut apply = |index, mutations: &[Mutation], clock| {
         let mut batch = MutationBatch::default();
         assert!(mutations.iter().all(|mutation| batch.push(mutation)));
-        let entries = vec![Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Normal, data: batch.finish(Timestamp(clock)) }];
-        let group = GroupApply { replica: shard(0), entries, memberships: vec![], answers_wanted: false };
+        let entries = vec![Entry {
+            index: LogIndex(index),
+            term: Term(1),
+            kind: EntryKind::Normal,
+            data: batch.finish(Timestamp(clock)),
+        }];
+        let group =
+            GroupApply { replica: shard(0), entries, memberships: vec![], answers_wanted: false };
         applier.apply(vec![group]).unwrap();
         let ask = ask(KeyRange::default(), (9, 1 << 20), false);
         let (chunk, _) = run_scan(&job(applier.store(), &ask, 0..SHARDS)).unwrap();
         chunk.items.iter().map(|item| item.key.as_bytes()[0]).collect::<Vec<u8>>()
     };
     let key = |name: u8| Key::new(vec![name]).unwrap();
-    let put_for = |name, ms| Mutation::put_with_ttl(key(name), "", Ttl::For(Duration::from_millis(ms)));
-    assert_eq!(apply(2, &[put_for(b'a', 10), Mutation::put(key(b'b'), ""), put_for(b'c', 11)], 100), b"abc");
-    assert_eq!(apply(3, &[Mutation::put(key(b'd'), "")], 110), b"bcd", "a key expires at its deadline");
+    let put_for =
+        |name, ms| Mutation::put_with_ttl(key(name), "", Ttl::For(Duration::from_millis(ms)));
+    assert_eq!(
+        apply(2, &[put_for(b'a', 10), Mutation::put(key(b'b'), ""), put_for(b'c', 11)], 100),
+        b"abc"
+    );
+    assert_eq!(
+        apply(3, &[Mutation::put(key(b'd'), "")], 110),
+        b"bcd",
+        "a key expires at its deadline"
+    );
 }

@@ -4,12 +4,14 @@
 
 use bytes::Bytes;
 use flotilla_node::state_machine::{
-    Applier, GroupApplied, GroupApply, MutationBatch, ReplicaState, ScrubMark, ScrubStep, SnapshotReader, StateMachineFaults,
+    Applier, GroupApplied, GroupApply, MutationBatch, ReplicaState, ScrubMark, ScrubStep,
+    SnapshotReader, StateMachineFaults,
 };
 use flotilla_storage::store::layout::{self, CHECKSUM_BYTES, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{EngineOptions, EngineStore, SimulatedStore, StateStore};
 use flotilla_types::{
-    Entry, EntryKind, GroupId, Key, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId, ReplicaKey, Term, Timestamp,
+    Entry, EntryKind, GroupId, Key, LogIndex, Member, Membership, Mutation, NodeId, ReplicaId,
+    ReplicaKey, Term, Timestamp,
 };
 
 /// The scrub mark in docs/formats.md.
@@ -31,7 +33,17 @@ fn put(index: u64, key: u64) -> Entry {
 
 /// Entries 1 to 40 with a mark at 20. Entries before and after it write the same keys.
 fn entries() -> Vec<Entry> {
-    (1..=40).map(|index| if index == 20 { entry(20, Bytes::from_static(MARK)) } else { put(index, index % 13) }).collect()
+    (1..=40)
+        .map(
+            |index| {
+                if index == 20 {
+                    entry(20, Bytes::from_static(MARK))
+                } else {
+                    put(index, index % 13)
+                }
+            },
+        )
+        .collect()
 }
 
 fn applier<S: StateStore>(store: S, replicas: &[ReplicaKey]) -> Applier<S> {
@@ -43,13 +55,25 @@ fn applier<S: StateStore>(store: S, replicas: &[ReplicaKey]) -> Applier<S> {
     applier
 }
 
-fn apply<S: StateStore>(applier: &mut Applier<S>, groups: Vec<(ReplicaKey, Vec<Entry>)>) -> Vec<GroupApplied> {
-    let group = |(replica, entries)| GroupApply { replica, entries, memberships: vec![], answers_wanted: true };
+fn apply<S: StateStore>(
+    applier: &mut Applier<S>,
+    groups: Vec<(ReplicaKey, Vec<Entry>)>,
+) -> Vec<GroupApplied> {
+    let group = |(replica, entries)| GroupApply {
+        replica,
+        entries,
+        memberships: vec![],
+        answers_wanted: true,
+    };
     applier.apply(groups.into_iter().map(group).collect()).unwrap()
 }
 
 /// Reads a view to its end. Returns the last result and the number of steps.
-fn read<S: StateStore>(applier: &mut Applier<S>, replica: ReplicaKey, bytes_max: u64) -> (ScrubStep, u64) {
+fn read<S: StateStore>(
+    applier: &mut Applier<S>,
+    replica: ReplicaKey,
+    bytes_max: u64,
+) -> (ScrubStep, u64) {
     for steps in 1.. {
         match applier.scrub(replica, LogIndex(20), bytes_max).unwrap() {
             ScrubStep::More { bytes } => assert!(bytes >= bytes_max),
@@ -65,7 +89,10 @@ fn hash_on<S: StateStore>(store: S) -> ScrubStep {
     let key = replica(5, 2);
     let mut applier = applier(store, &[key]);
     let applied = apply(&mut applier, vec![(key, entries())]).remove(0);
-    assert_eq!(applied.scrub, Some(ScrubMark { index: LogIndex(20), term: Term(1), is_open: true }));
+    assert_eq!(
+        applied.scrub,
+        Some(ScrubMark { index: LogIndex(20), term: Term(1), is_open: true })
+    );
     assert_eq!(applied.applied.0, LogIndex(40));
     assert_eq!(applied.answers.len(), 39, "each entry except the mark has a result");
     read(&mut applier, key, 1 << 20).0
@@ -123,19 +150,28 @@ fn lost_changed_and_damaged_rows_are_found() {
     };
     assert_eq!(tampered(&|_, _, _| ()), whole);
     let lost = tampered(&|store, row, _| store.tamper(row, None));
-    assert!(matches!(&lost, ScrubStep::Incomplete(detail) if detail.contains("counts 13 keys at i20, but the store has 12")), "{lost:?}");
+    assert!(
+        matches!(&lost, ScrubStep::Incomplete(detail) if detail.contains("counts 13 keys at i20, but the store has 12")),
+        "{lost:?}"
+    );
     let changed = tampered(&|store, row, value| {
         let mut body = value[CHECKSUM_BYTES..].to_vec();
         *body.last_mut().unwrap() ^= 1;
         store.tamper(row, Some(layout::seal(&row[GENERATION_PREFIX_BYTES..], &body)));
     });
-    assert!(matches!(changed, ScrubStep::Done { .. }) && changed != whole, "only the comparison tells: {changed:?}");
+    assert!(
+        matches!(changed, ScrubStep::Done { .. }) && changed != whole,
+        "only the comparison tells: {changed:?}"
+    );
     let damaged = tampered(&|store, row, value| {
         let mut value = value.to_vec();
         *value.last_mut().unwrap() ^= 1;
         store.tamper(row, Some(value.into()));
     });
-    assert!(matches!(&damaged, ScrubStep::Damaged(detail) if detail.contains("checksum")), "{damaged:?}");
+    assert!(
+        matches!(&damaged, ScrubStep::Damaged(detail) if detail.contains("checksum")),
+        "{damaged:?}"
+    );
 }
 
 #[test]
@@ -150,7 +186,8 @@ fn views_are_limited_and_end_with_their_rows() {
     // One replica is destroyed, one view is closed, and a snapshot replaces the rows of another one.
     applier.destroy(all[0]).unwrap();
     applier.close_scrub(all[1]);
-    let mut reader = SnapshotReader::open(applier.store().view().unwrap(), all[3]).unwrap().unwrap();
+    let mut reader =
+        SnapshotReader::open(applier.store().view().unwrap(), all[3]).unwrap().unwrap();
     applier.begin_install(all[2], 2).unwrap();
     while let Some(chunk) = reader.next_chunk(1 << 20).unwrap() {
         applier.install_rows(all[2], 2, chunk).unwrap();
@@ -163,5 +200,8 @@ fn views_are_limited_and_end_with_their_rows() {
     // A new mark replaces the old view.
     apply(&mut applier, vec![(all[4], vec![entry(41, Bytes::from_static(MARK))])]);
     assert_eq!(applier.scrub(all[4], LogIndex(20), 1 << 20).unwrap(), ScrubStep::Gone);
-    assert!(matches!(applier.scrub(all[4], LogIndex(41), 1 << 20).unwrap(), ScrubStep::Done { .. }));
+    assert!(matches!(
+        applier.scrub(all[4], LogIndex(41), 1 << 20).unwrap(),
+        ScrubStep::Done { .. }
+    ));
 }

@@ -8,16 +8,20 @@ use flotilla_node::control::{ControlAnswer, ControlCommand, ControlState};
 use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::protocol::transaction::{Part, Step};
 use flotilla_node::state_machine::{
-    Applier, ApplyError, CHECKPOINT_EVERY, ChunkError, ENTRY_KEYS_MAX, GroupApplied, GroupApply, InstallError, MutationBatch, RETENTION_MS,
-    ReplicaState, SnapshotReader, StateMachineFaults, StopReason, read,
+    Applier, ApplyError, CHECKPOINT_EVERY, ChunkError, ENTRY_KEYS_MAX, GroupApplied, GroupApply,
+    InstallError, MutationBatch, RETENTION_MS, ReplicaState, SnapshotReader, StateMachineFaults,
+    StopReason, read,
 };
 use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX};
 use flotilla_storage::store::simulated::{InjectedFault, SimulatedView};
-use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, SimulatedStore, StateStore, StoreError, WriteBatch};
+use flotilla_storage::store::{
+    EngineOptions, EngineStore, RecentStore, SimulatedStore, StateStore, StoreError, WriteBatch,
+};
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{
-    Change, ClusterId, Condition, Entry, EntryKind, GroupId, Key, LogIndex, Match, Member, Membership, Mutation, MutationResult, NodeId,
-    Operation, ReplicaId, ReplicaKey, RequestId, Rng, Term, Timestamp, Transaction, Ttl, Version, WriteRefusal,
+    Change, ClusterId, Condition, Entry, EntryKind, GroupId, Key, LogIndex, Match, Member,
+    Membership, Mutation, MutationResult, NodeId, Operation, ReplicaId, ReplicaKey, RequestId, Rng,
+    Term, Timestamp, Transaction, Ttl, Version, WriteRefusal,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -25,7 +29,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const NO_FAULTS: StateMachineFaults = StateMachineFaults { planted: None };
-const SIZES: [usize; 6] = [0, 5, INLINE_VALUE_BYTES_MAX, INLINE_VALUE_BYTES_MAX + 1, CHUNK_BYTES + 1, 3 * CHUNK_BYTES];
+const SIZES: [usize; 6] =
+    [0, 5, INLINE_VALUE_BYTES_MAX, INLINE_VALUE_BYTES_MAX + 1, CHUNK_BYTES + 1, 3 * CHUNK_BYTES];
 
 #[derive(Clone, Debug)]
 struct Op {
@@ -85,11 +90,19 @@ fn entry(index: u64, ops: &[Op]) -> Entry {
 
 /// `size` is an index into [`SIZES`].
 fn put(index: u64, number: u8, size: usize) -> Entry {
-    entry(index, &[Op { key: number, change: Edit::Put(size % SIZES.len()), condition: Condition::ALWAYS }])
+    entry(
+        index,
+        &[Op { key: number, change: Edit::Put(size % SIZES.len()), condition: Condition::ALWAYS }],
+    )
 }
 
 fn job(replica: ReplicaKey, entries: &[Entry]) -> Vec<GroupApply> {
-    vec![GroupApply { replica, entries: entries.to_vec(), memberships: vec![], answers_wanted: true }]
+    vec![GroupApply {
+        replica,
+        entries: entries.to_vec(),
+        memberships: vec![],
+        answers_wanted: true,
+    }]
 }
 
 /// Makes all applied entries durable, and returns their indexes.
@@ -109,7 +122,11 @@ fn fresh<S: StateStore>(store: S, replica: ReplicaKey) -> Applier<S> {
     applier
 }
 
-fn apply_one<S: StateStore>(applier: &mut Applier<S>, replica: ReplicaKey, entries: &[Entry]) -> GroupApplied {
+fn apply_one<S: StateStore>(
+    applier: &mut Applier<S>,
+    replica: ReplicaKey,
+    entries: &[Entry],
+) -> GroupApplied {
     applier.apply(job(replica, entries)).unwrap().remove(0)
 }
 
@@ -136,9 +153,16 @@ impl Model {
                 MutationResult::Deleted { deleted: present.is_some() }
             }
             Edit::Increment(by) => {
-                let before = self.keys.get(&key).map_or("0".into(), |(_, value)| String::from_utf8_lossy(value).into_owned());
-                let Ok(before) = before.parse::<i64>() else { return MutationResult::Refused(WriteRefusal::NotAnInteger) };
-                let Some(value) = before.checked_add(by) else { return MutationResult::Refused(WriteRefusal::Overflow) };
+                let before = self
+                    .keys
+                    .get(&key)
+                    .map_or("0".into(), |(_, value)| String::from_utf8_lossy(value).into_owned());
+                let Ok(before) = before.parse::<i64>() else {
+                    return MutationResult::Refused(WriteRefusal::NotAnInteger);
+                };
+                let Some(value) = before.checked_add(by) else {
+                    return MutationResult::Refused(WriteRefusal::Overflow);
+                };
                 self.version += 1;
                 self.keys.insert(key, (Version(self.version), value.to_string().into()));
                 MutationResult::Incremented { value, version: Version(self.version) }
@@ -156,7 +180,9 @@ impl Model {
 
     /// The number of rows: one per key, and the chunks of long values.
     fn rows(&self) -> usize {
-        let chunks = |v: &Bytes| if v.len() > INLINE_VALUE_BYTES_MAX { v.len().div_ceil(CHUNK_BYTES) } else { 0 };
+        let chunks = |v: &Bytes| {
+            if v.len() > INLINE_VALUE_BYTES_MAX { v.len().div_ceil(CHUNK_BYTES) } else { 0 }
+        };
         self.keys.values().map(|(_, v)| 1 + chunks(v)).sum()
     }
 
@@ -164,11 +190,18 @@ impl Model {
         for number in 0..8 {
             let key = key(number);
             let expected = self.keys.get(&key).cloned();
-            assert_eq!(read::get(store, replica, state.filing(replica), &key).unwrap(), expected, "{key}");
+            assert_eq!(
+                read::get(store, replica, state.filing(replica), &key).unwrap(),
+                expected,
+                "{key}"
+            );
         }
         assert_eq!(state.version, Version(self.version));
         assert_eq!(state.keys, self.keys.len() as u64);
-        assert_eq!(state.bytes, self.keys.iter().map(|(k, (_, v))| (k.as_bytes().len() + v.len()) as u64).sum::<u64>());
+        assert_eq!(
+            state.bytes,
+            self.keys.iter().map(|(k, (_, v))| (k.as_bytes().len() + v.len()) as u64).sum::<u64>()
+        );
     }
 }
 
@@ -185,8 +218,10 @@ fn any_match() -> impl Strategy<Value = Option<Match>> {
 }
 
 fn any_op() -> impl Strategy<Value = Op> {
-    let condition = (any_match(), any_match()).prop_map(|(if_match, if_none_match)| Condition { if_match, if_none_match });
-    let increment = || prop_oneof![3 => -5..5i64, 1 => Just(i64::MAX - 3)].prop_map(Edit::Increment);
+    let condition = (any_match(), any_match())
+        .prop_map(|(if_match, if_none_match)| Condition { if_match, if_none_match });
+    let increment =
+        || prop_oneof![3 => -5..5i64, 1 => Just(i64::MAX - 3)].prop_map(Edit::Increment);
     let change = prop_oneof![6 => (0..SIZES.len()).prop_map(Edit::Put), 2 => Just(Edit::Delete), 1 => increment()];
     // The last two keys are usually counters.
     let counter = prop_oneof![1 => change.clone(), 1 => Just(Edit::Delete), 6 => increment()];
@@ -203,7 +238,12 @@ fn entries_of(ops: &[Vec<Op>]) -> Vec<Entry> {
 }
 
 /// Applies the entries in jobs of random length and checks each result.
-fn apply_in_jobs<S: StateStore>(applier: &mut Applier<S>, replica: ReplicaKey, ops: &[Vec<Op>], rng: &mut Rng) {
+fn apply_in_jobs<S: StateStore>(
+    applier: &mut Applier<S>,
+    replica: ReplicaKey,
+    ops: &[Vec<Op>],
+    rng: &mut Rng,
+) {
     let entries = entries_of(ops);
     let applied = |applier: &Applier<S>| applier.state(replica).unwrap().applied.0.0 as usize;
     while applied(applier) < entries.len() {
@@ -215,7 +255,11 @@ fn apply_in_jobs<S: StateStore>(applier: &mut Applier<S>, replica: ReplicaKey, o
         let mut model = Model::of(&ops[..from]);
         let expected: Vec<_> = (from..to)
             .map(|at| {
-                (LogIndex(at as u64 + 1), entries[at].term, model.apply(at as u64 + 1, &ops[at]).into_iter().map(Reply::Written).collect())
+                (
+                    LogIndex(at as u64 + 1),
+                    entries[at].term,
+                    model.apply(at as u64 + 1, &ops[at]).into_iter().map(Reply::Written).collect(),
+                )
             })
             .collect();
         assert_eq!(result.answers, expected);
@@ -334,7 +378,8 @@ fn read_snapshot<S: StateStore>(
     bytes_max: usize,
     later: &[Entry],
 ) -> (ReplicaState, Vec<Bytes>) {
-    let mut reader = SnapshotReader::open(applier.store().view().unwrap(), replica).unwrap().unwrap();
+    let mut reader =
+        SnapshotReader::open(applier.store().view().unwrap(), replica).unwrap().unwrap();
     apply_one(applier, replica, later);
     let mut chunks = Vec::new();
     while let Some(chunk) = reader.next_chunk(bytes_max).unwrap() {
@@ -357,7 +402,11 @@ fn real_store_behaves_like_simulated_store() {
         .map(|_| {
             let op = |rng: &mut Rng| Op {
                 key: rng.below(5) as u8,
-                change: if rng.chance(3, 4) { Edit::Put(rng.below(SIZES.len() as u64) as usize) } else { Edit::Delete },
+                change: if rng.chance(3, 4) {
+                    Edit::Put(rng.below(SIZES.len() as u64) as usize)
+                } else {
+                    Edit::Delete
+                },
                 condition: Condition::ALWAYS,
             };
             (0..rng.below(4)).map(|_| op(&mut rng)).collect()
@@ -431,7 +480,10 @@ fn only_next_valid_chunk_is_accepted() {
     assert_eq!(attempt(&[chunks[0].clone(), chunks[0].clone()], false), order(1, 0), "repeated");
     assert_eq!(attempt(&[chunks[0].clone(), chunks[2].clone()], false), order(1, 2), "missing");
     assert_eq!(attempt(&[chunks[1].clone()], false), order(0, 1), "out of order");
-    assert!(matches!(attempt(&chunks[..chunks.len() - 1], true), Some(ChunkError::Incomplete(_))), "no end");
+    assert!(
+        matches!(attempt(&chunks[..chunks.len() - 1], true), Some(ChunkError::Incomplete(_))),
+        "no end"
+    );
     let mut too_many = chunks.clone();
     too_many.push(chunks[chunks.len() - 1].clone());
     assert!(matches!(attempt(&too_many, false), Some(ChunkError::Incomplete(_))), "after the end");
@@ -502,7 +554,9 @@ fn once(index: u64, clock: u64, requests: &[(u128, i64)]) -> Entry {
 
 /// The results of all mutations.
 fn answers(applied: &GroupApplied) -> Vec<MutationResult> {
-    let result = |reply: &Reply| if let Reply::Written(result) = reply { *result } else { panic!("{reply:?}") };
+    let result = |reply: &Reply| {
+        if let Reply::Written(result) = reply { *result } else { panic!("{reply:?}") }
+    };
     applied.answers.iter().flat_map(|(_, _, answers)| answers).map(result).collect()
 }
 
@@ -513,7 +567,11 @@ fn sum(value: i64, version: u64) -> MutationResult {
 #[test]
 fn repeated_request_is_applied_once_despite_restarts_and_snapshots() {
     let (a, b, c) = (replica(3, 1), replica(3, 2), replica(3, 3));
-    let entries = [once(1, 10, &[(1, 5), (1, 5)]), once(2, 20, &[(2, 1), (1, 5), (1, 6)]), once(3, 30, &[(2, 1)])];
+    let entries = [
+        once(1, 10, &[(1, 5), (1, 5)]),
+        once(2, 20, &[(2, 1), (1, 5), (1, 6)]),
+        once(3, 30, &[(2, 1)]),
+    ];
     let reused = MutationResult::Refused(WriteRefusal::IdReused);
     let expected = [sum(5, 1), sum(5, 1), sum(6, 2), sum(5, 1), reused, sum(6, 2)];
     let mut at_once = fresh(SimulatedStore::new(), a);
@@ -533,18 +591,29 @@ fn repeated_request_is_applied_once_despite_restarts_and_snapshots() {
     behind.begin_install(c, 2).unwrap();
     chunks.into_iter().for_each(|chunk| behind.install_rows(c, 2, chunk).unwrap());
     behind.finish_install(c, 2, state).unwrap();
-    assert_eq!(answers(&apply_one(&mut behind, c, &[once(4, 40, &[(1, 5), (2, 1), (3, 1)])])), [sum(5, 1), sum(6, 2), sum(7, 3)]);
+    assert_eq!(
+        answers(&apply_one(&mut behind, c, &[once(4, 40, &[(1, 5), (2, 1), (3, 1)])])),
+        [sum(5, 1), sum(6, 2), sum(7, 3)]
+    );
 }
 
 #[test]
 fn results_of_requests_are_deleted_after_retention() {
     let late = RETENTION_MS + 10;
-    let entries = [once(1, 10, &[(1, 1)]), once(2, 11, &[(2, 1)]), once(3, late - 1, &[(1, 1)]), once(4, late, &[(1, 1), (2, 1)])];
+    let entries = [
+        once(1, 10, &[(1, 1)]),
+        once(2, 11, &[(2, 1)]),
+        once(3, late - 1, &[(1, 1)]),
+        once(4, late, &[(1, 1), (2, 1)]),
+    ];
     let expected = [sum(1, 1), sum(2, 2), sum(1, 1), sum(3, 3), sum(2, 2)];
     let a = replica(1, 1);
-    let (mut at_once, mut one_by_one) = (fresh(SimulatedStore::new(), a), fresh(SimulatedStore::new(), a));
+    let (mut at_once, mut one_by_one) =
+        (fresh(SimulatedStore::new(), a), fresh(SimulatedStore::new(), a));
     assert_eq!(answers(&apply_one(&mut at_once, a, &entries)), expected);
-    entries.iter().for_each(|entry| drop(apply_one(&mut one_by_one, a, std::slice::from_ref(entry))));
+    entries
+        .iter()
+        .for_each(|entry| drop(apply_one(&mut one_by_one, a, std::slice::from_ref(entry))));
     assert_eq!(at_once.store().rows(), one_by_one.store().rows());
     // Every entry deletes old results, even without mutations.
     apply_one(&mut at_once, a, &[entry(5, &[]), once(6, 3 * late, &[])]);
@@ -554,21 +623,45 @@ fn results_of_requests_are_deleted_after_retention() {
 /// A migration copies the results of one time in one page.
 #[test]
 fn many_results_advance_a_clock_that_stands_still() {
-    let entries: Vec<_> =
-        (1..=30).map(|index| once(index, 10, &Vec::from_iter((0..100).map(|n| (u128::from(index) * 100 + n, 1))))).collect();
+    let entries: Vec<_> = (1..=30)
+        .map(|index| {
+            once(index, 10, &Vec::from_iter((0..100).map(|n| (u128::from(index) * 100 + n, 1))))
+        })
+        .collect();
     let mut applier = fresh(SimulatedStore::new(), replica(1, 1));
     assert_eq!(apply_one(&mut applier, replica(1, 1), &entries).clock, Timestamp(12));
 
-    let untimed = Vec::from_iter((1..=30).map(|index| once(index, 0, &Vec::from_iter((0..100).map(|n| (u128::from(index) * 100 + n, 1))))));
-    let applied = apply_one(&mut fresh(SimulatedStore::new(), replica(1, 1)), replica(1, 1), &untimed);
-    assert!(applied.clock > Timestamp(0) && applied.marks.is_empty(), "the term's mark is for the leader's time");
+    let untimed = Vec::from_iter((1..=30).map(|index| {
+        once(index, 0, &Vec::from_iter((0..100).map(|n| (u128::from(index) * 100 + n, 1))))
+    }));
+    let applied =
+        apply_one(&mut fresh(SimulatedStore::new(), replica(1, 1)), replica(1, 1), &untimed);
+    assert!(
+        applied.clock > Timestamp(0) && applied.marks.is_empty(),
+        "the term's mark is for the leader's time"
+    );
 }
 
 #[test]
 fn term_is_marked_once_its_leader_knows_the_time() {
-    let entries = [0, 50, 60].into_iter().zip(1..).map(|(clock, index)| at(index, clock, [Mutation::put(key(0), "v")]));
-    let marks = apply_one(&mut fresh(SimulatedStore::new(), replica(1, 1)), replica(1, 1), &Vec::from_iter(entries)).marks;
-    assert_eq!(Vec::from_iter(marks.iter().map(|mark| (mark.since.0, mark.clock.0, mark.position.version().0))), [(0, 50, 1)]);
+    let entries = [0, 50, 60]
+        .into_iter()
+        .zip(1..)
+        .map(|(clock, index)| at(index, clock, [Mutation::put(key(0), "v")]));
+    let marks = apply_one(
+        &mut fresh(SimulatedStore::new(), replica(1, 1)),
+        replica(1, 1),
+        &Vec::from_iter(entries),
+    )
+    .marks;
+    assert_eq!(
+        Vec::from_iter(marks.iter().map(|mark| (
+            mark.since.0,
+            mark.clock.0,
+            mark.position.version().0
+        ))),
+        [(0, 50, 1)]
+    );
 }
 
 /// An entry with this clock.
@@ -594,7 +687,8 @@ fn key_is_missing_after_its_deadline() {
     let if_absent = || Condition { if_match: None, if_none_match: Some(Match::Any) };
     let if_present = Condition { if_match: Some(Match::Any), if_none_match: None };
     let change = |number, change| Mutation::new(key(number), change);
-    let put_if_absent = |value: &'static str| Mutation { condition: if_absent(), ..Mutation::put(key(0), value) };
+    let put_if_absent =
+        |value: &'static str| Mutation { condition: if_absent(), ..Mutation::put(key(0), value) };
     let entries = [
         at(1, 100, [put_for(0, "v", 50)]),
         at(2, 149, [put_if_absent("x")]),
@@ -610,7 +704,8 @@ fn key_is_missing_after_its_deadline() {
     ];
     let put = |version, created| MutationResult::Put { version: Version(version), created };
     let deleted = |deleted| MutationResult::Deleted { deleted };
-    let failed = |present: Option<u64>| MutationResult::ConditionFailed { present: present.map(Version) };
+    let failed =
+        |present: Option<u64>| MutationResult::ConditionFailed { present: present.map(Version) };
     let expected = [
         put(1, true),
         failed(Some(1)),
@@ -626,7 +721,8 @@ fn key_is_missing_after_its_deadline() {
         deleted(true),
         deleted(true),
     ];
-    let (mut at_once, mut one_by_one) = (fresh(SimulatedStore::new(), a), fresh(SimulatedStore::new(), a));
+    let (mut at_once, mut one_by_one) =
+        (fresh(SimulatedStore::new(), a), fresh(SimulatedStore::new(), a));
     let applied = apply_one(&mut at_once, a, &entries);
     assert_eq!(answers(&applied), expected);
     assert_eq!((applied.clock, applied.deadline), (Timestamp(180), Some(Timestamp(150))));
@@ -638,9 +734,17 @@ fn key_is_missing_after_its_deadline() {
             there.is_some()
         })
         .collect();
-    assert_eq!(seen, [true, true, false, true, true, true, true, true, true, true, true], "gone at 150 exactly");
+    assert_eq!(
+        seen,
+        [true, true, false, true, true, true, true, true, true, true, true],
+        "gone at 150 exactly"
+    );
     assert_eq!(at_once.store().rows(), one_by_one.store().rows());
-    assert_eq!((data_rows(at_once.store()), at_once.state(a).unwrap().keys), (1, 1), "expired keys leave no rows");
+    assert_eq!(
+        (data_rows(at_once.store()), at_once.state(a).unwrap().keys),
+        (1, 1),
+        "expired keys leave no rows"
+    );
 }
 
 #[test]
@@ -653,7 +757,12 @@ fn put_with_passed_deadline_deletes_key() {
         at(index, clock, [Mutation { condition: condition.clone(), ..put }])
     };
     let always = Condition::ALWAYS;
-    let entries = [until(1, 100, 100, &always), until(2, 100, 101, &always), until(3, 100, 99, &if_absent), until(4, 100, 99, &always)];
+    let entries = [
+        until(1, 100, 100, &always),
+        until(2, 100, 101, &always),
+        until(3, 100, 99, &if_absent),
+        until(4, 100, 99, &always),
+    ];
     let deleted = |deleted| MutationResult::Deleted { deleted };
     let expected = [
         deleted(false),
@@ -662,7 +771,8 @@ fn put_with_passed_deadline_deletes_key() {
         deleted(true),
     ];
     assert_eq!(answers(&apply_one(&mut applier, a, &entries[..2])), expected[..2]);
-    let (head, _) = read::get_at(applier.store(), first_filing(a), &key(0), Timestamp(0)).unwrap().unwrap();
+    let (head, _) =
+        read::get_at(applier.store(), first_filing(a), &key(0), Timestamp(0)).unwrap().unwrap();
     assert_eq!(head.deadline, Some(Timestamp(101)));
     assert_eq!(answers(&apply_one(&mut applier, a, &entries[2..])), expected[2..]);
     assert_eq!(data_rows(applier.store()), 0);
@@ -710,8 +820,12 @@ fn read_only_shard_finds_only_keys_that_its_clock_has_not_passed() {
 fn one_entry_can_delete_all_found_keys() {
     let a = replica(1, 1);
     let mut applier = fresh(SimulatedStore::new(), a);
-    let put = |number: u64| Mutation::put_with_ttl(Key::new(format!("k{number}")).unwrap(), "v", Ttl::For(MS));
-    let all: Vec<Entry> = (0..3).map(|n| at(n + 1, 10, (0..ENTRY_KEYS_MAX as u64).map(|k| put(n * 1000 + k)))).collect();
+    let put = |number: u64| {
+        Mutation::put_with_ttl(Key::new(format!("k{number}")).unwrap(), "v", Ttl::For(MS))
+    };
+    let all: Vec<Entry> = (0..3)
+        .map(|n| at(n + 1, 10, (0..ENTRY_KEYS_MAX as u64).map(|k| put(n * 1000 + k))))
+        .collect();
     apply_one(&mut applier, a, &all);
     for round in 0..3 {
         let found = applier.find_expired(a, Timestamp(50)).unwrap().unwrap();
@@ -726,18 +840,24 @@ fn one_entry_can_delete_all_found_keys() {
 #[test]
 fn transaction_does_not_depend_on_which_values_are_in_memory() {
     use flotilla_types::Edit::{AddFloat, Replace, Splice};
-    let write = |number, edit| Operation::Write(Mutation::new(key(number), Change::Edit(Box::new(edit))));
+    let write =
+        |number, edit| Operation::Write(Mutation::new(key(number), Change::Edit(Box::new(edit))));
     let append = Splice { offset: None, bytes: "1".into(), value_bytes_max: u32::MAX };
     for edit in [AddFloat("1".into()), Replace("1".into()), append.clone()] {
         for (size, bytes) in SIZES.into_iter().enumerate() {
             // Enough to reach the limit of rewrites.
-            let transaction = Transaction::of([vec![write(0, edit.clone()); 32], vec![write(1, append.clone())]].concat());
+            let transaction = Transaction::of(
+                [vec![write(0, edit.clone()); 32], vec![write(1, append.clone())]].concat(),
+            );
             let mut batch = MutationBatch::default();
             batch.push_step(&Step::Run(Part { transaction, fingerprint: 0, value_bytes_max: 0 }));
             let entries = [put(1, 0, size), put(2, 1, 1), normal(3, batch.finish(Timestamp(300)))];
             let [apart, together] = [1, 3].map(|count| {
                 let mut applier = fresh(SimulatedStore::new(), replica(1, 1));
-                entries.chunks(count).map(|job| apply_one(&mut applier, replica(1, 1), job).answers.pop()).last()
+                entries
+                    .chunks(count)
+                    .map(|job| apply_one(&mut applier, replica(1, 1), job).answers.pop())
+                    .last()
             });
             assert_eq!(apart, together, "{edit:?} of {bytes} bytes");
         }
@@ -746,11 +866,16 @@ fn transaction_does_not_depend_on_which_values_are_in_memory() {
 
 #[test]
 fn checkpoint_has_digest_of_its_index() {
-    let entries: Vec<Entry> = (1..=2 * CHECKPOINT_EVERY + 9).map(|i| put(i, (i % 5) as u8, 1)).collect();
+    let entries: Vec<Entry> =
+        (1..=2 * CHECKPOINT_EVERY + 9).map(|i| put(i, (i % 5) as u8, 1)).collect();
     let a = replica(1, 1);
-    let (mut at_once, mut one_by_one) = (fresh(SimulatedStore::new(), a), fresh(SimulatedStore::new(), a));
+    let (mut at_once, mut one_by_one) =
+        (fresh(SimulatedStore::new(), a), fresh(SimulatedStore::new(), a));
     let last = apply_one(&mut at_once, a, &entries).checkpoint.unwrap();
-    let seen: Vec<_> = entries.iter().filter_map(|e| apply_one(&mut one_by_one, a, std::slice::from_ref(e)).checkpoint).collect();
+    let seen: Vec<_> = entries
+        .iter()
+        .filter_map(|e| apply_one(&mut one_by_one, a, std::slice::from_ref(e)).checkpoint)
+        .collect();
     assert_eq!((seen.len(), seen[1]), (2, last));
     assert_eq!(last.0, LogIndex(2 * CHECKPOINT_EVERY));
     assert_eq!(at_once.state(a), one_by_one.state(a));
@@ -763,7 +888,13 @@ fn different_states_have_different_digests() {
         apply_one(&mut applier, replica(1, 1), entries);
         applier.state(replica(1, 1)).unwrap().hash
     };
-    let histories = [vec![], vec![put(1, 0, 5)], vec![put(1, 1, 5)], vec![put(1, 0, 4)], vec![put(1, 0, 5), normal(2, Bytes::new())]];
+    let histories = [
+        vec![],
+        vec![put(1, 0, 5)],
+        vec![put(1, 1, 5)],
+        vec![put(1, 0, 4)],
+        vec![put(1, 0, 5), normal(2, Bytes::new())],
+    ];
     let hashes: std::collections::BTreeSet<u64> = histories.iter().map(|h| hash(h)).collect();
     assert_eq!(hashes.len(), histories.len());
 }
@@ -806,11 +937,28 @@ fn control_state_survives_restarts_and_snapshots() {
     let profile = |name: &str| NodeProfile::new(name, "", "p:1");
     let control = ControlState::genesis(ClusterId(5), NodeId(9), profile("n1"), 4, 3);
     let (mut applier, _) = Applier::open(SimulatedStore::new(), NO_FAULTS).unwrap();
-    applier.create(a, ReplicaState { control: Some(control.clone().into()), ..ReplicaState::new(membership()) }).unwrap();
-    let add = |n: u64| ControlCommand::AddNode { node: NodeId(n), profile: profile(&format!("n{n}")), replaces: None };
-    let result = apply_one(&mut applier, a, &[normal(1, Bytes::new()), normal(2, add(20).encode()), normal(3, add(21).encode())]);
+    applier
+        .create(
+            a,
+            ReplicaState {
+                control: Some(control.clone().into()),
+                ..ReplicaState::new(membership())
+            },
+        )
+        .unwrap();
+    let add = |n: u64| ControlCommand::AddNode {
+        node: NodeId(n),
+        profile: profile(&format!("n{n}")),
+        replaces: None,
+    };
+    let result = apply_one(
+        &mut applier,
+        a,
+        &[normal(1, Bytes::new()), normal(2, add(20).encode()), normal(3, add(21).encode())],
+    );
     let mut expected = control;
-    let answers: Vec<_> = (20..22).map(|n| (LogIndex(n - 18), Term(1), expected.apply(&add(n)).answer)).collect();
+    let answers: Vec<_> =
+        (20..22).map(|n| (LogIndex(n - 18), Term(1), expected.apply(&add(n)).answer)).collect();
     assert_eq!(answers[0].2, ControlAnswer::Accepted);
     assert_eq!(result.control_answers, answers);
     assert_eq!(result.control.as_deref(), Some(&expected));
@@ -819,7 +967,10 @@ fn control_state_survives_restarts_and_snapshots() {
 
     let (state, chunks) = read_snapshot(&mut applier, a, 90, &[]);
     let mut other = fresh(SimulatedStore::new(), b);
-    assert_eq!(apply_one(&mut other, b, &[normal(1, add(20).encode())]).stopped, Some(StopReason::NoControlState(LogIndex(1))));
+    assert_eq!(
+        apply_one(&mut other, b, &[normal(1, add(20).encode())]).stopped,
+        Some(StopReason::NoControlState(LogIndex(1)))
+    );
     other.begin_install(b, 2).unwrap();
     for chunk in chunks {
         other.install_rows(b, 2, chunk).unwrap();
@@ -856,7 +1007,12 @@ fn stored_rows_match_fixture() {
         .collect();
     let mut today = fresh(SimulatedStore::new(), a);
     apply_one(&mut today, a, &[put(1, 0, 1), put(2, 1, 3), entry(3, &[])]);
-    let written: String = today.store().rows().iter().map(|(key, value)| format!("{} {}\n", hex(key), hex(value))).collect();
+    let written: String = today
+        .store()
+        .rows()
+        .iter()
+        .map(|(key, value)| format!("{} {}\n", hex(key), hex(value)))
+        .collect();
     assert_eq!(today.store().rows(), fixture, "what is written now:\n{written}");
 
     let store = SimulatedStore::new();
@@ -864,9 +1020,18 @@ fn stored_rows_match_fixture() {
     fixture.iter().for_each(|(key, value)| batch.put(key.clone(), value.clone()));
     store.write(batch).unwrap();
     let (applier, states) = Applier::open(store, NO_FAULTS).unwrap();
-    assert_eq!((states[&a].applied, states[&a].keys, states[&a].membership.clone()), ((LogIndex(3), Term(1)), 2, membership()));
-    assert_eq!(read::get(applier.store(), a, first_filing(a), &key(0)).unwrap(), Some((Version(1), value(SIZES[1], 1))));
-    assert_eq!(read::get(applier.store(), a, first_filing(a), &key(1)).unwrap(), Some((Version(2), value(SIZES[3], 2))));
+    assert_eq!(
+        (states[&a].applied, states[&a].keys, states[&a].membership.clone()),
+        ((LogIndex(3), Term(1)), 2, membership())
+    );
+    assert_eq!(
+        read::get(applier.store(), a, first_filing(a), &key(0)).unwrap(),
+        Some((Version(1), value(SIZES[1], 1)))
+    );
+    assert_eq!(
+        read::get(applier.store(), a, first_filing(a), &key(1)).unwrap(),
+        Some((Version(2), value(SIZES[3], 2)))
+    );
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -874,5 +1039,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Bytes {
-    (0..text.len() / 2).map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).unwrap()).collect()
+    (0..text.len() / 2)
+        .map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16).unwrap())
+        .collect()
 }

@@ -38,12 +38,19 @@ pub struct Permit {
 
 impl Admission {
     pub fn new(limits: AdmissionLimits) -> Rc<Admission> {
-        Rc::new(Admission { limits, requests: Cell::new(0), bytes: Cell::new(0), refused: Cell::new(0), places: Rc::default() })
+        Rc::new(Admission {
+            limits,
+            requests: Cell::new(0),
+            bytes: Cell::new(0),
+            refused: Cell::new(0),
+            places: Rc::default(),
+        })
     }
 
     /// Counts a connection, unless there are `connections_max` already.
     pub fn connect(&self, connections_max: usize) -> Option<Place> {
-        (Rc::strong_count(&self.places) <= connections_max).then(|| Place { _counted: Rc::clone(&self.places) })
+        (Rc::strong_count(&self.places) <= connections_max)
+            .then(|| Place { _counted: Rc::clone(&self.places) })
     }
 
     /// Counts a request with its whole body.
@@ -60,7 +67,11 @@ impl Admission {
     /// # Errors
     /// If they do not fit.
     pub fn hold(self: &Rc<Self>, bytes: usize) -> Result<Permit, Failure> {
-        if self.bytes.get() > self.limits.bytes_max / 2 { Err(self.refusal()) } else { self.admit_bytes(bytes) }
+        if self.bytes.get() > self.limits.bytes_max / 2 {
+            Err(self.refusal())
+        } else {
+            self.admit_bytes(bytes)
+        }
     }
 
     /// Counts a request without a body.
@@ -110,7 +121,9 @@ impl Admission {
     fn refusal(&self) -> Failure {
         self.refused.set(self.refused.get() + 1);
         let (requests, bytes) = (self.requests.get(), self.bytes.get());
-        let detail = format!("this node already has {requests} requests with {bytes} bytes in progress: try again later");
+        let detail = format!(
+            "this node already has {requests} requests with {bytes} bytes in progress: try again later"
+        );
         Failure::not_applied(FailureReason::Overloaded, detail)
     }
 }
@@ -157,9 +170,14 @@ mod tests {
     #[test]
     fn requests_and_bytes_count_until_permit_is_dropped() {
         let admission = Admission::new(AdmissionLimits { requests_max: 2, bytes_max: 100 });
-        let (mut first, second) = (admission.admit().expect("space"), admission.admit().expect("space"));
+        let (mut first, second) =
+            (admission.admit().expect("space"), admission.admit().expect("space"));
         assert!(admission.admit().is_err());
-        assert!(first.grow(60).is_ok() && first.grow(41).is_err() && admission.check_length(41).is_err());
+        assert!(
+            first.grow(60).is_ok()
+                && first.grow(41).is_err()
+                && admission.check_length(41).is_err()
+        );
         assert_eq!(counts(&admission), (2, 60, 3));
         drop(second);
         let part = first.split(50).expect("space");
@@ -175,7 +193,10 @@ mod tests {
         let mut first = admission.admit().expect("space");
         first.grow(600 << 10).expect("space");
         let mut second = admission.admit().expect("space");
-        assert!(second.grow(LARGE_REQUEST_BYTES + 1).is_err() && second.grow(LARGE_REQUEST_BYTES).is_ok());
+        assert!(
+            second.grow(LARGE_REQUEST_BYTES + 1).is_err()
+                && second.grow(LARGE_REQUEST_BYTES).is_ok()
+        );
         assert!(first.grow(100 << 10).is_ok(), "the other requests use less than half");
     }
 }

@@ -76,7 +76,9 @@ impl AuditLog {
         let (lines, received) = sync_channel(WAITING_LINES_MAX);
         let dropped = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&dropped);
-        std::thread::Builder::new().name("audit".to_owned()).spawn(move || write_lines(&received, &target, &counter))?;
+        std::thread::Builder::new()
+            .name("audit".to_owned())
+            .spawn(move || write_lines(&received, &target, &counter))?;
         Ok(AuditLog { lines, dropped, refusals: Rc::default() })
     }
 
@@ -89,16 +91,21 @@ impl AuditLog {
         if refusals.len() >= REFUSALS_MAX {
             line.address = None;
         }
-        refusals.entry((line.user.clone(), line.address, line.status)).and_modify(|first| first.repeated += 1).or_insert_with(|| {
-            self.add(line.clone());
-            line
-        });
+        refusals
+            .entry((line.user.clone(), line.address, line.status))
+            .and_modify(|first| first.repeated += 1)
+            .or_insert_with(|| {
+                self.add(line.clone());
+                line
+            });
     }
 
     /// Writes how often refusals were repeated. Call this regularly.
     pub(crate) fn sweep(&self, now_ms: u64) {
         let mut refusals = self.refusals.borrow_mut();
-        for (_, first) in refusals.extract_if(.., |_, first| now_ms.saturating_sub(first.at_ms) >= REPEATED_MS) {
+        for (_, first) in
+            refusals.extract_if(.., |_, first| now_ms.saturating_sub(first.at_ms) >= REPEATED_MS)
+        {
             if first.repeated > 0 {
                 self.add(first);
             }
@@ -135,7 +142,9 @@ fn write_lines(lines: &Receiver<AuditLine>, target: &AuditTarget, dropped: &Atom
 
 /// Appends to the file. There are few lines, so it is opened each time, and may be renamed or deleted meanwhile.
 fn append(path: &Path, text: &[u8], bytes_max: u64) -> io::Result<()> {
-    let open = || -> io::Result<File> { OpenOptions::new().create(true).append(true).mode(0o600).open(path) };
+    let open = || -> io::Result<File> {
+        OpenOptions::new().create(true).append(true).mode(0o600).open(path)
+    };
     let mut file = open()?;
     if file.metadata()?.len() + text.len() as u64 > bytes_max {
         let old = |number: usize| path.with_extension(format!("log.{number}"));
@@ -177,7 +186,12 @@ mod tests {
         log.sweep(REPEATED_MS + 1);
         log.add_refusal(line(REPEATED_MS + 2, 403));
         let found: Vec<AuditLine> = received.try_iter().collect();
-        let expected = [line(1, 403), line(6, 200), AuditLine { repeated: 4, ..line(1, 403) }, line(REPEATED_MS + 2, 403)];
+        let expected = [
+            line(1, 403),
+            line(6, 200),
+            AuditLine { repeated: 4, ..line(1, 403) },
+            line(REPEATED_MS + 2, 403),
+        ];
         assert_eq!(found, expected);
     }
 
@@ -189,7 +203,10 @@ mod tests {
             append(&path, format!("{number}\n").as_bytes(), 2).expect("there is space");
         }
         let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect("a file");
-        assert_eq!([read("audit.log"), read("audit.log.1"), read("audit.log.3")], ["8\n", "7\n", "5\n"]);
+        assert_eq!(
+            [read("audit.log"), read("audit.log.1"), read("audit.log.3")],
+            ["8\n", "7\n", "5\n"]
+        );
         assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 4);
     }
 }

@@ -52,11 +52,18 @@ impl Backend for NodeBackend {
         }
         // An error of another node may quote this text.
         let step = self.progress.step();
-        let step = step.split_once(STARTING).map_or(step.as_str(), |(first, _)| first.trim_end_matches(": "));
+        let step = step
+            .split_once(STARTING)
+            .map_or(step.as_str(), |(first, _)| first.trim_end_matches(": "));
         Some(format!("{STARTING}: {step}"))
     }
 
-    fn request(&self, request: Request, permit: Permit, timeout: Duration) -> impl Future<Output = Reply> {
+    fn request(
+        &self,
+        request: Request,
+        permit: Permit,
+        timeout: Duration,
+    ) -> impl Future<Output = Reply> {
         self.node().request(request, Some(permit), timeout)
     }
 
@@ -84,19 +91,25 @@ impl Backend for NodeBackend {
     fn member_of(&self, key: TokenHash) -> Option<NodeId> {
         self.node.get()?.with_node(|node| {
             let mut members = node.control().members();
-            members.find(|(_, record)| tls::hash_of_node_key(&record.profile.security.public_key) == Some(key)).map(|(id, _)| id)
+            members
+                .find(|(_, record)| {
+                    tls::hash_of_node_key(&record.profile.security.public_key) == Some(key)
+                })
+                .map(|(id, _)| id)
         })
     }
 
     fn is_join_token(&self, token: TokenHash) -> Result<bool, Problem> {
         let Some(node) = self.node.get() else { return Ok(false) };
         match node.with_node(|node| (node.view().accepts_join_token(token), node.view().time())) {
-            (Some(false), Timestamp(0)) => {
-                Err(Problem::new(ErrorCode::NotReady, "this node does not know the time yet: try again shortly"))
-            }
-            (Some(false), _) => {
-                Err(Problem::new(ErrorCode::Unauthorized, "the join token has expired: create one with `flotilla cluster join-token`"))
-            }
+            (Some(false), Timestamp(0)) => Err(Problem::new(
+                ErrorCode::NotReady,
+                "this node does not know the time yet: try again shortly",
+            )),
+            (Some(false), _) => Err(Problem::new(
+                ErrorCode::Unauthorized,
+                "the join token has expired: create one with `flotilla cluster join-token`",
+            )),
             (accepts, _) => Ok(accepts.is_some()),
         }
     }
@@ -115,7 +128,8 @@ impl Backend for NodeBackend {
     }
 
     fn new_authority(&self) -> Result<Authority, String> {
-        tls::new_authority(self.node().with_node(|node| node.control().cluster)).map_err(|error| error.to_string())
+        tls::new_authority(self.node().with_node(|node| node.control().cluster))
+            .map_err(|error| error.to_string())
     }
 
     fn users(&self) -> Bytes {
@@ -134,7 +148,11 @@ impl Backend for NodeBackend {
         }
         let joiner = &join.profile;
         let conflict = self.node().with_node(|node| {
-            let others = node.control().members().map(|(_, record)| &record.profile).filter(|other| other.name != joiner.name);
+            let others = node
+                .control()
+                .members()
+                .map(|(_, record)| &record.profile)
+                .filter(|other| other.name != joiner.name);
             LoopbackConflict::find(joiner, others).map(|conflict| conflict.to_string())
         });
         if let Some(conflict) = conflict {
@@ -142,7 +160,11 @@ impl Backend for NodeBackend {
         }
         let found = self.node().0.links.reach(join.id, joiner).await;
         found.map_err(|found| {
-            format!("{} cannot reach {} at {found}; use an address that all other nodes can reach", Backend::name(self), joiner.name)
+            format!(
+                "{} cannot reach {} at {found}; use an address that all other nodes can reach",
+                Backend::name(self),
+                joiner.name
+            )
         })
     }
 
@@ -169,8 +191,12 @@ impl Backend for NodeBackend {
     fn set_figures(&self, figures: Figures) {
         let Some(node) = self.node.get() else { return };
         let memory_bytes = resident_bytes().unwrap_or_default();
-        let figures = Figures { version: env!("CARGO_PKG_VERSION").to_owned(), memory_bytes, ..figures };
-        node.with_node(|node| *node.figures_mut() = Figures { disk_free_bytes: node.figures_mut().disk_free_bytes, ..figures });
+        let figures =
+            Figures { version: env!("CARGO_PKG_VERSION").to_owned(), memory_bytes, ..figures };
+        node.with_node(|node| {
+            *node.figures_mut() =
+                Figures { disk_free_bytes: node.figures_mut().disk_free_bytes, ..figures }
+        });
     }
 
     fn write_metrics(&self, exposition: &mut Exposition) {

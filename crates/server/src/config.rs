@@ -109,7 +109,9 @@ pub enum ConfigError {
     Invalid { setting: &'static str, value: String, expected: String },
     #[error("invalid --join-token: {0}")]
     JoinToken(String),
-    #[error("--join with https:// needs --join-token: run `flotilla cluster join-token` on a machine of the cluster")]
+    #[error(
+        "--join with https:// needs --join-token: run `flotilla cluster join-token` on a machine of the cluster"
+    )]
     NoJoinToken,
 }
 
@@ -119,14 +121,25 @@ impl Settings {
     /// # Errors
     /// At the first invalid setting.
     pub fn check(self) -> Result<ServerConfig, ConfigError> {
-        let data_dir = self.data_dir.filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(default_data_dir);
+        let data_dir = self
+            .data_dir
+            .filter(|dir| !dir.as_os_str().is_empty())
+            .unwrap_or_else(default_data_dir);
         if let Some(name) = &self.name {
             check_name("--name", name)?;
         }
         let zone = self.zone.unwrap_or_else(|| "default".to_owned());
         check_name("--zone", &zone)?;
-        let join = self.join.unwrap_or_default().iter().map(|url| join_target(url)).collect::<Result<Vec<Endpoint>, _>>()?;
-        let host = join.iter().find_map(|target| local_address(target.authority())).unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let join = self
+            .join
+            .unwrap_or_default()
+            .iter()
+            .map(|url| join_target(url))
+            .collect::<Result<Vec<Endpoint>, _>>()?;
+        let host = join
+            .iter()
+            .find_map(|target| local_address(target.authority()))
+            .unwrap_or(Ipv4Addr::LOCALHOST.into());
         let http_addr = match &self.http_addr {
             Some(text) => address("--http-addr", text)?,
             None => SocketAddr::new(host, HTTP_PORT),
@@ -143,44 +156,77 @@ impl Settings {
         let require_credentials = self.require_credentials.unwrap_or(false) || !is_open(http_addr);
         let has_data = DataDir::marker(&data_dir).exists();
         let token = self.join_token.as_deref();
-        let (join_token, join_token_error) = match token.map(read_token).transpose().map_err(ConfigError::JoinToken) {
-            // The file may be deleted after the join.
-            Err(error) if has_data && token.is_some_and(|text| text.starts_with('@')) => (None, Some(error)),
-            token => (token?, None),
-        };
-        if join.iter().any(Endpoint::is_tls) && !join_token.as_ref().is_some_and(Token::is_for_join) && !has_data {
+        let (join_token, join_token_error) =
+            match token.map(read_token).transpose().map_err(ConfigError::JoinToken) {
+                // The file may be deleted after the join.
+                Err(error) if has_data && token.is_some_and(|text| text.starts_with('@')) => {
+                    (None, Some(error))
+                }
+                token => (token?, None),
+            };
+        if join.iter().any(Endpoint::is_tls)
+            && !join_token.as_ref().is_some_and(Token::is_for_join)
+            && !has_data
+        {
             return Err(ConfigError::NoJoinToken);
         }
-        let advertise_http = advertised("--advertise-http", self.advertise_http, "--http-addr", http_addr, &join)?;
-        let advertise_peer = advertised("--advertise-peer", self.advertise_peer, "--peer-addr", peer_addr, &join)?;
-        let redis = match (self.resp_addr.as_deref().map(|text| address("--resp-addr", text)).transpose()?, self.advertise_resp) {
-            (Some(address), _) if address.port() != 0 && [http_addr, peer_addr].contains(&address) => {
-                return invalid("--resp-addr", address, "an address other than --http-addr and --peer-addr");
+        let advertise_http =
+            advertised("--advertise-http", self.advertise_http, "--http-addr", http_addr, &join)?;
+        let advertise_peer =
+            advertised("--advertise-peer", self.advertise_peer, "--peer-addr", peer_addr, &join)?;
+        let redis = match (
+            self.resp_addr.as_deref().map(|text| address("--resp-addr", text)).transpose()?,
+            self.advertise_resp,
+        ) {
+            (Some(address), _)
+                if address.port() != 0 && [http_addr, peer_addr].contains(&address) =>
+            {
+                return invalid(
+                    "--resp-addr",
+                    address,
+                    "an address other than --http-addr and --peer-addr",
+                );
             }
             (Some(address), given) => {
-                let advertised = advertised("--advertise-resp", given, "--resp-addr", address, &join)?;
+                let advertised =
+                    advertised("--advertise-resp", given, "--resp-addr", address, &join)?;
                 Some(RedisConfig { address, advertised, requires_tls: !is_open(address) })
             }
             (None, Some(given)) => return invalid("--advertise-resp", given, "--resp-addr too"),
             (None, None) => None,
         };
         let mut host_names = self.host_names.unwrap_or_default();
-        if let Some(name) = host_names.iter().find(|name| name.is_empty() || name.contains([':', '/', '@', ' '])) {
-            return invalid("--host-names", name, "host names without a port, such as kv.example.com, separated by commas");
+        if let Some(name) =
+            host_names.iter().find(|name| name.is_empty() || name.contains([':', '/', '@', ' ']))
+        {
+            return invalid(
+                "--host-names",
+                name,
+                "host names without a port, such as kv.example.com, separated by commas",
+            );
         }
         let addresses = [&self.http_addr, &advertise_http, &advertise_peer].into_iter().flatten();
-        let names = addresses.filter(|address| address.parse::<SocketAddr>().is_err()).filter_map(|address| address.rsplit_once(':'));
+        let names = addresses
+            .filter(|address| address.parse::<SocketAddr>().is_err())
+            .filter_map(|address| address.rsplit_once(':'));
         host_names.extend(names.map(|(host, _)| host.to_owned()));
-        let shards = self.shards.map(|shards| in_range("--shards", shards, 1, 16_384)).transpose()?;
-        let replicas = self.replicas.map(|replicas| in_range("--replicas", replicas, 1, 7)).transpose()?;
+        let shards =
+            self.shards.map(|shards| in_range("--shards", shards, 1, 16_384)).transpose()?;
+        let replicas =
+            self.replicas.map(|replicas| in_range("--replicas", replicas, 1, 7)).transpose()?;
         if let Some(replicas) = replicas.filter(|replicas| replicas % 2 == 0) {
-            return invalid("--replicas", replicas, "an odd number, because an even one does not survive more failures");
+            return invalid(
+                "--replicas",
+                replicas,
+                "an odd number, because an even one does not survive more failures",
+            );
         }
         let audit_log = match self.audit_log {
             Some(file) if file.as_os_str() == "-" => AuditTarget::StandardOutput,
             file => AuditTarget::File(file.unwrap_or_else(|| data_dir.join("audit.log"))),
         };
-        let value_bytes_max = size("--value-bytes-max", self.value_bytes_max, 8 << 20, 1, VALUE_BYTES_CEILING)?;
+        let value_bytes_max =
+            size("--value-bytes-max", self.value_bytes_max, 8 << 20, 1, VALUE_BYTES_CEILING)?;
         // Otherwise, each large value would make watches and migrations start over.
         let history_bytes_min = (2 * value_bytes_max.0).max(1 << 20);
         Ok(ServerConfig {
@@ -196,7 +242,10 @@ impl Settings {
             join,
             join_token,
             join_token_error,
-            certificate: self.tls_cert.zip(self.tls_key).map(|(certificate, private_key)| CertificateFiles { certificate, private_key }),
+            certificate: self
+                .tls_cert
+                .zip(self.tls_key)
+                .map(|(certificate, private_key)| CertificateFiles { certificate, private_key }),
             require_credentials,
             requires_tls: !is_open(http_addr),
             accepts_plain_links: is_open(peer_addr) && !require_credentials,
@@ -208,24 +257,82 @@ impl Settings {
             weight: in_range("--weight", self.weight.unwrap_or(100), 1, WEIGHT_MAX)?,
             replace_after: replace_after(self.replace_after.as_deref().unwrap_or("5m"))?,
             formats: Formats::SUPPORTED,
-            certificate_lifetime: certificate_lifetime(self.certificate_lifetime.as_deref().unwrap_or("30d"))?,
+            certificate_lifetime: certificate_lifetime(
+                self.certificate_lifetime.as_deref().unwrap_or("30d"),
+            )?,
             limits: Limits {
                 value_bytes_max,
-                requests_max: in_range("--requests-max", self.requests_max.unwrap_or(16_384), 1, 1 << 20)?,
-                request_bytes_max: size("--request-bytes-max", self.request_bytes_max, 256 << 20, 1 << 20, u64::MAX)?,
-                http_connections_max: in_range("--http-connections-max", self.http_connections_max.unwrap_or(16_384), 1, 1 << 20)?,
-                unapplied_bytes_max: size("--unapplied-bytes-max", self.unapplied_bytes_max, 64 << 20, 1 << 20, u64::MAX)?,
-                log_bytes_max: size("--log-bytes-max", self.log_bytes_max, 512 << 20, LOG_BYTES_MIN, u64::MAX)?,
-                link_bytes_max: size("--link-bytes-max", self.link_bytes_max, 64 << 20, 1 << 20, u64::MAX)?,
-                store_cache_bytes: size("--store-cache-bytes", self.store_cache_bytes, 128 << 20, 1 << 20, u64::MAX)?,
-                scrub_bytes_per_second: size("--scrub-bytes-per-second", self.scrub_bytes_per_second, 8 << 20, 0, SCRUB_BYTES_CEILING)?,
-                watch_history_bytes: size("--watch-history-bytes", self.watch_history_bytes, 128 << 20, history_bytes_min, u64::MAX)?,
+                requests_max: in_range(
+                    "--requests-max",
+                    self.requests_max.unwrap_or(16_384),
+                    1,
+                    1 << 20,
+                )?,
+                request_bytes_max: size(
+                    "--request-bytes-max",
+                    self.request_bytes_max,
+                    256 << 20,
+                    1 << 20,
+                    u64::MAX,
+                )?,
+                http_connections_max: in_range(
+                    "--http-connections-max",
+                    self.http_connections_max.unwrap_or(16_384),
+                    1,
+                    1 << 20,
+                )?,
+                unapplied_bytes_max: size(
+                    "--unapplied-bytes-max",
+                    self.unapplied_bytes_max,
+                    64 << 20,
+                    1 << 20,
+                    u64::MAX,
+                )?,
+                log_bytes_max: size(
+                    "--log-bytes-max",
+                    self.log_bytes_max,
+                    512 << 20,
+                    LOG_BYTES_MIN,
+                    u64::MAX,
+                )?,
+                link_bytes_max: size(
+                    "--link-bytes-max",
+                    self.link_bytes_max,
+                    64 << 20,
+                    1 << 20,
+                    u64::MAX,
+                )?,
+                store_cache_bytes: size(
+                    "--store-cache-bytes",
+                    self.store_cache_bytes,
+                    128 << 20,
+                    1 << 20,
+                    u64::MAX,
+                )?,
+                scrub_bytes_per_second: size(
+                    "--scrub-bytes-per-second",
+                    self.scrub_bytes_per_second,
+                    8 << 20,
+                    0,
+                    SCRUB_BYTES_CEILING,
+                )?,
+                watch_history_bytes: size(
+                    "--watch-history-bytes",
+                    self.watch_history_bytes,
+                    128 << 20,
+                    history_bytes_min,
+                    u64::MAX,
+                )?,
             },
         })
     }
 }
 
-fn invalid<T>(setting: &'static str, value: impl ToString, expected: impl Into<String>) -> Result<T, ConfigError> {
+fn invalid<T>(
+    setting: &'static str,
+    value: impl ToString,
+    expected: impl Into<String>,
+) -> Result<T, ConfigError> {
     Err(ConfigError::Invalid { setting, value: value.to_string(), expected: expected.into() })
 }
 
@@ -234,7 +341,11 @@ fn check_name(setting: &'static str, name: &str) -> Result<(), ConfigError> {
     let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
         && name.as_bytes()[0].is_ascii_alphanumeric();
-    let expected = || format!("1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.', beginning with a letter or digit");
+    let expected = || {
+        format!(
+            "1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.', beginning with a letter or digit"
+        )
+    };
     if is_valid { Ok(()) } else { invalid(setting, name, expected()) }
 }
 
@@ -243,7 +354,16 @@ fn address(setting: &'static str, text: &str) -> Result<SocketAddr, ConfigError>
         return Ok(address);
     }
     let resolved = text.to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
-    resolved.map_or_else(|| invalid(setting, text, "HOST:PORT with a name or address of this machine, such as 127.0.0.1"), Ok)
+    resolved.map_or_else(
+        || {
+            invalid(
+                setting,
+                text,
+                "HOST:PORT with a name or address of this machine, such as 127.0.0.1",
+            )
+        },
+        Ok,
+    )
 }
 
 /// The advertised HOST:PORT. By default, a node that listens on all addresses uses the one that routes to the members of `--join`, or
@@ -264,7 +384,11 @@ fn advertised(
         let local = targets.filter_map(local_address).next().filter(|_| bound.port() != 0);
         return match local {
             Some(ip) => Ok(Some(SocketAddr::new(ip, bound.port()).to_string())),
-            None => invalid(bound_setting, bound, format!("also {setting} HOST:PORT, the address where other nodes reach this one")),
+            None => invalid(
+                bound_setting,
+                bound,
+                format!("also {setting} HOST:PORT, the address where other nodes reach this one"),
+            ),
         };
     };
     match host_and_port(&text) {
@@ -276,7 +400,8 @@ fn advertised(
 /// This machine's address on the route to `target`. Connecting a UDP socket sends nothing.
 fn local_address(target: &str) -> Option<IpAddr> {
     let target = target.to_socket_addrs().ok()?.next()?;
-    let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr =
+        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(target).ok()?;
     Some(socket.local_addr().ok()?.ip())
@@ -293,14 +418,29 @@ fn host_and_port(text: &str) -> Option<(&str, u16)> {
 }
 
 fn join_target(url: &str) -> Result<Endpoint, ConfigError> {
-    let endpoint = url.trim().parse::<Endpoint>().ok().filter(|endpoint| host_and_port(endpoint.authority()).is_some());
-    endpoint.map_or_else(|| invalid("--join", url, "URLs of members, such as https://HOST:PORT, separated by commas"), Ok)
+    let endpoint = url
+        .trim()
+        .parse::<Endpoint>()
+        .ok()
+        .filter(|endpoint| host_and_port(endpoint.authority()).is_some());
+    endpoint.map_or_else(
+        || {
+            invalid(
+                "--join",
+                url,
+                "URLs of members, such as https://HOST:PORT, separated by commas",
+            )
+        },
+        Ok,
+    )
 }
 
 /// A token, or `@FILE`.
 fn read_token(text: &str) -> Result<Token, String> {
     let content = match text.strip_prefix('@') {
-        Some(file) => std::fs::read_to_string(file).map_err(|error| format!("cannot read {file}: {error}"))?,
+        Some(file) => {
+            std::fs::read_to_string(file).map_err(|error| format!("cannot read {file}: {error}"))?
+        }
         None => text.to_owned(),
     };
     Token::parse(content.trim()).map_err(str::to_owned)
@@ -309,30 +449,48 @@ fn read_token(text: &str) -> Result<Token, String> {
 fn default_data_dir() -> PathBuf {
     let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
     let home = std::env::var_os("HOME").filter(|_| !is_root);
-    home.map_or_else(|| "/var/lib/flotilla".into(), |home| PathBuf::from(home).join(".local/share/flotilla"))
+    home.map_or_else(
+        || "/var/lib/flotilla".into(),
+        |home| PathBuf::from(home).join(".local/share/flotilla"),
+    )
 }
 
 fn replace_after(text: &str) -> Result<Option<Duration>, ConfigError> {
     match flotilla_api::http::parse_duration(text) {
         Ok(Duration::ZERO) => Ok(None),
         Ok(time) if (REPLACE_AFTER_MIN..=REPLACE_AFTER_MAX).contains(&time) => Ok(Some(time)),
-        _ => invalid("--replace-after", text, "a time from 10s to 365d, such as 5m, or 0s for never"),
+        _ => {
+            invalid("--replace-after", text, "a time from 10s to 365d, such as 5m, or 0s for never")
+        }
     }
 }
 
 fn certificate_lifetime(text: &str) -> Result<Duration, ConfigError> {
     match flotilla_api::http::parse_duration(text) {
-        Ok(time) if (Duration::from_mins(1)..=Duration::from_hours(365 * 24)).contains(&time) => Ok(time),
+        Ok(time) if (Duration::from_mins(1)..=Duration::from_hours(365 * 24)).contains(&time) => {
+            Ok(time)
+        }
         _ => invalid("--certificate-lifetime", text, "a time from 1m to 365d"),
     }
 }
 
-fn in_range<T: PartialOrd + ToString + Copy>(setting: &'static str, value: T, min: T, max: T) -> Result<T, ConfigError> {
+fn in_range<T: PartialOrd + ToString + Copy>(
+    setting: &'static str,
+    value: T,
+    min: T,
+    max: T,
+) -> Result<T, ConfigError> {
     let expected = || format!("a number from {} to {}", min.to_string(), max.to_string());
     if value < min || value > max { invalid(setting, value, expected()) } else { Ok(value) }
 }
 
-fn size(setting: &'static str, given: Option<ByteSize>, default: u64, min: u64, max: u64) -> Result<ByteSize, ConfigError> {
+fn size(
+    setting: &'static str,
+    given: Option<ByteSize>,
+    default: u64,
+    min: u64,
+    max: u64,
+) -> Result<ByteSize, ConfigError> {
     let size = given.unwrap_or(ByteSize(default));
     if size.0 < min {
         return invalid(setting, size, format!("at least {}", ByteSize(min)));
@@ -364,10 +522,17 @@ mod tests {
         // Settings without a default are commented out.
         let uncommented: String = text
             .lines()
-            .map(|line| line.strip_prefix('#').filter(|rest| rest.contains(" = ") && !rest.starts_with(' ')).unwrap_or(line))
+            .map(|line| {
+                line.strip_prefix('#')
+                    .filter(|rest| rest.contains(" = ") && !rest.starts_with(' '))
+                    .unwrap_or(line)
+            })
             .map(|line| format!("{line}\n"))
             .collect();
-        let all = Settings { config: Some(PathBuf::new()), ..Settings::from_toml(&uncommented).expect("valid settings") };
+        let all = Settings {
+            config: Some(PathBuf::new()),
+            ..Settings::from_toml(&uncommented).expect("valid settings")
+        };
         let debug = format!("{all:?}");
         assert!(!debug.contains("None"), "a setting is missing in the sample: {debug}");
         let sample = Settings::from_toml(text).expect("valid settings");
@@ -386,11 +551,27 @@ mod tests {
     #[test]
     fn flags_override_the_file() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        std::fs::write(file.path(), "shards = 16\nreplicas = 1\njoin = \"a:1,b:1\"\ninsecure = true").expect("a write");
+        std::fs::write(
+            file.path(),
+            "shards = 16\nreplicas = 1\njoin = \"a:1,b:1\"\ninsecure = true",
+        )
+        .expect("a write");
         let command = Settings::augment_args(clap::Command::new("serve").no_binary_name(true));
-        let flags = command.get_matches_from(["--config", file.path().to_str().expect("text"), "--shards", "8", "--insecure=false"]);
-        let settings = Settings::from_arg_matches(&flags).expect("valid flags").load(&flags).expect("a valid file");
-        assert_eq!((settings.shards, settings.replicas, settings.insecure), (Some(8), Some(1), Some(false)));
+        let flags = command.get_matches_from([
+            "--config",
+            file.path().to_str().expect("text"),
+            "--shards",
+            "8",
+            "--insecure=false",
+        ]);
+        let settings = Settings::from_arg_matches(&flags)
+            .expect("valid flags")
+            .load(&flags)
+            .expect("a valid file");
+        assert_eq!(
+            (settings.shards, settings.replicas, settings.insecure),
+            (Some(8), Some(1), Some(false))
+        );
         assert_eq!(settings.join, Some(vec!["a:1".to_owned(), "b:1".to_owned()]));
     }
 
@@ -401,33 +582,68 @@ mod tests {
             (config.require_credentials, config.requires_tls, config.accepts_plain_links)
         };
         assert_eq!(security(&|_| ()), (false, false, true));
-        assert_eq!(security(&|s| s.require_credentials = Some(true)), (true, false, false), "a plain link needs no credentials");
-        assert_eq!(security(&|s| s.http_addr = Some("192.0.2.1:7070".to_owned())), (true, true, false), "--peer-addr has the same host");
-        assert_eq!(security(&|s| (s.insecure, s.require_credentials) = (Some(true), Some(true))), (true, false, false));
-        assert_eq!(security(&|s| s.peer_addr = Some("192.0.2.1:7071".to_owned())), (false, false, false));
-        assert_eq!(security(&|s| (s.insecure, s.http_addr) = (Some(true), Some("192.0.2.1:7070".to_owned()))), (false, false, true));
+        assert_eq!(
+            security(&|s| s.require_credentials = Some(true)),
+            (true, false, false),
+            "a plain link needs no credentials"
+        );
+        assert_eq!(
+            security(&|s| s.http_addr = Some("192.0.2.1:7070".to_owned())),
+            (true, true, false),
+            "--peer-addr has the same host"
+        );
+        assert_eq!(
+            security(&|s| (s.insecure, s.require_credentials) = (Some(true), Some(true))),
+            (true, false, false)
+        );
+        assert_eq!(
+            security(&|s| s.peer_addr = Some("192.0.2.1:7071".to_owned())),
+            (false, false, false)
+        );
+        assert_eq!(
+            security(
+                &|s| (s.insecure, s.http_addr) = (Some(true), Some("192.0.2.1:7070".to_owned()))
+            ),
+            (false, false, true)
+        );
     }
 
     #[test]
     fn join_over_tls_needs_its_token() {
         let url = || Some(vec!["https://127.0.0.1:1".to_owned()]);
         assert!(error(|s| s.join = url()).contains("needs --join-token"));
-        let token = |token: Token| error(|s| (s.join, s.join_token) = (url(), Some(token.as_str().to_owned())));
-        assert!(token(Token::new([1; 24])).contains("needs --join-token"), "the token of a user does not name the cluster");
+        let token = |token: Token| {
+            error(|s| (s.join, s.join_token) = (url(), Some(token.as_str().to_owned())))
+        };
+        assert!(
+            token(Token::new([1; 24])).contains("needs --join-token"),
+            "the token of a user does not name the cluster"
+        );
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        std::fs::write(file.path(), format!("{}\n", Token::for_join(b"authority", 1, [1; 24]).as_str())).expect("a write");
-        let from_file = settings(|s| (s.join, s.join_token) = (url(), Some(format!("@{}", file.path().display()))));
+        std::fs::write(
+            file.path(),
+            format!("{}\n", Token::for_join(b"authority", 1, [1; 24]).as_str()),
+        )
+        .expect("a write");
+        let from_file = settings(|s| {
+            (s.join, s.join_token) = (url(), Some(format!("@{}", file.path().display())))
+        });
         assert!(from_file.check().is_ok());
     }
 
     #[test]
     fn node_on_all_addresses_advertises_the_one_that_reaches_others() {
-        let open = |s: &mut Settings| (s.insecure, s.peer_addr) = (Some(true), Some("0.0.0.0:7071".to_owned()));
+        let open = |s: &mut Settings| {
+            (s.insecure, s.peer_addr) = (Some(true), Some("0.0.0.0:7071".to_owned()))
+        };
         let joining = settings(|s| {
             open(s);
             s.join = Some(vec!["127.0.0.1:7070".to_owned()]);
         });
-        assert_eq!(joining.check().map(|c| c.advertise_peer), Ok(Some("127.0.0.1:7071".to_owned())));
+        assert_eq!(
+            joining.check().map(|c| c.advertise_peer),
+            Ok(Some("127.0.0.1:7071".to_owned()))
+        );
         let advertised = settings(|s| {
             open(s);
             s.advertise_peer = Some("db1.example:7071".to_owned());
@@ -439,17 +655,31 @@ mod tests {
 
     #[test]
     fn errors_name_the_setting() {
-        assert!(error(|s| s.advertise_resp = Some("127.0.0.1:6380".to_owned())).contains("--resp-addr too"));
-        assert!(error(|s| s.name = Some("a b".to_owned())).starts_with("invalid --name \"a b\": expected 1 to 63 letters"));
+        assert!(
+            error(|s| s.advertise_resp = Some("127.0.0.1:6380".to_owned()))
+                .contains("--resp-addr too")
+        );
+        assert!(
+            error(|s| s.name = Some("a b".to_owned()))
+                .starts_with("invalid --name \"a b\": expected 1 to 63 letters")
+        );
         assert!(error(|s| s.replicas = Some(2)).contains("odd"));
-        assert!(error(|s| s.host_names = Some(vec!["db1:7070".to_owned()])).contains("without a port"));
+        assert!(
+            error(|s| s.host_names = Some(vec!["db1:7070".to_owned()])).contains("without a port")
+        );
         assert!(error(|s| s.shards = Some(0)).contains("--shards"));
         assert!(error(|s| s.value_bytes_max = Some(ByteSize(65 << 20))).contains("at most 64MiB"));
-        assert!(error(|s| s.watch_history_bytes = Some(ByteSize(8 << 20))).contains("at least 16MiB"));
+        assert!(
+            error(|s| s.watch_history_bytes = Some(ByteSize(8 << 20))).contains("at least 16MiB")
+        );
         for join in ["http://", "nonsense", "http://a:1/path", "http://a:0"] {
             assert!(error(|s| s.join = Some(vec![join.to_owned()])).contains("--join"), "{join}");
         }
-        let join = |url: &str| settings(|s| s.join = Some(vec![url.to_owned()])).check().expect("valid settings").join[0].to_string();
+        let join = |url: &str| {
+            settings(|s| s.join = Some(vec![url.to_owned()])).check().expect("valid settings").join
+                [0]
+            .to_string()
+        };
         assert_eq!(join("http://[::1]:7070/"), "http://[::1]:7070");
         assert_eq!(join("db1:7070"), "http://db1:7070");
     }

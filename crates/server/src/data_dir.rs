@@ -60,20 +60,29 @@ impl DataDir {
         let marker = path.join(MARKER);
         let format = match fs::read(&marker) {
             Ok(text) => {
-                let found = DataDir::parse_marker(&text).ok_or_else(|| DataDirError::Damaged(marker.display().to_string()))?;
+                let found = DataDir::parse_marker(&text)
+                    .ok_or_else(|| DataDirError::Damaged(marker.display().to_string()))?;
                 if !(supported.min..=supported.max).contains(&found) {
-                    return Err(DataDirError::OtherFormat { path: path.display().to_string(), found, supported });
+                    return Err(DataDirError::OtherFormat {
+                        path: path.display().to_string(),
+                        found,
+                        supported,
+                    });
                 }
                 found
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let mut found = fs::read_dir(path).map_err(failed("list the data directory", path))?;
+                let mut found =
+                    fs::read_dir(path).map_err(failed("list the data directory", path))?;
                 // An interrupted start may have left a temporary marker. A new volume has `lost+found`.
-                let ours = |entry: &fs::DirEntry| entry.path() == temporary(&marker) || entry.file_name() == "lost+found";
+                let ours = |entry: &fs::DirEntry| {
+                    entry.path() == temporary(&marker) || entry.file_name() == "lost+found"
+                };
                 if found.any(|entry| entry.is_ok_and(|entry| !ours(&entry))) {
                     return Err(DataDirError::Foreign(path.display().to_string()));
                 }
-                let written = sync_parents(path).and_then(|()| write_durably(path, &marker, marker_text(new).as_bytes()));
+                let written = sync_parents(path)
+                    .and_then(|()| write_durably(path, &marker, marker_text(new).as_bytes()));
                 written.map_err(failed("write", &marker))?;
                 new
             }
@@ -82,7 +91,10 @@ impl DataDir {
         // It has all keys, and the private key of the cluster's authority. A mounted volume may have another owner.
         let is_public = || fs::metadata(path).is_ok_and(|metadata| metadata.mode() & 0o001 != 0);
         if fs::set_permissions(path, Permissions::from_mode(0o700)).is_err() && is_public() {
-            tracing::warn!("other users can read the data and the private keys: run `chmod o= {}`", path.display());
+            tracing::warn!(
+                "other users can read the data and the private keys: run `chmod o= {}`",
+                path.display()
+            );
         }
         Ok(DataDir { path: path.to_owned(), format })
     }
@@ -99,7 +111,8 @@ impl DataDir {
     pub fn raise_format(&mut self, format: u32) -> Result<(), DataDirError> {
         if self.format < format {
             let marker = DataDir::marker(&self.path);
-            write_durably(&self.path, &marker, marker_text(format).as_bytes()).map_err(failed("write", &marker))?;
+            write_durably(&self.path, &marker, marker_text(format).as_bytes())
+                .map_err(failed("write", &marker))?;
             self.format = format;
         }
         Ok(())
@@ -209,7 +222,11 @@ impl StoreFailure {
     pub fn reason(&self) -> Option<String> {
         let bytes = fs::read(&self.path).ok()?;
         // A crash or a full disk can leave the note empty.
-        Some(if bytes.is_empty() { "the reason was not recorded".to_owned() } else { String::from_utf8_lossy(&bytes).into_owned() })
+        Some(if bytes.is_empty() {
+            "the reason was not recorded".to_owned()
+        } else {
+            String::from_utf8_lossy(&bytes).into_owned()
+        })
     }
 
     /// Deletes the note: the store was verified or discarded.
@@ -223,7 +240,10 @@ impl StoreFailure {
 
 /// Moves a directory into another one, under a free name, and syncs both.
 fn move_into(from: &Path, to: &Path) -> io::Result<()> {
-    let free = (1..).map(|number| to.join(number.to_string())).find(|path| !path.exists()).expect("some number is free");
+    let free = (1..)
+        .map(|number| to.join(number.to_string()))
+        .find(|path| !path.exists())
+        .expect("some number is free");
     fs::rename(from, free)?;
     File::open(to)?.sync_all()?;
     File::open(to.parent().unwrap_or(to))?.sync_all()
@@ -287,7 +307,8 @@ fn sync_parents(path: &Path) -> io::Result<()> {
 /// Creates a file of the directory atomically.
 fn write_durably(directory: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
@@ -296,10 +317,20 @@ fn write_durably(directory: &Path, path: &Path, content: &[u8]) -> io::Result<()
 
 fn advice(error: &io::Error) -> String {
     match error.kind() {
-        ErrorKind::PermissionDenied => "permission denied; the data directory must belong to the user of this process".to_owned(),
-        ErrorKind::ReadOnlyFilesystem => "the file system is read-only; mount it for writing, or use another data directory".to_owned(),
-        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "the disk is full; free some space and start again".to_owned(),
-        ErrorKind::NotADirectory | ErrorKind::AlreadyExists => "a file has this name; use another directory".to_owned(),
+        ErrorKind::PermissionDenied => {
+            "permission denied; the data directory must belong to the user of this process"
+                .to_owned()
+        }
+        ErrorKind::ReadOnlyFilesystem => {
+            "the file system is read-only; mount it for writing, or use another data directory"
+                .to_owned()
+        }
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            "the disk is full; free some space and start again".to_owned()
+        }
+        ErrorKind::NotADirectory | ErrorKind::AlreadyExists => {
+            "a file has this name; use another directory".to_owned()
+        }
         _ => error.to_string(),
     }
 }
@@ -343,7 +374,8 @@ mod tests {
         let folder = directory();
         let mut data_dir = open(folder.path()).expect("an empty directory");
         // This device accepts writes, but no sync.
-        std::os::unix::fs::symlink("/dev/null", temporary(&DataDir::marker(folder.path()))).expect("a writable directory");
+        std::os::unix::fs::symlink("/dev/null", temporary(&DataDir::marker(folder.path())))
+            .expect("a writable directory");
         assert!(data_dir.raise_format(2).is_err() && data_dir.format() == 1);
     }
 

@@ -51,9 +51,24 @@ impl MergeProgress {
 }
 
 impl<S: StateStore> Driver<S> {
-    pub(crate) fn new(handle: &NodeHandle, log: LogThread, store: StoreThread, readers: Readers<S>, disk_space: DiskSpace) -> Driver<S> {
+    pub(crate) fn new(
+        handle: &NodeHandle,
+        log: LogThread,
+        store: StoreThread,
+        readers: Readers<S>,
+        disk_space: DiskSpace,
+    ) -> Driver<S> {
         let (merges, reports, events) = Default::default();
-        Driver { shared: Rc::clone(&handle.0), log, store, readers, disk_space, merges, reports, events }
+        Driver {
+            shared: Rc::clone(&handle.0),
+            log,
+            store,
+            readers,
+            disk_space,
+            merges,
+            reports,
+            events,
+        }
     }
 
     /// Runs until [`Shared::stop`], or until the process must end for the returned reason.
@@ -94,7 +109,10 @@ impl<S: StateStore> Driver<S> {
         self.readers.store().stop_merging();
         self.store.finish();
         if let Err(error) = self.readers.finish().persist() {
-            tracing::warn!("the next start applies some entries again: {}", crate::error::chain(&error));
+            tracing::warn!(
+                "the next start applies some entries again: {}",
+                crate::error::chain(&error)
+            );
         }
     }
 
@@ -141,7 +159,8 @@ impl<S: StateStore> Driver<S> {
     }
 
     fn execute(&mut self, effects: Effects) -> Result<(), String> {
-        let Effects { replies, messages, log, store, reads, scans, peers, notices, fatal } = effects;
+        let Effects { replies, messages, log, store, reads, scans, peers, notices, fatal } =
+            effects;
         for notice in notices {
             trace(&notice);
         }
@@ -188,7 +207,9 @@ impl<S: StateStore> Driver<S> {
         match to {
             ReplyTo::Local(ticket) => self.shared.tickets.borrow_mut().reply(ticket, reply),
             ReplyTo::Task { .. } => unreachable!("it sends no gets"),
-            ReplyTo::Peer { node, id } => self.shared.links.send(node, &PeerMessage::Reply { id, reply, leader: None }),
+            ReplyTo::Peer { node, id } => {
+                self.shared.links.send(node, &PeerMessage::Reply { id, reply, leader: None })
+            }
         }
     }
 
@@ -198,7 +219,8 @@ impl<S: StateStore> Driver<S> {
             self.shared.inbox.push(Event::DiskRoom { is_low });
         }
         self.shared.disk_space.set(self.disk_space.found());
-        self.shared.node.borrow_mut().figures_mut().disk_free_bytes = self.disk_space.found().map(|space| space.free);
+        self.shared.node.borrow_mut().figures_mut().disk_free_bytes =
+            self.disk_space.found().map(|space| space.free);
         let now = self.shared.clock.instant();
         self.merges.excuse(self.store.watch(), self.readers.store().merged_bytes(), now);
         for (name, watch) in [("log", self.log.watch()), ("apply", self.store.watch())] {
@@ -211,12 +233,20 @@ impl<S: StateStore> Driver<S> {
             }
         }
         let mut tickets = self.shared.tickets.borrow_mut();
-        let Some(moment) = now.as_nanos().checked_sub(OVERDUE_AFTER.as_nanos() as u64) else { return Ok(()) };
+        let Some(moment) = now.as_nanos().checked_sub(OVERDUE_AFTER.as_nanos() as u64) else {
+            return Ok(());
+        };
         for overdue in tickets.overdue(Instant::from_nanos(moment)) {
-            tracing::error!(ticket = overdue.ticket.0, "the node did not reply to a request: this is a bug");
+            tracing::error!(
+                ticket = overdue.ticket.0,
+                "the node did not reply to a request: this is a bug"
+            );
             let outcome = if overdue.is_write { Outcome::Unknown } else { Outcome::NotApplied };
             let detail = "the node did not reply in time".to_owned();
-            tickets.reply(overdue.ticket, Reply::Failed(Failure { reason: FailureReason::Timeout, outcome, detail }));
+            tickets.reply(
+                overdue.ticket,
+                Reply::Failed(Failure { reason: FailureReason::Timeout, outcome, detail }),
+            );
         }
         Ok(())
     }

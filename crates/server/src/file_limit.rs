@@ -20,7 +20,11 @@ pub(crate) fn for_connections(configured: usize) -> usize {
     let allowed = current().map_or(u64::MAX, |limit| connections_of(limit.rlim_cur));
     let connections = configured.min(usize::try_from(allowed).unwrap_or(usize::MAX));
     if connections < configured {
-        tracing::info!(connections, configured, "fewer connections than configured: the limit on open files (ulimit -n) allows no more");
+        tracing::info!(
+            connections,
+            configured,
+            "fewer connections than configured: the limit on open files (ulimit -n) allows no more"
+        );
     }
     connections
 }
@@ -47,7 +51,10 @@ mod tests {
 
     #[test]
     fn connections_leave_files_for_node() {
-        assert_eq!((connections_of(1024), connections_of(20_000), connections_of(0)), (768, 17_952, 0));
+        assert_eq!(
+            (connections_of(1024), connections_of(20_000), connections_of(0)),
+            (768, 17_952, 0)
+        );
         assert!(for_connections(1 << 20) <= 1 << 20 && for_connections(1) == 1);
     }
 }

@@ -4,7 +4,9 @@ use crate::data_dir::random_bytes;
 use crate::handle::NodeHandle;
 use flotilla_api::Token;
 use flotilla_node::protocol::access::{Rights, TokenHash};
-use flotilla_node::protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, Credentials};
+use flotilla_node::protocol::admin::{
+    AdminAction, AdminReply, AdminRequest, AdminStatus, Credentials,
+};
 use flotilla_node::protocol::request::{Reply, Request};
 use std::io;
 use std::time::Duration;
@@ -35,7 +37,11 @@ impl FirstAccess {
         repeat(handle, deadline, action).await?;
         let join = timeout_at(deadline, new_join_token(handle)).await.ok()?.ok()?;
         let lifetime_ms = Some(JOIN_TOKEN_LIFETIME.as_millis() as u64);
-        let action = AdminAction::CreateJoinToken { token: TokenHash(join.sha256()), lifetime_ms, revokes_earlier: false };
+        let action = AdminAction::CreateJoinToken {
+            token: TokenHash(join.sha256()),
+            lifetime_ms,
+            revokes_earlier: false,
+        };
         repeat(handle, deadline, action).await?;
         Some(FirstAccess { admin, join })
     }
@@ -44,8 +50,14 @@ impl FirstAccess {
 /// A join token that the cluster does not accept yet. A new cluster needs a moment to create its authority.
 pub(crate) async fn new_join_token(handle: &NodeHandle) -> io::Result<Token> {
     loop {
-        if let Some(authority) = handle.with_node(|node| node.control().authorities.first().cloned()) {
-            return Ok(Token::for_join(&authority.certificate, handle.with_node(|node| node.control().epoch), random_bytes()?));
+        if let Some(authority) =
+            handle.with_node(|node| node.control().authorities.first().cloned())
+        {
+            return Ok(Token::for_join(
+                &authority.certificate,
+                handle.with_node(|node| node.control().epoch),
+                random_bytes()?,
+            ));
         }
         sleep(RETRY_INTERVAL).await;
     }
@@ -54,8 +66,11 @@ pub(crate) async fn new_join_token(handle: &NodeHandle) -> io::Result<Token> {
 /// Repeats a request until it is done.
 async fn repeat(handle: &NodeHandle, deadline: Instant, action: AdminAction) -> Option<()> {
     while Instant::now() < deadline {
-        let request = Request::Admin(AdminRequest { action: action.clone(), dry_run: false, token: None });
-        if let Reply::Admin(AdminReply { status: AdminStatus::Done, .. }) = handle.request(request, None, TIME_MAX).await {
+        let request =
+            Request::Admin(AdminRequest { action: action.clone(), dry_run: false, token: None });
+        if let Reply::Admin(AdminReply { status: AdminStatus::Done, .. }) =
+            handle.request(request, None, TIME_MAX).await
+        {
             return Some(());
         }
         sleep(RETRY_INTERVAL).await;

@@ -64,10 +64,16 @@ pub struct DriverStats {
 impl NodeHandle {
     /// Executes a request. A reply always arrives within `timeout`. Dropping the future does not cancel the request, which keeps
     /// its permit. The node's own requests need none.
-    pub fn request(&self, request: Request, permit: Option<Permit>, timeout: Duration) -> impl Future<Output = Reply> + use<> {
+    pub fn request(
+        &self,
+        request: Request,
+        permit: Option<Permit>,
+        timeout: Duration,
+    ) -> impl Future<Output = Reply> + use<> {
         let shared = &self.0;
         let expires = shared.clock.instant() + timeout;
-        let ticket = shared.tickets.borrow_mut().open(permit, expires, request.may_change_something());
+        let ticket =
+            shared.tickets.borrow_mut().open(permit, expires, request.may_change_something());
         shared.inbox.push(Event::Request { ticket, request, expires });
         PendingReply { shared: Rc::clone(shared), ticket, is_taken: false }
     }

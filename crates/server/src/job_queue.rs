@@ -95,7 +95,10 @@ impl<T> JobQueue<T> {
     /// Waits until the queue is closed. Returns whether it is.
     pub(crate) fn wait_for_close(&self, timeout: Duration) -> bool {
         let is_open = |state: &mut State<T>| !state.closed;
-        self.shared.filled.wait_timeout_while(self.lock(), timeout, is_open).is_ok_and(|(state, _)| state.closed)
+        self.shared
+            .filled
+            .wait_timeout_while(self.lock(), timeout, is_open)
+            .is_ok_and(|(state, _)| state.closed)
     }
 
     fn wait(&self, timeout: Option<Duration>) -> std::sync::MutexGuard<'_, State<T>> {
@@ -103,9 +106,15 @@ impl<T> JobQueue<T> {
         state.waiting += 1;
         while state.jobs.is_empty() && !state.closed {
             match timeout {
-                None => state = self.shared.filled.wait(state).unwrap_or_else(PoisonError::into_inner),
+                None => {
+                    state = self.shared.filled.wait(state).unwrap_or_else(PoisonError::into_inner)
+                }
                 Some(timeout) => {
-                    let (guard, result) = self.shared.filled.wait_timeout(state, timeout).unwrap_or_else(PoisonError::into_inner);
+                    let (guard, result) = self
+                        .shared
+                        .filled
+                        .wait_timeout(state, timeout)
+                        .unwrap_or_else(PoisonError::into_inner);
                     state = guard;
                     if result.timed_out() {
                         break;
@@ -142,6 +151,9 @@ mod tests {
     #[test]
     fn empty_queue_is_idle_after_timeout() {
         let queue = JobQueue::<u32>::default();
-        assert_eq!(queue.take_all(&mut VecDeque::new(), Some(Duration::from_millis(1))), Waited::Idle);
+        assert_eq!(
+            queue.take_all(&mut VecDeque::new(), Some(Duration::from_millis(1))),
+            Waited::Idle
+        );
     }
 }

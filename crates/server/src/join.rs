@@ -42,30 +42,62 @@ pub struct Seeds {
 impl Seeds {
     /// For a new node, which has only its token. A join token is never sent without TLS.
     pub(crate) fn with_token(config: &ServerConfig) -> Result<Seeds, String> {
-        let authorities = config.join_token.clone().filter(Token::is_for_join).map(Authorities::of_cluster).transpose()?;
+        let authorities = config
+            .join_token
+            .clone()
+            .filter(Token::is_for_join)
+            .map(Authorities::of_cluster)
+            .transpose()?;
         Ok(Seeds::new(&config.join, config.join_token.as_ref(), authorities))
     }
 
     /// For a member, which proves its key. It trusts only the present authorities: the one in its token may have been stolen and
     /// retired. It sends the token only if it has lost its key.
-    pub(crate) fn for_member(config: &ServerConfig, key: &NodeKey, control: &ControlState) -> Seeds {
+    pub(crate) fn for_member(
+        config: &ServerConfig,
+        key: &NodeKey,
+        control: &ControlState,
+    ) -> Seeds {
         Seeds::proving_key(&config.join, config, key, control)
     }
 
     /// The same with all other members.
-    pub(crate) fn members(config: &ServerConfig, key: &NodeKey, control: &ControlState, me: NodeId) -> Seeds {
+    pub(crate) fn members(
+        config: &ServerConfig,
+        key: &NodeKey,
+        control: &ControlState,
+        me: NodeId,
+    ) -> Seeds {
         let others = control.members().filter(|(node, _)| *node != me);
-        let endpoints: Vec<Endpoint> = others.filter_map(|(_, record)| format!("http://{}", record.profile.http).parse().ok()).collect();
+        let endpoints: Vec<Endpoint> = others
+            .filter_map(|(_, record)| format!("http://{}", record.profile.http).parse().ok())
+            .collect();
         Seeds::proving_key(&[&endpoints[..], &config.join].concat(), config, key, control)
     }
 
-    fn proving_key(endpoints: &[Endpoint], config: &ServerConfig, key: &NodeKey, control: &ControlState) -> Seeds {
-        if config.accepts_plain_links && config.join_token.is_none() && !config.join.iter().any(Endpoint::is_tls) {
+    fn proving_key(
+        endpoints: &[Endpoint],
+        config: &ServerConfig,
+        key: &NodeKey,
+        control: &ControlState,
+    ) -> Seeds {
+        if config.accepts_plain_links
+            && config.join_token.is_none()
+            && !config.join.iter().any(Endpoint::is_tls)
+        {
             return Seeds::new(endpoints, None, None);
         }
-        let is_listed = control.members().any(|(_, record)| record.profile.security.public_key == key.public());
-        match Authorities::for_member(to_pem(&control.authorities).as_bytes(), key.client_certificate()) {
-            Ok(authorities) => Seeds::new(endpoints, config.join_token.as_ref().filter(|_| !is_listed), Some(authorities)),
+        let is_listed =
+            control.members().any(|(_, record)| record.profile.security.public_key == key.public());
+        match Authorities::for_member(
+            to_pem(&control.authorities).as_bytes(),
+            key.client_certificate(),
+        ) {
+            Ok(authorities) => Seeds::new(
+                endpoints,
+                config.join_token.as_ref().filter(|_| !is_listed),
+                Some(authorities),
+            ),
             Err(_) => Seeds::new(&[], None, None),
         }
     }
@@ -74,12 +106,24 @@ impl Seeds {
         self.authorities.is_some()
     }
 
-    fn new(endpoints: &[Endpoint], token: Option<&Token>, authorities: Option<Authorities>) -> Seeds {
+    fn new(
+        endpoints: &[Endpoint],
+        token: Option<&Token>,
+        authorities: Option<Authorities>,
+    ) -> Seeds {
         let secured = |endpoint: &Endpoint| match authorities {
-            Some(_) => format!("https://{}", endpoint.authority()).parse().expect("only the scheme differs"),
+            Some(_) => format!("https://{}", endpoint.authority())
+                .parse()
+                .expect("only the scheme differs"),
             None => endpoint.clone(),
         };
-        Seeds { endpoints: endpoints.iter().map(|endpoint| secured(endpoint).with_token(token.cloned())).collect(), authorities }
+        Seeds {
+            endpoints: endpoints
+                .iter()
+                .map(|endpoint| secured(endpoint).with_token(token.cloned()))
+                .collect(),
+            authorities,
+        }
     }
 }
 
@@ -108,7 +152,12 @@ enum Failure {
 ///
 /// # Errors
 /// If one refuses permanently, none is a node, or `limit` passes.
-pub async fn join(seeds: &Seeds, request: &JoinRequest, limit: Duration, progress: &StartProgress) -> Result<ControlState, JoinError> {
+pub async fn join(
+    seeds: &Seeds,
+    request: &JoinRequest,
+    limit: Duration,
+    progress: &StartProgress,
+) -> Result<ControlState, JoinError> {
     let targets: Vec<String> = seeds.endpoints.iter().map(Endpoint::to_string).collect();
     progress.set(format!("waiting for {} to answer", targets.join(" or ")));
     let message = post(request, "10s");
@@ -117,7 +166,8 @@ pub async fn join(seeds: &Seeds, request: &JoinRequest, limit: Duration, progres
         let mut other_servers = Vec::new();
         let mut last = String::new();
         for target in &seeds.endpoints {
-            let time = JOIN_REQUEST_TIME_MAX.min(deadline.saturating_duration_since(Instant::now()));
+            let time =
+                JOIN_REQUEST_TIME_MAX.min(deadline.saturating_duration_since(Instant::now()));
             let may_be_replaced_soon = request.replace && start.elapsed() < REPLACE_WAIT_MAX;
             match join_through(seeds, target, &message, time, may_be_replaced_soon).await {
                 Ok(state) => return Ok(state),
@@ -126,7 +176,9 @@ pub async fn join(seeds: &Seeds, request: &JoinRequest, limit: Duration, progres
                     last = reason;
                 }
                 Err(Failure::NotANode(reason)) => other_servers.push(reason),
-                Err(Failure::Refused(reason)) => return Err(JoinError::Refused { target: target.clone(), reason }),
+                Err(Failure::Refused(reason)) => {
+                    return Err(JoinError::Refused { target: target.clone(), reason });
+                }
             }
         }
         if last.is_empty() {
@@ -149,11 +201,19 @@ async fn join_through(
 ) -> Result<ControlState, Failure> {
     let response = seeds.send(target, request, time).await?;
     if response.status == 200 {
-        let state = decode_answer(&response.body).and_then(|state| ControlState::decode(Bytes::from(state)).ok());
-        return state.ok_or_else(|| Failure::NotANode(format!("{target} has another version of Flotilla or is not a Flotilla node")));
+        let state = decode_answer(&response.body)
+            .and_then(|state| ControlState::decode(Bytes::from(state)).ok());
+        return state.ok_or_else(|| {
+            Failure::NotANode(format!(
+                "{target} has another version of Flotilla or is not a Flotilla node"
+            ))
+        });
     }
     let Some(problem) = response.problem() else {
-        return Err(Failure::NotANode(format!("{target} is not a Flotilla node (status {})", response.status)));
+        return Err(Failure::NotANode(format!(
+            "{target} is not a Flotilla node (status {})",
+            response.status
+        )));
     };
     // The cluster has no leader, or the node is overloaded or shuts down.
     let is_temporary = response.status >= 500 || matches!(response.status, 408 | 429);
@@ -179,7 +239,11 @@ impl Seeds {
         for seed in &self.endpoints {
             match join_through(self, seed, &message, FIND_TIME_MAX, false).await {
                 Ok(state) => states.push(state),
-                Err(Failure::Temporary(reason) | Failure::NotANode(reason) | Failure::Refused(reason)) => {
+                Err(
+                    Failure::Temporary(reason)
+                    | Failure::NotANode(reason)
+                    | Failure::Refused(reason),
+                ) => {
                     tracing::debug!(%seed, "does not accept this node's new addresses: {reason}");
                 }
             }
@@ -192,10 +256,19 @@ impl Seeds {
         let request = Request::new(Method::GET, "/v1/cluster?timeout=1s");
         let find = async {
             for target in &self.endpoints {
-                let Ok(response) = self.send(target, &request, FIND_TIME_MAX / 2).await else { continue };
+                let Ok(response) = self.send(target, &request, FIND_TIME_MAX / 2).await else {
+                    continue;
+                };
                 let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-                let Some(cluster) = status["cluster_id"].as_str().and_then(|id| id.parse().ok()) else { continue };
-                let own = status["nodes"].as_array().into_iter().flatten().find(|entry| entry["id"] == node.to_string());
+                let Some(cluster) = status["cluster_id"].as_str().and_then(|id| id.parse().ok())
+                else {
+                    continue;
+                };
+                let own = status["nodes"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .find(|entry| entry["id"] == node.to_string());
                 let own_peer = own.and_then(|entry| Some(entry["peer"].as_str()?.to_owned()));
                 return Some(ClusterInfo { target: target.to_string(), cluster, own_peer });
             }
@@ -212,12 +285,17 @@ impl Seeds {
             let (began, mut is_loss_recent) = (Instant::now(), false);
             while is_loss_recent || began.elapsed() < ASK_TIME_MIN {
                 for target in &self.endpoints {
-                    let Ok(response) = self.send(target, &request, FIND_TIME_MAX / 2).await else { continue };
+                    let Ok(response) = self.send(target, &request, FIND_TIME_MAX / 2).await else {
+                        continue;
+                    };
                     let Ok(status) = serde_json::from_slice(&response.body) else { continue };
                     if serves_without(&status, node) {
                         return true;
                     }
-                    is_loss_recent = status.nodes.iter().any(|entry| entry.id == node && entry.down_for_ms < Some(2 * DOWN_MS_MIN));
+                    is_loss_recent = status
+                        .nodes
+                        .iter()
+                        .any(|entry| entry.id == node && entry.down_for_ms < Some(2 * DOWN_MS_MIN));
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -226,8 +304,14 @@ impl Seeds {
         timeout(ASK_TIME_MAX, ask).await.unwrap_or(false)
     }
 
-    async fn send(&self, target: &Endpoint, request: &Request, time_max: Duration) -> Result<Response, Failure> {
-        let client = Client::new(vec![target.clone()], time_max).with_authorities(self.authorities.clone());
+    async fn send(
+        &self,
+        target: &Endpoint,
+        request: &Request,
+        time_max: Duration,
+    ) -> Result<Response, Failure> {
+        let client =
+            Client::new(vec![target.clone()], time_max).with_authorities(self.authorities.clone());
         let error = match client.send(request).await {
             Ok(response) => return Ok(response),
             // A repeated join has no further effect.
@@ -235,13 +319,17 @@ impl Seeds {
             Err(error) => error,
         };
         Err(match error {
-            ClientError::NotHttp { .. } => Failure::NotANode(format!("{target} is not an HTTP server")),
-            ClientError::Disconnected { endpoint, .. } => {
-                Failure::Temporary(format!("{endpoint} closed the connection: use the --http-addr of that node, not its --peer-addr"))
+            ClientError::NotHttp { .. } => {
+                Failure::NotANode(format!("{target} is not an HTTP server"))
             }
+            ClientError::Disconnected { endpoint, .. } => Failure::Temporary(format!(
+                "{endpoint} closed the connection: use the --http-addr of that node, not its --peer-addr"
+            )),
             ClientError::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData => {
                 let reason = source.to_string().replace("unexpected error: ", "");
-                Failure::Refused(format!("{reason}; create a token with `flotilla cluster join-token`"))
+                Failure::Refused(format!(
+                    "{reason}; create a token with `flotilla cluster join-token`"
+                ))
             }
             error => Failure::Temporary(chain(&error)),
         })
@@ -249,16 +337,28 @@ impl Seeds {
 }
 
 fn serves_without(status: &ClusterStatus, node: NodeId) -> bool {
-    let Some(own) = status.nodes.iter().find(|entry| entry.id == node && entry.down_for_ms >= Some(DOWN_MS_MIN)) else { return false };
+    let Some(own) = status
+        .nodes
+        .iter()
+        .find(|entry| entry.id == node && entry.down_for_ms >= Some(DOWN_MS_MIN))
+    else {
+        return false;
+    };
     // Soon after a start, the health does not count shards without a report as down.
-    let is_safe =
-        |shard: &ShardStatus| shard.leader.is_some() && shard.replicas.iter().all(|replica| !replica.damaged || replica.node == own.name);
-    status.authoritative && status.health.level != HealthLevel::Down && status.shards.iter().all(is_safe)
+    let is_safe = |shard: &ShardStatus| {
+        shard.leader.is_some()
+            && shard.replicas.iter().all(|replica| !replica.damaged || replica.node == own.name)
+    };
+    status.authoritative
+        && status.health.level != HealthLevel::Down
+        && status.shards.iter().all(is_safe)
 }
 
 fn post(request: &JoinRequest, timeout: &str) -> Request {
     let path = format!("/v1/cluster/nodes?timeout={timeout}");
-    Request::new(Method::POST, path).header("content-type", "application/json").body(encode_request(request))
+    Request::new(Method::POST, path)
+        .header("content-type", "application/json")
+        .body(encode_request(request))
 }
 
 #[cfg(test)]
@@ -269,7 +369,12 @@ mod tests {
     use tokio::net::TcpListener;
 
     fn request() -> JoinRequest {
-        JoinRequest { id: NodeId(1), profile: NodeProfile::new("n2", "127.0.0.1:1", "127.0.0.1:2"), replace: false, token: None }
+        JoinRequest {
+            id: NodeId(1),
+            profile: NodeProfile::new("n2", "127.0.0.1:1", "127.0.0.1:2"),
+            replace: false,
+            token: None,
+        }
     }
 
     /// The error of a join through a server that gives every request the same response.
@@ -283,12 +388,16 @@ mod tests {
                 let _ = stream.write_all(response.as_bytes()).await;
             }
         };
-        let (seeds, progress) = (Seeds::new(std::slice::from_ref(&target), None, None), StartProgress::default());
+        let (seeds, progress) =
+            (Seeds::new(std::slice::from_ref(&target), None, None), StartProgress::default());
         let joined = tokio::select! {
             joined = join(&seeds, &request, Duration::from_millis(600), &progress) => joined,
             () = serve => unreachable!("the server never stops"),
         };
-        joined.expect_err("no response accepts the node").to_string().replace(&target.to_string(), "TARGET")
+        joined
+            .expect_err("no response accepts the node")
+            .to_string()
+            .replace(&target.to_string(), "TARGET")
     }
 
     fn response(status: &str, body: &str) -> String {
@@ -311,7 +420,10 @@ mod tests {
             ),
             (
                 request(),
-                response("409 Conflict", r#"{"code":"name_taken","detail":"start with --replace"}"#),
+                response(
+                    "409 Conflict",
+                    r#"{"code":"name_taken","detail":"start with --replace"}"#,
+                ),
                 "TARGET refuses the join: start with --replace",
             ),
             (
@@ -332,14 +444,18 @@ mod tests {
     #[tokio::test]
     async fn node_does_not_wait_long_for_members_that_are_down() {
         let seeds = Seeds::new(&[], None, None);
-        assert_eq!(timeout(ASK_TIME_MAX - RETRY_INTERVAL, seeds.serve_without(NodeId(1))).await, Ok(false));
+        assert_eq!(
+            timeout(ASK_TIME_MAX - RETRY_INTERVAL, seeds.serve_without(NodeId(1))).await,
+            Ok(false)
+        );
     }
 
     #[test]
     fn node_is_needed_if_a_shard_has_no_leader_or_other_damage() {
         let is_dispensable = |leader: Option<&str>, damaged: &str| {
             use serde_json::json;
-            let replicas = ["a", "b", "c"].map(|node| json!({"node": node, "role": "voter", "damaged": node == damaged}));
+            let replicas = ["a", "b", "c"]
+                .map(|node| json!({"node": node, "role": "voter", "damaged": node == damaged}));
             let status = json!({
                 "cluster_id": ClusterId(1), "replicas_wanted": 3, "shards_total": 1, "control": {"voters": []}, "moves": [],
                 "nodes": [{"name": "a", "id": NodeId(1), "zone": "", "state": "down", "down_for_ms": 3000, "replicas": 1, "leaders": 0, "bytes": 0}],
@@ -349,6 +465,13 @@ mod tests {
             });
             serves_without(&serde_json::from_str(&status.to_string()).expect("a status"), NodeId(1))
         };
-        assert_eq!([is_dispensable(Some("b"), "a"), is_dispensable(Some("b"), "c"), is_dispensable(None, "")], [true, false, false]);
+        assert_eq!(
+            [
+                is_dispensable(Some("b"), "a"),
+                is_dispensable(Some("b"), "c"),
+                is_dispensable(None, "")
+            ],
+            [true, false, false]
+        );
     }
 }

@@ -44,15 +44,23 @@ pub(crate) struct LocalAccessError {
 
 impl LocalAccess {
     /// Writes the file of the node that listens on `listener`.
-    pub(crate) fn create(listener: SocketAddr, config: &ServerConfig) -> Result<LocalAccess, LocalAccessError> {
+    pub(crate) fn create(
+        listener: SocketAddr,
+        config: &ServerConfig,
+    ) -> Result<LocalAccess, LocalAccessError> {
         let folder = folders().swap_remove(0);
         let file = folder.join(file_name(listener));
         let create = || {
             let token = Token::new(random_bytes()?);
-            let url = format!("{}://{}", if config.requires_tls { "https" } else { "http" }, reachable(listener));
+            let url = format!(
+                "{}://{}",
+                if config.requires_tls { "https" } else { "http" },
+                reachable(listener)
+            );
             DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
             let key_file = std::path::absolute(DataDir::key_file(&config.data_dir))?;
-            let node = LocalNode { url, key_file, token: token.as_str().to_owned(), authorities: None };
+            let node =
+                LocalNode { url, key_file, token: token.as_str().to_owned(), authorities: None };
             Ok(LocalAccess { locked: node.write(&file)?, file: file.clone(), token, node })
         };
         create().map_err(|source| LocalAccessError { path: file.clone(), source })
@@ -67,7 +75,10 @@ impl LocalAccess {
         if self.node.authorities.as_deref() != Some(authorities) {
             self.node.authorities = Some(authorities.to_owned());
             if let Err(error) = self.node.write(&self.file).map(|locked| self.locked = locked) {
-                tracing::warn!("commands on this machine cannot use HTTPS, because {} cannot be written: {error}", self.file.display());
+                tracing::warn!(
+                    "commands on this machine cannot use HTTPS, because {} cannot be written: {error}",
+                    self.file.display()
+                );
             }
         }
     }
@@ -85,7 +96,11 @@ impl Drop for LocalAccess {
 impl LocalNode {
     /// The running nodes on this machine whose files this user may read, the user's own first.
     pub fn all() -> Vec<LocalNode> {
-        let entries = folders().into_iter().filter_map(|folder| std::fs::read_dir(folder).ok()).flatten().flatten();
+        let entries = folders()
+            .into_iter()
+            .filter_map(|folder| std::fs::read_dir(folder).ok())
+            .flatten()
+            .flatten();
         entries.filter_map(|entry| LocalNode::read(&entry.path())).collect()
     }
 
@@ -96,7 +111,8 @@ impl LocalNode {
     /// Connects to other nodes with this node's key, which gives access to their status and metrics.
     pub fn as_member(&self) -> Option<Authorities> {
         let key = NodeKey::load(&self.key_file, |_| Err(io::ErrorKind::NotFound.into())).ok()?;
-        Authorities::for_member(self.authorities.as_ref()?.as_bytes(), key.client_certificate()).ok()
+        Authorities::for_member(self.authorities.as_ref()?.as_bytes(), key.client_certificate())
+            .ok()
     }
 
     /// Whether the node listens at HOST:PORT. It must be exactly the address of the listener: otherwise, another process could get the
@@ -114,7 +130,8 @@ impl LocalNode {
         let temporary = file.with_extension("new");
         // A file of an earlier process may have other permissions.
         remove(&temporary)?;
-        let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let mut out =
+            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
         out.write_all(&serde_json::to_vec(self)?)?;
         out.lock()?;
         std::fs::rename(&temporary, file).map(|()| out)
@@ -123,13 +140,19 @@ impl LocalNode {
 
 /// An address at which the listener accepts connections of this machine.
 fn reachable(listener: SocketAddr) -> SocketAddr {
-    let local = if listener.is_ipv4() { IpAddr::V4(Ipv4Addr::LOCALHOST) } else { IpAddr::V6(Ipv6Addr::LOCALHOST) };
+    let local = if listener.is_ipv4() {
+        IpAddr::V4(Ipv4Addr::LOCALHOST)
+    } else {
+        IpAddr::V6(Ipv6Addr::LOCALHOST)
+    };
     if listener.ip().is_unspecified() { SocketAddr::new(local, listener.port()) } else { listener }
 }
 
 /// Where the files of this user's nodes are, then where those of the system are.
 fn folders() -> Vec<PathBuf> {
-    let own = std::env::var_os("XDG_RUNTIME_DIR").filter(|folder| !folder.is_empty()).map(|folder| Path::new(&folder).join("flotilla"));
+    let own = std::env::var_os("XDG_RUNTIME_DIR")
+        .filter(|folder| !folder.is_empty())
+        .map(|folder| Path::new(&folder).join("flotilla"));
     own.into_iter().chain([PathBuf::from("/run/flotilla")]).collect()
 }
 

@@ -15,16 +15,25 @@ pub(crate) struct LoopbackConflict<'a> {
 
 impl<'a> LoopbackConflict<'a> {
     /// Compares the addresses of `node` with those of the other nodes.
-    pub(crate) fn find(node: &'a NodeProfile, others: impl Iterator<Item = &'a NodeProfile>) -> Option<LoopbackConflict<'a>> {
+    pub(crate) fn find(
+        node: &'a NodeProfile,
+        others: impl Iterator<Item = &'a NodeProfile>,
+    ) -> Option<LoopbackConflict<'a>> {
         fn addresses(profile: &NodeProfile) -> [(&'static str, &str); 2] {
             [("--http-addr", &profile.http), ("--peer-addr", &profile.peer)]
         }
         for other in others {
-            for ((flag, address), (_, other_address)) in addresses(node).into_iter().zip(addresses(other)) {
+            for ((flag, address), (_, other_address)) in
+                addresses(node).into_iter().zip(addresses(other))
+            {
                 let (own, theirs) = ((&*node.name, address), (&*other.name, other_address));
                 match (is_loopback(address), is_loopback(other_address)) {
-                    (true, false) => return Some(LoopbackConflict { flag, on_loopback: own, elsewhere: theirs }),
-                    (false, true) => return Some(LoopbackConflict { flag, on_loopback: theirs, elsewhere: own }),
+                    (true, false) => {
+                        return Some(LoopbackConflict { flag, on_loopback: own, elsewhere: theirs });
+                    }
+                    (false, true) => {
+                        return Some(LoopbackConflict { flag, on_loopback: theirs, elsewhere: own });
+                    }
                     _ => {}
                 }
             }
@@ -40,7 +49,11 @@ impl<'a> LoopbackConflict<'a> {
 
 impl fmt::Display for LoopbackConflict<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LoopbackConflict { flag, on_loopback: (name, address), elsewhere: (other, other_address) } = self;
+        let LoopbackConflict {
+            flag,
+            on_loopback: (name, address),
+            elsewhere: (other, other_address),
+        } = self;
         write!(
             f,
             "{name} is on loopback ({address}) and {other} is not ({other_address}), so nodes on other machines cannot reach {name}: \
@@ -52,7 +65,8 @@ impl fmt::Display for LoopbackConflict<'_> {
 /// Whether HOST:PORT is on loopback. Names other than `localhost` are not resolved.
 pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let ip = address.parse().map(|address: SocketAddr| address.ip()).or_else(|_| host.parse::<IpAddr>());
+    let ip =
+        address.parse().map(|address: SocketAddr| address.ip()).or_else(|_| host.parse::<IpAddr>());
     ip.map_or(host.eq_ignore_ascii_case("localhost"), |ip| ip.is_loopback())
 }
 
@@ -62,20 +76,37 @@ mod tests {
 
     #[test]
     fn loopback_addresses_are_not_mixed_with_others() {
-        let outside = [NodeProfile::new("n1", "10.1.0.1:7070", "10.1.0.1:7071"), NodeProfile::new("n3", "db3:7070", "db3:7071")];
+        let outside = [
+            NodeProfile::new("n1", "10.1.0.1:7070", "10.1.0.1:7071"),
+            NodeProfile::new("n3", "db3:7070", "db3:7071"),
+        ];
         let local = [NodeProfile::new("n1", "127.0.0.1:7070", "localhost:7071")];
-        let find =
-            |node: &NodeProfile, others: &[NodeProfile]| LoopbackConflict::find(node, others.iter()).map(|conflict| conflict.to_string());
+        let find = |node: &NodeProfile, others: &[NodeProfile]| {
+            LoopbackConflict::find(node, others.iter()).map(|conflict| conflict.to_string())
+        };
 
         let joiner = NodeProfile::new("n2", "127.0.0.1:7072", "127.0.0.1:7073");
         let refused = find(&joiner, &outside).expect("a conflict");
-        assert!(refused.starts_with("n2 is on loopback (127.0.0.1:7072) and n1 is not (10.1.0.1:7070)"), "{refused}");
-        assert!(refused.ends_with("start n2 with --http-addr IP:PORT, an address of its machine"), "{refused}");
+        assert!(
+            refused.starts_with("n2 is on loopback (127.0.0.1:7072) and n1 is not (10.1.0.1:7070)"),
+            "{refused}"
+        );
+        assert!(
+            refused.ends_with("start n2 with --http-addr IP:PORT, an address of its machine"),
+            "{refused}"
+        );
         assert_eq!(find(&joiner, &local), None);
 
         let joiner = NodeProfile::new("n2", "127.0.0.1:7072", "10.1.0.2:7071");
-        assert!(find(&joiner, &local).expect("a conflict").ends_with("start n1 with --peer-addr IP:PORT, an address of its machine"));
-        assert_eq!(find(&NodeProfile::new("n2", "[2001:db8::2]:7070", "10.1.0.2:7071"), &outside), None);
+        assert!(
+            find(&joiner, &local)
+                .expect("a conflict")
+                .ends_with("start n1 with --peer-addr IP:PORT, an address of its machine")
+        );
+        assert_eq!(
+            find(&NodeProfile::new("n2", "[2001:db8::2]:7070", "10.1.0.2:7071"), &outside),
+            None
+        );
         assert_eq!(find(&NodeProfile::new("n2", "[::1]:7070", "127.0.0.2:7071"), &local), None);
     }
 }

@@ -97,7 +97,11 @@ impl Inbox {
         poll_fn(move |cx| {
             self.wake.task.get_or_init(|| cx.waker().clone());
             if std::mem::replace(&mut has_yielded, true) {
-                return if self.wake.is_due.swap(false, Ordering::AcqRel) { Poll::Ready(()) } else { Poll::Pending };
+                return if self.wake.is_due.swap(false, Ordering::AcqRel) {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                };
             }
             // Other ready tasks come first, even if there is work. A plain load could miss a thread that found no task yet.
             if self.wake.is_due.fetch_or(false, Ordering::AcqRel) {

@@ -120,11 +120,21 @@ pub enum ServerError {
 ///
 /// # Errors
 /// If the node cannot start, or had to stop.
-pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdown: impl Future<Output = ()>) -> Result<(), ServerError> {
+pub async fn run(
+    config: ServerConfig,
+    on_started: impl FnOnce(&Started),
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServerError> {
     let (http_listener, http_address) = listen("--http-addr", config.http_addr)?;
     let (peer_listener, peer_address) = listen("--peer-addr", config.peer_addr)?;
-    let redis = config.redis.as_ref().map(|redis| listen("--resp-addr", redis.address).map(|bound| (redis, bound))).transpose()?;
-    let advertised = |given: &Option<String>, bound: SocketAddr| given.clone().unwrap_or_else(|| bound.to_string());
+    let redis = config
+        .redis
+        .as_ref()
+        .map(|redis| listen("--resp-addr", redis.address).map(|bound| (redis, bound)))
+        .transpose()?;
+    let advertised = |given: &Option<String>, bound: SocketAddr| {
+        given.clone().unwrap_or_else(|| bound.to_string())
+    };
     let profile = NodeProfile {
         zone: config.zone.clone(),
         weight: config.weight,
@@ -135,7 +145,8 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
             &advertised(&config.advertise_peer, peer_address),
         )
     };
-    let mut rng = data_dir::random().map_err(|source| ServerError::System { attempted: "read /dev/urandom", source })?;
+    let mut rng = data_dir::random()
+        .map_err(|source| ServerError::System { attempted: "read /dev/urandom", source })?;
     let clock = Clock::default();
 
     let progress = StartProgress::default();
@@ -150,14 +161,29 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let mut tasks = JoinSet::new();
     let http_closed = async { drop(http_closes.await) };
     // Commands find a node on loopback without the file.
-    let local_access = (config.require_credentials || !http_address.ip().is_loopback()).then(|| LocalAccess::create(http_address, &config));
-    let local_access = local_access.and_then(|created| created.inspect_err(|error| tracing::warn!("{error}")).ok());
+    let local_access = (config.require_credentials || !http_address.ip().is_loopback())
+        .then(|| LocalAccess::create(http_address, &config));
+    let local_access = local_access
+        .and_then(|created| created.inspect_err(|error| tracing::warn!("{error}")).ok());
     let certificate = Certificate::new()?;
     config.certificate.as_ref().map_or(Ok(()), |files| certificate.load(files))?;
     let tls = Some(certificate.acceptor()?);
-    let audit = AuditLog::start(config.audit_log.clone()).inspect_err(|error| tracing::error!("there is no audit log: {error}")).ok();
-    let options = HttpOptions { audit, tls, requires_tls: config.requires_tls, ..http_options(&config, local_access.as_ref()) };
-    let serving = http::serve(http_listener, Rc::clone(&backend), Rc::clone(&admission), options.clone(), http_closed);
+    let audit = AuditLog::start(config.audit_log.clone())
+        .inspect_err(|error| tracing::error!("there is no audit log: {error}"))
+        .ok();
+    let options = HttpOptions {
+        audit,
+        tls,
+        requires_tls: config.requires_tls,
+        ..http_options(&config, local_access.as_ref())
+    };
+    let serving = http::serve(
+        http_listener,
+        Rc::clone(&backend),
+        Rc::clone(&admission),
+        options.clone(),
+        http_closed,
+    );
     let mut listeners = vec![tasks.spawn_local(serving)];
     let mut shutdown = pin!(shutdown);
 
@@ -165,8 +191,16 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let new_format = if config.join.is_empty() { config.formats.max } else { config.formats.min };
     let mut data_dir = DataDir::open(&config.data_dir, config.formats, new_format)?;
     let key = data_dir.node_key()?;
-    let security = LinkSecurity { public_key: key.public().to_owned(), accepts_plain: config.accepts_plain_links };
-    let profile = NodeProfile { security, formats: config.formats, data_format: data_dir.format(), ..profile };
+    let security = LinkSecurity {
+        public_key: key.public().to_owned(),
+        accepts_plain: config.accepts_plain_links,
+    };
+    let profile = NodeProfile {
+        security,
+        formats: config.formats,
+        data_format: data_dir.format(),
+        ..profile
+    };
     let OpenedNode { data, log, store } = tokio::select! {
         () = &mut shutdown => return Ok(()),
         opened = start_up(&config, &data_dir, &profile, (&peer_listener, &key), &mut rng, &progress) => opened?,
@@ -177,7 +211,8 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     if let Some(control) = identity.last_control().ok().flatten() {
         data_dir.raise_format(control.format_level.min(config.formats.max))?;
     }
-    let profile = NodeProfile { name: identity.name.clone(), data_format: data_dir.format(), ..profile };
+    let profile =
+        NodeProfile { name: identity.name.clone(), data_format: data_dir.format(), ..profile };
     let started = Started {
         name: identity.name.clone(),
         node: identity.node,
@@ -192,14 +227,22 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
         kind: start,
         first_access: None,
     };
-    let node = Node::start(node_config(&config), identity, recovered, stored, rng.fork(), clock.now())
-        .map_err(|reason| ServerError::Start { path: data_dir.path().display().to_string(), reason })?;
+    let node =
+        Node::start(node_config(&config), identity, recovered, stored, rng.fork(), clock.now())
+            .map_err(|reason| ServerError::Start {
+                path: data_dir.path().display().to_string(),
+                reason,
+            })?;
 
     let control = node.control();
-    for (flag, given, actual) in [("--shards", config.shards, control.shards_min), ("--replicas", config.replicas, control.replicas_wanted)]
-    {
+    for (flag, given, actual) in [
+        ("--shards", config.shards, control.shards_min),
+        ("--replicas", config.replicas, control.replicas_wanted),
+    ] {
         if let Some(given) = given.filter(|given| *given != actual) {
-            tracing::warn!("{flag} {given} is ignored: the cluster was created with {flag} {actual}");
+            tracing::warn!(
+                "{flag} {given} is ignored: the cluster was created with {flag} {actual}"
+            );
         }
     }
 
@@ -215,7 +258,13 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     let unread = UnreadReplies::new(usize_of(config.limits.request_bytes_max.0));
     let readers = Readers::start(store.store().clone(), &mailbox, unread.clone());
     let log = LogThread::start(log, clock, Arc::clone(&mailbox));
-    let store = StoreThread::start(store, data_dir.store_failure(), unread.clone(), clock, Arc::clone(&mailbox));
+    let store = StoreThread::start(
+        store,
+        data_dir.store_failure(),
+        unread.clone(),
+        clock,
+        Arc::clone(&mailbox),
+    );
     let handle = NodeHandle(Rc::new(Shared {
         node: RefCell::new(node),
         inbox,
@@ -245,8 +294,16 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
             require_credentials: options.require_credentials || redis.requires_tls,
             ..options
         };
-        let (address, closed) = (advertised(&redis.advertised, address), async { drop(redis_closes.await) });
-        listeners.push(tasks.spawn_local(redis::serve(listener, address, handle.clone(), options, rng.fork(), closed)));
+        let (address, closed) =
+            (advertised(&redis.advertised, address), async { drop(redis_closes.await) });
+        listeners.push(tasks.spawn_local(redis::serve(
+            listener,
+            address,
+            handle.clone(),
+            options,
+            rng.fork(),
+            closed,
+        )));
     }
     tasks.spawn_local(remove_damaged_store(handle.clone(), data_dir.clone()));
     tasks.spawn_local(profile::report(handle.clone(), profile, config.clone(), key, data_dir));
@@ -259,7 +316,9 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     ));
     tracing::info!(node = %started.name, id = %started.node, cluster = %started.cluster, http = %http_address, peer = %peer_address, "serving");
     let announce = async {
-        let needs_access = start == StartKind::CreatedCluster && config.require_credentials && config.prints_secrets;
+        let needs_access = start == StartKind::CreatedCluster
+            && config.require_credentials
+            && config.prints_secrets;
         let first_access = if needs_access { FirstAccess::create(&handle).await } else { None };
         on_started(&Started { first_access, ..started });
         systemd::notify("READY=1\nSTATUS=serving");
@@ -283,14 +342,20 @@ pub async fn run(config: ServerConfig, on_started: impl FnOnce(&Started), shutdo
     };
     links.close();
     // All acknowledged writes are in the log; persisted rows make the next start faster.
-    stopped.into_iter().try_for_each(|driver| driver.map(Driver::finish)).map_err(ServerError::Fatal)
+    stopped
+        .into_iter()
+        .try_for_each(|driver| driver.map(Driver::finish))
+        .map_err(ServerError::Fatal)
 }
 
 /// Runs a node on this thread, with its own runtime, until a signal stops it.
 ///
 /// # Errors
 /// As [`run`].
-pub fn serve_blocking(config: ServerConfig, on_started: impl FnOnce(&Started)) -> Result<(), ServerError> {
+pub fn serve_blocking(
+    config: ServerConfig,
+    on_started: impl FnOnce(&Started),
+) -> Result<(), ServerError> {
     crate::shutdown::end_on_panic();
     file_limit::raise();
     let failed = |attempted| move |source| ServerError::System { attempted, source };
@@ -298,19 +363,33 @@ pub fn serve_blocking(config: ServerConfig, on_started: impl FnOnce(&Started)) -
         .enable_all()
         .build_local(tokio::runtime::LocalOptions::default())
         .map_err(failed("start the runtime"))?;
-    let result =
-        runtime.block_on(async { run(config, on_started, crate::shutdown::signal_received().map_err(failed("catch signals"))?).await });
+    let result = runtime.block_on(async {
+        run(
+            config,
+            on_started,
+            crate::shutdown::signal_received().map_err(failed("catch signals"))?,
+        )
+        .await
+    });
     // A name lookup that hangs must not keep the process alive.
     runtime.shutdown_background();
     result
 }
 
-fn listen(setting: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), ServerError> {
+fn listen(
+    setting: &'static str,
+    address: SocketAddr,
+) -> Result<(TcpListener, SocketAddr), ServerError> {
     let refuse = |error: io::Error| {
         let reason = match error.kind() {
-            io::ErrorKind::AddrInUse => "it is in use by another process; stop that process or choose another port".to_owned(),
+            io::ErrorKind::AddrInUse => {
+                "it is in use by another process; stop that process or choose another port"
+                    .to_owned()
+            }
             io::ErrorKind::AddrNotAvailable => "it is not an address of this machine".to_owned(),
-            io::ErrorKind::PermissionDenied => "permission denied; ports below 1024 need privileges".to_owned(),
+            io::ErrorKind::PermissionDenied => {
+                "permission denied; ports below 1024 need privileges".to_owned()
+            }
             _ => error.to_string(),
         };
         ServerError::Bind { setting, address, reason }
@@ -325,7 +404,8 @@ fn listen(setting: &'static str, address: SocketAddr) -> Result<(TcpListener, So
 async fn remove_damaged_store(handle: NodeHandle, data_dir: DataDir) {
     while data_dir.has_store_aside() {
         tokio::time::sleep(DAMAGE_POLL_INTERVAL).await;
-        let (has_damage, was_recovered) = handle.with_node(|node| (node.view().has_damage(), node.view().was_recovered()));
+        let (has_damage, was_recovered) =
+            handle.with_node(|node| (node.view().has_damage(), node.view().was_recovered()));
         if has_damage {
             continue;
         }
@@ -337,7 +417,9 @@ async fn remove_damaged_store(handle: NodeHandle, data_dir: DataDir) {
                 );
             })
         } else {
-            data_dir.remove_store_aside().map(|()| tracing::info!("all replicas of the damaged store are replaced: removed it"))
+            data_dir.remove_store_aside().map(|()| {
+                tracing::info!("all replicas of the damaged store are replaced: removed it")
+            })
         };
         if let Err(error) = done {
             tracing::warn!("cannot move or remove the damaged store: {error}");
@@ -369,7 +451,8 @@ fn certificate_names(config: &ServerConfig, http: SocketAddr) -> Vec<String> {
 async fn drain(handle: &NodeHandle, listeners: &[AbortHandle]) {
     let deadline = Instant::now() + DRAIN_TIME_MAX;
     // A group in a joint configuration may need this node's vote to leave it. Without the node it could not elect a leader.
-    let changing = |node: &mut Node| node.inspect().any(|group| !group.membership.outgoing.is_empty());
+    let changing =
+        |node: &mut Node| node.inspect().any(|group| !group.membership.outgoing.is_empty());
     let change_deadline = Instant::now() + CHANGE_TIME_MAX;
     while Instant::now() < change_deadline && handle.with_node(changing) {
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
@@ -377,7 +460,9 @@ async fn drain(handle: &NodeHandle, listeners: &[AbortHandle]) {
     handle.0.inbox.push(Event::ShutDown);
     // The loop handles the event in its next turn.
     tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
-    let done = || handle.admission().requests() == 0 && handle.with_node(|node| node.view().has_handed_over());
+    let done = || {
+        handle.admission().requests() == 0 && handle.with_node(|node| node.view().has_handed_over())
+    };
     while Instant::now() < deadline && !(done() && listeners.iter().all(AbortHandle::is_finished)) {
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }
@@ -396,7 +481,10 @@ fn node_config(config: &ServerConfig) -> NodeConfig {
     }
 }
 
-fn http_options(ServerConfig { host_names, limits, require_credentials, .. }: &ServerConfig, local: Option<&LocalAccess>) -> HttpOptions {
+fn http_options(
+    ServerConfig { host_names, limits, require_credentials, .. }: &ServerConfig,
+    local: Option<&LocalAccess>,
+) -> HttpOptions {
     HttpOptions {
         host_names: host_names.clone(),
         require_credentials: *require_credentials,

@@ -37,11 +37,15 @@ pub(crate) async fn start_up(
     progress: &StartProgress,
 ) -> Result<OpenedNode, ServerError> {
     let (mut log, mut recovered) = open_log(&config.limits, data_dir, progress).await?;
-    let mut boot = Boot::new(boot_options(config, profile, rng), recovered, data_dir.store().exists());
+    let mut boot =
+        Boot::new(boot_options(config, profile, rng), recovered, data_dir.store().exists());
     let seeds = &Seeds::with_token(config).map_err(ServerError::Mismatch)?;
     let mut store = None;
     let data = loop {
-        let step = boot.next_step().map_err(|reason| ServerError::Boot { path: data_dir.path().display().to_string(), reason })?;
+        let step = boot.next_step().map_err(|reason| ServerError::Boot {
+            path: data_dir.path().display().to_string(),
+            reason,
+        })?;
         match step {
             BootStep::WriteLog(batch) => {
                 write(&mut log, &batch)?;
@@ -55,7 +59,11 @@ pub(crate) async fn start_up(
                     return Err(ServerError::Mismatch(error.to_string()));
                 }
                 let own = [request.profile.http.clone(), config.http_addr.to_string()];
-                if let Some(target) = config.join.iter().find(|target| own.iter().any(|own| own == target.authority())) {
+                if let Some(target) = config
+                    .join
+                    .iter()
+                    .find(|target| own.iter().any(|own| own == target.authority()))
+                {
                     return Err(ServerError::Mismatch(format!(
                         "{target} of --join is this node itself: give the URL of another node, or leave --join out to create a cluster"
                     )));
@@ -66,7 +74,8 @@ pub(crate) async fn start_up(
                     () = peer::answer_while_joining(peer_listener, request.id, &acceptor) => unreachable!("it answers until it is dropped"),
                 });
             }
-            BootStep::OpenStore => match open_store(&config.limits, data_dir, true, progress).await {
+            BootStep::OpenStore => match open_store(&config.limits, data_dir, true, progress).await
+            {
                 Ok((worker, states)) => {
                     store = Some(worker);
                     boot.store_opened(states);
@@ -74,21 +83,31 @@ pub(crate) async fn start_up(
                 Err(StoreError::Damaged(damage)) => boot.store_damaged(damage),
                 Err(error) => return Err(ServerError::Store(chain(&error))),
             },
-            BootStep::OpenDamagedStore => match open_store(&config.limits, data_dir, false, progress).await {
-                Ok((worker, states)) => {
-                    store = Some(worker);
-                    boot.store_opened(states);
+            BootStep::OpenDamagedStore => {
+                match open_store(&config.limits, data_dir, false, progress).await {
+                    Ok((worker, states)) => {
+                        store = Some(worker);
+                        boot.store_opened(states);
+                    }
+                    Err(error) => boot.store_damaged(chain(&error)),
                 }
-                Err(error) => boot.store_damaged(chain(&error)),
-            },
+            }
             BootStep::AskMembers(node, control) => {
                 progress.set("asking whether the cluster needs the damaged state store");
-                boot.members_answered(Seeds::members(config, key, &control, node).serve_without(node).await);
+                boot.members_answered(
+                    Seeds::members(config, key, &control, node).serve_without(node).await,
+                );
             }
             BootStep::DiscardStore { damage } => {
                 store = None;
-                let failed = |source| ServerError::System { attempted: "set the damaged state store aside", source };
-                data_dir.set_store_aside().and_then(|()| data_dir.store_failure().clear()).map_err(failed)?;
+                let failed = |source| ServerError::System {
+                    attempted: "set the damaged state store aside",
+                    source,
+                };
+                data_dir
+                    .set_store_aside()
+                    .and_then(|()| data_dir.store_failure().clear())
+                    .map_err(failed)?;
                 tracing::error!(
                     "the state store is damaged and set aside: {damage}; its replicas are replaced from the log and from other nodes"
                 );
@@ -108,29 +127,58 @@ pub(crate) async fn start_up(
         tracing::warn!("starting without a token: {error}");
     }
     if data.start == StartKind::Restarted {
-        check_cluster(find_cluster(config, key, seeds, &data.identity).await, data_dir, &data.identity, profile).await?;
+        check_cluster(
+            find_cluster(config, key, seeds, &data.identity).await,
+            data_dir,
+            &data.identity,
+            profile,
+        )
+        .await?;
     }
     Ok(OpenedNode { data, log, store: store.expect("the last step before `Run` opens it") })
 }
 
 fn boot_options(config: &ServerConfig, profile: &NodeProfile, rng: &mut Rng) -> BootOptions {
     let new_node = if config.join.is_empty() {
-        NewNode::CreateCluster { shards: config.shards.unwrap_or(SHARDS_DEFAULT), replicas: config.replicas.unwrap_or(REPLICAS_DEFAULT) }
+        NewNode::CreateCluster {
+            shards: config.shards.unwrap_or(SHARDS_DEFAULT),
+            replicas: config.replicas.unwrap_or(REPLICAS_DEFAULT),
+        }
     } else {
         NewNode::JoinCluster { replace: config.replace }
     };
     let cluster = ClusterId(u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64()));
-    BootOptions { name: config.name.clone(), profile: profile.clone(), new_ids: (NodeId(rng.next_u64()), cluster), new_node }
+    BootOptions {
+        name: config.name.clone(),
+        profile: profile.clone(),
+        new_ids: (NodeId(rng.next_u64()), cluster),
+        new_node,
+    }
 }
 
 /// Asks the nodes of `--join` for their cluster. A single node also tries its token: it may have created a cluster by mistake.
-async fn find_cluster(config: &ServerConfig, key: &NodeKey, with_token: &Seeds, identity: &Identity) -> Option<ClusterInfo> {
+async fn find_cluster(
+    config: &ServerConfig,
+    key: &NodeKey,
+    with_token: &Seeds,
+    identity: &Identity,
+) -> Option<ClusterInfo> {
     let control = identity.last_control().ok()??;
     let seeds = Seeds::for_member(config, key, &control);
     // Another cluster with our authority is a thief, who must not keep this node from starting.
-    let found = seeds.find_cluster(identity.node).await.filter(|found| !seeds.use_tls() || found.cluster == control.cluster);
-    let is_foreign = config.join_token.as_ref().is_some_and(|token| control.join_tokens.iter().all(|own| own.hash.0 != token.sha256()));
-    if found.is_none() && is_foreign && control.members().count() == 1 { with_token.find_cluster(identity.node).await } else { found }
+    let found = seeds
+        .find_cluster(identity.node)
+        .await
+        .filter(|found| !seeds.use_tls() || found.cluster == control.cluster);
+    let is_foreign = config
+        .join_token
+        .as_ref()
+        .is_some_and(|token| control.join_tokens.iter().all(|own| own.hash.0 != token.sha256()));
+    if found.is_none() && is_foreign && control.members().count() == 1 {
+        with_token.find_cluster(identity.node).await
+    } else {
+        found
+    }
 }
 
 /// Refuses to start a member with the address of another cluster in `--join`, with addresses that the others cannot reach, or from a
@@ -143,22 +191,33 @@ async fn check_cluster(
 ) -> Result<(), ServerError> {
     let path = data_dir.path().display();
     let cluster = identity.cluster.expect("a restarted node has a cluster");
-    if let Some(ClusterInfo { target, cluster: other, .. }) = seen.as_ref().filter(|seen| seen.cluster != cluster) {
+    if let Some(ClusterInfo { target, cluster: other, .. }) =
+        seen.as_ref().filter(|seen| seen.cluster != cluster)
+    {
         return Err(ServerError::Mismatch(format!(
             "data directory {path} belongs to cluster {cluster}, but {target} of --join belongs to cluster {other}: correct --join, or use an empty data directory to join that cluster"
         )));
     }
     let last_control = identity.last_control().ok().flatten();
     let own = NodeProfile { name: identity.name.clone(), ..profile.clone() };
-    let others = last_control.iter().flat_map(|state| state.members()).filter(|(node, _)| *node != identity.node);
+    let others = last_control
+        .iter()
+        .flat_map(|state| state.members())
+        .filter(|(node, _)| *node != identity.node);
     // If all nodes move to other addresses, the recorded addresses of the others may still be loopback.
     let conflict = LoopbackConflict::find(&own, others.map(|(_, record)| &record.profile));
     if let Some(conflict) = conflict.filter(|conflict| conflict.node() == own.name) {
         return Err(ServerError::Mismatch(conflict.to_string()));
     }
     // Its address when it last ran, and the address that the cluster knows now.
-    let last = last_control.as_ref().and_then(|state| Some(state.nodes.get(&identity.node)?.profile.peer.clone()));
-    for address in last.into_iter().chain(seen.and_then(|seen| seen.own_peer)).filter(|address| *address != own.peer) {
+    let last = last_control
+        .as_ref()
+        .and_then(|state| Some(state.nodes.get(&identity.node)?.profile.peer.clone()));
+    for address in last
+        .into_iter()
+        .chain(seen.and_then(|seen| seen.own_peer))
+        .filter(|address| *address != own.peer)
+    {
         if peer::runs_at(&address, cluster, identity.node).await {
             return Err(ServerError::Mismatch(format!(
                 "data directory {path} is a copy: its node runs at {address}, and two nodes with one id would lose data; use an empty data directory to join as another node"
@@ -173,20 +232,33 @@ async fn off_loop<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.expect("it neither panics nor is aborted")
 }
 
-async fn open_log(limits: &Limits, data_dir: &DataDir, progress: &StartProgress) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
+async fn open_log(
+    limits: &Limits,
+    data_dir: &DataDir,
+    progress: &StartProgress,
+) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
     progress.set("reading the Raft log");
     let (limits, data_dir) = (*limits, data_dir.clone());
     off_loop(move || open_log_blocking(&limits, &data_dir)).await
 }
 
-fn open_log_blocking(limits: &Limits, data_dir: &DataDir) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
+fn open_log_blocking(
+    limits: &Limits,
+    data_dir: &DataDir,
+) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
     let disk = FileDisk::open(data_dir.log()).map_err(ServerError::Disk)?;
     let usual = LogOptions::default();
     let segment_count_max = (limits.log_bytes_max.0 / usual.segment_bytes).max(2);
-    let secret = random_bytes().map_err(|source| ServerError::System { attempted: "read random bytes", source })?;
+    let secret = random_bytes()
+        .map_err(|source| ServerError::System { attempted: "read random bytes", source })?;
     let first_segment = (u64::from_le_bytes(secret) >> 17 << 16) + 1;
     // A purge frees several segments at once, and writes wait while one is deleted or created. So all are kept while there is space.
-    let options = LogOptions { segment_count_max, spare_count_max: segment_count_max as usize, first_segment, ..usual };
+    let options = LogOptions {
+        segment_count_max,
+        spare_count_max: segment_count_max as usize,
+        first_segment,
+        ..usual
+    };
     let (mut log, recovered) = RaftLog::open(disk, options).map_err(|error| match error {
         LogError::Disk(DiskError::Locked { .. }) => ServerError::Mismatch(format!(
             "data directory {} is in use by another process: each node needs its own",
@@ -218,9 +290,14 @@ fn open_store_blocking(
     data_dir: &DataDir,
     verify_if_failed: bool,
 ) -> Result<(StoreWorker<RecentStore<EngineStore>>, StoredStates), StoreError> {
-    let store = EngineStore::open(&data_dir.store(), EngineOptions { cache_bytes: limits.store_cache_bytes, ..EngineOptions::default() })?;
+    let store = EngineStore::open(
+        &data_dir.store(),
+        EngineOptions { cache_bytes: limits.store_cache_bytes, ..EngineOptions::default() },
+    )?;
     if let Some(reason) = data_dir.store_failure().reason().filter(|_| verify_if_failed) {
-        tracing::warn!("the store failed when it was last used, so all of it is verified now: {reason}");
+        tracing::warn!(
+            "the store failed when it was last used, so all of it is verified now: {reason}"
+        );
         store.verify(&mut Silent)?;
     }
     StoreWorker::open(RecentStore::new(store), None).map_err(|error| match error {

@@ -43,14 +43,20 @@ pub(crate) struct Overdue {
 
 impl Tickets {
     /// Adds a request, which keeps its permit until the reply.
-    pub(crate) fn open(&mut self, permit: Option<Permit>, expires: Instant, is_write: bool) -> Ticket {
+    pub(crate) fn open(
+        &mut self,
+        permit: Option<Permit>,
+        expires: Instant,
+        is_write: bool,
+    ) -> Ticket {
         let state = State::Waiting(None);
         if let Some(index) = self.free.pop() {
             let slot = &mut self.slots[index as usize];
             *slot = Slot { generation: slot.generation, state, permit, expires, is_write };
             return ticket(slot.generation, index);
         }
-        let index = u32::try_from(self.slots.len()).expect("`Admission` limits the number of requests");
+        let index =
+            u32::try_from(self.slots.len()).expect("`Admission` limits the number of requests");
         self.slots.push(Slot { generation: 0, state, permit, expires, is_write });
         ticket(0, index)
     }
@@ -81,7 +87,9 @@ impl Tickets {
                 Poll::Pending
             }
             State::Replied(_) => {
-                let State::Replied(reply) = std::mem::replace(&mut slot.state, State::Free) else { unreachable!("just matched") };
+                let State::Replied(reply) = std::mem::replace(&mut slot.state, State::Free) else {
+                    unreachable!("just matched")
+                };
                 self.release(index);
                 Poll::Ready(reply)
             }
@@ -101,19 +109,25 @@ impl Tickets {
 
     /// Requests without a reply whose deadline was before `moment`.
     pub(crate) fn overdue(&self, moment: Instant) -> Vec<Overdue> {
-        let is_overdue = |slot: &Slot| matches!(slot.state, State::Waiting(_) | State::Abandoned) && slot.expires < moment;
+        let is_overdue = |slot: &Slot| {
+            matches!(slot.state, State::Waiting(_) | State::Abandoned) && slot.expires < moment
+        };
         self.slots
             .iter()
             .enumerate()
             .filter(|(_, slot)| is_overdue(slot))
-            .map(|(index, slot)| Overdue { ticket: ticket(slot.generation, index as u32), is_write: slot.is_write })
+            .map(|(index, slot)| Overdue {
+                ticket: ticket(slot.generation, index as u32),
+                is_write: slot.is_write,
+            })
             .collect()
     }
 
     fn find(&mut self, ticket: Ticket) -> Option<(u32, &mut Slot)> {
         let (generation, index) = ((ticket.0 >> 32) as u32, ticket.0 as u32);
         let slot = self.slots.get_mut(index as usize)?;
-        (slot.generation == generation && !matches!(slot.state, State::Free)).then_some((index, slot))
+        (slot.generation == generation && !matches!(slot.state, State::Free))
+            .then_some((index, slot))
     }
 
     fn release(&mut self, index: u32) {
@@ -156,6 +170,9 @@ mod tests {
         assert_eq!(tickets.overdue(Instant::from_nanos(1)), [Overdue { ticket, is_write: true }]);
         tickets.reply(ticket, Reply::Absent);
         tickets.reply(ticket, Reply::Absent);
-        assert_eq!((admission.requests(), tickets.overdue(Instant::from_nanos(1))), (0, Vec::new()));
+        assert_eq!(
+            (admission.requests(), tickets.overdue(Instant::from_nanos(1))),
+            (0, Vec::new())
+        );
     }
 }

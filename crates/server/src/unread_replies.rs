@@ -38,7 +38,8 @@ impl UnreadReplies {
         let before = self.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         // If there is no space, dropping it corrects the count.
         let counted = Counted { bytes, count: Arc::clone(&self.bytes) };
-        (before == 0 || before + counted.bytes.len() <= self.bytes_max).then(|| Bytes::from_owner(counted))
+        (before == 0 || before + counted.bytes.len() <= self.bytes_max)
+            .then(|| Bytes::from_owner(counted))
     }
 
     /// For events, which leave half of the space to other replies.
@@ -59,7 +60,9 @@ impl UnreadReplies {
     /// Counts a reply that another thread has read. The loop counts those to local clients.
     pub(crate) fn add_event(&self, event: Event) -> Event {
         match event {
-            Event::Store(StoreEvent::PartRead { to, reply }) if !matches!(to, ReplyTo::Local(_)) => {
+            Event::Store(StoreEvent::PartRead { to, reply })
+                if !matches!(to, ReplyTo::Local(_)) =>
+            {
                 Event::Store(StoreEvent::PartRead { to, reply: self.add_reply(reply) })
             }
             other => other,
@@ -79,7 +82,11 @@ impl UnreadReplies {
             },
             Reply::Shard(mut reply) => {
                 // Watches repeat their requests, so they leave half of the space to others.
-                let share = if matches!(reply, ShardReply::Read { .. }) { self.bytes_max } else { self.bytes_max / 2 };
+                let share = if matches!(reply, ShardReply::Read { .. }) {
+                    self.bytes_max
+                } else {
+                    self.bytes_max / 2
+                };
                 let mut values = reply.read_values();
                 values.retain(|value| value.len() > SMALL_BYTES_MAX);
                 if !self.fits(values.iter().map(|value| value.len()).sum(), share) {
@@ -87,7 +94,10 @@ impl UnreadReplies {
                 }
                 for value in values {
                     self.bytes.fetch_add(value.len(), Ordering::Relaxed);
-                    *value = Bytes::from_owner(Counted { bytes: std::mem::take(value), count: Arc::clone(&self.bytes) });
+                    *value = Bytes::from_owner(Counted {
+                        bytes: std::mem::take(value),
+                        count: Arc::clone(&self.bytes),
+                    });
                 }
                 Reply::Shard(reply)
             }
@@ -97,7 +107,10 @@ impl UnreadReplies {
 }
 
 pub(crate) fn too_many_unread() -> Failure {
-    Failure::not_applied(FailureReason::Overloaded, "clients of this node have too many unread bytes of replies: try again shortly")
+    Failure::not_applied(
+        FailureReason::Overloaded,
+        "clients of this node have too many unread bytes of replies: try again shortly",
+    )
 }
 
 impl AsRef<[u8]> for Counted {
@@ -125,7 +138,13 @@ mod tests {
     #[test]
     fn page_counts_as_a_whole_and_leaves_space_for_gets() {
         let (key, bytes) = (Key::new("k").expect("a key"), vec![0; 30_000].into());
-        let change = KeyChange { kind: ChangeKind::Create, key, version: Version(1), deadline: None, value: bytes };
+        let change = KeyChange {
+            kind: ChangeKind::Create,
+            key,
+            version: Version(1),
+            deadline: None,
+            value: bytes,
+        };
         let page = |count| {
             Reply::Shard(ShardReply::Listed(ListPage {
                 clock: Default::default(),
@@ -149,11 +168,19 @@ mod tests {
         assert_eq!(unread.add_reply(value(60_000)), Reply::Failed(too_many_unread()));
         let stale = Reply::Stale { lag_ms: 1, reply: Box::new(value(60_000)) };
         assert_eq!(unread.add_reply(stale), Reply::Failed(too_many_unread()));
-        assert_eq!(unread.add_reply(value(SMALL_BYTES_MAX)), value(SMALL_BYTES_MAX), "small replies do not count");
+        assert_eq!(
+            unread.add_reply(value(SMALL_BYTES_MAX)),
+            value(SMALL_BYTES_MAX),
+            "small replies do not count"
+        );
         drop(first);
         assert_eq!(unread.add_reply(value(60_000)), Reply::Failed(too_many_unread()));
         drop(second);
         assert_eq!(unread.add_reply(value(60_000)), value(60_000));
-        assert_eq!(unread.add_reply(value(200_000)), value(200_000), "a single reply may be larger than the limit");
+        assert_eq!(
+            unread.add_reply(value(200_000)),
+            value(200_000),
+            "a single reply may be larger than the limit"
+        );
     }
 }

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use flotilla_node::boot::Identity;
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{LogBatch, LogOptions, LogRecord, RaftLog};
-use flotilla_storage::store::{EngineOptions, EngineStore, StateStore, StoreView, WriteBatch, layout};
+use flotilla_storage::store::{
+    EngineOptions, EngineStore, StateStore, StoreView, WriteBatch, layout,
+};
 use flotilla_types::{GroupId, Member, NodeId, ReplicaId, ReplicaKey};
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -20,7 +22,10 @@ fn state_row(store: &EngineStore) -> Bytes {
         found = Some(Bytes::copy_from_slice(key));
         ControlFlow::Break(())
     };
-    store.view().and_then(|view| view.scan(&from, &[layout::TABLE_STATE + 1], visit)).expect("a readable store");
+    store
+        .view()
+        .and_then(|view| view.scan(&from, &[layout::TABLE_STATE + 1], visit))
+        .expect("a readable store");
     found.expect("a shard has a state")
 }
 
@@ -35,7 +40,9 @@ fn increments_count_once_after_a_state_row_is_damaged() {
         }
         first.stop().await;
         {
-            let store = EngineStore::open(&directory.path().join("store"), EngineOptions::default()).expect("its store");
+            let store =
+                EngineStore::open(&directory.path().join("store"), EngineOptions::default())
+                    .expect("its store");
             let mut batch = WriteBatch::with_capacity(1);
             batch.put(state_row(&store), Bytes::from_static(b"not a state"));
             store.write(batch).and_then(|()| store.persist()).expect("a write");
@@ -49,7 +56,10 @@ fn increments_count_once_after_a_state_row_is_damaged() {
 
 /// Flips a bit in the file of the log that contains `text`.
 fn flip_in_log(data_dir: &Path, text: &[u8]) {
-    for entry in std::fs::read_dir(data_dir.join("log")).expect("a log").map(|entry| entry.expect("an entry")) {
+    for entry in std::fs::read_dir(data_dir.join("log"))
+        .expect("a log")
+        .map(|entry| entry.expect("an entry"))
+    {
         let mut bytes = std::fs::read(entry.path()).expect("a file");
         if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
             bytes[at] ^= 1;
@@ -67,7 +77,10 @@ fn only_replica_of_a_damaged_shard_is_kept_and_recovered() {
         first.ask_until(200, "GET", "/readyz", "").await;
         let keys: Vec<String> = (0..40).map(|number| format!("key{number}")).collect();
         for key in &keys {
-            assert_eq!(first.ask("PUT", &format!("/v1/kv/{key}"), &format!("value of {key}.")).await.0, 201);
+            assert_eq!(
+                first.ask("PUT", &format!("/v1/kv/{key}"), &format!("value of {key}.")).await.0,
+                201
+            );
         }
         first.stop().await;
         flip_in_log(directory.path(), b"value of key7.");
@@ -75,7 +88,10 @@ fn only_replica_of_a_damaged_shard_is_kept_and_recovered() {
         let second = start(config()).await.expect("the other shards are whole");
         recover(&second).await;
         for key in &keys {
-            assert_eq!(second.ask("GET", &format!("/v1/kv/{key}"), "").await, (200, format!("value of {key}.")));
+            assert_eq!(
+                second.ask("GET", &format!("/v1/kv/{key}"), "").await,
+                (200, format!("value of {key}."))
+            );
         }
         second.stop().await;
     });
@@ -87,7 +103,10 @@ async fn recover(server: &Server) {
         let plan = server.ask_until(200, "POST", "/v1/cluster/recover?dry_run=true", "").await;
         let plan: serde_json::Value = serde_json::from_str(&plan).expect("a plan");
         let lost = plan["lost"].as_array().expect("a list");
-        assert!(lost.iter().any(|group| group["keeps"]["keys"].as_u64() > Some(0)), "a shard continues with its rows: {plan}");
+        assert!(
+            lost.iter().any(|group| group["keeps"]["keys"].as_u64() > Some(0)),
+            "a shard continues with its rows: {plan}"
+        );
         let recover = format!("/v1/cluster/recover?plan={}", plan["plan"].as_str().expect("an id"));
         match server.ask_leader("POST", &recover, "").await {
             (200 | 202, _) => break,
@@ -117,7 +136,10 @@ fn node_finds_its_cluster_in_the_store_after_damage_to_the_log() {
         assert_eq!(second.started.cluster, started.cluster);
         recover(&second).await;
         for number in 0..20 {
-            assert_eq!(second.ask("GET", &format!("/v1/kv/key{number}"), "").await, (200, "value".to_owned()));
+            assert_eq!(
+                second.ask("GET", &format!("/v1/kv/key{number}"), "").await,
+                (200, "value".to_owned())
+            );
         }
         second.stop().await;
     });
@@ -127,19 +149,29 @@ fn node_finds_its_cluster_in_the_store_after_damage_to_the_log() {
 fn desire_two_more_voters(data_dir: &Path) {
     let disk = FileDisk::open(data_dir.join("log")).expect("a log");
     let (mut log, recovered) = RaftLog::open(disk, LogOptions::default()).expect("a log");
-    let mut identity = Identity::decode(recovered.identity.expect("it has one")).expect("our own encoding");
+    let mut identity =
+        Identity::decode(recovered.identity.expect("it has one")).expect("our own encoding");
     let mut control = identity.last_control().expect("our own encoding").expect("it has a cluster");
     for record in control.groups.values_mut() {
-        record.voters.extend([7, 8].map(|id| Member { replica: ReplicaId(1000 + id), node: NodeId(id) }));
+        record
+            .voters
+            .extend([7, 8].map(|id| Member { replica: ReplicaId(1000 + id), node: NodeId(id) }));
     }
     identity.control = control.encode();
-    log.append(&LogBatch { records: vec![LogRecord::Identity(identity.encode())] }).and_then(|()| log.sync()).expect("space");
+    log.append(&LogBatch { records: vec![LogRecord::Identity(identity.encode())] })
+        .and_then(|()| log.sync())
+        .expect("space");
 }
 
 fn damage_table(directory: &Path) {
-    let tables = std::fs::read_dir(directory.join("store/tables")).expect("tables").map(|entry| entry.expect("an entry"));
+    let tables = std::fs::read_dir(directory.join("store/tables"))
+        .expect("tables")
+        .map(|entry| entry.expect("an entry"));
     // On a slow machine, there are also small ones.
-    let table = tables.max_by_key(|entry| entry.metadata().expect("a file").len()).expect("the stop has written a checkpoint").path();
+    let table = tables
+        .max_by_key(|entry| entry.metadata().expect("a file").len())
+        .expect("the stop has written a checkpoint")
+        .path();
     let mut bytes = std::fs::read(&table).expect("a table");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -168,9 +200,15 @@ fn only_store_stays_in_use_with_damaged_table() {
             let server = start(config()).await.expect("most of the data is readable");
             let mut found = 0;
             for number in 0..80 {
-                found += usize::from(server.ask("GET", &format!("/v1/kv/key{number}"), "").await == (200, value.clone()));
+                found += usize::from(
+                    server.ask("GET", &format!("/v1/kv/key{number}"), "").await
+                        == (200, value.clone()),
+                );
             }
-            assert!((70..80).contains(&found), "growing: {is_growing}; {found} of 80 keys are left");
+            assert!(
+                (70..80).contains(&found),
+                "growing: {is_growing}; {found} of 80 keys are left"
+            );
             server.stop().await;
         }
     });
@@ -189,12 +227,16 @@ fn damaged_store_is_discarded_only_if_the_others_serve_without_it() {
         tokio::join!(second.stop(), third.stop());
         damage_table(&directory.path().join("n2"));
 
-        let restart = async |name| start(node(directory.path(), name, Some(&first))).await.expect("a start");
+        let restart =
+            async |name| start(node(directory.path(), name, Some(&first))).await.expect("a start");
         let second = restart("n2").await;
         assert!(!directory.path().join("n2/store-damaged").exists(), "n1 alone has no quorum");
         let third = restart("n3").await;
         let is_named = |problem: &String| problem.starts_with("n2 has a damaged store");
-        until(&[&first, &second, &third], |status| is_settled(status) && status.health.problems.iter().any(is_named)).await;
+        until(&[&first, &second, &third], |status| {
+            is_settled(status) && status.health.problems.iter().any(is_named)
+        })
+        .await;
         second.stop().await;
         let _second = restart("n2").await;
         assert!(!directory.path().join("n2/store-suspect").exists());

@@ -17,14 +17,18 @@ impl Events {
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
-        let stream = Client::new(vec![server.started.http.into()], Duration::from_secs(30)).stream(&request).await.expect("a stream");
+        let stream = Client::new(vec![server.started.http.into()], Duration::from_secs(30))
+            .stream(&request)
+            .await
+            .expect("a stream");
         Events { stream, text: String::new(), id: String::new() }
     }
 
     /// Each line is the start of an event and its data. Progress is skipped.
     async fn expect(&mut self, lines: &str) {
         for line in lines.lines() {
-            let event = tokio::time::timeout(Duration::from_secs(30), self.next()).await.expect(line);
+            let event =
+                tokio::time::timeout(Duration::from_secs(30), self.next()).await.expect(line);
             assert!(event.starts_with(line.trim()), "{event} instead of {line}");
         }
     }
@@ -32,12 +36,15 @@ impl Events {
     pub(crate) async fn next(&mut self) -> String {
         loop {
             let Some(end) = self.text.find("\n\n") else {
-                let Some(part) = self.stream.next().await.expect("no abort") else { return "end".to_owned() };
+                let Some(part) = self.stream.next().await.expect("no abort") else {
+                    return "end".to_owned();
+                };
                 self.text += std::str::from_utf8(&part).expect("text");
                 continue;
             };
             let event: String = self.text.drain(..end + 2).collect();
-            let fields: Vec<&str> = event.lines().filter_map(|line| Some(line.split_once(": ")?.1)).collect();
+            let fields: Vec<&str> =
+                event.lines().filter_map(|line| Some(line.split_once(": ")?.1)).collect();
             fields[2].clone_into(&mut self.id);
             if fields[0] != "progress" {
                 return format!("{} {}", fields[0], fields[1]);
@@ -57,15 +64,24 @@ fn watch_lists_follows_and_resumes_after_a_restart() {
         server.ask("DELETE", "/v1/kv/a", "").await;
         server.put("a?ttl=1ms", "2").await;
         events.expect("delete {\"key\":\"a\",\"version\":2}\nput\nexpire").await;
-        Events::open(&server, &format!("prefix=a&from={old}"), None).await.expect("delete\nput\nexpire").await;
+        Events::open(&server, &format!("prefix=a&from={old}"), None)
+            .await
+            .expect("delete\nput\nexpire")
+            .await;
         assert_eq!(server.ask("GET", &format!("/v1/watch?prefix=b&from={old}"), "").await.0, 410);
         server.stop().await;
         events.expect("end").await;
 
         let server = start(config(directory.path(), |_| ())).await.expect("a restart");
         server.put("a", "3").await;
-        Events::open(&server, &format!("prefix=a&from={}", events.id), None).await.expect("put {\"key\":\"a\",\"value\":\"3\"").await;
-        Events::open(&server, &format!("prefix=a&from={old}&initial=true"), None).await.expect("reset\nput\nsynced").await;
+        Events::open(&server, &format!("prefix=a&from={}", events.id), None)
+            .await
+            .expect("put {\"key\":\"a\",\"value\":\"3\"")
+            .await;
+        Events::open(&server, &format!("prefix=a&from={old}&initial=true"), None)
+            .await
+            .expect("reset\nput\nsynced")
+            .await;
         server.ask_until(410, "HEAD", &format!("/v1/watch?prefix=a&from={old}"), "").await;
         server.stop().await;
     });
@@ -74,9 +90,18 @@ fn watch_lists_follows_and_resumes_after_a_restart() {
 #[test]
 fn foreign_damaged_future_and_undone_ids_get_410() {
     on_one_thread(async |directory| {
-        let start_in = async |name| start(config(&directory.path().join(name), |_| ())).await.expect("a start");
+        let start_in = async |name| {
+            start(config(&directory.path().join(name), |_| ())).await.expect("a start")
+        };
         start_in("new").await.stop().await;
-        assert!(std::process::Command::new("cp").args(["-a", "new", "old"]).current_dir(&directory).status().expect("cp runs").success());
+        assert!(
+            std::process::Command::new("cp")
+                .args(["-a", "new", "old"])
+                .current_dir(&directory)
+                .status()
+                .expect("cp runs")
+                .success()
+        );
         let server = start_in("new").await;
         let mut events = Events::open(&server, "key=a", None).await;
         server.put("a", "1").await;
@@ -84,14 +109,23 @@ fn foreign_damaged_future_and_undone_ids_get_410() {
         let mut list = Events::open(&server, "key=a&initial=true", None).await;
         list.expect("reset\nput\nsynced").await;
         let path = format!("/v1/watch?key=a&from={}", events.id);
-        assert_eq!((server.ask("HEAD", &path, "").await.0, server.ask("HEAD", &path[..path.len() - 2], "").await.0), (200, 410));
+        assert_eq!(
+            (
+                server.ask("HEAD", &path, "").await.0,
+                server.ask("HEAD", &path[..path.len() - 2], "").await.0
+            ),
+            (200, 410)
+        );
         server.stop().await;
         for name in ["old", "other"] {
             let server = start_in(name).await;
             server.ask_until(410, "HEAD", &path, "").await;
             server.put("a", "another change at the same position").await;
             server.ask_until(410, "HEAD", &path, "").await;
-            Events::open(&server, &format!("key=a&initial=true&from={}", list.id), None).await.expect("reset").await;
+            Events::open(&server, &format!("key=a&initial=true&from={}", list.id), None)
+                .await
+                .expect("reset")
+                .await;
             server.stop().await;
 
             let server = start_in(name).await;
@@ -119,11 +153,20 @@ fn blocking_get_responds_at_the_change() {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         server.put("a", "1").await;
         let change = async {
-            while !server.ask("GET", "/metrics", "").await.1.contains("flotilla_watch_requests 1") {}
+            while !server.ask("GET", "/metrics", "").await.1.contains("flotilla_watch_requests 1") {
+            }
             server.put("a", "2").await;
         };
-        let both = async { tokio::join!(server.send("GET", "/v1/kv/a?wait=10m", &["If-None-Match: \"1\""], ""), change) };
-        assert_eq!(tokio::time::timeout(Duration::from_secs(30), both).await.expect("a response").0.text(), "2");
+        let both = async {
+            tokio::join!(
+                server.send("GET", "/v1/kv/a?wait=10m", &["If-None-Match: \"1\""], ""),
+                change
+            )
+        };
+        assert_eq!(
+            tokio::time::timeout(Duration::from_secs(30), both).await.expect("a response").0.text(),
+            "2"
+        );
         server.stop().await;
     });
 }
@@ -134,11 +177,20 @@ fn blocking_get_ends_when_its_client_closes() {
     on_one_thread(async |directory| {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         server.put("a", "1").await;
-        let mut socket = tokio::net::TcpStream::connect(server.url()[0].trim_start_matches("http://")).await.expect("a connection");
-        socket.write_all(b"GET /v1/kv/b?wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n").await.expect("a write");
+        let mut socket =
+            tokio::net::TcpStream::connect(server.url()[0].trim_start_matches("http://"))
+                .await
+                .expect("a connection");
+        socket
+            .write_all(b"GET /v1/kv/b?wait=10m HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            .await
+            .expect("a write");
         socket.shutdown().await.expect("a shutdown");
         let mut response = String::new();
-        tokio::time::timeout(Duration::from_secs(30), socket.read_to_string(&mut response)).await.expect("an end").expect("text");
+        tokio::time::timeout(Duration::from_secs(30), socket.read_to_string(&mut response))
+            .await
+            .expect("an end")
+            .expect("text");
         assert!(response.starts_with("HTTP/1.1 404"), "{response}");
         server.stop().await;
     });
@@ -156,7 +208,14 @@ fn rights_apply_until_the_end_of_a_stream() {
             ("POST", "/v1/backup"),
             ("POST", "/v1/restore"),
         ] {
-            assert_eq!(server.send(method, path, &[&format!("Authorization: Bearer {token}")], "").await.status, 403, "{path}");
+            assert_eq!(
+                server
+                    .send(method, path, &[&format!("Authorization: Bearer {token}")], "")
+                    .await
+                    .status,
+                403,
+                "{path}"
+            );
         }
         let mut events = Events::open(&server, "prefix=r/", Some(&token)).await;
         server.ask_until(200, "DELETE", "/v1/users/shop", "").await;
@@ -169,18 +228,43 @@ fn rights_apply_until_the_end_of_a_stream() {
 #[test]
 fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
     on_one_thread(async |directory| {
-        let source = start(config(&directory.path().join("source"), |_| ())).await.expect("a start");
+        let source =
+            start(config(&directory.path().join("source"), |_| ())).await.expect("a start");
         for key in ["a", "b?ttl=1h", "c"] {
             source.put(key, &"x".repeat(300_000)).await;
         }
-        let (backup, keys) = (source.send("GET", "/v1/backup", &[], "").await.body, source.ask("GET", "/v1/kv", "").await);
+        let (backup, keys) = (
+            source.send("GET", "/v1/backup", &[], "").await.body,
+            source.ask("GET", "/v1/kv", "").await,
+        );
         assert_eq!(source.ask("POST", "/v1/backup?restore_point_ms=0", "").await.0, 200);
-        assert!(!source.ask("GET", "/metrics", "").await.1.contains("flotilla_last_backup_timestamp_seconds 0"));
-        assert_eq!(source.ask("POST", "/v1/backup?restore_point_ms=99999999999999", "").await.0, 400);
+        assert!(
+            !source
+                .ask("GET", "/metrics", "")
+                .await
+                .1
+                .contains("flotilla_last_backup_timestamp_seconds 0")
+        );
+        assert_eq!(
+            source.ask("POST", "/v1/backup?restore_point_ms=99999999999999", "").await.0,
+            400
+        );
         let ahead = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs() + 500;
-        assert_eq!(source.ask("POST", &format!("/v1/backup?restore_point_ms={ahead}000"), "").await.0, 200);
-        assert!(!source.ask("GET", "/metrics", "").await.1.contains(&format!("flotilla_last_backup_timestamp_seconds {ahead}")));
-        assert_eq!(source.send("POST", "/v1/restore", &[], &backup).await.problem(), (409, "not_empty".to_owned(), Some("not-applied")));
+        assert_eq!(
+            source.ask("POST", &format!("/v1/backup?restore_point_ms={ahead}000"), "").await.0,
+            200
+        );
+        assert!(
+            !source
+                .ask("GET", "/metrics", "")
+                .await
+                .1
+                .contains(&format!("flotilla_last_backup_timestamp_seconds {ahead}"))
+        );
+        assert_eq!(
+            source.send("POST", "/v1/restore", &[], &backup).await.problem(),
+            (409, "not_empty".to_owned(), Some("not-applied"))
+        );
         source.put("d", "it stays open").await;
         source.stop().await;
 
@@ -198,19 +282,38 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
         );
         target.stop().await;
         let target = start_target().await;
-        for (method, path) in
-            [("PUT", "kv/a"), ("GET", "kv/a"), ("GET", "kv/a?consistency=stale"), ("GET", "kv"), ("GET", "watch"), ("GET", "backup")]
-        {
-            assert_eq!(target.send(method, &format!("/v1/{path}"), &[], "").await.problem().1, "restoring", "{path}");
+        for (method, path) in [
+            ("PUT", "kv/a"),
+            ("GET", "kv/a"),
+            ("GET", "kv/a?consistency=stale"),
+            ("GET", "kv"),
+            ("GET", "watch"),
+            ("GET", "backup"),
+        ] {
+            assert_eq!(
+                target.send(method, &format!("/v1/{path}"), &[], "").await.problem().1,
+                "restoring",
+                "{path}"
+            );
         }
-        let reported = async { while !target.ask("GET", "/v1/cluster", "").await.1.contains("until the restore is complete") {} };
+        let reported = async {
+            while !target
+                .ask("GET", "/v1/cluster", "")
+                .await
+                .1
+                .contains("until the restore is complete")
+            {}
+        };
         tokio::time::timeout(Duration::from_secs(30), reported).await.expect("the status shows it");
         assert_eq!(target.send("POST", "/v1/restore", &[], &backup).await.json()["keys"], 3);
         assert_eq!(target.ask("GET", "/v1/kv", "").await, keys);
         let retry = target.send("PUT", "/v1/kv/a", &["Idempotency-Key: 1"], "").await;
         assert_eq!(retry.problem().1, "restoring");
         assert!(retry.header("retry-after").is_some_and(|seconds| seconds.len() == 3));
-        assert!(target.send("PUT", "/v1/kv/a", &[], "").await.json()["version"].as_u64() > Some(1 << 50));
+        assert!(
+            target.send("PUT", "/v1/kv/a", &[], "").await.json()["version"].as_u64()
+                > Some(1 << 50)
+        );
         assert_eq!(target.send("POST", "/v1/restore", &[], &backup).await.status, 409);
         target.stop().await;
     });

@@ -11,11 +11,16 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-pub(crate) async fn start_with(directory: &Path, change: impl FnOnce(&mut ServerConfig)) -> (Server, SocketAddr) {
-    let mut config = config(directory, |settings| settings.resp_addr = Some("127.0.0.1:0".to_owned()));
+pub(crate) async fn start_with(
+    directory: &Path,
+    change: impl FnOnce(&mut ServerConfig),
+) -> (Server, SocketAddr) {
+    let mut config =
+        config(directory, |settings| settings.resp_addr = Some("127.0.0.1:0".to_owned()));
     change(&mut config);
     let server = start(config).await.expect("a start");
-    let address = server.started.advertised_resp.as_ref().expect("a listener").parse().expect("an address");
+    let address =
+        server.started.advertised_resp.as_ref().expect("a listener").parse().expect("an address");
     (server, address)
 }
 
@@ -29,12 +34,16 @@ impl Client {
     /// The lines of the reply, separated by blanks.
     pub(crate) async fn ask(&mut self, command: &str) -> String {
         let _ = self.0.send(&encode_command(&command.split_whitespace().collect::<Vec<_>>())).await;
-        String::from_utf8_lossy(self.0.read_redis_reply().await.unwrap_or(b"closed")).trim_end().replace("\r\n", " ")
+        String::from_utf8_lossy(self.0.read_redis_reply().await.unwrap_or(b"closed"))
+            .trim_end()
+            .replace("\r\n", " ")
     }
 
     /// Each line is `command -> start of the reply`.
     async fn expect(&mut self, script: &str) {
-        for (command, start) in script.lines().map(|line| line.split_once(" -> ").expect("an arrow")) {
+        for (command, start) in
+            script.lines().map(|line| line.split_once(" -> ").expect("an arrow"))
+        {
             let reply = self.ask(command).await;
             assert!(reply.starts_with(start), "{command:.80}: {reply:.200}");
         }
@@ -44,8 +53,12 @@ impl Client {
 #[test]
 fn users_need_tls_a_token_and_rights() {
     on_one_thread(async |directory| {
-        let (server, address) = start_with(directory.path(), |config| config.redis.as_mut().expect("it is on").requires_tls = true).await;
-        let (token, authorities) = (server.create_user("shop").await, server.ask_until(200, "GET", "/ca.pem", "").await);
+        let (server, address) = start_with(directory.path(), |config| {
+            config.redis.as_mut().expect("it is on").requires_tls = true
+        })
+        .await;
+        let (token, authorities) =
+            (server.create_user("shop").await, server.ask_until(200, "GET", "/ca.pem", "").await);
         Client::open(address).await.expect("PING -> -ERR this node needs TLS").await;
         let open = async || loop {
             match secure::connect(address, &authorities, None).await {
@@ -53,14 +66,32 @@ fn users_need_tls_a_token_and_rights() {
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         };
-        open().await.expect("DEL 1 2 3 4 5 6 7 8 9 10 -> -ERR Protocol error: unauthenticated").await;
-        open().await.expect(&format!("AUTH {0} {0} -> -ERR Protocol error: unauthenticated", "x".repeat(3_000))).await;
-        open().await.expect(&("AUTH wrong -> -WRONGPASS\n".repeat(10) + "AUTH wrong -> closed")).await;
+        open()
+            .await
+            .expect("DEL 1 2 3 4 5 6 7 8 9 10 -> -ERR Protocol error: unauthenticated")
+            .await;
+        open()
+            .await
+            .expect(&format!(
+                "AUTH {0} {0} -> -ERR Protocol error: unauthenticated",
+                "x".repeat(3_000)
+            ))
+            .await;
+        open()
+            .await
+            .expect(&("AUTH wrong -> -WRONGPASS\n".repeat(10) + "AUTH wrong -> closed"))
+            .await;
 
         let (mut stranger, mut user) = (open().await, open().await);
-        user.expect(&format!("HELLO 3 -> -NOAUTH\nAUTH other {token} -> -WRONGPASS\nHELLO 2 AUTH shop {token} -> *14")).await;
-        for command in COMMANDS.iter().filter(|command| !command.is_public() && !command.has_flag("container")) {
-            let required = command.usage.split('[').next().unwrap_or_default().split_whitespace().count();
+        user.expect(&format!(
+            "HELLO 3 -> -NOAUTH\nAUTH other {token} -> -WRONGPASS\nHELLO 2 AUTH shop {token} -> *14"
+        ))
+        .await;
+        for command in
+            COMMANDS.iter().filter(|command| !command.is_public() && !command.has_flag("container"))
+        {
+            let required =
+                command.usage.split('[').next().unwrap_or_default().split_whitespace().count();
             let words = command.name.replace('|', " ") + &" 1".repeat(required);
             assert!(stranger.ask(&words).await.contains("NOAUTH"), "{words}");
             if command.has_flag("readonly") || command.has_flag("write") {
@@ -108,7 +139,10 @@ fn scan_misses_no_key_after_a_restart() {
                 break;
             }
         }
-        assert!((101..130).contains(&found.len()), "only a part of one shard is repeated: {found:?}");
+        assert!(
+            (101..130).contains(&found.len()),
+            "only a part of one shard is repeated: {found:?}"
+        );
         assert_eq!(BTreeSet::from_iter(found), keys);
         server.stop().await;
     });
@@ -117,7 +151,8 @@ fn scan_misses_no_key_after_a_restart() {
 #[test]
 fn limits_are_errors_and_the_connection_continues() {
     on_one_thread(async |directory| {
-        let (server, address) = start_with(directory.path(), |config| config.limits.http_connections_max = 1).await;
+        let (server, address) =
+            start_with(directory.path(), |config| config.limits.http_connections_max = 1).await;
         let (mut client, keys) = (Client::open(address).await, " k".repeat(10_000));
         let script = format!(
             "SET k {large} -> -ERR the command is too large
@@ -160,7 +195,9 @@ fn small_commands_cause_limited_work() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |_| ()).await;
         let mut client = Client::open(address).await;
-        client.expect(&format!("MULTI -> +OK{}", "\nINCRBYFLOAT f 1e-4000 -> +QUEUED".repeat(40))).await;
+        client
+            .expect(&format!("MULTI -> +OK{}", "\nINCRBYFLOAT f 1e-4000 -> +QUEUED".repeat(40)))
+            .await;
         assert_eq!(client.ask("EXEC").await.matches("-ERR").count(), 8);
 
         let pairs: String = (0..1_000).map(|number| format!(" {number:04000} v")).collect();
@@ -173,8 +210,12 @@ fn small_commands_cause_limited_work() {
 #[test]
 fn pipeline_does_not_wait_for_its_own_large_results() {
     on_one_thread(async |directory| {
-        let (server, address) = start_with(directory.path(), |config| config.shards = Some(8)).await;
-        let (mut client, keys) = (Client::open(address).await, Vec::from_iter((0..24).map(|number| format!("k{number}"))));
+        let (server, address) =
+            start_with(directory.path(), |config| config.shards = Some(8)).await;
+        let (mut client, keys) = (
+            Client::open(address).await,
+            Vec::from_iter((0..24).map(|number| format!("k{number}"))),
+        );
         for key in &keys {
             while !client.ask(&format!("SETRANGE {key} 8388607 x")).await.starts_with(':') {}
         }
@@ -182,7 +223,11 @@ fn pipeline_does_not_wait_for_its_own_large_results() {
         client.expect("SET small v -> +OK").await;
         let small = (0..24).map(|_| ["GET", "small"]).collect();
         for commands in [small, Vec::from_iter(keys.iter().map(|key| ["GETDEL", key]))] {
-            client.0.send(&commands.iter().flat_map(|words| encode_command(words)).collect::<Vec<u8>>()).await.expect("it reads");
+            client
+                .0
+                .send(&commands.iter().flat_map(|words| encode_command(words)).collect::<Vec<u8>>())
+                .await
+                .expect("it reads");
             for _ in commands {
                 let reply = client.0.read_redis_reply().await.expect("a reply");
                 assert!(reply.starts_with(b"$"), "{}", reply.escape_ascii());
@@ -195,7 +240,10 @@ fn pipeline_does_not_wait_for_its_own_large_results() {
 #[test]
 fn open_transactions_leave_space_for_requests() {
     on_one_thread(async |directory| {
-        let (server, address) = start_with(directory.path(), |config| config.limits.request_bytes_max = ByteSize(1 << 20)).await;
+        let (server, address) = start_with(directory.path(), |config| {
+            config.limits.request_bytes_max = ByteSize(1 << 20)
+        })
+        .await;
         let (mut clients, value) = (Vec::new(), "x".repeat(10_000));
         for _ in 0..120 {
             let mut client = Client::open(address).await;

@@ -36,11 +36,18 @@ fn restarted_node_keeps_its_data() {
         first.stop().await;
         let again = start(config()).await.expect("a second start");
         assert_eq!(again.started.kind, StartKind::Restarted);
-        assert_eq!((again.started.node, again.started.cluster, &again.started.name), (before.node, before.cluster, &before.name));
+        assert_eq!(
+            (again.started.node, again.started.cluster, &again.started.name),
+            (before.node, before.cluster, &before.name)
+        );
         again.ask_until(200, "GET", "/readyz", "").await;
         // Splits rely on the free space in the first report.
         let has_report = |status: &ClusterStatus| {
-            status.nodes[0].figures.as_ref().inspect(|figures| assert!(figures.disk_free_bytes.is_some(), "{figures:?}")).is_some()
+            status.nodes[0]
+                .figures
+                .as_ref()
+                .inspect(|figures| assert!(figures.disk_free_bytes.is_some(), "{figures:?}"))
+                .is_some()
         };
         until(&[&again], has_report).await;
         assert_eq!(again.ask("GET", "/v1/kv/a", "").await, (200, "1".to_owned()));
@@ -52,7 +59,9 @@ fn restarted_node_keeps_its_data() {
 
 /// The settings of a node that creates a cluster, or joins the one of `member`.
 pub(crate) fn node(directory: &Path, name: &str, member: Option<&Server>) -> ServerConfig {
-    config(&directory.join(name), |s| (s.name, s.join) = (Some(name.to_owned()), member.map(Server::url)))
+    config(&directory.join(name), |s| {
+        (s.name, s.join) = (Some(name.to_owned()), member.map(Server::url))
+    })
 }
 
 /// Starts a cluster of n1, n2 and n3.
@@ -74,8 +83,12 @@ fn cluster_of_three_survives_loss_of_one() {
         assert_eq!(second.read("k").await, "v");
         // Membership changes may still be in progress then, which the stopping node must finish first.
         let is_voter = |replica: &ReplicaStatus| replica.role == "voter";
-        let has_three = |shard: &ShardStatus| shard.replicas.len() == 3 && shard.replicas.iter().all(is_voter);
-        until(&[&third], |status| status.control.voters.len() == 3 && status.shards.iter().all(has_three)).await;
+        let has_three =
+            |shard: &ShardStatus| shard.replicas.len() == 3 && shard.replicas.iter().all(is_voter);
+        until(&[&third], |status| {
+            status.control.voters.len() == 3 && status.shards.iter().all(has_three)
+        })
+        .await;
         first.stop().await;
         for key in ["a", "b", "c", "d", "e", "f"] {
             second.put(key, key).await;
@@ -84,7 +97,10 @@ fn cluster_of_three_survives_loss_of_one() {
         third.stop().await;
         // The last node has no quorum, so it serves only stale reads.
         assert_eq!(second.ask("GET", "/v1/kv/a?timeout=1500ms", "").await.0, 503);
-        assert_eq!(second.ask("GET", "/v1/kv/a?consistency=stale", "").await, (200, "a".to_owned()));
+        assert_eq!(
+            second.ask("GET", "/v1/kv/a?consistency=stale", "").await,
+            (200, "a".to_owned())
+        );
         second.stop().await;
     });
 }
@@ -114,29 +130,46 @@ fn drained_node_is_removed_and_exits() {
             first.put(key, key).await;
         }
         let one_of_three = second.ask("DELETE", "/v1/cluster/nodes/n3", "").await;
-        assert!(one_of_three.0 == 409 && one_of_three.1.contains("start another node with --join first"), "{one_of_three:?}");
+        assert!(
+            one_of_three.0 == 409
+                && one_of_three.1.contains("start another node with --join first"),
+            "{one_of_three:?}"
+        );
         let alive = second.ask("DELETE", "/v1/cluster/nodes/n3?force=true", "").await;
         assert!(alive.0 == 409 && alive.1.contains("n3 is up"), "{alive:?}");
         assert_eq!(second.ask("DELETE", "/v1/cluster/nodes/n9", "").await.0, 404);
 
         let fourth = start(node(directory.path(), "n4", Some(&first))).await.expect("n4 joins");
         // The planner uses the new node only after it has a replica.
-        let is_used = |status: &ClusterStatus| status.node("n4").is_some_and(|node| node.replicas > 0);
-        until(&[&first, &second, &third, &fourth], |status| is_used(status) && is_settled(status)).await;
+        let is_used =
+            |status: &ClusterStatus| status.node("n4").is_some_and(|node| node.replicas > 0);
+        until(&[&first, &second, &third, &fourth], |status| is_used(status) && is_settled(status))
+            .await;
         let (code, plan) = fourth.ask("DELETE", "/v1/cluster/nodes/n3?dry_run=true", "").await;
         let plan: serde_json::Value = serde_json::from_str(&plan).expect("JSON");
-        assert!(code == 200 && plan["state"] == "active" && !plan["plan"].as_array().expect("a plan").is_empty(), "{code} {plan}");
+        assert!(
+            code == 200
+                && plan["state"] == "active"
+                && !plan["plan"].as_array().expect("a plan").is_empty(),
+            "{code} {plan}"
+        );
         third.ask("DELETE", "/v1/cluster/nodes/n3", "").await;
         // The removed node may exit before it responds.
         let removed = first.ask_until(200, "DELETE", "/v1/cluster/nodes/n3", "").await;
         assert!(removed.contains(r#""state":"removed""#), "{removed}");
         let words = third.last_words().await;
-        assert!(words.contains("was removed from the cluster: delete its data directory"), "{words}");
+        assert!(
+            words.contains("was removed from the cluster: delete its data directory"),
+            "{words}"
+        );
         // The node's threads release the data directory slightly later.
         let again = loop {
             match start(node(directory.path(), "n3", Some(&first))).await {
                 Ok(again) => break again,
-                Err(error) => assert!(error.to_string().contains("in use by another process"), "unexpected {error}"),
+                Err(error) => assert!(
+                    error.to_string().contains("in use by another process"),
+                    "unexpected {error}"
+                ),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         };
@@ -151,7 +184,10 @@ fn drained_node_is_removed_and_exits() {
 }
 
 /// Waits for a recovery plan that matches.
-async fn until_recovery(server: &Server, is: impl Fn(&serde_json::Value) -> bool) -> serde_json::Value {
+async fn until_recovery(
+    server: &Server,
+    is: impl Fn(&serde_json::Value) -> bool,
+) -> serde_json::Value {
     loop {
         let (code, body) = server.ask("POST", "/v1/cluster/recover?dry_run=true", "").await;
         match serde_json::from_str(&body) {
@@ -170,19 +206,36 @@ fn lost_quorum_is_recovered_and_new_nodes_get_replicas() {
         for key in keys {
             first.put(key, key).await;
         }
-        let none = |plan: &serde_json::Value, what: &str| plan[what].as_array().is_some_and(Vec::is_empty);
+        let none =
+            |plan: &serde_json::Value, what: &str| plan[what].as_array().is_some_and(Vec::is_empty);
         let whole = until_recovery(&second, |plan| none(plan, "lost")).await;
-        assert_eq!((whole["whole"].as_u64(), whole["gone"].as_array().map(Vec::len)), (Some(5), Some(0)), "{whole}");
+        assert_eq!(
+            (whole["whole"].as_u64(), whole["gone"].as_array().map(Vec::len)),
+            (Some(5), Some(0)),
+            "{whole}"
+        );
         second.stop().await;
         third.stop().await;
         assert!(matches!(first.ask("PUT", "/v1/kv/a?timeout=1500ms", "x").await.0, 503 | 504));
 
-        let plan = until_recovery(&first, |plan| plan["lost"].as_array().is_some_and(|lost| lost.len() == 5)).await;
-        let mut gone: Vec<&str> = plan["gone"].as_array().expect("names").iter().filter_map(|name| name.as_str()).collect();
+        let plan = until_recovery(&first, |plan| {
+            plan["lost"].as_array().is_some_and(|lost| lost.len() == 5)
+        })
+        .await;
+        let mut gone: Vec<&str> = plan["gone"]
+            .as_array()
+            .expect("names")
+            .iter()
+            .filter_map(|name| name.as_str())
+            .collect();
         gone.sort_unstable();
         assert_eq!(gone, ["n2", "n3"]);
         assert!(
-            plan["lost"].as_array().expect("groups").iter().all(|lost| lost["node"] == "n1" && lost["keeps"]["voter"] == true),
+            plan["lost"]
+                .as_array()
+                .expect("groups")
+                .iter()
+                .all(|lost| lost["node"] == "n1" && lost["keeps"]["voter"] == true),
             "{plan}"
         );
         let unnamed = first.ask("POST", "/v1/cluster/recover", "").await;
@@ -203,7 +256,9 @@ fn lost_quorum_is_recovered_and_new_nodes_get_replicas() {
         let fourth = start(node(directory.path(), "n4", Some(&first))).await.expect("n4 joins");
         let fifth = start(node(directory.path(), "n5", Some(&first))).await.expect("n5 joins");
         until(&[&first, &fourth, &fifth], is_settled).await;
-        let again = start(node(directory.path(), "n2", Some(&first))).await.expect("it does not know of its removal");
+        let again = start(node(directory.path(), "n2", Some(&first)))
+            .await
+            .expect("it does not know of its removal");
         assert!(again.last_words().await.contains("was removed from the cluster"));
         first.stop().await;
         assert_eq!(fourth.read("g").await, "after");
@@ -225,15 +280,23 @@ fn cluster_works_after_all_addresses_change() {
             server.stop().await;
         }
         // Occupy the old ports, so that each node gets a new one.
-        let _taken: Vec<_> = before.iter().map(|address| std::net::TcpListener::bind(address).expect("the port is free")).collect();
+        let _taken: Vec<_> = before
+            .iter()
+            .map(|address| std::net::TcpListener::bind(address).expect("the port is free"))
+            .collect();
         let first = start(node(directory.path(), "n1", None)).await.expect("a start");
         let second = start(node(directory.path(), "n2", Some(&first))).await.expect("a start");
         let third = start(node(directory.path(), "n3", Some(&first))).await.expect("a start");
         assert_eq!(third.read("k").await, "v");
         let has_new_address = |status: &ClusterStatus, server: &Server| {
-            status.node(&server.started.name).is_some_and(|node| node.peer == Some(server.started.peer.to_string()))
+            status
+                .node(&server.started.name)
+                .is_some_and(|node| node.peer == Some(server.started.peer.to_string()))
         };
-        until(&[&second], |status| [&first, &second, &third].iter().all(|server| has_new_address(status, server))).await;
+        until(&[&second], |status| {
+            [&first, &second, &third].iter().all(|server| has_new_address(status, server))
+        })
+        .await;
         for server in [first, second, third] {
             server.stop().await;
         }
@@ -242,7 +305,8 @@ fn cluster_works_after_all_addresses_change() {
 
 fn copy_files(from: &Path, to: &Path) {
     std::fs::create_dir(to).expect("a directory");
-    for entry in std::fs::read_dir(from).expect("a directory").map(|entry| entry.expect("an entry")) {
+    for entry in std::fs::read_dir(from).expect("a directory").map(|entry| entry.expect("an entry"))
+    {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if from.is_dir() {
             copy_files(&from, &to);
@@ -256,15 +320,22 @@ fn copy_files(from: &Path, to: &Path) {
 fn failed_start_has_one_line_with_reason() {
     on_one_thread(async |directory| {
         let dir = |name: &str| directory.path().join(name);
-        let first = start(config(&dir("n1"), |s| s.name = Some("n1".to_owned()))).await.expect("a start");
+        let first =
+            start(config(&dir("n1"), |s| s.name = Some("n1".to_owned()))).await.expect("a start");
         first.ask_until(200, "GET", "/readyz", "").await;
         let http = first.started.http.to_string();
         let port_taken = refused(config(&dir("x"), |s| s.http_addr = Some(http.clone()))).await;
-        assert!(port_taken.contains("--http-addr") && port_taken.contains("in use by another process"), "{port_taken}");
+        assert!(
+            port_taken.contains("--http-addr") && port_taken.contains("in use by another process"),
+            "{port_taken}"
+        );
         let dir_taken = refused(config(&dir("n1"), |_| ())).await;
         assert!(dir_taken.contains("is in use by another process"), "{dir_taken}");
         let url = first.url();
-        let name_taken = refused(config(&dir("n2"), |s| (s.name, s.join) = (Some("n1".to_owned()), Some(url.clone())))).await;
+        let name_taken = refused(config(&dir("n2"), |s| {
+            (s.name, s.join) = (Some("n1".to_owned()), Some(url.clone()))
+        }))
+        .await;
         assert!(name_taken.contains("has this name and is up"), "{name_taken}");
 
         let wrong = |change: fn(&mut Settings, String)| {
@@ -274,17 +345,25 @@ fn failed_start_has_one_line_with_reason() {
                 change(s, peer);
             })
         };
-        let unreachable = refused(wrong(|s, _| s.advertise_peer = Some("127.0.0.1:1".to_owned()))).await;
+        let unreachable =
+            refused(wrong(|s, _| s.advertise_peer = Some("127.0.0.1:1".to_owned()))).await;
         assert!(
-            unreachable.contains("n1 cannot reach n3 at 127.0.0.1:1 (--advertise-peer") && unreachable.contains("refused"),
+            unreachable.contains("n1 cannot reach n3 at 127.0.0.1:1 (--advertise-peer")
+                && unreachable.contains("refused"),
             "{unreachable}"
         );
         let other_node = refused(wrong(|s, peer| s.advertise_peer = Some(peer))).await;
         assert!(other_node.contains("at this address, but found node"), "{other_node}");
-        let no_http = refused(wrong(|s, _| s.advertise_http = Some("127.0.0.1:1".to_owned()))).await;
-        assert!(no_http.contains("n1 cannot reach n3 at 127.0.0.1:1 (--advertise-http"), "{no_http}");
+        let no_http =
+            refused(wrong(|s, _| s.advertise_http = Some("127.0.0.1:1".to_owned()))).await;
+        assert!(
+            no_http.contains("n1 cannot reach n3 at 127.0.0.1:1 (--advertise-http"),
+            "{no_http}"
+        );
 
-        let other = start(config(&dir("other"), |s| s.name = Some("n9".to_owned()))).await.expect("another cluster");
+        let other = start(config(&dir("other"), |s| s.name = Some("n9".to_owned())))
+            .await
+            .expect("another cluster");
         let cluster = other.started.cluster.to_string();
         other.stop().await;
         let elsewhere = refused(config(&dir("other"), |s| s.join = Some(url.clone()))).await;

@@ -26,13 +26,21 @@ struct FakeSeed {
 impl FakeSeed {
     /// Answers all requests with `body`, under a certificate of the stolen authority.
     async fn start(stolen: &ControlState, body: Value) -> FakeSeed {
-        let (authority, key) = (&stolen.authorities[0], KeyPair::generate().expect("random numbers"));
+        let (authority, key) =
+            (&stolen.authorities[0], KeyPair::generate().expect("random numbers"));
         let mut issuer = CertificateParams::default();
-        issuer.distinguished_name.push(DnType::CommonName, format!("Flotilla cluster {}", stolen.cluster));
-        let issuer = Issuer::new(issuer, KeyPair::try_from(&authority.private_key[..]).expect("a key"));
-        let own = CertificateParams::new([flotilla_client::CLUSTER_NAME.to_owned()]).and_then(|own| own.signed_by(&key, &issuer));
-        let chain = vec![own.expect("a certificate").der().clone(), authority.certificate.to_vec().into()];
-        let tls = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+        issuer
+            .distinguished_name
+            .push(DnType::CommonName, format!("Flotilla cluster {}", stolen.cluster));
+        let issuer =
+            Issuer::new(issuer, KeyPair::try_from(&authority.private_key[..]).expect("a key"));
+        let own = CertificateParams::new([flotilla_client::CLUSTER_NAME.to_owned()])
+            .and_then(|own| own.signed_by(&key, &issuer));
+        let chain =
+            vec![own.expect("a certificate").der().clone(), authority.certificate.to_vec().into()];
+        let tls = rustls::ServerConfig::builder_with_provider(Arc::new(
+            rustls::crypto::aws_lc_rs::default_provider(),
+        ));
         let tls = tls
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -40,9 +48,14 @@ impl FakeSeed {
             .with_single_cert(chain, key.serialize_der().try_into().expect("a key"));
         let acceptor = TlsAcceptor::from(Arc::new(tls.expect("a matching key")));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let seed = FakeSeed { url: vec![format!("https://{}", listener.local_addr().expect("an address"))], served: Rc::default() };
-        let (served, response) =
-            (Rc::clone(&seed.served), format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.to_string().len()));
+        let seed = FakeSeed {
+            url: vec![format!("https://{}", listener.local_addr().expect("an address"))],
+            served: Rc::default(),
+        };
+        let (served, response) = (
+            Rc::clone(&seed.served),
+            format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.to_string().len()),
+        );
         tokio::task::spawn_local(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let answer = async {
@@ -72,7 +85,8 @@ impl Victim {
     async fn create(directory: &Path, rotates_authority: bool) -> Victim {
         let first = start(config(&directory.join("n1"), |_| ())).await.expect("a start");
         let (revoked_token, data_dir) = (join_token(&first, "never").await, directory.join("n2"));
-        let second = start(config(&data_dir, |s| s.join = Some(first.url()))).await.expect("a start");
+        let second =
+            start(config(&data_dir, |s| s.join = Some(first.url()))).await.expect("a start");
         let stolen = control_state(&first).await;
         if rotates_authority {
             second.ask_until(200, "POST", "/v1/cluster/authority", "").await;
@@ -89,13 +103,24 @@ impl Victim {
 
     /// Whether the member, started with `token`, adopts a control state that lists the token `listed`.
     async fn adopts(&self, token: &str, listed: &str) -> bool {
-        let (mut forged, hash) = (self.stolen.clone(), TokenHash(Token::parse(listed).expect("a token").sha256()));
+        let (mut forged, hash) =
+            (self.stolen.clone(), TokenHash(Token::parse(listed).expect("a token").sha256()));
         forged.epoch += 500;
         forged.join_tokens = vec![JoinToken { hash, expires_at: None }];
-        forged
-            .users
-            .insert("thief".to_owned(), User { rights: Rights::ADMIN, token: hash, previous_tokens: Vec::new(), has_certificate: false });
-        let seed = FakeSeed::start(&self.stolen, serde_json::from_slice(&join::encode_answer(&forged.encode())).expect("JSON")).await;
+        forged.users.insert(
+            "thief".to_owned(),
+            User {
+                rights: Rights::ADMIN,
+                token: hash,
+                previous_tokens: Vec::new(),
+                has_certificate: false,
+            },
+        );
+        let seed = FakeSeed::start(
+            &self.stolen,
+            serde_json::from_slice(&join::encode_answer(&forged.encode())).expect("JSON"),
+        )
+        .await;
         let member = restart(&self.data_dir, &seed, token).await;
         // It asks while it starts, then every few seconds. From the third time on, it misses the control leader.
         while seed.served.get() < 4 && !has_user(&member, "thief").await {
@@ -112,7 +137,11 @@ async fn has_user(server: &Server, name: &str) -> bool {
 }
 
 async fn restart(data_dir: &Path, seed: &FakeSeed, token: &str) -> Server {
-    start(config(data_dir, |s| (s.join, s.join_token) = (Some(seed.url.clone()), Some(token.to_owned())))).await.expect("a start")
+    start(config(data_dir, |s| {
+        (s.join, s.join_token) = (Some(seed.url.clone()), Some(token.to_owned()))
+    }))
+    .await
+    .expect("a start")
 }
 
 #[test]
@@ -121,7 +150,10 @@ fn seed_must_know_a_token_that_is_newer_than_the_member() {
         let victim = Victim::create(directory.path(), false).await;
         assert!(!victim.adopts(&victim.revoked_token, &victim.revoked_token).await);
         assert!(!victim.adopts(&victim.new_token, &victim.revoked_token).await);
-        assert!(victim.adopts(&victim.new_token, &victim.new_token).await, "only the real cluster knows this hash");
+        assert!(
+            victim.adopts(&victim.new_token, &victim.new_token).await,
+            "only the real cluster knows this hash"
+        );
     });
 }
 
@@ -138,7 +170,11 @@ fn seed_cannot_block_a_start_by_posing_as_another_cluster() {
     for rotates_authority in [false, true] {
         on_one_thread(async |directory| {
             let victim = Victim::create(directory.path(), rotates_authority).await;
-            let seed = FakeSeed::start(&victim.stolen, json!({"cluster_id": flotilla_types::ClusterId(7).to_string()})).await;
+            let seed = FakeSeed::start(
+                &victim.stolen,
+                json!({"cluster_id": flotilla_types::ClusterId(7).to_string()}),
+            )
+            .await;
             restart(&victim.data_dir, &seed, &victim.revoked_token).await.stop().await;
         });
     }

@@ -25,7 +25,10 @@ fn retry_gets_the_first_response_after_a_restart() {
 
         let server = start(config(directory.path(), |_| ())).await.expect("a restart");
         assert_eq!(send(&server, &["Idempotency-Key: 1"], &body).await, first);
-        assert_eq!(send(&server, &[], &body).await, (200, json!({"succeeded": false, "results": []})));
+        assert_eq!(
+            send(&server, &[], &body).await,
+            (200, json!({"succeeded": false, "results": []}))
+        );
         let other = json!({"then": [put("b", "3"), {"get": {"key": "a"}}]});
         assert_eq!(send(&server, &["Idempotency-Key: 1"], &other).await.0, 422);
         assert_eq!(send(&server, &["Idempotency-Key: 2"], &other).await.0, 413);
@@ -38,7 +41,9 @@ fn retry_gets_the_first_response_after_a_restart() {
 fn retry_does_not_revive_an_expired_key() {
     on_one_thread(async |directory| {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
-        let put = async || server.send("PUT", "/v1/kv/a?ttl=100ms", &["Idempotency-Key: 1"], "").await.json()["version"].as_u64();
+        let put = async || {
+            server.send("PUT", "/v1/kv/a?ttl=100ms", &["Idempotency-Key: 1"], "").await.json()["version"].as_u64()
+        };
         let version = put().await.expect("it is written");
         server.ask_until(404, "GET", "/v1/kv/a", "").await;
         assert_eq!((put().await, server.ask("GET", "/v1/kv/a", "").await.0), (Some(version), 404));
@@ -52,10 +57,20 @@ fn holder_of_an_expired_lock_cannot_write() {
     on_one_thread(async |directory| {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         let lock = async |ttl: &str| {
-            server.send("PUT", &format!("/v1/kv/lock?ttl={ttl}"), &["If-None-Match: *"], "").await.json()["version"].clone()
+            server
+                .send("PUT", &format!("/v1/kv/lock?ttl={ttl}"), &["If-None-Match: *"], "")
+                .await
+                .json()["version"]
+                .clone()
         };
         let write = async |token: &Value, value| {
-            send(&server, &[], &json!({"if": [{"key": "lock", "version": token}], "then": [put("data", value)]})).await.1["succeeded"]
+            send(
+                &server,
+                &[],
+                &json!({"if": [{"key": "lock", "version": token}], "then": [put("data", value)]}),
+            )
+            .await
+            .1["succeeded"]
                 .clone()
         };
         let old = lock("100ms").await;
@@ -74,7 +89,10 @@ fn rights_and_limits_apply_to_conditions_and_both_branches() {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         let header = format!("Authorization: Bearer {}", server.create_user("shop").await);
         for (body, status) in [
-            (json!({"if": [{"key": "w/1", "exists": false}, {"key": "r/1", "value": ""}], "else": [put("w/1", "")]}), 200),
+            (
+                json!({"if": [{"key": "w/1", "exists": false}, {"key": "r/1", "value": ""}], "else": [put("w/1", "")]}),
+                200,
+            ),
             (json!({}), 200),
             (json!({"then": [put("r/1", "")]}), 403),
             (json!({"else": [{"get": {"key": "w/1"}}]}), 403),
@@ -85,7 +103,12 @@ fn rights_and_limits_apply_to_conditions_and_both_branches() {
             (json!({"then": vec![put("w/1", ""); 10_000]}), 200),
             (json!({"then": vec![put("w/1", ""); 10_000], "else": [put("w/1", "")]}), 413),
         ] {
-            assert_eq!(send(&server, &[&header], &body).await.0, status, "{:.200}", body.to_string());
+            assert_eq!(
+                send(&server, &[&header], &body).await.0,
+                status,
+                "{:.200}",
+                body.to_string()
+            );
         }
         server.stop().await;
     });

@@ -61,7 +61,10 @@ pub fn catch_panics() {
         // Only frames of this workspace, and only if RUST_BACKTRACE is set.
         let stack = std::backtrace::Backtrace::capture().to_string();
         let ours = stack.lines().filter(|line| line.contains("crates/")).map(str::trim);
-        let text = std::iter::once(info.to_string().as_str()).chain(ours).collect::<Vec<_>>().join("\n    ");
+        let text = std::iter::once(info.to_string().as_str())
+            .chain(ours)
+            .collect::<Vec<_>>()
+            .join("\n    ");
         PANIC.with(|panic| *panic.borrow_mut() = Some(text));
     }));
 }
@@ -72,7 +75,9 @@ pub(crate) fn guarded(run: impl FnOnce() -> Option<Violation>) -> Option<Violati
     let result = catch_unwind(AssertUnwindSafe(run));
     RUNNING.set(false);
     result.unwrap_or_else(|_| {
-        let text = PANIC.with(|panic| panic.borrow_mut().take()).unwrap_or_else(|| "unknown panic".to_owned());
+        let text = PANIC
+            .with(|panic| panic.borrow_mut().take())
+            .unwrap_or_else(|| "unknown panic".to_owned());
         Some(Violation::new("no panic", text))
     })
 }
@@ -84,7 +89,8 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
         scenario.node.scrub_bytes_per_second = 0;
     }
     if let Some((hosts, shards)) = variant.size {
-        (scenario.hosts, scenario.shards, scenario.replicas, scenario.grows) = (hosts, shards, 3, hosts > 1);
+        (scenario.hosts, scenario.shards, scenario.replicas, scenario.grows) =
+            (hosts, shards, 3, hosts > 1);
     }
     let family = scenario.family;
     let mut world = World::new(seed, scenario, lines);
@@ -104,7 +110,12 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
 }
 
 /// Runs seeds on several threads. `done` gets each result and returns whether to continue. The results are in the order of the seeds.
-pub fn run_seeds(seeds: Range<u64>, variant: Variant, jobs: usize, done: impl Fn(&Outcome) -> bool + Sync) -> Vec<Outcome> {
+pub fn run_seeds(
+    seeds: Range<u64>,
+    variant: Variant,
+    jobs: usize,
+    done: impl Fn(&Outcome) -> bool + Sync,
+) -> Vec<Outcome> {
     in_parallel(seeds, jobs, |seed| run_seed(seed, variant, Lines::Dropped), done)
 }
 
@@ -126,7 +137,10 @@ pub(crate) fn in_parallel<T: Send>(
                     }
                     let outcome = run(seed);
                     let continues = done(&outcome);
-                    outcomes.lock().expect("no thread panics while it has the lock").push((seed, outcome));
+                    outcomes
+                        .lock()
+                        .expect("no thread panics while it has the lock")
+                        .push((seed, outcome));
                     if !continues {
                         next.store(seeds.end, Ordering::Relaxed);
                     }

@@ -59,7 +59,9 @@ impl World {
         self.requests_in_flight += 1;
         let (shortest, longest) = self.scenario.workload.timeout_ms;
         let timeout = Duration::from_millis(self.rng.clients.between(shortest, longest));
-        self.trace.note(self.now, "scan", &[host as u64], || format!("client {client} asks n{}: {request:?}", host + 1));
+        self.trace.note(self.now, "scan", &[host as u64], || {
+            format!("client {client} asks n{}: {request:?}", host + 1)
+        });
         let scan = PendingScan { client, request, invoked: self.now };
         let request = scan.request();
         let ticket = self.add_waiter(Waiter::Scanner(Box::new(scan)), host);
@@ -71,10 +73,14 @@ impl World {
     fn send_stale_read(&mut self, read: PendingStaleRead, host: HostNumber) {
         self.requests_in_flight += 1;
         let timeout = Duration::from_millis(self.scenario.workload.timeout_ms.1);
-        self.trace.note(self.now, "stale read", &[host as u64], || format!("n{}: {read:?}", host + 1));
+        self.trace
+            .note(self.now, "stale read", &[host as u64], || format!("n{}: {read:?}", host + 1));
         let ticket = self.add_waiter(Waiter::StaleReader(read), host);
         let expires = self.hosts[host].clock.now(self.now).instant + timeout;
-        self.deliver(host, Event::Request { ticket: Ticket(ticket), request: read.request(), expires });
+        self.deliver(
+            host,
+            Event::Request { ticket: Ticket(ticket), request: read.request(), expires },
+        );
         self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(ticket));
     }
 
@@ -98,7 +104,9 @@ impl World {
         match reply {
             Some(Reply::Page(page)) => match scan.reads(page, &self.workload, self.now) {
                 Ok(reads) => {
-                    self.trace.note(self.now, "page", &[reads.len() as u64], || format!("client {}: {page:?}", scan.client));
+                    self.trace.note(self.now, "page", &[reads.len() as u64], || {
+                        format!("client {}: {page:?}", scan.client)
+                    });
                     self.coverage.capability(Capability::Scan, self.now);
                     self.history.observe(reads);
                 }
@@ -121,7 +129,9 @@ impl World {
     }
 
     pub(crate) fn replied(&mut self, ticket: u64, reply: &Reply) {
-        if let Some((_, answer)) = self.awaited_reply.as_mut().filter(|(awaited, _)| *awaited == ticket) {
+        if let Some((_, answer)) =
+            self.awaited_reply.as_mut().filter(|(awaited, _)| *awaited == ticket)
+        {
             *answer = Some(reply.clone());
         }
         let Some((waiter, _)) = self.tickets.remove(&ticket) else { return };
@@ -137,16 +147,24 @@ impl World {
             Waiter::Task(task, slot) => self.answer_task(task, &slot, Some(reply)),
             Waiter::Teller(order) => self.finish_order(*order, Some(reply)),
             Waiter::StaleReader(read) => self.finish_stale_read(read, Some(reply)),
-            Waiter::Joiner { host, incarnation } if self.is_current(host, incarnation) => self.join_answered(host, reply),
+            Waiter::Joiner { host, incarnation } if self.is_current(host, incarnation) => {
+                self.join_answered(host, reply)
+            }
             Waiter::Joiner { .. } => {}
-            Waiter::Operator if matches!(reply, Reply::Admin(_) | Reply::Failed(_)) => self.operator_reply = Some(reply.clone()),
-            Waiter::Operator => self.fail("answers", format!("an operator was answered with {reply:?}")),
+            Waiter::Operator if matches!(reply, Reply::Admin(_) | Reply::Failed(_)) => {
+                self.operator_reply = Some(reply.clone())
+            }
+            Waiter::Operator => {
+                self.fail("answers", format!("an operator was answered with {reply:?}"))
+            }
         }
     }
 
     pub(crate) fn time_out(&mut self, ticket: u64) {
         match self.tickets.remove(&ticket) {
-            Some((Waiter::Client { operation, client }, _)) => self.answered(operation, client, Answer::Unknown),
+            Some((Waiter::Client { operation, client }, _)) => {
+                self.answered(operation, client, Answer::Unknown)
+            }
             Some((Waiter::Scanner(scan), _)) => self.finish_scan(&scan, None),
             Some((Waiter::Task(task, slot), _)) => self.answer_task(task, &slot, None),
             Some((Waiter::Teller(order), _)) => self.finish_order(*order, None),
@@ -158,10 +176,14 @@ impl World {
     fn answered(&mut self, operation: usize, client: u32, answer: Answer) {
         let Operation { key, call, .. } = self.history.operations()[operation];
         self.history.answer(operation, answer, self.now);
-        self.trace.note(self.now, "answer", &[operation as u64], || self.history.operations()[operation].to_string());
+        self.trace.note(self.now, "answer", &[operation as u64], || {
+            self.history.operations()[operation].to_string()
+        });
         let capability = match answer {
             Answer::Absent if self.workload.has_expired(key) => Some(Capability::Expiry),
-            Answer::Incremented { .. } if self.workload.is_repeated(call) => Some(Capability::Repeat),
+            Answer::Incremented { .. } if self.workload.is_repeated(call) => {
+                Some(Capability::Repeat)
+            }
             Answer::Value { .. } | Answer::Absent => Some(Capability::Get),
             Answer::Put { .. } | Answer::Incremented { .. } => Some(Capability::Put),
             Answer::Deleted { .. } => Some(Capability::Delete),
@@ -184,7 +206,12 @@ impl World {
 
     /// The machine's connections with clients and joining nodes are closed.
     pub(crate) fn drop_clients(&mut self, host: HostNumber) {
-        let here: Vec<u64> = self.tickets.iter().filter(|(_, (_, at))| *at == host).map(|(ticket, _)| *ticket).collect();
+        let here: Vec<u64> = self
+            .tickets
+            .iter()
+            .filter(|(_, (_, at))| *at == host)
+            .map(|(ticket, _)| *ticket)
+            .collect();
         for ticket in here {
             self.time_out(ticket);
         }

@@ -117,9 +117,16 @@ impl Coverage {
 
     /// Faults that never occurred, and capabilities that were never used during a fault.
     pub fn absent(&self) -> Vec<String> {
-        let faults = Fault::ALL.iter().filter(|fault| self.counts[**fault as usize].iter().all(|count| *count == 0));
-        let capabilities = Capability::ALL.iter().filter(|capability| self.counts.iter().all(|counts| counts[**capability as usize] == 0));
-        faults.map(|fault| format!("{fault:?}")).chain(capabilities.map(|capability| format!("{capability:?}"))).collect()
+        let faults = Fault::ALL
+            .iter()
+            .filter(|fault| self.counts[**fault as usize].iter().all(|count| *count == 0));
+        let capabilities = Capability::ALL.iter().filter(|capability| {
+            self.counts.iter().all(|counts| counts[**capability as usize] == 0)
+        });
+        faults
+            .map(|fault| format!("{fault:?}"))
+            .chain(capabilities.map(|capability| format!("{capability:?}")))
+            .collect()
     }
 
     /// Faults and capabilities that never occurred together.

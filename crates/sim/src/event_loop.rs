@@ -77,7 +77,9 @@ impl World {
         let stats = *running.node.stats();
         let was = std::mem::replace(&mut running.elections_won, stats.elections_won);
         let scrubs_were = std::mem::replace(&mut running.scrubs_whole, stats.scrubs_whole);
-        self.trace.note(self.now, "turn", &[number as u64, count as u64], || format!("n{}: {count} events", number + 1));
+        self.trace.note(self.now, "turn", &[number as u64, count as u64], || {
+            format!("n{}: {count} events", number + 1)
+        });
         self.trace_groups(number);
         self.watch_turn(number);
         for (key, term) in led {
@@ -97,8 +99,16 @@ impl World {
             self.fail("scrub", format!("n{} found that rows differ, or are damaged", number + 1));
         }
         if let Some(peers) = effects.peers {
-            let numbered = peers.linked.into_iter().filter_map(|(node, peer)| Some((node, self.host_at(&peer.address)?))).collect();
-            let is_removed = |other: &HostNumber| self.network.peer_of(number, *other).is_some_and(|node| peers.removed.contains(&node));
+            let numbered = peers
+                .linked
+                .into_iter()
+                .filter_map(|(node, peer)| Some((node, self.host_at(&peer.address)?)))
+                .collect();
+            let is_removed = |other: &HostNumber| {
+                self.network
+                    .peer_of(number, *other)
+                    .is_some_and(|node| peers.removed.contains(&node))
+            };
             let ending: Vec<HostNumber> = (0..self.hosts.len()).filter(is_removed).collect();
             if let Some(running) = self.hosts[number].running() {
                 (running.peers, running.removed) = (numbered, peers.removed);
@@ -112,7 +122,9 @@ impl World {
             if notice.line.contains(LOST_ENTRIES) {
                 self.fail("log", format!("n{}: {}", number + 1, notice.line));
             }
-            self.trace.note(self.now, "notice", &[number as u64], || format!("n{}: {notice:?}", number + 1));
+            self.trace.note(self.now, "notice", &[number as u64], || {
+                format!("n{}: {notice:?}", number + 1)
+            });
         }
         self.send_all(number, effects.messages);
         for (ticket, reply) in effects.replies {
@@ -121,7 +133,11 @@ impl World {
         }
         for job in effects.reads {
             // Some reads run immediately, others on another thread.
-            let after = Duration::from_micros(if self.rng.machines.chance(1, 2) { 0 } else { self.rng.machines.below(1_000) });
+            let after = Duration::from_micros(if self.rng.machines.chance(1, 2) {
+                0
+            } else {
+                self.rng.machines.below(1_000)
+            });
             self.schedule(after, SimEvent::Read(number, incarnation, Box::new(job)));
         }
         for job in effects.scans {
@@ -150,8 +166,10 @@ impl World {
         let Some(running) = self.hosts[number].running() else { return };
         let views: Vec<_> = running.node.inspect().collect();
         for view in views {
-            let (voters, outgoing) =
-                (view.membership.voters.keys().collect::<Vec<_>>(), view.membership.outgoing.keys().collect::<Vec<_>>());
+            let (voters, outgoing) = (
+                view.membership.voters.keys().collect::<Vec<_>>(),
+                view.membership.outgoing.keys().collect::<Vec<_>>(),
+            );
             let learners = view.membership.learners.keys().collect::<Vec<_>>();
             let text = format!(
                 "n{} {}/{} {:?} in {} of {:?}, voters {voters:?} out {outgoing:?} learners {learners:?}",
@@ -163,7 +181,10 @@ impl World {
                 view.leader
             );
             if self.shown.get(&(number, view.group)) != Some(&text) {
-                self.trace.add_line(self.now, &format!("group {text} (applied {}, commit {})", view.applied, view.commit));
+                self.trace.add_line(
+                    self.now,
+                    &format!("group {text} (applied {}, commit {})", view.applied, view.commit),
+                );
                 self.shown.insert((number, view.group), text);
             }
         }
@@ -171,12 +192,14 @@ impl World {
 
     /// A node has stopped itself.
     fn stopped(&mut self, number: HostNumber, reason: &str) {
-        self.trace.note(self.now, "stopped", &[number as u64], || format!("n{}: {reason}", number + 1));
+        self.trace
+            .note(self.now, "stopped", &[number as u64], || format!("n{}: {reason}", number + 1));
         if reason.starts_with(REMOVED)
             && let Some(asked) = self.hosts[number].removal_requested
         {
             // The machine becomes a new node with the same name. A late request can still remove it.
-            self.hosts[number].removal_requested = Some(asked).filter(|asked| self.now.since(*asked) < REMOVAL_LATE_MAX);
+            self.hosts[number].removal_requested =
+                Some(asked).filter(|asked| self.now.since(*asked) < REMOVAL_LATE_MAX);
             self.coverage.capability(Capability::Removal, self.now);
             self.kill(number, false);
             self.empty_data_dir(number);
@@ -189,7 +212,9 @@ impl World {
     /// The log failed. The simulation injects only failures of directory syncs.
     pub(crate) fn log_failed(&mut self, number: HostNumber, error: &LogError) {
         match error {
-            LogError::Disk(DiskError::Io { attempted: "sync directory", .. }) => self.die_before_sync_dir(number),
+            LogError::Disk(DiskError::Io { attempted: "sync directory", .. }) => {
+                self.die_before_sync_dir(number)
+            }
             error => self.stopped(number, &format!("the log failed: {error}")),
         }
     }
@@ -204,25 +229,39 @@ impl World {
         let mut larges: Vec<(Pipe, Option<GroupId>, Bytes)> = Vec::new();
         for (node, message) in messages {
             self.watch_message(&message);
-            let Some(to) = (0..self.hosts.len()).find(|to| *to != number && self.network.peer_of(number, *to) == Some(node)) else {
+            let Some(to) = (0..self.hosts.len())
+                .find(|to| *to != number && self.network.peer_of(number, *to) == Some(node))
+            else {
                 continue;
             };
             let carries_data = match &message {
-                PeerMessage::Raft { group, message } => (message.entry_count() > 0).then_some(*group),
+                PeerMessage::Raft { group, message } => {
+                    (message.entry_count() > 0).then_some(*group)
+                }
                 PeerMessage::SnapshotChunk { group, .. } => Some(*group),
                 _ => None,
             };
             match &mut self.last_messages {
                 Some((host, 0)) if *host == number => break,
                 Some((host, left)) if *host == number => {
-                    *left -= usize::from(carries_data.is_some() || matches!(message, PeerMessage::Forward(_) | PeerMessage::Reply { .. }));
+                    *left -= usize::from(
+                        carries_data.is_some()
+                            || matches!(
+                                message,
+                                PeerMessage::Forward(_) | PeerMessage::Reply { .. }
+                            ),
+                    );
                 }
                 _ => {}
             }
             if carries_data.is_some_and(|group| self.isolated == Some((group, to))) {
                 continue;
             }
-            let raft = if let PeerMessage::Raft { group, message } = &message { Some((*group, message)) } else { None };
+            let raft = if let PeerMessage::Raft { group, message } = &message {
+                Some((*group, message))
+            } else {
+                None
+            };
             if let Some((group, raft)) = raft
                 && self.loss.0 > self.now
                 && self.rng.network.below(1_000) < self.loss.1
@@ -243,7 +282,8 @@ impl World {
             let large = Pipe { from: number, to, stream: Stream::Large };
             let is_large = message.encoded_bytes_about() > self.scenario.small_bytes_max
                 || ordered_by.is_some_and(|group| {
-                    self.network.holds(large, group) || larges.iter().any(|(pipe, of, _)| (*pipe, *of) == (large, ordered_by))
+                    self.network.holds(large, group)
+                        || larges.iter().any(|(pipe, of, _)| (*pipe, *of) == (large, ordered_by))
                 });
             let mut apart = BytesMut::new();
             let frame = match message.channel() {

@@ -106,7 +106,14 @@ pub struct History {
 impl History {
     /// Adds a request and returns its number.
     pub fn invoke(&mut self, client: u32, key: KeyNumber, call: Call, now: Moment) -> usize {
-        self.operations.push(Operation { client, key, call, invoked: now, returned: None, answer: Answer::Unknown });
+        self.operations.push(Operation {
+            client,
+            key,
+            call,
+            invoked: now,
+            returned: None,
+            answer: Answer::Unknown,
+        });
         self.operations.len() - 1
     }
 
@@ -129,20 +136,26 @@ impl History {
 
     /// All operations for the checkers, including the observed reads.
     pub fn all(&self) -> Vec<Operation> {
-        let mut all: Vec<Operation> = self.operations.iter().chain(&self.observed).copied().collect();
+        let mut all: Vec<Operation> =
+            self.operations.iter().chain(&self.observed).copied().collect();
         all.sort_by_key(|operation| operation.invoked);
         all
     }
 
     /// The number of writes that changed a key, and of reads that found a value.
     pub fn served(&self) -> (u64, u64) {
-        let count = |is_served: fn(&Operation) -> bool| self.operations.iter().filter(|o| is_served(o)).count() as u64;
+        let count = |is_served: fn(&Operation) -> bool| {
+            self.operations.iter().filter(|o| is_served(o)).count() as u64
+        };
         (count(Operation::certainly_wrote), count(|o| matches!(o.answer, Answer::Value { .. })))
     }
 
     /// The number of successful reads and writes.
     pub fn acknowledged(&self) -> u64 {
-        self.operations.iter().filter(|o| !matches!(o.answer, Answer::NotApplied | Answer::Unknown)).count() as u64
+        self.operations
+            .iter()
+            .filter(|o| !matches!(o.answer, Answer::NotApplied | Answer::Unknown))
+            .count() as u64
     }
 }
 
@@ -157,7 +170,10 @@ impl Operation {
 
     /// Whether the request certainly changed the key.
     pub fn certainly_wrote(&self) -> bool {
-        matches!(self.answer, Answer::Put { .. } | Answer::Deleted { deleted: true } | Answer::Incremented { .. })
+        matches!(
+            self.answer,
+            Answer::Put { .. } | Answer::Deleted { deleted: true } | Answer::Incremented { .. }
+        )
     }
 }
 
@@ -189,7 +205,11 @@ impl fmt::Debug for Moment {
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "client {} key {} {:?} -> {:?} [{} .. ", self.client, self.key.0, self.call, self.answer, self.invoked)?;
+        write!(
+            f,
+            "client {} key {} {:?} -> {:?} [{} .. ",
+            self.client, self.key.0, self.call, self.answer, self.invoked
+        )?;
         match self.returned {
             Some(returned) => write!(f, "{returned}]"),
             None => f.write_str("never]"),

@@ -51,8 +51,9 @@ impl World {
         let short = ms(rng.between(20, 300).max(rng.between(1, 40) * rng.between(1, 100)));
         let until = self.now + short;
         let Some(host) = self.choose_host() else { return };
-        self.trace
-            .note(self.now, "fault", &[fault as u64, host as u64], || format!("{fault:?}, n{} for {} ms", host + 1, short.as_millis()));
+        self.trace.note(self.now, "fault", &[fault as u64, host as u64], || {
+            format!("{fault:?}, n{} for {} ms", host + 1, short.as_millis())
+        });
         let others = || (0..self.hosts.len()).filter(move |other| *other != host);
         match fault {
             Fault::Crash if self.is_member(host) && self.rng.faults.chance(1, 3) => {
@@ -75,7 +76,8 @@ impl World {
             Fault::Pause if self.scenario.family == Family::Reads => {
                 // It is cut off while it is paused. So it continues as the old leader after the election of a new one, and its inbox
                 // has old answers of its followers.
-                let cuts: Vec<_> = others().flat_map(|other| [(host, other), (other, host)]).collect();
+                let cuts: Vec<_> =
+                    others().flat_map(|other| [(host, other), (other, host)]).collect();
                 let pause = ms(self.rng.faults.between(1_300, 4_000));
                 self.hosts[host].paused_until = self.now + pause;
                 let after = ms(self.rng.faults.between(5, 100));
@@ -83,16 +85,22 @@ impl World {
             }
             Fault::Pause => self.hosts[host].paused_until = until,
             Fault::Partition => {
-                let side: Vec<bool> = (0..self.hosts.len()).map(|_| self.rng.faults.chance(1, 2)).collect();
+                let side: Vec<bool> =
+                    (0..self.hosts.len()).map(|_| self.rng.faults.chance(1, 2)).collect();
                 let across = |(a, b): &(usize, usize)| side[*a] != side[*b];
-                let cuts: Vec<_> = (0..side.len()).flat_map(|a| (0..side.len()).map(move |b| (a, b))).filter(across).collect();
+                let cuts: Vec<_> = (0..side.len())
+                    .flat_map(|a| (0..side.len()).map(move |b| (a, b)))
+                    .filter(across)
+                    .collect();
                 if cuts.is_empty() {
                     return;
                 }
                 self.cut(cuts, short);
             }
             Fault::OneWayCut => {
-                let other = others().nth(self.rng.faults.below(self.hosts.len() as u64 - 1) as usize).expect("there are others");
+                let other = others()
+                    .nth(self.rng.faults.below(self.hosts.len() as u64 - 1) as usize)
+                    .expect("there are others");
                 self.cut(vec![(host, other)], short);
             }
             Fault::Isolation => {
@@ -109,16 +117,28 @@ impl World {
                 let others: Vec<HostNumber> = others().collect();
                 for other in others {
                     if self.rng.faults.chance(1, 2) {
-                        let (at, peer) = if self.rng.faults.chance(1, 2) { (host, other) } else { (other, host) };
+                        let (at, peer) = if self.rng.faults.chance(1, 2) {
+                            (host, other)
+                        } else {
+                            (other, host)
+                        };
                         self.close_end(at, peer, false);
                     }
                 }
             }
-            Fault::SlowDisk => self.hosts[host].slow_disk = (until, *self.rng.faults.pick(&[10, 100, 100_000]).expect("not empty")),
-            Fault::SlowStore => self.hosts[host].slow_store = (until, *self.rng.faults.pick(&[10, 100, 100_000]).expect("not empty")),
+            Fault::SlowDisk => {
+                self.hosts[host].slow_disk =
+                    (until, *self.rng.faults.pick(&[10, 100, 100_000]).expect("not empty"))
+            }
+            Fault::SlowStore => {
+                self.hosts[host].slow_store =
+                    (until, *self.rng.faults.pick(&[10, 100, 100_000]).expect("not empty"))
+            }
             Fault::Clock => {
-                let (drift, offset) =
-                    (self.rng.faults.between(0, 100_000) as i64 - 50_000, self.rng.faults.between(0, 7_200_000) as i64 - 3_600_000);
+                let (drift, offset) = (
+                    self.rng.faults.between(0, 100_000) as i64 - 50_000,
+                    self.rng.faults.between(0, 7_200_000) as i64 - 3_600_000,
+                );
                 let now = self.now;
                 let clock = &mut self.hosts[host].clock;
                 clock.set_drift(drift, now);
@@ -146,7 +166,10 @@ impl World {
                 self.request_as_operator(AdminAction::MoveLeader { shard, to: None });
             }
             _ => {
-                self.request_as_operator(AdminAction::SetRebalancing { paused: Some(true), bytes_per_second: None });
+                self.request_as_operator(AdminAction::SetRebalancing {
+                    paused: Some(true),
+                    bytes_per_second: None,
+                });
                 self.schedule(duration, SimEvent::EndFault(Ending::ResumeRebalancing));
             }
         }
@@ -154,31 +177,39 @@ impl World {
 
     /// Sends a request of an operator to a random member.
     pub(crate) fn request_as_operator(&mut self, action: AdminAction) {
-        let members: Vec<HostNumber> = (0..self.hosts.len()).filter(|host| self.is_member(*host)).collect();
+        let members: Vec<HostNumber> =
+            (0..self.hosts.len()).filter(|host| self.is_member(*host)).collect();
         let Some(host) = self.rng.faults.pick(&members).copied() else { return };
         self.send_operator_request(host, AdminRequest { action, dry_run: false, token: None });
     }
 
     /// Sends a request of an operator to this machine.
     pub(crate) fn send_operator_request(&mut self, host: HostNumber, request: AdminRequest) {
-        self.trace.note(self.now, "operator", &[host as u64], || format!("asks n{}: {:?}", host + 1, request.action));
+        self.trace.note(self.now, "operator", &[host as u64], || {
+            format!("asks n{}: {:?}", host + 1, request.action)
+        });
         if let AdminAction::Remove { node, .. } = &request.action {
             let removed = self.host_at(node).expect("each machine has a node");
             self.hosts[removed].removal_requested = Some(self.now);
         }
         let ticket = self.add_waiter(Waiter::Operator, host);
         let expires = self.hosts[host].clock.now(self.now).instant + ms(3_000);
-        self.deliver(host, Event::Request { ticket: Ticket(ticket), request: Request::Admin(request), expires });
+        self.deliver(
+            host,
+            Event::Request { ticket: Ticket(ticket), request: Request::Admin(request), expires },
+        );
     }
 
     /// Selects a machine with a process, often the one that leads the most groups.
     fn choose_host(&mut self) -> Option<HostNumber> {
-        let alive: Vec<HostNumber> = (0..self.hosts.len()).filter(|host| self.hosts[*host].process.is_some()).collect();
+        let alive: Vec<HostNumber> =
+            (0..self.hosts.len()).filter(|host| self.hosts[*host].process.is_some()).collect();
         let mut chosen = *self.rng.faults.pick(&alive)?;
         if self.rng.faults.chance(1, 2) {
             let mut most = 0;
             for host in alive {
-                let leads = self.hosts[host].running().map_or(0, |running| running.node.stats().leaders);
+                let leads =
+                    self.hosts[host].running().map_or(0, |running| running.node.stats().leaders);
                 if leads > most {
                     (most, chosen) = (leads, host);
                 }
@@ -194,25 +225,36 @@ impl World {
         if recently {
             return;
         }
-        let is_complete = self.hosts.len() >= 3 && (0..self.hosts.len()).all(|h| self.is_member(h)) && verdict::is_placed(self);
+        let is_complete = self.hosts.len() >= 3
+            && (0..self.hosts.len()).all(|h| self.is_member(h))
+            && verdict::is_placed(self);
         // With a planted bug, no other damage may be found.
-        if fault == Fault::BitFlip && self.scenario.plant.is_none() && (!is_complete || self.rng.faults.chance(1, 2)) {
+        if fault == Fault::BitFlip
+            && self.scenario.plant.is_none()
+            && (!is_complete || self.rng.faults.chance(1, 2))
+        {
             return self.flip_row(host, down);
         }
         // With a damaged row on another machine, a group of three could lose its quorum: see the limits in docs/reliability.md.
-        let is_second = (0..self.hosts.len()).any(|other| other != host && self.has_flipped_row(other));
+        let is_second =
+            (0..self.hosts.len()).any(|other| other != host && self.has_flipped_row(other));
         if !is_complete || (is_second && self.has_group_with_voters(1..5)) {
             return;
         }
         self.disk_lost = Some(self.now);
-        let keeps_id = fault == Fault::Wipe && self.scenario.plant == Some(PlantedFault::ReseedUnderOldReplicaId);
+        let keeps_id = fault == Fault::Wipe
+            && self.scenario.plant == Some(PlantedFault::ReseedUnderOldReplicaId);
         self.hosts[host].kept_id = if keeps_id { self.hosts[host].node_id() } else { None };
         self.kill(host, self.now.0.is_multiple_of(2));
         if fault == Fault::Wipe {
             self.coverage.fault(fault, self.now + down);
             self.empty_data_dir(host);
-        } else if let Some((file, offset)) = self.hosts[host].disk.flip_bit_within(&mut self.rng.faults, stated_bytes) {
-            self.trace.note(self.now, "bit flip", &[host as u64, offset], || format!("n{}: {file} at {offset}", host + 1));
+        } else if let Some((file, offset)) =
+            self.hosts[host].disk.flip_bit_within(&mut self.rng.faults, stated_bytes)
+        {
+            self.trace.note(self.now, "bit flip", &[host as u64, offset], || {
+                format!("n{}: {file} at {offset}", host + 1)
+            });
             self.coverage.fault(fault, self.now + down);
             self.hosts[host].flipped_file = Some(file);
         }
@@ -223,15 +265,23 @@ impl World {
     /// all other rows, so that no data is lost after the row is restored ([`World::heal`]).
     fn flip_row(&mut self, host: HostNumber, down: Duration) {
         self.kill(host, false);
-        let table = if self.rng.faults.chance(1, 2) { layout::TABLE_STATE } else { layout::TABLE_DATA };
-        let rows: Vec<_> =
-            self.hosts[host].store.engine().rows().into_iter().filter(|(key, value)| key[0] == table && !value.is_empty()).collect();
+        let table =
+            if self.rng.faults.chance(1, 2) { layout::TABLE_STATE } else { layout::TABLE_DATA };
+        let rows: Vec<_> = self.hosts[host]
+            .store
+            .engine()
+            .rows()
+            .into_iter()
+            .filter(|(key, value)| key[0] == table && !value.is_empty())
+            .collect();
         if let Some((key, good)) = self.rng.faults.pick(&rows).cloned() {
             let mut bad = good.to_vec();
             let bit = self.rng.faults.below(bad.len() as u64 * 8) as usize;
             bad[bit / 8] ^= 1 << (bit % 8);
             let bad = Bytes::from(bad);
-            self.trace.note(self.now, "row flip", &[host as u64], || format!("n{}: {}", host + 1, key.escape_ascii()));
+            self.trace.note(self.now, "row flip", &[host as u64], || {
+                format!("n{}: {}", host + 1, key.escape_ascii())
+            });
             self.hosts[host].store.engine().tamper(&key, Some(bad.clone()));
             self.hosts[host].flipped_rows.push(FlippedRow { key, good, bad });
             self.disk_lost = Some(self.now);
@@ -246,7 +296,9 @@ impl World {
 
     fn has_flipped_row(&self, number: HostNumber) -> bool {
         let host = &self.hosts[number];
-        host.flipped_rows.iter().any(|row| host.store.engine().get(&row.key).is_ok_and(|value| value.as_ref() == Some(&row.bad)))
+        host.flipped_rows.iter().any(|row| {
+            host.store.engine().get(&row.key).is_ok_and(|value| value.as_ref() == Some(&row.bad))
+        })
     }
 
     /// Restores the flipped rows, unless they were replaced since.
@@ -257,7 +309,9 @@ impl World {
         self.kill(number, false);
         let host = &mut self.hosts[number];
         // A row may have been flipped twice.
-        for FlippedRow { key, good, bad } in std::mem::take(&mut host.flipped_rows).into_iter().rev() {
+        for FlippedRow { key, good, bad } in
+            std::mem::take(&mut host.flipped_rows).into_iter().rev()
+        {
             if host.store.engine().get(&key).is_ok_and(|value| value == Some(bad)) {
                 host.store.engine().tamper(&key, Some(good));
             }
@@ -301,12 +355,21 @@ impl World {
         host.store = RecentStore::new(host.store.engine().crash_keeping(0));
         self.drop_clients(number);
         for other in (0..self.hosts.len()).filter(|other| *other != number) {
-            let Some(connection) = self.network.connection(number, other).map(|c| c.number) else { continue };
+            let Some(connection) = self.network.connection(number, other).map(|c| c.number) else {
+                continue;
+            };
             self.network.close_end(number, other);
             let is_noticed_immediately = !power_lost && self.network.is_passable(number, other);
-            let after = ms(if is_noticed_immediately { self.rng.network.between(0, 40) } else { self.rng.network.between(200, 3_000) });
+            let after = ms(if is_noticed_immediately {
+                self.rng.network.between(0, 40)
+            } else {
+                self.rng.network.between(200, 3_000)
+            });
             let refused = is_noticed_immediately && self.rng.network.chance(1, 2);
-            self.schedule(after, SimEvent::LinkDown { at: other, other: number, connection, refused });
+            self.schedule(
+                after,
+                SimEvent::LinkDown { at: other, other: number, connection, refused },
+            );
         }
     }
 
@@ -317,7 +380,10 @@ impl World {
             if let Some(connection) = self.network.connection(*from, *to).map(|c| c.number) {
                 for (at, other) in [(*from, *to), (*to, *from)] {
                     let after = ms(self.rng.network.between(300, 4_000));
-                    self.schedule(after, SimEvent::LinkDown { at, other, connection, refused: false });
+                    self.schedule(
+                        after,
+                        SimEvent::LinkDown { at, other, connection, refused: false },
+                    );
                 }
             }
         }
@@ -327,15 +393,17 @@ impl World {
     pub(crate) fn end_fault(&mut self, ending: Ending) {
         match ending {
             Ending::Cut(cuts, duration) => self.cut(cuts, duration),
-            Ending::Undrain(host) => self.request_as_operator(AdminAction::Undrain { node: self.hosts[host].name.clone() }),
+            Ending::Undrain(host) => self
+                .request_as_operator(AdminAction::Undrain { node: self.hosts[host].name.clone() }),
             Ending::PowerLoss(host) if !self.healed && self.hosts[host].process.is_some() => {
                 self.kill(host, true);
                 self.schedule(ms(100), SimEvent::Start(host, self.hosts[host].incarnation));
             }
             Ending::PowerLoss(_) => {}
-            Ending::ResumeRebalancing => {
-                self.request_as_operator(AdminAction::SetRebalancing { paused: Some(false), bytes_per_second: None })
-            }
+            Ending::ResumeRebalancing => self.request_as_operator(AdminAction::SetRebalancing {
+                paused: Some(false),
+                bytes_per_second: None,
+            }),
             Ending::Mend(cuts) => {
                 for (from, to) in cuts {
                     let waiting: Vec<Pipe> = self.network.mend(from, to);

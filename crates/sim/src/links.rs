@@ -17,11 +17,18 @@ const MESSAGE_CHARS_MAX: usize = 400;
 impl World {
     /// Sends a frame. `group` is set for a large message, which must not overtake earlier messages of its group.
     pub(crate) fn send(&mut self, pipe: Pipe, group: Option<GroupId>, frame: Bytes) {
-        let extra = if self.delay.0 > self.now { self.rng.network.below(self.delay.1 * 1_000_000 + 1) } else { 0 };
-        let mut latency = Self::draw(&mut self.rng.network, self.scenario.link) + Duration::from_nanos(extra);
+        let extra = if self.delay.0 > self.now {
+            self.rng.network.below(self.delay.1 * 1_000_000 + 1)
+        } else {
+            0
+        };
+        let mut latency =
+            Self::draw(&mut self.rng.network, self.scenario.link) + Duration::from_nanos(extra);
         latency += match pipe.stream {
             Stream::Main => Duration::ZERO,
-            Stream::Large => Duration::from_micros(self.rng.network.below(4 * self.scenario.link.max_us)),
+            Stream::Large => {
+                Duration::from_micros(self.rng.network.below(4 * self.scenario.link.max_us))
+            }
             Stream::Bulk => Duration::from_nanos(frame.len() as u64 * 100),
         };
         self.trace.note(self.now, "send", &[pipe.from as u64, pipe.to as u64], || {
@@ -40,21 +47,33 @@ impl World {
             while reader.remaining() > 0 {
                 match PeerMessage::decode(&mut reader) {
                     Ok(message) => messages.push(message),
-                    Err(error) => return self.fail("messages", format!("a message cannot be decoded: {error}")),
+                    Err(error) => {
+                        return self
+                            .fail("messages", format!("a message cannot be decoded: {error}"));
+                    }
                 }
             }
             if self.trace.has_lines() {
                 for message in &messages {
                     let mut text = format!("{message:?}");
                     text.truncate(text.floor_char_boundary(MESSAGE_CHARS_MAX));
-                    self.trace.add_line(self.now, &format!("message n{} to n{}: {text}", pipe.from + 1, pipe.to + 1));
+                    self.trace.add_line(
+                        self.now,
+                        &format!("message n{} to n{}: {text}", pipe.from + 1, pipe.to + 1),
+                    );
                 }
             }
             self.deliver(pipe.to, Event::Messages { from, messages });
         }
     }
 
-    pub(crate) fn link_down(&mut self, at: HostNumber, other: HostNumber, connection: u64, refused: bool) {
+    pub(crate) fn link_down(
+        &mut self,
+        at: HostNumber,
+        other: HostNumber,
+        connection: u64,
+        refused: bool,
+    ) {
         if self.network.connection(at, other).is_none_or(|c| c.number != connection) {
             return;
         }
@@ -69,12 +88,21 @@ impl World {
     pub(crate) fn close_end(&mut self, at: HostNumber, other: HostNumber, refused: bool) {
         let Some(connection) = self.network.connection(at, other).map(|c| c.number) else { return };
         let Some(peer) = self.network.close_end(at, other) else { return };
-        self.trace.note(self.now, "link down", &[at as u64, other as u64], || format!("n{} to n{}", at + 1, other + 1));
+        self.trace.note(self.now, "link down", &[at as u64, other as u64], || {
+            format!("n{} to n{}", at + 1, other + 1)
+        });
         self.deliver(at, Event::LinkDown { peer, refused });
         if self.network.connection(at, other).is_some() {
             let passable = self.network.is_passable(at, other);
-            let after = if passable { self.rng.network.between(1, 50) } else { self.rng.network.between(300, 4_000) };
-            self.schedule(Duration::from_millis(after), SimEvent::LinkDown { at: other, other: at, connection, refused: false });
+            let after = if passable {
+                self.rng.network.between(1, 50)
+            } else {
+                self.rng.network.between(300, 4_000)
+            };
+            self.schedule(
+                Duration::from_millis(after),
+                SimEvent::LinkDown { at: other, other: at, connection, refused: false },
+            );
         }
     }
 
@@ -93,8 +121,12 @@ impl World {
     }
 
     fn connect(&mut self, a: HostNumber, b: HostNumber) {
-        let (Some(node_a), Some(node_b)) = (self.hosts[a].node_id(), self.hosts[b].node_id()) else { return };
-        let is_paused = self.hosts[a].paused_until > self.now || self.hosts[b].paused_until > self.now;
+        let (Some(node_a), Some(node_b)) = (self.hosts[a].node_id(), self.hosts[b].node_id())
+        else {
+            return;
+        };
+        let is_paused =
+            self.hosts[a].paused_until > self.now || self.hosts[b].paused_until > self.now;
         if is_paused || self.network.is_whole(a, b) || !self.network.is_passable(a, b) {
             return;
         }
@@ -105,7 +137,9 @@ impl World {
                 return self.deliver(other, Event::Removed { by });
             }
         }
-        let knows = |host: &mut Host, node, number| host.running().is_some_and(|r| r.peers.contains(&(node, number)));
+        let knows = |host: &mut Host, node, number| {
+            host.running().is_some_and(|r| r.peers.contains(&(node, number)))
+        };
         let known = [knows(&mut self.hosts[a], node_b, b), knows(&mut self.hosts[b], node_a, a)];
         if known == [false; 2] || (known != [true; 2] && self.scenario.family == Family::Keys) {
             return;
@@ -114,7 +148,9 @@ impl World {
         self.close_end(a, b, false);
         self.close_end(b, a, false);
         self.network.connect((a, node_a), (b, node_b));
-        self.trace.note(self.now, "link up", &[a as u64, b as u64], || format!("n{} and n{}", a + 1, b + 1));
+        self.trace.note(self.now, "link up", &[a as u64, b as u64], || {
+            format!("n{} and n{}", a + 1, b + 1)
+        });
         self.deliver(a, Event::LinkUp { peer: node_b });
         self.deliver(b, Event::LinkUp { peer: node_a });
         for (from, to) in [(a, b), (b, a)] {

@@ -1,5 +1,8 @@
 //! `flotilla-sim`: runs seeds of the simulation and reports failures.
-#![expect(clippy::disallowed_methods, reason = "measures the duration of campaigns; simulated runs have their own clocks")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "measures the duration of campaigns; simulated runs have their own clocks"
+)]
 
 use clap::{Parser, Subcommand};
 use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed, run_seeds};
@@ -111,12 +114,18 @@ fn parse_range(text: &str) -> Result<Range<u64>, String> {
 
 fn parse_fault(text: &str) -> Result<PlantedFault, String> {
     let names = || PlantedFault::ALL.map(PlantedFault::name).join(", ");
-    PlantedFault::ALL.into_iter().find(|fault| fault.name() == text).ok_or_else(|| format!("unknown bug: expected one of {}", names()))
+    PlantedFault::ALL
+        .into_iter()
+        .find(|fault| fault.name() == text)
+        .ok_or_else(|| format!("unknown bug: expected one of {}", names()))
 }
 
 fn parse_family(text: &str) -> Result<Family, String> {
     let names = || Family::ALL.map(Family::name).join(", ");
-    Family::ALL.into_iter().find(|family| family.name() == text).ok_or_else(|| format!("unknown family: expected one of {}", names()))
+    Family::ALL
+        .into_iter()
+        .find(|family| family.name() == text)
+        .ok_or_else(|| format!("unknown family: expected one of {}", names()))
 }
 
 #[global_allocator]
@@ -127,21 +136,38 @@ fn main() -> ExitCode {
     catch_panics();
     match arguments.command {
         Some(Command::Moves { seeds, jobs, plant, phase, victims, trace }) => {
-            return run_moves(seeds, jobs, plant, (phase, victims), if trace { Lines::Printed } else { Lines::Dropped });
+            return run_moves(
+                seeds,
+                jobs,
+                plant,
+                (phase, victims),
+                if trace { Lines::Printed } else { Lines::Dropped },
+            );
         }
-        Some(Command::Fleet { nodes, zones, shards, seeds }) => return run_fleet(seeds, FleetSize { nodes, zones, shards }),
+        Some(Command::Fleet { nodes, zones, shards, seeds }) => {
+            return run_fleet(seeds, FleetSize { nodes, zones, shards });
+        }
         Some(Command::Resharding { filter, seeds }) => return run_resharding(seeds, &filter),
         None => {}
     }
-    let size = arguments.size.as_deref().and_then(|size| Some((*size.first()? as usize, *size.get(1)?)));
-    let variant = Variant { plant: arguments.plant, family: arguments.family, without_scrubs: arguments.without_scrubs, size };
+    let size =
+        arguments.size.as_deref().and_then(|size| Some((*size.first()? as usize, *size.get(1)?)));
+    let variant = Variant {
+        plant: arguments.plant,
+        family: arguments.family,
+        without_scrubs: arguments.without_scrubs,
+        size,
+    };
     if let Some(seed) = arguments.seed {
-        let outcome = run_seed(seed, variant, if arguments.trace { Lines::Printed } else { Lines::Dropped });
+        let outcome =
+            run_seed(seed, variant, if arguments.trace { Lines::Printed } else { Lines::Dropped });
         println!("{}", describe(&outcome));
         println!("trace {:016x}, {} events", outcome.trace, outcome.events);
         return exit_code(variant, &[outcome]);
     }
-    let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let jobs = arguments
+        .jobs
+        .unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let (began, done) = (Instant::now(), AtomicU64::new(0));
     let total = arguments.seeds.end - arguments.seeds.start;
     let outcomes = run_seeds(arguments.seeds, variant, jobs, |outcome| {
@@ -150,7 +176,10 @@ fn main() -> ExitCode {
             eprintln!("\r{}", describe(outcome));
         }
         if std::io::stderr().is_terminal() {
-            eprint!("\r{done} of {total} seeds, {:.1} per second ", done as f64 / began.elapsed().as_secs_f64());
+            eprint!(
+                "\r{done} of {total} seeds, {:.1} per second ",
+                done as f64 / began.elapsed().as_secs_f64()
+            );
             let _ = std::io::stderr().flush();
         }
         arguments.keep_going || !is_failure(outcome, variant)
@@ -166,23 +195,38 @@ fn run_moves(
     (phase, victims): (Option<String>, Option<String>),
     lines: Lines,
 ) -> ExitCode {
-    let letters = |case: &Case| case.victims.iter().map(|participant| participant.letter()).collect::<String>();
-    let chosen = |case: &Case| {
-        phase.as_ref().is_none_or(|name| case.phase.name() == *name) && victims.as_ref().is_none_or(|chosen| letters(case) == *chosen)
+    let letters = |case: &Case| {
+        case.victims.iter().map(|participant| participant.letter()).collect::<String>()
     };
-    let cases: Vec<Case> = moves::cases(&moves::victim_sets(), seeds).into_iter().filter(chosen).collect();
+    let chosen = |case: &Case| {
+        phase.as_ref().is_none_or(|name| case.phase.name() == *name)
+            && victims.as_ref().is_none_or(|chosen| letters(case) == *chosen)
+    };
+    let cases: Vec<Case> =
+        moves::cases(&moves::victim_sets(), seeds).into_iter().filter(chosen).collect();
     if cases.is_empty() {
         eprintln!("no case has this phase and these victims: check --phase and --victims");
         return ExitCode::FAILURE;
     }
     let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let began = Instant::now();
-    let replay =
-        |case: &Case| format!("moves --phase '{}' --victims {} --seeds {}..{}", case.phase.name(), letters(case), case.seed, case.seed + 1);
+    let replay = |case: &Case| {
+        format!(
+            "moves --phase '{}' --victims {} --seeds {}..{}",
+            case.phase.name(),
+            letters(case),
+            case.seed,
+            case.seed + 1
+        )
+    };
     let outcomes = match lines {
         Lines::Dropped => moves::run_cases(&cases, plant, jobs, |outcome| {
             if let Some(violation) = &outcome.violation {
-                eprintln!("{}: FAILED: {violation}\nreplay: cargo xtask sim {}", outcome.case.phase.name(), replay(&outcome.case));
+                eprintln!(
+                    "{}: FAILED: {violation}\nreplay: cargo xtask sim {}",
+                    outcome.case.phase.name(),
+                    replay(&outcome.case)
+                );
             }
         }),
         lines => cases.iter().map(|case| moves::run_case(case, plant, lines)).collect(),
@@ -191,7 +235,12 @@ fn run_moves(
     let failed = outcomes.iter().filter(|outcome| outcome.violation.is_some()).count();
     let mut recovered: Vec<Duration> = outcomes.iter().map(|outcome| outcome.recovered).collect();
     recovered.sort();
-    let at = |part: usize| recovered.get((recovered.len() * part / 100).min(recovered.len().max(1) - 1)).copied().unwrap_or_default();
+    let at = |part: usize| {
+        recovered
+            .get((recovered.len() * part / 100).min(recovered.len().max(1) - 1))
+            .copied()
+            .unwrap_or_default()
+    };
     println!(
         "{} cases, of which {} killed {} machines; {failed} failed; recovered after {:.1} s (median), {:.1} s (maximum); took {:.1} s",
         outcomes.len(),
@@ -210,7 +259,9 @@ fn run_moves(
 
 fn run_resharding(seeds: Range<u64>, filter: &str) -> ExitCode {
     let mut code = ExitCode::SUCCESS;
-    for (name, scenario) in resharding::SCENARIOS.into_iter().filter(|(name, _)| name.contains(filter)) {
+    for (name, scenario) in
+        resharding::SCENARIOS.into_iter().filter(|(name, _)| name.contains(filter))
+    {
         for seed in seeds.clone() {
             print!("{name:<16}seed {seed}");
             for figure in scenario(seed) {
@@ -229,13 +280,28 @@ fn run_resharding(seeds: Range<u64>, filter: &str) -> ExitCode {
 fn run_fleet(seeds: Range<u64>, size: FleetSize) -> ExitCode {
     for seed in seeds {
         let (began, mut last) = (Instant::now(), Instant::now());
-        println!("seed {seed}: {} nodes in {} zones, {} shards", size.nodes, size.zones, size.shards);
+        println!(
+            "seed {seed}: {} nodes in {} zones, {} shards",
+            size.nodes, size.zones, size.shards
+        );
         println!(
             "{:<12}{:>6}{:>8}{:>8}{:>7}{:>9}{:>16}{:>17}{:>7}{:>10}",
-            "", "nodes", "moved", "minimum", "ratio", "time", "replicas max-min", "leaders max-min", "plans", "each"
+            "",
+            "nodes",
+            "moved",
+            "minimum",
+            "ratio",
+            "time",
+            "replicas max-min",
+            "leaders max-min",
+            "plans",
+            "each"
         );
         let result = incidents::run(seed, size, |result| {
-            let ratio = result.moved_min.filter(|least| *least > 0).map(|least| format!("{:.3}", result.moved as f64 / least as f64));
+            let ratio = result
+                .moved_min
+                .filter(|least| *least > 0)
+                .map(|least| format!("{:.3}", result.moved as f64 / least as f64));
             let each = last.elapsed().as_secs_f64() * 1_000.0 / result.plans.max(1) as f64;
             last = Instant::now();
             println!(
@@ -270,16 +336,24 @@ fn fault_to_find(variant: Variant) -> Option<PlantedFault> {
 fn is_failure(outcome: &Outcome, variant: Variant) -> bool {
     let Some(fault) = fault_to_find(variant) else { return outcome.violation.is_some() };
     let without = Variant { plant: None, family: Some(outcome.family), ..variant };
-    is_found(fault, outcome.violation.as_ref()) && run_seed(outcome.seed, without, Lines::Dropped).violation.is_none()
+    is_found(fault, outcome.violation.as_ref())
+        && run_seed(outcome.seed, without, Lines::Dropped).violation.is_none()
 }
 
 fn describe(outcome: &Outcome) -> String {
     let Outcome { seed, family, acknowledged, operations, simulated, .. } = outcome;
     let result = outcome.violation.as_ref().map_or_else(
         || "passed".to_owned(),
-        |violation| format!("FAILED: {violation}\nreplay: cargo xtask sim --seed {seed} --family {}", family.name()),
+        |violation| {
+            format!(
+                "FAILED: {violation}\nreplay: cargo xtask sim --seed {seed} --family {}",
+                family.name()
+            )
+        },
     );
-    format!("seed {seed} ({family:?}): {acknowledged} of {operations} operations acknowledged in {simulated} s: {result}")
+    format!(
+        "seed {seed} ({family:?}): {acknowledged} of {operations} operations acknowledged in {simulated} s: {result}"
+    )
 }
 
 fn summarize(outcomes: &[Outcome], seconds: f64) {
@@ -287,7 +361,11 @@ fn summarize(outcomes: &[Outcome], seconds: f64) {
     let sum = |of: fn(&Outcome) -> u64| outcomes.iter().map(of).sum::<u64>();
     let failed = outcomes.iter().filter(|outcome| outcome.violation.is_some()).count();
     println!("\n{}\n", coverage.table());
-    let missing: Vec<String> = coverage.missing().iter().map(|(fault, capability)| format!("{fault:?} x {capability:?}")).collect();
+    let missing: Vec<String> = coverage
+        .missing()
+        .iter()
+        .map(|(fault, capability)| format!("{fault:?} x {capability:?}"))
+        .collect();
     if !missing.is_empty() {
         println!("never occurred together: {}", missing.join(", "));
     }
@@ -301,14 +379,26 @@ fn summarize(outcomes: &[Outcome], seconds: f64) {
 }
 
 fn exit_code(variant: Variant, outcomes: &[Outcome]) -> ExitCode {
-    let failed: Vec<u64> = outcomes.iter().filter(|outcome| is_failure(outcome, variant)).map(|outcome| outcome.seed).collect();
+    let failed: Vec<u64> = outcomes
+        .iter()
+        .filter(|outcome| is_failure(outcome, variant))
+        .map(|outcome| outcome.seed)
+        .collect();
     match (fault_to_find(variant), failed.first()) {
         (Some(fault), None) => {
-            eprintln!("the checker of {} did not find the planted bug {}", planted(fault).1, fault.name());
+            eprintln!(
+                "the checker of {} did not find the planted bug {}",
+                planted(fault).1,
+                fault.name()
+            );
             ExitCode::FAILURE
         }
         (Some(fault), Some(seed)) => {
-            println!("the checker of {} found the planted bug {} in seed {seed}", planted(fault).1, fault.name());
+            println!(
+                "the checker of {} found the planted bug {} in seed {seed}",
+                planted(fault).1,
+                fault.name()
+            );
             ExitCode::SUCCESS
         }
         (None, Some(_)) => {

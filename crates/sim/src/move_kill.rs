@@ -10,7 +10,9 @@ use crate::world::{SimEvent, World};
 use flotilla_node::status::GroupView;
 use flotilla_node::{PeerMessage, StoreEvent};
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{EntryKind, GroupId, MemberStep, MembershipChange, NodeId, ReplicaId, ReplicaKey};
+use flotilla_types::{
+    EntryKind, GroupId, MemberStep, MembershipChange, NodeId, ReplicaId, ReplicaKey,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -62,7 +64,8 @@ pub enum Participant {
 }
 
 impl Participant {
-    pub const ALL: [Participant; 4] = [Participant::Source, Participant::Target, Participant::ControlLeader, Participant::Leader];
+    pub const ALL: [Participant; 4] =
+        [Participant::Source, Participant::Target, Participant::ControlLeader, Participant::Leader];
 
     pub fn letter(self) -> char {
         match self {
@@ -104,7 +107,12 @@ pub(crate) enum KillState {
 }
 
 impl MoveKill {
-    pub(crate) fn new(phase: Phase, victims: &[Participant], group: GroupId, source: NodeId) -> MoveKill {
+    pub(crate) fn new(
+        phase: Phase,
+        victims: &[Participant],
+        group: GroupId,
+        source: NodeId,
+    ) -> MoveKill {
         MoveKill {
             phase,
             victims: victims.to_vec(),
@@ -129,7 +137,9 @@ impl MoveKill {
 
     /// Derives the phase from the state of a node, if it leads the control group or the group whose replica moves.
     fn observe(&mut self, node: &flotilla_node::Node) {
-        let leads = |group: GroupId| node.inspect().find(|view| view.group == group && view.leader == Some(view.replica));
+        let leads = |group: GroupId| {
+            node.inspect().find(|view| view.group == group && view.leader == Some(view.replica))
+        };
         let record = node.control().groups.get(&self.group);
         if leads(GroupId::CONTROL).is_some()
             && let Some(record) = record
@@ -152,7 +162,10 @@ impl MoveKill {
         if membership.is_joint() && membership.voters.contains_key(&target) {
             self.phase_started(Phase::JointApplied);
         }
-        if !membership.is_joint() && membership.voters.contains_key(&target) && membership.replica_on(self.source).is_none() {
+        if !membership.is_joint()
+            && membership.voters.contains_key(&target)
+            && membership.replica_on(self.source).is_none()
+        {
             self.phase_started(Phase::SourceRemoved);
         }
     }
@@ -161,7 +174,10 @@ impl MoveKill {
 impl World {
     /// Observes a node after a turn.
     pub(crate) fn watch_turn(&mut self, number: HostNumber) {
-        let Some(kill) = self.move_kill.as_mut().filter(|kill| kill.state == KillState::Waiting) else { return };
+        let Some(kill) = self.move_kill.as_mut().filter(|kill| kill.state == KillState::Waiting)
+        else {
+            return;
+        };
         let Some(running) = self.hosts[number].running() else { return };
         kill.observe(&running.node);
         if kill.phase == Phase::CaughtUp {
@@ -170,13 +186,24 @@ impl World {
     }
 
     fn watch_catch_up(&mut self) {
-        let Some((target, replica)) = self.move_kill.as_ref().and_then(|kill| kill.target) else { return };
+        let Some((target, replica)) = self.move_kill.as_ref().and_then(|kill| kill.target) else {
+            return;
+        };
         let group = self.move_kill.as_ref().map(|kill| kill.group);
-        let views: Vec<(HostNumber, GroupView)> = verdict::views(self).into_iter().filter(|(_, view)| Some(view.group) == group).collect();
-        let at = |(number, view): &&(HostNumber, GroupView)| self.hosts[*number].node_id() == Some(target) && view.replica == replica;
+        let views: Vec<(HostNumber, GroupView)> = verdict::views(self)
+            .into_iter()
+            .filter(|(_, view)| Some(view.group) == group)
+            .collect();
+        let at = |(number, view): &&(HostNumber, GroupView)| {
+            self.hosts[*number].node_id() == Some(target) && view.replica == replica
+        };
         let there = views.iter().find(at).map(|(_, view)| view.applied);
-        let leader = views.iter().filter(|(_, view)| view.leader == Some(view.replica)).max_by_key(|(_, view)| view.term);
-        let is_learner = leader.is_some_and(|(_, view)| view.membership.learners.contains_key(&replica));
+        let leader = views
+            .iter()
+            .filter(|(_, view)| view.leader == Some(view.replica))
+            .max_by_key(|(_, view)| view.term);
+        let is_learner =
+            leader.is_some_and(|(_, view)| view.membership.learners.contains_key(&replica));
         let commit = leader.map(|(_, view)| view.commit);
         if is_learner && commit.is_some_and(|commit| commit.0 > 0 && there >= Some(commit)) {
             self.move_kill.as_mut().expect("checked above").phase_started(Phase::CaughtUp);
@@ -185,7 +212,10 @@ impl World {
 
     /// Observes a message that a node sends.
     pub(crate) fn watch_message(&mut self, message: &PeerMessage) {
-        let Some(kill) = self.move_kill.as_mut().filter(|kill| kill.state == KillState::Waiting) else { return };
+        let Some(kill) = self.move_kill.as_mut().filter(|kill| kill.state == KillState::Waiting)
+        else {
+            return;
+        };
         let PeerMessage::SnapshotChunk { group, to, number, finish, .. } = message else { return };
         if kill.target_key() != Some(ReplicaKey { group: *group, replica: *to }) {
             return;
@@ -199,11 +229,18 @@ impl World {
 
     /// Observes a record that a log gets.
     pub(crate) fn watch_record(&mut self, record: &LogRecord) {
-        let Some(kill) = self.move_kill.as_mut().filter(|kill| kill.state == KillState::Waiting) else { return };
+        let Some(kill) = self.move_kill.as_mut().filter(|kill| kill.state == KillState::Waiting)
+        else {
+            return;
+        };
         let is_target = |replica: &ReplicaKey| kill.target_key() == Some(*replica);
         match record {
-            LogRecord::Installing { replica, .. } if is_target(replica) => kill.phase_started(Phase::Installing),
-            LogRecord::Installed { replica, .. } if is_target(replica) => kill.phase_started(Phase::Installed),
+            LogRecord::Installing { replica, .. } if is_target(replica) => {
+                kill.phase_started(Phase::Installing)
+            }
+            LogRecord::Installed { replica, .. } if is_target(replica) => {
+                kill.phase_started(Phase::Installed)
+            }
             LogRecord::Entries { replica, entries } if replica.group == kill.group => {
                 let Some((_, target)) = kill.target else { return };
                 for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Membership) {
@@ -222,7 +259,10 @@ impl World {
 
     /// Observes the result of a store job.
     pub(crate) fn watch_store(&mut self, event: &StoreEvent) {
-        let Some(kill) = self.move_kill.as_mut().filter(|kill| kill.state == KillState::Waiting) else { return };
+        let Some(kill) = self.move_kill.as_mut().filter(|kill| kill.state == KillState::Waiting)
+        else {
+            return;
+        };
         if let StoreEvent::SnapshotInstalled { replica, state: Some(_), .. } = event
             && kill.target_key() == Some(*replica)
         {
@@ -232,7 +272,11 @@ impl World {
 
     /// Kills the victims, or plans it, if the last event started the phase.
     pub(crate) fn kill_if_due(&mut self) {
-        let Some(kill) = self.move_kill.as_mut().filter(|kill| kill.state == KillState::PhaseStarted) else { return };
+        let Some(kill) =
+            self.move_kill.as_mut().filter(|kill| kill.state == KillState::PhaseStarted)
+        else {
+            return;
+        };
         kill.state = KillState::Scheduled;
         let delay = kill.delay;
         match delay.is_zero() {
@@ -246,7 +290,9 @@ impl World {
         let Some(kill) = self.move_kill.clone() else { return };
         let leads = |group: GroupId| {
             let views = verdict::views(self);
-            let leaders = views.into_iter().filter(|(_, view)| view.group == group && view.leader == Some(view.replica));
+            let leaders = views
+                .into_iter()
+                .filter(|(_, view)| view.group == group && view.leader == Some(view.replica));
             leaders.max_by_key(|(_, view)| view.term).map(|(number, _)| number)
         };
         let on = |node: NodeId| self.hosts.iter().position(|host| host.node_id() == Some(node));
@@ -261,12 +307,14 @@ impl World {
             match found {
                 Some(number) => _ = killed.insert(number),
                 None => {
-                    self.move_kill.as_mut().expect("cloned above").state = KillState::NoVictim(*participant);
+                    self.move_kill.as_mut().expect("cloned above").state =
+                        KillState::NoVictim(*participant);
                     return;
                 }
             }
         }
-        self.trace.note(self.now, "kill victims", &[], || format!("at {:?}: {killed:?}", kill.phase));
+        self.trace
+            .note(self.now, "kill victims", &[], || format!("at {:?}: {killed:?}", kill.phase));
         for number in &killed {
             self.kill(*number, kill.power_lost);
             // They return before an election, or long after it.
@@ -275,7 +323,10 @@ impl World {
                 1 => self.rng.faults.between(400, 3_000),
                 _ => self.rng.faults.between(3_000, 9_000),
             };
-            self.schedule(Duration::from_millis(down_ms), SimEvent::Start(*number, self.hosts[*number].incarnation));
+            self.schedule(
+                Duration::from_millis(down_ms),
+                SimEvent::Start(*number, self.hosts[*number].incarnation),
+            );
         }
         let now = self.now;
         self.move_kill.as_mut().expect("cloned above").state = KillState::Done(killed, now);
@@ -285,7 +336,8 @@ impl World {
     pub(crate) fn unfinished_move(&self) -> Vec<String> {
         let Some(kill) = &self.move_kill else { return Vec::new() };
         let holds = |(number, view): &(HostNumber, GroupView)| {
-            (self.hosts[*number].node_id() == Some(kill.source)).then(|| format!("{} is still on {}", view.group, kill.source))
+            (self.hosts[*number].node_id() == Some(kill.source))
+                .then(|| format!("{} is still on {}", view.group, kill.source))
         };
         verdict::views(self).iter().filter_map(holds).collect()
     }

@@ -54,7 +54,14 @@ const GROUP: GroupId = GroupId(1);
 
 /// All sets of victims, the small ones first.
 pub fn victim_sets() -> Vec<Vec<Participant>> {
-    let chosen = |bits: u32| Participant::ALL.into_iter().enumerate().filter(|(place, _)| bits & 1 << place != 0).map(|(_, p)| p).collect();
+    let chosen = |bits: u32| {
+        Participant::ALL
+            .into_iter()
+            .enumerate()
+            .filter(|(place, _)| bits & 1 << place != 0)
+            .map(|(_, p)| p)
+            .collect()
+    };
     let mut sets: Vec<Vec<Participant>> = (1..1 << Participant::ALL.len()).map(chosen).collect();
     sets.sort_by_key(Vec::len);
     sets
@@ -89,18 +96,27 @@ fn scenario(case: &Case, plant: Option<PlantedFault>) -> Scenario {
 
 /// Runs one case. If a victim did not exist, because a group had no leader at that time, it tries again with another seed.
 pub fn run_case(case: &Case, plant: Option<PlantedFault>, lines: Lines) -> CaseOutcome {
-    let is_missed = |outcome: &CaseOutcome| outcome.violation.as_ref().is_some_and(|violation| violation.property == NO_VICTIM);
+    let is_missed = |outcome: &CaseOutcome| {
+        outcome.violation.as_ref().is_some_and(|violation| violation.property == NO_VICTIM)
+    };
     let first = try_case(case, 0, plant, lines);
     if !is_missed(&first) {
         return first;
     }
-    (1..ATTEMPTS_MAX).map(|attempt| try_case(case, attempt, plant, lines)).find(|outcome| !is_missed(outcome)).unwrap_or(first)
+    (1..ATTEMPTS_MAX)
+        .map(|attempt| try_case(case, attempt, plant, lines))
+        .find(|outcome| !is_missed(outcome))
+        .unwrap_or(first)
 }
 
 fn try_case(case: &Case, attempt: u64, plant: Option<PlantedFault>, lines: Lines) -> CaseOutcome {
     // Each phase and set of victims gets its own random numbers.
-    let place = Phase::ALL.iter().position(|phase| *phase == case.phase).expect("one of them") as u64;
-    let salt = case.victims.iter().fold(place + (attempt << 8), |sum, participant| sum * 31 + 1 + *participant as u64);
+    let place =
+        Phase::ALL.iter().position(|phase| *phase == case.phase).expect("one of them") as u64;
+    let salt = case
+        .victims
+        .iter()
+        .fold(place + (attempt << 8), |sum, participant| sum * 31 + 1 + *participant as u64);
     let mut world = World::new(case.seed ^ (salt << 32), scenario(case, plant), lines);
     let violation = guarded(|| world.run_move(case));
     let (died, killed) = match world.move_kill.as_ref().map(|kill| &kill.state) {
@@ -112,7 +128,12 @@ fn try_case(case: &Case, attempt: u64, plant: Option<PlantedFault>, lines: Lines
 }
 
 /// Runs cases on several threads. The outcomes have the order of the cases.
-pub fn run_cases(cases: &[Case], plant: Option<PlantedFault>, jobs: usize, done: impl Fn(&CaseOutcome) + Sync) -> Vec<CaseOutcome> {
+pub fn run_cases(
+    cases: &[Case],
+    plant: Option<PlantedFault>,
+    jobs: usize,
+    done: impl Fn(&CaseOutcome) + Sync,
+) -> Vec<CaseOutcome> {
     in_parallel(
         0..cases.len() as u64,
         jobs,
@@ -139,12 +160,19 @@ impl World {
         let mut kill = MoveKill::new(case.phase, &case.victims, GROUP, source);
         kill.power_lost = self.rng.faults.chance(1, 2);
         // Half of the victims die immediately, the others while the phase is in progress.
-        kill.delay = Duration::from_micros(if self.rng.faults.chance(1, 2) { 0 } else { self.rng.faults.between(100, 8_000) });
+        kill.delay = Duration::from_micros(if self.rng.faults.chance(1, 2) {
+            0
+        } else {
+            self.rng.faults.between(100, 8_000)
+        });
         self.move_kill = Some(kill);
         let began = self.now;
         let mut asked: Option<Moment> = None;
         while self.violation.is_none()
-            && !matches!(self.move_kill.as_ref().map(|a| &a.state), Some(KillState::Done(..) | KillState::NoVictim(_)))
+            && !matches!(
+                self.move_kill.as_ref().map(|a| &a.state),
+                Some(KillState::Done(..) | KillState::NoVictim(_))
+            )
         {
             // The node with the request may have died.
             if asked.is_none_or(|at| self.now.since(at) > Duration::from_secs(4)) {
@@ -154,11 +182,17 @@ impl World {
             self.run_until(self.now + Duration::from_millis(200));
             if self.now.since(began) > PREPARATION_MAX {
                 let state = self.move_kill.as_ref().map(|kill| kill.state.clone());
-                self.fail(NO_VICTIM, format!("no node was killed: {:?} never started, {state:?}", case.phase));
+                self.fail(
+                    NO_VICTIM,
+                    format!("no node was killed: {:?} never started, {state:?}", case.phase),
+                );
             }
         }
-        if let Some(KillState::NoVictim(participant)) = self.move_kill.as_ref().map(|kill| &kill.state) {
-            let detail = format!("no node was killed: there was no {participant:?} at {:?}", case.phase);
+        if let Some(KillState::NoVictim(participant)) =
+            self.move_kill.as_ref().map(|kill| &kill.state)
+        {
+            let detail =
+                format!("no node was killed: there was no {participant:?} at {:?}", case.phase);
             self.fail(NO_VICTIM, detail);
         }
         self.run_until(self.now + LOAD_AFTER);
@@ -178,7 +212,9 @@ impl World {
         let began = self.now;
         loop {
             self.run_until(self.now + Duration::from_millis(200));
-            if self.violation.is_some() || (self.history.acknowledged() >= OPERATIONS_BEFORE && verdict::is_placed(self)) {
+            if self.violation.is_some()
+                || (self.history.acknowledged() >= OPERATIONS_BEFORE && verdict::is_placed(self))
+            {
                 return;
             }
             if self.now.since(began) > PREPARATION_MAX {
@@ -189,7 +225,8 @@ impl World {
 
     /// Chooses a node with a replica of the group: the leader with some seeds, a follower with others.
     fn choose_source(&self, seed: u64) -> Option<(String, NodeId)> {
-        let mut views: Vec<_> = verdict::views(self).into_iter().filter(|(_, view)| view.group == GROUP).collect();
+        let mut views: Vec<_> =
+            verdict::views(self).into_iter().filter(|(_, view)| view.group == GROUP).collect();
         views.sort_by_key(|(_, view)| view.leader == Some(view.replica));
         let (number, _) = if seed.is_multiple_of(3) { views.last()? } else { views.first()? };
         Some((self.hosts[*number].name.clone(), self.hosts[*number].node_id()?))
@@ -206,14 +243,26 @@ pub fn table(outcomes: &[CaseOutcome]) -> String {
     }
     let mut text = format!("{:<15}", "");
     for set in &sets {
-        let _ = write!(text, "{:>7}", set.iter().map(|participant| participant.letter()).collect::<String>());
+        let _ = write!(
+            text,
+            "{:>7}",
+            set.iter().map(|participant| participant.letter()).collect::<String>()
+        );
     }
     for phase in Phase::ALL {
         let _ = write!(text, "\n{:<15}", phase.name());
         for set in &sets {
-            let these = || outcomes.iter().filter(|o| o.case.phase == phase && o.case.victims == *set);
-            let (killed, failed) = (these().filter(|o| o.died > 0).count(), these().filter(|o| o.violation.is_some()).count());
-            let _ = write!(text, "{:>7}", if failed > 0 { format!("{killed}({failed})") } else { killed.to_string() });
+            let these =
+                || outcomes.iter().filter(|o| o.case.phase == phase && o.case.victims == *set);
+            let (killed, failed) = (
+                these().filter(|o| o.died > 0).count(),
+                these().filter(|o| o.violation.is_some()).count(),
+            );
+            let _ = write!(
+                text,
+                "{:>7}",
+                if failed > 0 { format!("{killed}({failed})") } else { killed.to_string() }
+            );
         }
     }
     text

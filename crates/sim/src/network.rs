@@ -74,7 +74,11 @@ impl Network {
     /// The node at the other end of a connection that `at` has not closed.
     pub fn peer_of(&self, at: HostNumber, other: HostNumber) -> Option<NodeId> {
         let connection = self.connection(at, other)?;
-        let (up, node) = if at < other { (connection.up.0, connection.nodes.1) } else { (connection.up.1, connection.nodes.0) };
+        let (up, node) = if at < other {
+            (connection.up.0, connection.nodes.1)
+        } else {
+            (connection.up.1, connection.nodes.0)
+        };
         up.then_some(node)
     }
 
@@ -84,11 +88,18 @@ impl Network {
     }
 
     /// Opens a connection and returns its number.
-    pub fn connect(&mut self, (a, node_a): (HostNumber, NodeId), (b, node_b): (HostNumber, NodeId)) -> u64 {
+    pub fn connect(
+        &mut self,
+        (a, node_a): (HostNumber, NodeId),
+        (b, node_b): (HostNumber, NodeId),
+    ) -> u64 {
         assert!(self.connection(a, b).is_none(), "each pair has one connection");
         self.next_connection += 1;
         let nodes = if a < b { (node_a, node_b) } else { (node_b, node_a) };
-        self.connections.insert(pair(a, b), Connection { number: self.next_connection, nodes, up: (true, true) });
+        self.connections.insert(
+            pair(a, b),
+            Connection { number: self.next_connection, nodes, up: (true, true) },
+        );
         self.next_connection
     }
 
@@ -109,9 +120,20 @@ impl Network {
     }
 
     /// Sends a frame and returns its arrival. Only small frames overtake earlier ones, and only large ones.
-    pub fn send(&mut self, pipe: Pipe, group: Option<GroupId>, bytes: Bytes, now: Moment, latency: Duration) -> Moment {
+    pub fn send(
+        &mut self,
+        pipe: Pipe,
+        group: Option<GroupId>,
+        bytes: Bytes,
+        now: Moment,
+        latency: Duration,
+    ) -> Moment {
         let last = |pipe: Pipe| self.in_flight.get(&pipe)?.back().map(|last| last.arrival);
-        let before = if pipe.stream == Stream::Large { last(Pipe { stream: Stream::Main, ..pipe }) } else { None };
+        let before = if pipe.stream == Stream::Large {
+            last(Pipe { stream: Stream::Main, ..pipe })
+        } else {
+            None
+        };
         let arrival = (now + latency).max(last(pipe).max(before).unwrap_or_default());
         self.in_flight.entry(pipe).or_default().push_back(Frame { arrival, group, bytes });
         arrival
@@ -119,7 +141,9 @@ impl Network {
 
     /// Whether a frame of this group is in flight.
     pub fn holds(&self, pipe: Pipe, group: GroupId) -> bool {
-        self.in_flight.get(&pipe).is_some_and(|frames| frames.iter().any(|frame| frame.group == Some(group)))
+        self.in_flight
+            .get(&pipe)
+            .is_some_and(|frames| frames.iter().any(|frame| frame.group == Some(group)))
     }
 
     /// Returns the next frame that has arrived.
@@ -174,8 +198,14 @@ mod tests {
     #[test]
     fn frames_arrive_in_order() {
         let mut network = connected();
-        assert_eq!(network.send(PIPE, None, Bytes::from_static(b"a"), Moment(0), Duration::from_nanos(9)), Moment(9));
-        assert_eq!(network.send(PIPE, None, Bytes::from_static(b"b"), Moment(1), Duration::from_nanos(2)), Moment(9));
+        assert_eq!(
+            network.send(PIPE, None, Bytes::from_static(b"a"), Moment(0), Duration::from_nanos(9)),
+            Moment(9)
+        );
+        assert_eq!(
+            network.send(PIPE, None, Bytes::from_static(b"b"), Moment(1), Duration::from_nanos(2)),
+            Moment(9)
+        );
         assert_eq!(network.receive(PIPE, Moment(8)), None);
         assert_eq!(network.receive(PIPE, Moment(9)), Some(Bytes::from_static(b"a")));
         assert_eq!(network.receive(PIPE, Moment(9)), Some(Bytes::from_static(b"b")));
@@ -185,8 +215,13 @@ mod tests {
     fn only_small_frames_overtake_large_ones() {
         let large = Pipe { stream: Stream::Large, ..PIPE };
         let (mut network, group) = (connected(), GroupId(1));
-        let mut send = |pipe, at, latency| network.send(pipe, Some(group), Bytes::new(), Moment(at), Duration::from_nanos(latency));
-        assert_eq!([send(large, 0, 9), send(PIPE, 1, 2), send(PIPE, 2, 30), send(large, 3, 9)], [9, 3, 32, 32].map(Moment));
+        let mut send = |pipe, at, latency| {
+            network.send(pipe, Some(group), Bytes::new(), Moment(at), Duration::from_nanos(latency))
+        };
+        assert_eq!(
+            [send(large, 0, 9), send(PIPE, 1, 2), send(PIPE, 2, 30), send(large, 3, 9)],
+            [9, 3, 32, 32].map(Moment)
+        );
         assert!(network.holds(large, group) && !network.holds(large, GroupId(2)));
         while network.receive(large, Moment(99)).is_some() {}
         assert!(!network.holds(large, group));

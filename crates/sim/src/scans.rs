@@ -50,7 +50,12 @@ impl PendingScan {
     ///
     /// # Errors
     /// If the page is invalid.
-    pub(crate) fn reads(&self, page: &ScanPage, workload: &Workload, now: Moment) -> Result<Vec<Operation>, String> {
+    pub(crate) fn reads(
+        &self,
+        page: &ScanPage,
+        workload: &Workload,
+        now: Moment,
+    ) -> Result<Vec<Operation>, String> {
         let PendingScan { client, request, invoked } = self;
         let in_order = |pair: &[flotilla_node::protocol::scan::ScanItem]| {
             if request.reverse { pair[0].key > pair[1].key } else { pair[0].key < pair[1].key }
@@ -58,31 +63,58 @@ impl PendingScan {
         if !page.items.windows(2).all(in_order) {
             return Err(format!("{request:?} returned keys out of order: {:?}", page.items));
         }
-        let bytes: usize = page.items.iter().map(flotilla_node::protocol::scan::ScanItem::bytes).sum();
-        if page.items.len() > request.items_max as usize || (bytes > request.bytes_max as usize && page.items.len() > 1) {
-            return Err(format!("{request:?} returned {} items of {bytes} bytes", page.items.len()));
+        let bytes: usize =
+            page.items.iter().map(flotilla_node::protocol::scan::ScanItem::bytes).sum();
+        if page.items.len() > request.items_max as usize
+            || (bytes > request.bytes_max as usize && page.items.len() > 1)
+        {
+            return Err(format!(
+                "{request:?} returned {} items of {bytes} bytes",
+                page.items.len()
+            ));
         }
         let mut found = BTreeMap::new();
         for item in &page.items {
-            let name = std::str::from_utf8(item.key.as_bytes()).ok().and_then(|name| name.strip_prefix('k')?.parse().ok());
-            let (Some(number), Some(bytes)) = (name, &item.value) else { return Err(format!("{request:?} found {item:?}")) };
+            let name = std::str::from_utf8(item.key.as_bytes())
+                .ok()
+                .and_then(|name| name.strip_prefix('k')?.parse().ok());
+            let (Some(number), Some(bytes)) = (name, &item.value) else {
+                return Err(format!("{request:?} found {item:?}"));
+            };
             // Counters have other checks.
             if Workload::is_counter(KeyNumber(number)) {
                 continue;
             }
-            let Some(value) = workload.value(bytes) else { return Err(format!("a scan found bytes at {} that no client wrote", item.key)) };
-            if !request.range.contains(item.key.as_bytes()) || page.rest.as_ref().is_some_and(|rest| rest.contains(item.key.as_bytes())) {
-                return Err(format!("{request:?} found {} and continues with {:?}", item.key, page.rest));
+            let Some(value) = workload.value(bytes) else {
+                return Err(format!("a scan found bytes at {} that no client wrote", item.key));
+            };
+            if !request.range.contains(item.key.as_bytes())
+                || page.rest.as_ref().is_some_and(|rest| rest.contains(item.key.as_bytes()))
+            {
+                return Err(format!(
+                    "{request:?} found {} and continues with {:?}",
+                    item.key, page.rest
+                ));
             }
             found.insert(KeyNumber(number), Answer::Value { version: item.version.0, value });
         }
         let covers = |key: &KeyNumber| {
             let key = Workload::key(*key);
-            request.range.contains(key.as_bytes()) && page.rest.as_ref().is_none_or(|rest| !rest.contains(key.as_bytes()))
+            request.range.contains(key.as_bytes())
+                && page.rest.as_ref().is_none_or(|rest| !rest.contains(key.as_bytes()))
         };
-        let absent = (0..workload.key_count()).map(KeyNumber).filter(|key| covers(key) && !found.contains_key(key));
+        let absent = (0..workload.key_count())
+            .map(KeyNumber)
+            .filter(|key| covers(key) && !found.contains_key(key));
         let absent: Vec<_> = absent.map(|key| (key, Answer::Absent)).collect();
-        let read = |(key, answer)| Operation { client: *client, key, call: Call::Get, invoked: *invoked, returned: Some(now), answer };
+        let read = |(key, answer)| Operation {
+            client: *client,
+            key,
+            call: Call::Get,
+            invoked: *invoked,
+            returned: Some(now),
+            answer,
+        };
         Ok(found.into_iter().chain(absent).map(read).collect())
     }
 }
@@ -112,7 +144,9 @@ mod tests {
             value_bytes_max: 9,
         };
         let mut workload = Workload::new(config);
-        let Call::Put { value, .. } = workload.put(Guard::Always, &mut Rng::new(1)) else { panic!("it is a put") };
+        let Call::Put { value, .. } = workload.put(Guard::Always, &mut Rng::new(1)) else {
+            panic!("it is a put")
+        };
         let item = |number| ScanItem {
             key: Workload::key(KeyNumber(number)),
             version: Version(7),
@@ -120,16 +154,27 @@ mod tests {
             expires_at: None,
         };
         let fill = PageFill::Whole;
-        let request =
-            ScanRequest { range: KeyRange::of_prefix(b"k"), reverse: false, keys_only: false, items_max: 2, bytes_max: 9_999, fill };
+        let request = ScanRequest {
+            range: KeyRange::of_prefix(b"k"),
+            reverse: false,
+            keys_only: false,
+            items_max: 2,
+            bytes_max: 9_999,
+            fill,
+        };
         let scan = PendingScan { client: 0, request, invoked: Moment(1) };
         let reads = |items: Vec<ScanItem>, rest| {
             let reads = scan.reads(&ScanPage { items, rest }, &workload, Moment(2))?;
-            Ok::<_, String>(reads.into_iter().map(|read| (read.key.0, read.answer)).collect::<Vec<_>>())
+            Ok::<_, String>(
+                reads.into_iter().map(|read| (read.key.0, read.answer)).collect::<Vec<_>>(),
+            )
         };
         let found = Answer::Value { version: 7, value: ValueNumber(1) };
         let rest = scan.request.range.behind(b"k2");
-        assert_eq!(reads(vec![item(2)], Some(rest.clone())), Ok(vec![(2, found), (0, Answer::Absent), (1, Answer::Absent)]));
+        assert_eq!(
+            reads(vec![item(2)], Some(rest.clone())),
+            Ok(vec![(2, found), (0, Answer::Absent), (1, Answer::Absent)])
+        );
         assert_eq!(reads(vec![item(2)], None).map(|reads| reads.len()), Ok(4));
         assert!(reads(vec![item(2), item(1)], None).is_err(), "out of order");
         assert!(reads(vec![item(1), item(2), item(3)], None).is_err(), "too many");

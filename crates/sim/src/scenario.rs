@@ -90,8 +90,14 @@ impl Scenario {
     /// Returns the scenario of a seed. With a planted bug, the same seed and family give the same scenario, except for the bug.
     pub fn draw(seed: u64, plant: Option<PlantedFault>, family: Option<Family>) -> Scenario {
         let mut rng = Rng::new(seed ^ 0x7363_656e_6172_696f);
-        let drawn = if rng.chance(1, 2) { Family::Mixed } else { *rng.pick(&Family::ALL).expect("there are families") };
-        let family = family.or_else(|| plant.map(|fault| crate::checkers::planted(fault).0)).unwrap_or(drawn);
+        let drawn = if rng.chance(1, 2) {
+            Family::Mixed
+        } else {
+            *rng.pick(&Family::ALL).expect("there are families")
+        };
+        let family = family
+            .or_else(|| plant.map(|fault| crate::checkers::planted(fault).0))
+            .unwrap_or(drawn);
         let hosts = match family {
             Family::Mixed => rng.between(1, 5).max(rng.between(1, 5)) as usize,
             Family::LoneVoter => rng.between(2, 3) as usize,
@@ -133,14 +139,19 @@ impl Scenario {
         scenario.faults = draw_faults(&scenario, &mut rng);
         scenario.adapt_to_family(&mut rng);
         // Idempotency keys work for 15 minutes if the clocks of a majority are correct. Clocks that jump by an hour break this.
-        let may_repeat = matches!(family, Family::Mixed | Family::Retries | Family::Split) && !scenario.faults.contains(&Fault::Clock);
+        let may_repeat = matches!(family, Family::Mixed | Family::Retries | Family::Split)
+            && !scenario.faults.contains(&Fault::Clock);
         scenario.workload.increment_percent = match family {
             _ if !may_repeat => 0,
             Family::Retries => 50,
             _ => 15,
         };
         scenario.workload.ttl_percent =
-            if matches!(family, Family::Mixed | Family::Retries | Family::Feeds | Family::Split) { 12 } else { 0 };
+            if matches!(family, Family::Mixed | Family::Retries | Family::Feeds | Family::Split) {
+                12
+            } else {
+                0
+            };
         // Simulated clients are slow, so a node counts as busy much earlier.
         scenario.node.busy_writes_per_tick = rng.below(3) as usize;
         scenario.node.busy_writes_per_batch = 1 + scenario.node.busy_writes_per_tick;
@@ -159,10 +170,18 @@ impl Scenario {
             Family::Split => {
                 (self.tellers, self.shards) = (rng.between(1, 4) as u32, rng.between(1, 2) as u32);
                 (self.fault_interval, self.fault_time) = (ms(rng.between(800, 3_000)), ms(20_000));
-                self.node.watch_history_bytes = 1 << if rng.chance(1, 3) { rng.between(7, 10) } else { rng.between(12, 20) };
-                self.node.snapshot_chunk_bytes = self.node.snapshot_chunk_bytes.min(self.workload.value_bytes_max << rng.below(6));
+                self.node.watch_history_bytes =
+                    1 << if rng.chance(1, 3) { rng.between(7, 10) } else { rng.between(12, 20) };
+                self.node.snapshot_chunk_bytes = self
+                    .node
+                    .snapshot_chunk_bytes
+                    .min(self.workload.value_bytes_max << rng.below(6));
                 let bytes_max = self.workload.value_bytes_max as u64 * rng.between(4, 40) + 2_000;
-                self.node.shard_rules = Some(ShardRules { bytes_max, per_node_max: 1, merge_delay: ms(rng.between(1_000, 5_000)) });
+                self.node.shard_rules = Some(ShardRules {
+                    bytes_max,
+                    per_node_max: 1,
+                    merge_delay: ms(rng.between(1_000, 5_000)),
+                });
             }
             Family::Transactions => {
                 (self.tellers, self.shards) = (rng.between(4, 12) as u32, rng.between(2, 6) as u32);
@@ -207,7 +226,13 @@ impl Scenario {
 fn draw_node_config(rng: &mut Rng, fault: Option<PlantedFault>) -> NodeConfig {
     // Each shard is scrubbed several times per run, in several steps.
     let (scrub_bytes_per_second, scrub_interval) = (256 << 10, Duration::from_secs(4));
-    let mut config = NodeConfig { fault, shard_rules: None, scrub_bytes_per_second, scrub_interval, ..NodeConfig::default() };
+    let mut config = NodeConfig {
+        fault,
+        shard_rules: None,
+        scrub_bytes_per_second,
+        scrub_interval,
+        ..NodeConfig::default()
+    };
     if rng.chance(3, 4) {
         config.log_keep_bytes = 1 << rng.between(10, 16);
         config.persist_bytes = 1 << rng.between(10, 15);
@@ -260,19 +285,28 @@ fn draw_faults(scenario: &Scenario, rng: &mut Rng) -> Vec<Fault> {
         Family::PowerCuts => vec![PowerCut, PowerCut, PowerCut, Crash, SlowDisk],
         Family::Elections => vec![Crash, Crash, PowerCut, Pause, Isolation, SlowDisk, Clock],
         Family::LoneVoter => vec![Crash, Crash, PowerCut, SlowDisk, SlowDisk, Pause],
-        Family::Reads => vec![Pause, Pause, Pause, Isolation, Partition, OneWayCut, Delay, SlowStore, Crash],
+        Family::Reads => {
+            vec![Pause, Pause, Pause, Isolation, Partition, OneWayCut, Delay, SlowStore, Crash]
+        }
         Family::Damage => vec![BitFlip, BitFlip, BitFlip, Crash, Partition],
         Family::Wipes => vec![Wipe, Wipe, Wipe, Isolation, Crash],
         Family::Snapshots => vec![Crash, PowerCut, Isolation, Isolation, Pause, SlowStore],
         Family::Forwarding => vec![Reconnect, Reconnect, Reconnect, Crash, Delay, Loss],
-        Family::Transactions | Family::Feeds | Family::Split => vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator],
+        Family::Transactions | Family::Feeds | Family::Split => {
+            vec![Reconnect, Reconnect, Crash, Isolation, Pause, OneWayCut, Operator]
+        }
         Family::Retries => vec![Isolation, Isolation, Pause, SlowStore, Crash],
-        Family::Members | Family::Keys => vec![Operator, Operator, Operator, Operator, Crash, Isolation, Pause],
+        Family::Members | Family::Keys => {
+            vec![Operator, Operator, Operator, Operator, Crash, Isolation, Pause]
+        }
     };
     let kinds = faults.len() + rng.between(if faults.is_empty() { 3 } else { 0 }, 5) as usize;
     let usable: Vec<Fault> = match alone {
         true => vec![Crash, PowerCut, Pause, SlowDisk, SlowStore, Clock, Operator],
-        false => Fault::ALL.into_iter().filter(|f| *f != Growth && (*f != Clock || scenario.family != Family::Retries)).collect(),
+        false => Fault::ALL
+            .into_iter()
+            .filter(|f| *f != Growth && (*f != Clock || scenario.family != Family::Retries))
+            .collect(),
     };
     if alone {
         faults.retain(|f| usable.contains(f));
@@ -295,10 +329,18 @@ mod tests {
     fn each_seed_has_three_kinds_of_faults_for_a_minute() {
         for seed in 0..2_000 {
             let scenario = Scenario::draw(seed, None, None);
-            assert!(scenario.faults.iter().collect::<BTreeSet<_>>().len() >= 3, "seed {seed}: {:?}", scenario.faults);
+            assert!(
+                scenario.faults.iter().collect::<BTreeSet<_>>().len() >= 3,
+                "seed {seed}: {:?}",
+                scenario.faults
+            );
             // A seed of `feeds` has two clusters, and less time for each.
-            let seconds_min = if matches!(scenario.family, Family::Feeds | Family::Split) { 20 } else { 60 };
-            assert!(scenario.fault_time >= Duration::from_secs(seconds_min) && scenario.link.min_us <= scenario.link.max_us);
+            let seconds_min =
+                if matches!(scenario.family, Family::Feeds | Family::Split) { 20 } else { 60 };
+            assert!(
+                scenario.fault_time >= Duration::from_secs(seconds_min)
+                    && scenario.link.min_us <= scenario.link.max_us
+            );
         }
     }
 }

@@ -20,8 +20,12 @@ pub(crate) struct PendingStaleRead {
 
 /// Returns a random key for a stale read, but for most calls `None`.
 pub(crate) fn choose(workload: &Workload, rng: &mut Rng) -> Option<KeyNumber> {
-    rng.chance(1, ONE_IN)
-        .then(|| KeyNumber(rng.below(u64::from(workload.key_count())).min(rng.below(u64::from(workload.key_count()))) as u32))
+    rng.chance(1, ONE_IN).then(|| {
+        KeyNumber(
+            rng.below(u64::from(workload.key_count()))
+                .min(rng.below(u64::from(workload.key_count()))) as u32,
+        )
+    })
 }
 
 impl PendingStaleRead {
@@ -33,7 +37,12 @@ impl PendingStaleRead {
     ///
     /// # Errors
     /// If the answer is invalid.
-    pub(crate) fn operation(&self, reply: &Reply, workload: &mut Workload, now: Moment) -> Result<Option<Operation>, String> {
+    pub(crate) fn operation(
+        &self,
+        reply: &Reply,
+        workload: &mut Workload,
+        now: Moment,
+    ) -> Result<Option<Operation>, String> {
         let PendingStaleRead { client, key, invoked } = *self;
         let (lag_ms, reply) = match reply {
             Reply::Stale { lag_ms, reply } => (*lag_ms, reply),
@@ -41,7 +50,8 @@ impl PendingStaleRead {
             other => return Err(format!("a stale read was answered with {other:?}")),
         };
         let lag_nanos = lag_ms.saturating_mul(1_000_000);
-        let began = Moment(invoked.0.saturating_sub(lag_nanos.saturating_add(lag_nanos / CLOCK_ERROR_MAX)));
+        let began =
+            Moment(invoked.0.saturating_sub(lag_nanos.saturating_add(lag_nanos / CLOCK_ERROR_MAX)));
         let answer = workload.answer(key, Call::Get, reply)?;
         Ok((answer != Answer::NotApplied).then_some(Operation {
             client,
@@ -66,17 +76,28 @@ mod tests {
         let leads = leader(&world, GROUP).expect("the group has a leader");
         let behind = (leads + 1) % 3;
         let key = Key::new("the key").expect("a short key is a key");
-        let lag = |world: &mut crate::world::World| match request(world, behind, Request::GetStale { key: key.clone() }, seconds(5)) {
+        let lag = |world: &mut crate::world::World| match request(
+            world,
+            behind,
+            Request::GetStale { key: key.clone() },
+            seconds(5),
+        ) {
             Some(Reply::Stale { lag_ms, .. }) => lag_ms,
             other => panic!("a stale read was answered with {other:?}"),
         };
         assert!(lag(&mut world) <= 300, "it has all entries");
         world.isolated = Some((GROUP, behind));
         let put = Request::Write(Mutation::put(key.clone(), "x"));
-        assert!(matches!(request(&mut world, leads, put, seconds(5)), Some(Reply::Written(MutationResult::Put { .. }))));
+        assert!(matches!(
+            request(&mut world, leads, put, seconds(5)),
+            Some(Reply::Written(MutationResult::Put { .. }))
+        ));
         world.run_until(world.now + seconds(10));
         let reported = lag(&mut world);
-        assert!((10_000..11_000).contains(&reported), "it has lacked a write for 10 s and reports {reported} ms");
+        assert!(
+            (10_000..11_000).contains(&reported),
+            "it has lacked a write for 10 s and reports {reported} ms"
+        );
         world.isolated = None;
         world.run_until(world.now + seconds(5));
         assert!(lag(&mut world) <= 300, "it has the write now");

@@ -34,26 +34,38 @@ impl World {
         let flipped_file = host.flipped_file.take();
         let (log, recovered) = match RaftLog::open(host.disk.clone(), self.scenario.log.clone()) {
             Ok(opened) => opened,
-            Err(error) if flipped_file.as_ref().is_some_and(|file| error.to_string().contains(file)) => {
+            Err(error)
+                if flipped_file.as_ref().is_some_and(|file| error.to_string().contains(file)) =>
+            {
                 return self.reset(number, &error.to_string());
             }
             Err(error) => return self.cannot_start(number, &error.to_string()),
         };
         match &recovered.identity {
             Some(_) if !is_first_start => self.coverage.capability(Capability::Recovery, self.now),
-            None if !is_first_start && !host.replaces => return self.cannot_start(number, "the log has lost the node's identity"),
+            None if !is_first_start && !host.replaces => {
+                return self.cannot_start(number, "the log has lost the node's identity");
+            }
             _ => {}
         }
         let has_store = !host.store.engine().rows().is_empty();
-        let boot = Boot::new(self.boot_options(number, &recovered, is_first_start), recovered, has_store);
+        let boot =
+            Boot::new(self.boot_options(number, &recovered, is_first_start), recovered, has_store);
         match self.continue_start(number, boot, log) {
-            Err(BootError::UnknownCluster) if flipped_file.is_some() => self.reset(number, &BootError::UnknownCluster.to_string()),
+            Err(BootError::UnknownCluster) if flipped_file.is_some() => {
+                self.reset(number, &BootError::UnknownCluster.to_string())
+            }
             Err(error) => self.cannot_start(number, &error.to_string()),
             Ok(()) => {}
         }
     }
 
-    fn boot_options(&mut self, number: HostNumber, recovered: &Recovered, is_first_start: bool) -> BootOptions {
+    fn boot_options(
+        &mut self,
+        number: HostNumber,
+        recovered: &Recovered,
+        is_first_start: bool,
+    ) -> BootOptions {
         let creates_cluster = number == 0 && is_first_start;
         let host = &mut self.hosts[number];
         let mut new_ids = (NodeId(0), ClusterId(0));
@@ -64,14 +76,27 @@ impl World {
             }
         }
         let new_node = match creates_cluster {
-            true => NewNode::CreateCluster { shards: self.scenario.shards, replicas: self.scenario.replicas },
+            true => NewNode::CreateCluster {
+                shards: self.scenario.shards,
+                replicas: self.scenario.replicas,
+            },
             false => NewNode::JoinCluster { replace: host.replaces },
         };
-        BootOptions { name: Some(host.name.clone()), profile: self.profile(number), new_ids, new_node }
+        BootOptions {
+            name: Some(host.name.clone()),
+            profile: self.profile(number),
+            new_ids,
+            new_node,
+        }
     }
 
     /// Carries out the steps until the node runs or has to wait for the answer to its join request.
-    fn continue_start(&mut self, number: HostNumber, mut boot: Boot, mut log: RaftLog<SimulatedDisk>) -> Result<(), BootError> {
+    fn continue_start(
+        &mut self,
+        number: HostNumber,
+        mut boot: Boot,
+        mut log: RaftLog<SimulatedDisk>,
+    ) -> Result<(), BootError> {
         let mut worker = None;
         loop {
             match boot.next_step()? {
@@ -86,8 +111,11 @@ impl World {
                     }
                 },
                 BootStep::Join(request) => {
-                    self.hosts[number].process =
-                        Some(Process::Joining { boot: Box::new(boot), request: Box::new(request), log: Box::new(log) });
+                    self.hosts[number].process = Some(Process::Joining {
+                        boot: Box::new(boot),
+                        request: Box::new(request),
+                        log: Box::new(log),
+                    });
                     self.schedule_join(number);
                     return Ok(());
                 }
@@ -97,21 +125,30 @@ impl World {
                             worker = Some(opened);
                             boot.store_opened(states);
                         }
-                        Err(ApplyError::Store(StoreError::Damaged(damage))) => boot.store_damaged(damage),
+                        Err(ApplyError::Store(StoreError::Damaged(damage))) => {
+                            boot.store_damaged(damage)
+                        }
                         Err(error) => {
                             self.cannot_start(number, &error.to_string());
                             return Ok(());
                         }
                     }
                 }
-                BootStep::AskMembers(..) => unreachable!("a simulated store opens at once, or never"),
+                BootStep::AskMembers(..) => {
+                    unreachable!("a simulated store opens at once, or never")
+                }
                 BootStep::DiscardStore { .. } => {
                     worker = None;
                     self.hosts[number].store = RecentStore::new(SimulatedStore::new());
                     boot.store_discarded();
                 }
                 BootStep::Run(data) => {
-                    self.run_node(number, log, worker.expect("the last step before `Run` opens it"), *data);
+                    self.run_node(
+                        number,
+                        log,
+                        worker.expect("the last step before `Run` opens it"),
+                        *data,
+                    );
                     return Ok(());
                 }
             }
@@ -141,15 +178,20 @@ impl World {
         let id = identity.node;
         // The node replaces damaged replicas. That must not hide damage that the simulation did not cause.
         let flipped = &self.hosts[number].flipped_rows;
-        let is_flipped = |key: ReplicaKey| flipped.iter().any(|row| row.key[1..].starts_with(&layout::state_key(key)[1..]));
-        if let Some((key, why)) = check::compare(&recovered, &stored).iter().find(|(key, _)| !is_flipped(*key)) {
+        let is_flipped = |key: ReplicaKey| {
+            flipped.iter().any(|row| row.key[1..].starts_with(&layout::state_key(key)[1..]))
+        };
+        if let Some((key, why)) =
+            check::compare(&recovered, &stored).iter().find(|(key, _)| !is_flipped(*key))
+        {
             return self.cannot_start(number, &format!("{key}: {why}"));
         }
         let rng = self.rng.machines.fork();
-        let node = match Node::start(self.scenario.node.clone(), identity, recovered, stored, rng, now) {
-            Ok(node) => node,
-            Err(error) => return self.cannot_start(number, &error.to_string()),
-        };
+        let node =
+            match Node::start(self.scenario.node.clone(), identity, recovered, stored, rng, now) {
+                Ok(node) => node,
+                Err(error) => return self.cannot_start(number, &error.to_string()),
+            };
         let running = Running {
             node,
             id,
@@ -169,7 +211,10 @@ impl World {
             scrubs_whole: 0,
         };
         self.hosts[number].process = Some(Process::Running(Box::new(running)));
-        self.schedule(Duration::from_micros(50), SimEvent::Turn(number, self.hosts[number].incarnation));
+        self.schedule(
+            Duration::from_micros(50),
+            SimEvent::Turn(number, self.hosts[number].incarnation),
+        );
     }
 
     fn cannot_start(&mut self, number: HostNumber, why: &str) {
@@ -178,15 +223,27 @@ impl World {
 
     /// The node refuses to start because of injected damage. An operator gives it an empty data directory.
     fn reset(&mut self, number: HostNumber, why: &str) {
-        self.trace.note(self.now, "given up", &[number as u64], || format!("n{}: {why}", number + 1));
+        self.trace
+            .note(self.now, "given up", &[number as u64], || format!("n{}: {why}", number + 1));
         self.empty_data_dir(number);
-        self.schedule(Duration::from_millis(500), SimEvent::Start(number, self.hosts[number].incarnation));
+        self.schedule(
+            Duration::from_millis(500),
+            SimEvent::Start(number, self.hosts[number].incarnation),
+        );
     }
 
     fn profile(&self, number: HostNumber) -> NodeProfile {
         let host = &self.hosts[number];
         let zone = format!("z{}", number % if self.hosts.len() < LARGE { 3 } else { 10 });
-        NodeProfile { zone, weight: 1, ..NodeProfile::new(&host.name, &format!("{}:7070", host.name), &format!("{}:7071", host.name)) }
+        NodeProfile {
+            zone,
+            weight: 1,
+            ..NodeProfile::new(
+                &host.name,
+                &format!("{}:7070", host.name),
+                &format!("{}:7071", host.name),
+            )
+        }
     }
 
     fn schedule_join(&mut self, number: HostNumber) {
@@ -198,10 +255,14 @@ impl World {
     pub(crate) fn send_join(&mut self, number: HostNumber) {
         let Some(Process::Joining { request, .. }) = &self.hosts[number].process else { return };
         let request = Request::Join(JoinRequest::clone(request));
-        let members: Vec<HostNumber> =
-            (0..self.hosts.len()).filter(|h| self.is_member(*h) && self.network.is_passable(*h, number)).collect();
+        let members: Vec<HostNumber> = (0..self.hosts.len())
+            .filter(|h| self.is_member(*h) && self.network.is_passable(*h, number))
+            .collect();
         if let Some(member) = self.rng.machines.pick(&members).copied() {
-            let ticket = self.add_waiter(Waiter::Joiner { host: number, incarnation: self.hosts[number].incarnation }, member);
+            let ticket = self.add_waiter(
+                Waiter::Joiner { host: number, incarnation: self.hosts[number].incarnation },
+                member,
+            );
             let expires = self.hosts[member].clock.now(self.now).instant + Duration::from_secs(2);
             self.deliver(member, Event::Request { ticket: Ticket(ticket), request, expires });
         }
@@ -213,22 +274,33 @@ impl World {
         let state = match reply {
             Reply::Joined { state } => state,
             // An operator removed it before it knew that it had joined. Its process ends, and the machine becomes a new node.
-            Reply::Failed(failure) if failure.reason == FailureReason::Forbidden && failure.detail.contains("was removed") => {
+            Reply::Failed(failure)
+                if failure.reason == FailureReason::Forbidden
+                    && failure.detail.contains("was removed") =>
+            {
                 self.kill(number, false);
                 self.empty_data_dir(number);
-                return self.schedule(Duration::from_secs(1), SimEvent::Start(number, self.hosts[number].incarnation));
+                return self.schedule(
+                    Duration::from_secs(1),
+                    SimEvent::Start(number, self.hosts[number].incarnation),
+                );
             }
             _ => return,
         };
         let state = match ControlState::decode(state.clone()) {
             Ok(state) => state,
-            Err(error) => return self.fail("joining", format!("the answer to a join cannot be decoded: {error}")),
+            Err(error) => {
+                return self
+                    .fail("joining", format!("the answer to a join cannot be decoded: {error}"));
+            }
         };
         match self.hosts[number].process.take() {
             Some(Process::Joining { mut boot, request, log }) => {
                 self.coverage.capability(Capability::Join, self.now);
                 self.hosts[number].replaces = false;
-                self.trace.note(self.now, "joined", &[number as u64], || format!("n{} as {}", number + 1, request.id));
+                self.trace.note(self.now, "joined", &[number as u64], || {
+                    format!("n{} as {}", number + 1, request.id)
+                });
                 boot.join_accepted(state);
                 if let Err(error) = self.continue_start(number, *boot, *log) {
                     self.cannot_start(number, &error.to_string());

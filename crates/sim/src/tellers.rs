@@ -44,7 +44,8 @@ impl World {
     pub(crate) fn send_order(&mut self, order: Order, host: HostNumber, timeout: Duration) {
         self.requests_in_flight += 1;
         self.trace.note(self.now, "order", &[host as u64], || format!("n{}: {order:?}", host + 1));
-        let (request, expires) = (order.request.clone(), self.hosts[host].clock.now(self.now).instant + timeout);
+        let (request, expires) =
+            (order.request.clone(), self.hosts[host].clock.now(self.now).instant + timeout);
         let ticket = self.add_waiter(Waiter::Teller(Box::new(order)), host);
         self.deliver(host, Event::Request { ticket: Ticket(ticket), request, expires });
         self.schedule(timeout + Duration::from_secs(1), SimEvent::TimeOut(ticket));
@@ -56,7 +57,8 @@ impl World {
             self.coverage.capability(Capability::Transaction, self.now);
         }
         // While shards split, only the keys of a slot are certain to share one.
-        let shards = if self.scenario.family == Family::Split { SLOT_COUNT } else { self.scenario.shards };
+        let shards =
+            if self.scenario.family == Family::Split { SLOT_COUNT } else { self.scenario.shards };
         if let Err(violation) = self.bank.answer(order, reply, shards, self.now) {
             self.note_violation(violation);
         }
@@ -99,9 +101,26 @@ impl World {
         let (views, map) = (views(self), self.slot_map());
         let value = |key: &Key| -> Option<Bytes> {
             let group = map.shard_of(key).group();
-            let (host, view) = views.iter().find(|(_, view)| view.group == group && view.leader == Some(view.replica))?;
-            Some(read::get(&self.hosts[*host].store, ReplicaKey { group, replica: view.replica }, view.filing, key).ok()??.1)
+            let (host, view) = views
+                .iter()
+                .find(|(_, view)| view.group == group && view.leader == Some(view.replica))?;
+            Some(
+                read::get(
+                    &self.hosts[*host].store,
+                    ReplicaKey { group, replica: view.replica },
+                    view.filing,
+                    key,
+                )
+                .ok()??
+                .1,
+            )
         };
-        self.bank.check(self.bank.keys().iter().map(|key| (key.clone(), value(key).unwrap_or_default())).collect())
+        self.bank.check(
+            self.bank
+                .keys()
+                .iter()
+                .map(|key| (key.clone(), value(key).unwrap_or_default()))
+                .collect(),
+        )
     }
 }

@@ -10,7 +10,9 @@ use crate::verdict;
 use crate::world::{SimEvent, World};
 use flotilla_node::effect::RangeJob;
 use flotilla_node::state_machine::ReplicaState;
-use flotilla_node::{Event, PeerMessage, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read};
+use flotilla_node::{
+    Event, PeerMessage, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read,
+};
 use flotilla_storage::log::LogRecord;
 use flotilla_storage::store::simulated::InjectedFault;
 use flotilla_storage::store::{StateStore, layout};
@@ -21,18 +23,34 @@ impl World {
     /// A slow disk must not make the log queue grow without limit. An append or a leader's entry may exceed it.
     pub(crate) fn check_log_queue(&mut self, number: HostNumber) {
         let Scenario { node, workload, tellers, .. } = &self.scenario;
-        let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000) + *tellers as usize * 8_000;
+        let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000)
+            + *tellers as usize * 8_000;
         // A restore writes whole blocks, and a migration whole pages.
-        let entry_bytes_max = entry_bytes_max + if matches!(self.scenario.family, Family::Feeds | Family::Split) { 256 << 10 } else { 0 };
-        let limit = node.unsynced_bytes_max + entry_bytes_max.max(node.group.message_bytes_max as usize);
+        let entry_bytes_max = entry_bytes_max
+            + if matches!(self.scenario.family, Family::Feeds | Family::Split) {
+                256 << 10
+            } else {
+                0
+            };
+        let limit =
+            node.unsynced_bytes_max + entry_bytes_max.max(node.group.message_bytes_max as usize);
         let Some(running) = self.hosts[number].running() else { return };
         let entry_bytes = |record: &LogRecord| match record {
-            LogRecord::Entries { entries, .. } => entries.iter().map(|entry| entry.data.len()).sum(),
+            LogRecord::Entries { entries, .. } => {
+                entries.iter().map(|entry| entry.data.len()).sum()
+            }
             _ => 0,
         };
-        let queued: usize = running.log_queue.iter().flat_map(|job| &job.batch.records).map(entry_bytes).sum();
+        let queued: usize =
+            running.log_queue.iter().flat_map(|job| &job.batch.records).map(entry_bytes).sum();
         if queued > limit {
-            self.fail("log queue", format!("n{} has {queued} bytes queued for the log, the limit is {limit}", number + 1));
+            self.fail(
+                "log queue",
+                format!(
+                    "n{} has {queued} bytes queued for the log, the limit is {limit}",
+                    number + 1
+                ),
+            );
         }
     }
 
@@ -56,7 +74,9 @@ impl World {
             for record in &job.batch.records {
                 match record {
                     LogRecord::Purge { .. } => seen.push(Capability::Purge),
-                    LogRecord::Entries { entries, .. } if entries.iter().any(|e| e.kind == EntryKind::Membership) => {
+                    LogRecord::Entries { entries, .. }
+                        if entries.iter().any(|e| e.kind == EntryKind::Membership) =>
+                    {
                         seen.push(Capability::Membership)
                     }
                     _ => {}
@@ -74,7 +94,11 @@ impl World {
         if let Some(error) = failed {
             return self.log_failed(number, &error);
         }
-        let mut latency = if busy.1 { Self::draw(&mut self.rng.machines, self.scenario.disk) } else { Duration::from_micros(5) };
+        let mut latency = if busy.1 {
+            Self::draw(&mut self.rng.machines, self.scenario.disk)
+        } else {
+            Duration::from_micros(5)
+        };
         if slow.0 > now {
             latency = (latency * slow.1 as u32).min(slow.0.since(now) + latency);
         }
@@ -90,7 +114,8 @@ impl World {
         let Some(running) = host.running() else { return };
         let Some((job, must_sync)) = running.log_busy.take() else { return };
         // With the planted bug, a node acknowledges most writes before a later sync makes them durable.
-        let skips_sync = self.scenario.plant == Some(PlantedFault::AcknowledgeBeforeSync) && self.rng.machines.chance(3, 4);
+        let skips_sync = self.scenario.plant == Some(PlantedFault::AcknowledgeBeforeSync)
+            && self.rng.machines.chance(3, 4);
         let mut result = if must_sync && !skips_sync { running.log.sync() } else { Ok(()) };
         if running.log_queue.is_empty() && result.is_ok() {
             result = running.log.seal();
@@ -135,7 +160,8 @@ impl World {
             self.begin_checkpoint(number);
             return self.begin_store_job(number);
         }
-        if matches!(running.store_busy, Some(StoreJob::FinishInstall { .. } | StoreJob::Recover(_))) {
+        if matches!(running.store_busy, Some(StoreJob::FinishInstall { .. } | StoreJob::Recover(_)))
+        {
             // They write a checkpoint themselves, after the running one.
             self.finish_checkpoint(number);
         }
@@ -158,12 +184,15 @@ impl World {
     fn begin_checkpoint(&mut self, number: HostNumber) {
         let host = &mut self.hosts[number];
         let incarnation = host.incarnation;
-        let Some(running) = host.running().filter(|running| running.checkpoint.is_none()) else { return };
+        let Some(running) = host.running().filter(|running| running.checkpoint.is_none()) else {
+            return;
+        };
         if self.scenario.plant == Some(PlantedFault::AcknowledgeBeforeSync) {
             // If the store were newer than the log, the node would not start, and the check for lost writes would not run.
             drop(running.log.sync());
         }
-        let applied = running.checkpoint.insert(running.worker.begin_checkpoint()).applied().clone();
+        let applied =
+            running.checkpoint.insert(running.worker.begin_checkpoint()).applied().clone();
         if self.scenario.plant == Some(PlantedFault::PurgeBeforeCheckpoint) {
             self.deliver(number, Event::Store(StoreEvent::Persisted(applied)));
         }
@@ -176,9 +205,14 @@ impl World {
         let host = &mut self.hosts[number];
         let (incarnation, engine) = (host.incarnation, host.store.engine().clone());
         if host.paused_until > self.now {
-            return self.queue.push(host.paused_until, SimEvent::CheckpointDone(number, incarnation));
+            return self
+                .queue
+                .push(host.paused_until, SimEvent::CheckpointDone(number, incarnation));
         }
-        let Some(mut checkpoint) = host.running().and_then(|running| running.checkpoint.take()) else { return };
+        let Some(mut checkpoint) = host.running().and_then(|running| running.checkpoint.take())
+        else {
+            return;
+        };
         let is_full = self.rng.machines.chance(1, 8);
         engine.fail_writes(is_full.then_some(InjectedFault::DiskFull));
         let mut result = checkpoint.run();
@@ -195,7 +229,8 @@ impl World {
 
     /// Writes all rows of a node to its simulated disk.
     pub(crate) fn persist_store(&mut self, number: HostNumber) {
-        if let Some(mut checkpoint) = self.hosts[number].running().and_then(|running| running.checkpoint.take())
+        if let Some(mut checkpoint) =
+            self.hosts[number].running().and_then(|running| running.checkpoint.take())
             && let Some(event) = checkpoint.run()
         {
             self.deliver(number, Event::Store(event));
@@ -206,7 +241,10 @@ impl World {
     /// The process ends during a checkpoint, which is written completely or not at all.
     pub(crate) fn interrupt_checkpoint(&mut self, number: HostNumber) {
         let host = &mut self.hosts[number];
-        let Some(mut checkpoint) = host.running().and_then(|running| running.checkpoint.take()) else { return };
+        let Some(mut checkpoint) = host.running().and_then(|running| running.checkpoint.take())
+        else {
+            return;
+        };
         self.coverage.capability(Capability::CheckpointCrash, self.now);
         if self.scenario.plant == Some(PlantedFault::TornCheckpoint) {
             host.store.engine().fail_writes(Some(InjectedFault::Torn));
@@ -221,15 +259,20 @@ impl World {
         match read_state(store, replica) {
             Ok(Some(state)) => {
                 if self.trace.has_lines() {
-                    let (applied, version, keys, hash) = (state.applied.0, state.version, state.keys, state.hash);
+                    let (applied, version, keys, hash) =
+                        (state.applied.0, state.version, state.keys, state.hash);
                     self.trace
                         .add_line(self.now, &format!("applied {replica} {applied}: version {version}, {keys} keys, hash {hash:016x}"));
                 }
-                if let Err(violation) = self.hashes.observe(replica.group, replica.replica, state.applied.0, state.hash)
+                if let Err(violation) =
+                    self.hashes.observe(replica.group, replica.replica, state.applied.0, state.hash)
                     && self.ends_run(&violation)
                 {
                     let rows = verdict::differing_rows(self, replica.group);
-                    self.note_violation(Violation { detail: format!("{}{rows}", violation.detail), ..violation });
+                    self.note_violation(Violation {
+                        detail: format!("{}{rows}", violation.detail),
+                        ..violation
+                    });
                 }
             }
             Ok(None) => {}
@@ -253,7 +296,9 @@ impl World {
                 self.schedule(after, SimEvent::Replied(ticket.0, Box::new(reply)));
             }
             ReplyTo::Task { .. } => unreachable!("it sends no gets"),
-            ReplyTo::Peer { node, id } => self.send_all(number, vec![(node, PeerMessage::Reply { id, reply, leader: None })]),
+            ReplyTo::Peer { node, id } => {
+                self.send_all(number, vec![(node, PeerMessage::Reply { id, reply, leader: None })])
+            }
         }
     }
 
@@ -271,7 +316,10 @@ impl World {
 ///
 /// # Errors
 /// If the row cannot be read.
-pub(crate) fn read_state(store: &impl StateStore, replica: ReplicaKey) -> Result<Option<ReplicaState>, String> {
+pub(crate) fn read_state(
+    store: &impl StateStore,
+    replica: ReplicaKey,
+) -> Result<Option<ReplicaState>, String> {
     let key = layout::state_key(replica);
     let Some(row) = store.get(&key).map_err(|error| error.to_string())? else { return Ok(None) };
     let body = layout::verify_shared(&key, row).map_err(|error| error.to_string())?;

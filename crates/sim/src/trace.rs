@@ -22,11 +22,22 @@ pub enum Lines {
 
 impl Trace {
     pub fn new(lines: Lines) -> Trace {
-        Trace { hash: 0x666c_6f74_696c_6c61, count: 0, lines: (lines == Lines::Kept).then(Vec::new), print: lines == Lines::Printed }
+        Trace {
+            hash: 0x666c_6f74_696c_6c61,
+            count: 0,
+            lines: (lines == Lines::Kept).then(Vec::new),
+            print: lines == Lines::Printed,
+        }
     }
 
     /// Adds an event: its name and numbers to the hash, and a line if lines are used.
-    pub fn note(&mut self, now: Moment, event: &str, numbers: &[u64], line: impl FnOnce() -> String) {
+    pub fn note(
+        &mut self,
+        now: Moment,
+        event: &str,
+        numbers: &[u64],
+        line: impl FnOnce() -> String,
+    ) {
         self.count += 1;
         self.mix(now.0);
         self.bytes(event.as_bytes());

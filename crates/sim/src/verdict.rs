@@ -6,7 +6,9 @@ use crate::checkers::convergence::{self, DesiredMembers, ReplicaStatus};
 use crate::checkers::durability::{self, Survivors};
 use crate::checkers::exactly_once::Counters;
 use crate::checkers::replica_agreement::{self, ReplicaRows};
-use crate::checkers::{self, Violation, exactly_once, expiry, honest_outcomes, linearizability, one_leader, versions};
+use crate::checkers::{
+    self, Violation, exactly_once, expiry, honest_outcomes, linearizability, one_leader, versions,
+};
 use crate::coverage::Fault;
 use crate::history::{KeyNumber, Moment};
 use crate::host::Process;
@@ -58,9 +60,12 @@ impl World {
         self.run_until(Moment(0) + self.scenario.fault_time);
         let (writes, reads) = self.history.served();
         // A shard whose only replica is damaged takes no writes until its rows are restored.
-        let waits_for_rows = self.hosts.iter().any(|host| !host.flipped_rows.is_empty()) && !is_placed(self);
+        let waits_for_rows =
+            self.hosts.iter().any(|host| !host.flipped_rows.is_empty()) && !is_placed(self);
         let may_be_down = waits_for_rows || self.isolated_quorum;
-        if writes.min(reads) < SERVED_MIN * self.scenario.fault_time.as_secs().min(60) / 60 && !may_be_down {
+        if writes.min(reads) < SERVED_MIN * self.scenario.fault_time.as_secs().min(60) / 60
+            && !may_be_down
+        {
             self.fail("load", format!("during the faults, only {writes} writes were acknowledged and {reads} reads found a value"));
         }
         self.heal();
@@ -104,8 +109,12 @@ impl World {
                     problems.extend(unused_rows(self));
                     problems.extend(unready_nodes(self));
                     problems.extend(self.unfinished_migrations(&control));
-                    let open = views(self).into_iter().filter(|(_, view)| view.prepared + view.committed > 0);
-                    problems.extend(open.map(|(_, view)| format!("{} has rows of transactions", view.group)));
+                    let open = views(self)
+                        .into_iter()
+                        .filter(|(_, view)| view.prepared + view.committed > 0);
+                    problems.extend(
+                        open.map(|(_, view)| format!("{} has rows of transactions", view.group)),
+                    );
                     problems
                 }
                 None => vec!["the control group has no leader".to_owned()],
@@ -120,9 +129,12 @@ impl World {
                 self.undo_operator_requests();
             }
             // Above these limits, a follower drops appends. It then gets about that much per election timeout.
-            let is_tight = self.scenario.node.unapplied_bytes_max.min(self.scenario.node.unsynced_bytes_max) <= 4 << 10;
+            let is_tight =
+                self.scenario.node.unapplied_bytes_max.min(self.scenario.node.unsynced_bytes_max)
+                    <= 4 << 10;
             if self.now.since(began) > CONVERGENCE_TIME_MAX * if is_tight { 5 } else { 1 } {
-                return self.note_violation(convergence::violation(&problems, self.now.since(began)));
+                return self
+                    .note_violation(convergence::violation(&problems, self.now.since(began)));
             }
         }
     }
@@ -130,11 +142,18 @@ impl World {
     /// Ends drains, and the pause and the limit of rebalancing.
     pub(crate) fn undo_operator_requests(&mut self) {
         let Some((control, _)) = desired(self) else { return };
-        if control.rebalancing == Rebalancing::Paused || (self.scenario.family == Family::Split && control.move_bytes_per_second > 0) {
+        if control.rebalancing == Rebalancing::Paused
+            || (self.scenario.family == Family::Split && control.move_bytes_per_second > 0)
+        {
             let bytes_per_second = (self.scenario.family == Family::Split).then_some(0);
-            self.request_as_operator(AdminAction::SetRebalancing { paused: Some(false), bytes_per_second });
+            self.request_as_operator(AdminAction::SetRebalancing {
+                paused: Some(false),
+                bytes_per_second,
+            });
         }
-        let drained = control.members().filter(|(_, record)| matches!(record.state, NodeState::Draining | NodeState::Leaving));
+        let drained = control
+            .members()
+            .filter(|(_, record)| matches!(record.state, NodeState::Draining | NodeState::Leaving));
         let names: Vec<String> = drained.map(|(_, record)| record.profile.name.clone()).collect();
         for node in names {
             self.request_as_operator(AdminAction::Undrain { node });
@@ -146,18 +165,28 @@ impl World {
         if self.violation.is_some() {
             return;
         }
-        let follows = |view: &GroupView| view.leader != Some(view.replica) && view.membership.voters.len() >= 3;
+        let follows = |view: &GroupView| {
+            view.leader != Some(view.replica) && view.membership.voters.len() >= 3
+        };
         let mut places = Vec::new();
         for (number, view) in views(self).into_iter().filter(|(_, view)| follows(view)) {
             self.persist_store(number);
             let prefix = layout::data_prefix(view.filing.under, view.filing.generation);
-            let rows = self.hosts[number].store.engine().rows().into_iter().filter(|(key, _)| key.starts_with(&prefix));
+            let rows = self.hosts[number]
+                .store
+                .engine()
+                .rows()
+                .into_iter()
+                .filter(|(key, _)| key.starts_with(&prefix));
             places.extend(rows.map(|row| (number, view.group, view.replica, row)));
         }
-        let Some((number, group, replica, (key, value))) = self.rng.faults.pick(&places).cloned() else {
+        let Some((number, group, replica, (key, value))) = self.rng.faults.pick(&places).cloned()
+        else {
             return self.fail("scrub", "no follower has a row");
         };
-        self.trace.note(self.now, "tamper", &[number as u64], || format!("n{}: {fault:?} {}", number + 1, key.escape_ascii()));
+        self.trace.note(self.now, "tamper", &[number as u64], || {
+            format!("n{}: {fault:?} {}", number + 1, key.escape_ascii())
+        });
         let changed = (fault == PlantedFault::RowChanged).then(|| {
             let relative_key = &key[layout::GENERATION_PREFIX_BYTES..];
             let mut body = value[layout::CHECKSUM_BYTES..].to_vec();
@@ -175,7 +204,13 @@ impl World {
                 return;
             }
             if self.now.since(began) > CONVERGENCE_TIME_MAX {
-                return self.fail("scrub", format!("{group}/{replica} differs in the row {}, and no scrub finds it", key.escape_ascii()));
+                return self.fail(
+                    "scrub",
+                    format!(
+                        "{group}/{replica} differs in the row {}, and no scrub finds it",
+                        key.escape_ascii()
+                    ),
+                );
             }
         }
         self.wait_until_converged();
@@ -188,7 +223,8 @@ impl World {
         }
         let map = self.slot_map();
         // Finding a key for a narrow shard would take long.
-        let mut missing: BTreeSet<_> = map.iter().filter(|(_, slots)| slots.width() >= 16).map(|(shard, _)| shard).collect();
+        let mut missing: BTreeSet<_> =
+            map.iter().filter(|(_, slots)| slots.width() >= 16).map(|(shard, _)| shard).collect();
         let mut keys: Vec<KeyNumber> = (0..self.workload.key_count()).map(KeyNumber).collect();
         let mut writes = Vec::new();
         for number in 0.. {
@@ -219,7 +255,11 @@ impl World {
                 return;
             }
             if self.now.since(began) > CONVERGENCE_TIME_MAX {
-                let detail = format!("{} requests still fail without faults; the next is {:?}", list.len(), list.front());
+                let detail = format!(
+                    "{} requests still fail without faults; the next is {:?}",
+                    list.len(),
+                    list.front()
+                );
                 return self.fail("convergence", detail);
             }
         }
@@ -228,14 +268,17 @@ impl World {
     pub(crate) fn check(&mut self) -> Result<(), Violation> {
         let operations = self.history.all();
         let keys: BTreeSet<KeyNumber> = operations.iter().map(|o| o.key).collect();
-        let permanent: Vec<_> = operations.iter().copied().filter(|o| Workload::is_permanent(o.key)).collect();
+        let permanent: Vec<_> =
+            operations.iter().copied().filter(|o| Workload::is_permanent(o.key)).collect();
         let Stores { survivors, counters, replicas } = self.read_stores(&keys)?;
         let results = [
             exactly_once::check_answers(&operations),
             exactly_once::check_totals(&operations, &counters),
             expiry::check_never_back(&operations),
             if self.has_correct_clocks() { expiry::check_not_early(&operations) } else { Ok(()) },
-            replicas.iter().try_for_each(|(group, rows)| replica_agreement::check_rows(*group, rows)),
+            replicas
+                .iter()
+                .try_for_each(|(group, rows)| replica_agreement::check_rows(*group, rows)),
             versions::check(&operations),
             honest_outcomes::check(&operations, &survivors),
             durability::check(&permanent, &survivors),
@@ -243,7 +286,11 @@ impl World {
             self.check_bank(),
             self.check_feeds(),
         ];
-        results.into_iter().filter_map(Result::err).find(|violation| self.counts(violation)).map_or(Ok(()), Err)
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .find(|violation| self.counts(violation))
+            .map_or(Ok(()), Err)
     }
 
     /// Whether the run fails because of this violation. With a planted bug, only violations that its checker finds count.
@@ -254,7 +301,8 @@ impl World {
 
     /// Whether the run stops. With a planted bug, it continues if possible until the checker of the bug finds a violation.
     pub(crate) fn ends_run(&self, violation: &Violation) -> bool {
-        let can_continue = [one_leader::PROPERTY, replica_agreement::PROPERTY, "log", "scrub"].contains(&violation.property);
+        let can_continue = [one_leader::PROPERTY, replica_agreement::PROPERTY, "log", "scrub"]
+            .contains(&violation.property);
         !can_continue || self.counts(violation)
     }
 
@@ -271,24 +319,41 @@ impl World {
         for (number, view) in views(self) {
             let replica = ReplicaKey { group: view.group, replica: view.replica };
             let store = self.hosts[number].store.clone();
-            let state = read_state(&store, replica).map_err(wrong)?.ok_or_else(|| wrong(format!("{replica} has no state row")))?;
+            let state = read_state(&store, replica)
+                .map_err(wrong)?
+                .ok_or_else(|| wrong(format!("{replica} has no state row")))?;
             let rows = rows(&store, view.filing).map_err(|error| wrong(error.to_string()))?;
-            let is_of_bank = |key: &[u8]| key[0] == layout::RowKind::Key as u8 && key[1..].starts_with(bank::PREFIX.as_bytes());
+            let is_of_bank = |key: &[u8]| {
+                key[0] == layout::RowKind::Key as u8
+                    && key[1..].starts_with(bank::PREFIX.as_bytes())
+            };
             let bank_keys = rows.iter().filter(|(key, _)| is_of_bank(key)).count() as u64;
-            stores.replicas.entry(view.group).or_default().push(ReplicaRows { replica: view.replica, applied: view.applied, rows });
-            let Some(shard) = view.group.shard().filter(|_| view.leader == Some(view.replica)) else { continue };
+            stores.replicas.entry(view.group).or_default().push(ReplicaRows {
+                replica: view.replica,
+                applied: view.applied,
+                rows,
+            });
+            let Some(shard) = view.group.shard().filter(|_| view.leader == Some(view.replica))
+            else {
+                continue;
+            };
             let (mut present, mut expiring) = (bank_keys, 0);
             for number in keys.iter().filter(|key| map.shard_of(&Workload::key(**key)) == shard) {
-                let found = read::get(&store, replica, view.filing, &Workload::key(*number)).map_err(|error| wrong(error.to_string()))?;
+                let found = read::get(&store, replica, view.filing, &Workload::key(*number))
+                    .map_err(|error| wrong(error.to_string()))?;
                 let Some((version, bytes)) = found else { continue };
                 present += 1;
                 expiring += u64::from(Workload::is_expiring(*number));
                 if Workload::is_counter(*number) {
                     let total = std::str::from_utf8(&bytes).ok().and_then(|text| text.parse().ok());
-                    stores.counters.insert(*number, total.ok_or_else(|| wrong(format!("key {} has no integer", number.0)))?);
+                    stores.counters.insert(
+                        *number,
+                        total.ok_or_else(|| wrong(format!("key {} has no integer", number.0)))?,
+                    );
                 } else {
-                    let value =
-                        self.workload.value(&bytes).ok_or_else(|| wrong(format!("key {} has bytes that no client wrote", number.0)))?;
+                    let value = self.workload.value(&bytes).ok_or_else(|| {
+                        wrong(format!("key {} has bytes that no client wrote", number.0))
+                    })?;
                     if Workload::is_permanent(*number) {
                         stores.survivors.insert(*number, (version.0, value));
                     }
@@ -297,12 +362,20 @@ impl World {
             // A shard's clock that followed a jump of a wall clock stops until the real time reaches it. So its keys expire later.
             if !self.has_correct_clocks() {
                 let rows = &stores.replicas[&view.group].last().expect("just pushed").rows;
-                present = rows.iter().filter(|(key, _)| key[0] == layout::RowKind::Key as u8).count() as u64;
+                present =
+                    rows.iter().filter(|(key, _)| key[0] == layout::RowKind::Key as u8).count()
+                        as u64;
             } else if expiring > 0 {
-                return Err(Violation::new(expiry::PROPERTY, format!("{replica} still has {expiring} expired keys")));
+                return Err(Violation::new(
+                    expiry::PROPERTY,
+                    format!("{replica} still has {expiring} expired keys"),
+                ));
             }
             if state.keys != present {
-                return Err(wrong(format!("{replica} counts {} keys and has {present}", state.keys)));
+                return Err(wrong(format!(
+                    "{replica} counts {} keys and has {present}",
+                    state.keys
+                )));
             }
         }
         Ok(stores)
@@ -313,21 +386,28 @@ impl World {
 pub(crate) fn is_placed(world: &World) -> bool {
     let Some((control, desired)) = desired(world) else { return false };
     let has_voters = desired.values().all(|group| group.voters.len() >= 3);
-    has_voters && member_problems(world, &control).is_empty() && convergence::placement_problems(&desired, &replicas(world)).is_empty()
+    has_voters
+        && member_problems(world, &control).is_empty()
+        && convergence::placement_problems(&desired, &replicas(world)).is_empty()
 }
 
 /// The control state of the control group's newest leader, and the desired members of each group.
 pub(crate) fn desired(world: &World) -> Option<(ControlState, BTreeMap<GroupId, DesiredMembers>)> {
     let all = views(world);
-    let leaders = all.iter().filter(|(_, view)| view.group == GroupId::CONTROL && view.leader == Some(view.replica));
+    let leaders = all
+        .iter()
+        .filter(|(_, view)| view.group == GroupId::CONTROL && view.leader == Some(view.replica));
     let (number, _) = leaders.max_by_key(|(_, view)| view.term)?;
     let Some(Process::Running(running)) = &world.hosts[*number].process else { return None };
     let control = running.node.control().clone();
-    let nodes = |members: &[flotilla_types::Member]| members.iter().map(|member| member.node).collect();
-    let groups = control
-        .groups
-        .iter()
-        .map(|(group, record)| (*group, DesiredMembers { voters: nodes(&record.voters), learners: nodes(&record.learners) }));
+    let nodes =
+        |members: &[flotilla_types::Member]| members.iter().map(|member| member.node).collect();
+    let groups = control.groups.iter().map(|(group, record)| {
+        (
+            *group,
+            DesiredMembers { voters: nodes(&record.voters), learners: nodes(&record.learners) },
+        )
+    });
     let groups = groups.collect();
     Some((control, groups))
 }
@@ -337,12 +417,18 @@ fn member_problems(world: &World, control: &ControlState) -> Vec<String> {
     let running: BTreeSet<NodeId> = world.hosts.iter().filter_map(|host| host.node_id()).collect();
     let mut problems = Vec::new();
     if members != running || running.len() != world.hosts.len() {
-        problems.push(format!("members are {members:?}, running are {running:?} on {} machines", world.hosts.len()));
+        problems.push(format!(
+            "members are {members:?}, running are {running:?} on {} machines",
+            world.hosts.len()
+        ));
     }
     let replicas = world.hosts.len().min(world.scenario.replicas as usize);
     for (group, record) in &control.groups {
         if record.voters.len() + record.learners.len() < replicas && *group != GroupId::CONTROL {
-            problems.push(format!("{group} has {} desired replicas instead of {replicas}", record.voters.len() + record.learners.len()));
+            problems.push(format!(
+                "{group} has {} desired replicas instead of {replicas}",
+                record.voters.len() + record.learners.len()
+            ));
         }
         if record.going().next().is_some() {
             let going: Vec<_> = record.going().collect();
@@ -352,8 +438,13 @@ fn member_problems(world: &World, control: &ControlState) -> Vec<String> {
     if world.hosts.len() >= LARGE {
         let mut counts: BTreeMap<NodeId, usize> = members.iter().map(|node| (*node, 0)).collect();
         let shards = control.groups.iter().filter(|(group, _)| **group != GroupId::CONTROL);
-        shards.flat_map(|(_, record)| record.wanted()).for_each(|member| *counts.entry(member.node).or_default() += 1);
-        let (least, most) = (counts.values().min().copied().unwrap_or(0), counts.values().max().copied().unwrap_or(0));
+        shards
+            .flat_map(|(_, record)| record.wanted())
+            .for_each(|member| *counts.entry(member.node).or_default() += 1);
+        let (least, most) = (
+            counts.values().min().copied().unwrap_or(0),
+            counts.values().max().copied().unwrap_or(0),
+        );
         if most - least > 1 {
             problems.push(format!("nodes have from {least} to {most} replicas"));
         }
@@ -373,7 +464,9 @@ pub(crate) fn views(world: &World) -> Vec<(HostNumber, GroupView)> {
 
 fn unready_nodes(world: &World) -> impl Iterator<Item = String> {
     world.hosts.iter().enumerate().filter_map(|(number, host)| match &host.process {
-        Some(Process::Running(running)) if !running.node.view().is_ready() => Some(format!("machine {number} is not ready")),
+        Some(Process::Running(running)) if !running.node.view().is_ready() => {
+            Some(format!("machine {number} is not ready"))
+        }
         _ => None,
     })
 }
@@ -384,7 +477,9 @@ fn unused_rows(world: &World) -> Vec<String> {
     let mut unused = BTreeMap::new();
     for (number, host) in world.hosts.iter().enumerate() {
         let here = views.iter().filter(|(at, _)| *at == number);
-        let used: BTreeSet<_> = here.map(|(_, view)| layout::data_prefix(view.filing.under, view.filing.generation)).collect();
+        let used: BTreeSet<_> = here
+            .map(|(_, view)| layout::data_prefix(view.filing.under, view.filing.generation))
+            .collect();
         let view = host.store.view().expect("a store in memory");
         let scanned = view.scan(&[layout::TABLE_DATA], &[layout::TABLE_DATA + 1], &mut |key, _| {
             let generation = &key[..layout::GENERATION_PREFIX_BYTES];
@@ -396,7 +491,11 @@ fn unused_rows(world: &World) -> Vec<String> {
         scanned.expect("a store in memory");
     }
     let show = |((number, generation), count): ((HostNumber, Bytes), usize)| {
-        format!("n{} has {count} rows of the unused generation {}", number + 1, generation.escape_ascii())
+        format!(
+            "n{} has {count} rows of the unused generation {}",
+            number + 1,
+            generation.escape_ascii()
+        )
     };
     unused.into_iter().map(show).collect()
 }
@@ -421,7 +520,8 @@ fn replicas(world: &World) -> Vec<ReplicaStatus> {
 /// Describes the rows in which the replicas of a group differ now, also because some have applied fewer entries.
 pub(crate) fn differing_rows(world: &World, group: GroupId) -> String {
     let mut holders: BTreeMap<(Bytes, Bytes), Vec<String>> = BTreeMap::new();
-    let views: Vec<(HostNumber, GroupView)> = views(world).into_iter().filter(|(_, view)| view.group == group).collect();
+    let views: Vec<(HostNumber, GroupView)> =
+        views(world).into_iter().filter(|(_, view)| view.group == group).collect();
     for (number, view) in &views {
         for row in rows(&world.hosts[*number].store, view.filing).unwrap_or_default() {
             holders.entry(row).or_default().push(view.replica.to_string());
@@ -430,12 +530,21 @@ pub(crate) fn differing_rows(world: &World, group: GroupId) -> String {
     let differing = holders.into_iter().filter(|(_, holders)| holders.len() < views.len());
     let show = |((key, value), holders): ((Bytes, Bytes), Vec<String>)| {
         let head = value.slice(..value.len().min(24));
-        format!("\n    {} -> {} ({} bytes) at {}", key.escape_ascii(), head.escape_ascii(), value.len(), holders.join(", "))
+        format!(
+            "\n    {} -> {} ({} bytes) at {}",
+            key.escape_ascii(),
+            head.escape_ascii(),
+            value.len(),
+            holders.join(", ")
+        )
     };
     differing.take(12).map(show).collect()
 }
 
-fn rows(store: &impl StateStore, filing: Filing) -> Result<Vec<(Bytes, Bytes)>, flotilla_storage::store::StoreError> {
+fn rows(
+    store: &impl StateStore,
+    filing: Filing,
+) -> Result<Vec<(Bytes, Bytes)>, flotilla_storage::store::StoreError> {
     let prefix = layout::data_prefix(filing.under, filing.generation);
     let mut rows = Vec::new();
     store.view()?.scan(&prefix, &layout::prefix_end(&prefix), &mut |key, value| {

@@ -4,7 +4,9 @@
 use crate::history::{Answer, Call, Guard, KeyNumber, ValueNumber};
 use bytes::Bytes;
 use flotilla_node::{Reply, Request};
-use flotilla_types::{Change, Condition, Key, Match, Mutation, MutationResult, Outcome, RequestId, Rng, Ttl, Version};
+use flotilla_types::{
+    Change, Condition, Key, Match, Mutation, MutationResult, Outcome, RequestId, Rng, Ttl, Version,
+};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -123,7 +125,11 @@ impl Workload {
         if rng.chance(config.get_percent, 100) {
             return (key, Call::Get);
         }
-        let guard = if rng.chance(config.guard_percent, 100) { self.choose_guard(key, rng) } else { Guard::Always };
+        let guard = if rng.chance(config.guard_percent, 100) {
+            self.choose_guard(key, rng)
+        } else {
+            Guard::Always
+        };
         if rng.chance(self.config.delete_percent, 100) {
             return (key, Call::Delete { guard });
         }
@@ -138,7 +144,11 @@ impl Workload {
     fn draw_value(&mut self, rng: &mut Rng) -> ValueNumber {
         let value = ValueNumber(self.next_value);
         self.next_value += 1;
-        let length = if rng.chance(1, 16) { rng.between(8, self.config.value_bytes_max.max(8) as u64) } else { rng.between(8, 64) };
+        let length = if rng.chance(1, 16) {
+            rng.between(8, self.config.value_bytes_max.max(8) as u64)
+        } else {
+            rng.between(8, 64)
+        };
         self.lengths.insert(value, length as usize);
         value
     }
@@ -149,7 +159,9 @@ impl Workload {
         if rng.chance(3, 4) {
             return (key, Call::Get);
         }
-        let ttl_ms = rng.between(50, TTL_MAX.as_millis() as u64).min(rng.between(50, TTL_MAX.as_millis() as u64));
+        let ttl_ms = rng
+            .between(50, TTL_MAX.as_millis() as u64)
+            .min(rng.between(50, TTL_MAX.as_millis() as u64));
         (key, Call::PutWithTtl { value: self.draw_value(rng), ttl_ms })
     }
 
@@ -166,7 +178,8 @@ impl Workload {
             }
             return (key, Call::Increment { id });
         }
-        let (key, id) = (KeyNumber(COUNTERS.start + rng.below(COUNTERS.len() as u64) as u32), self.next_id);
+        let (key, id) =
+            (KeyNumber(COUNTERS.start + rng.below(COUNTERS.len() as u64) as u32), self.next_id);
         self.next_id += 1;
         self.repeats.push((key, id, rng.between(1, 3)));
         (key, Call::Increment { id })
@@ -186,9 +199,17 @@ impl Workload {
         let key = Workload::key(key);
         Request::Write(match call {
             Call::Get => return Request::Get { key },
-            Call::Put { value, guard } => Mutation { condition: condition(guard), ..Mutation::put(key, self.bytes(value)) },
-            Call::PutWithTtl { value, ttl_ms } => Mutation::put_with_ttl(key, self.bytes(value), Ttl::For(Duration::from_millis(ttl_ms))),
-            Call::Delete { guard } => Mutation { condition: condition(guard), ..Mutation::new(key, Change::Delete) },
+            Call::Put { value, guard } => {
+                Mutation { condition: condition(guard), ..Mutation::put(key, self.bytes(value)) }
+            }
+            Call::PutWithTtl { value, ttl_ms } => Mutation::put_with_ttl(
+                key,
+                self.bytes(value),
+                Ttl::For(Duration::from_millis(ttl_ms)),
+            ),
+            Call::Delete { guard } => {
+                Mutation { condition: condition(guard), ..Mutation::new(key, Change::Delete) }
+            }
             Call::Increment { id } => {
                 let request_id = Some(RequestId::of(&id.to_le_bytes()));
                 Mutation { request_id, ..Mutation::new(key, Change::Increment { by: 1 }) }
@@ -201,7 +222,8 @@ impl Workload {
         let length = self.lengths[&value];
         let mut bytes = Vec::with_capacity(length);
         bytes.extend_from_slice(&value.0.to_le_bytes());
-        bytes.extend((8..length).map(|i| (value.0 as usize).wrapping_mul(31).wrapping_add(i) as u8));
+        bytes
+            .extend((8..length).map(|i| (value.0 as usize).wrapping_mul(31).wrapping_add(i) as u8));
         bytes.into()
     }
 
@@ -219,24 +241,37 @@ impl Workload {
         let answer = match (call, reply) {
             (Call::Get, Reply::Value { version, value, .. }) => {
                 let Some(number) = self.value(value) else {
-                    return Err(format!("a read of key {} gave {} bytes that no client wrote", key.0, value.len()));
+                    return Err(format!(
+                        "a read of key {} gave {} bytes that no client wrote",
+                        key.0,
+                        value.len()
+                    ));
                 };
                 Answer::Value { version: version.0, value: number }
             }
             (Call::Get, Reply::Absent) => Answer::Absent,
-            (Call::Put { .. } | Call::PutWithTtl { .. }, Reply::Written(MutationResult::Put { version, created })) => {
-                Answer::Put { version: version.0, created: *created }
+            (
+                Call::Put { .. } | Call::PutWithTtl { .. },
+                Reply::Written(MutationResult::Put { version, created }),
+            ) => Answer::Put { version: version.0, created: *created },
+            (Call::Delete { .. }, Reply::Written(MutationResult::Deleted { deleted })) => {
+                Answer::Deleted { deleted: *deleted }
             }
-            (Call::Delete { .. }, Reply::Written(MutationResult::Deleted { deleted })) => Answer::Deleted { deleted: *deleted },
-            (Call::Increment { id }, Reply::Written(MutationResult::Incremented { value, version })) => {
+            (
+                Call::Increment { id },
+                Reply::Written(MutationResult::Incremented { value, version }),
+            ) => {
                 *self.incremented.entry(id).or_default() += 1;
                 Answer::Incremented { value: *value, version: version.0 }
             }
-            (Call::Put { .. } | Call::Delete { .. }, Reply::Written(MutationResult::ConditionFailed { present })) => {
-                Answer::GuardFailed { present: present.map(|v| v.0) }
-            }
+            (
+                Call::Put { .. } | Call::Delete { .. },
+                Reply::Written(MutationResult::ConditionFailed { present }),
+            ) => Answer::GuardFailed { present: present.map(|v| v.0) },
             (Call::Get, Reply::Failed(_)) => Answer::NotApplied,
-            (_, Reply::Failed(failure)) if failure.outcome == Outcome::NotApplied => Answer::NotApplied,
+            (_, Reply::Failed(failure)) if failure.outcome == Outcome::NotApplied => {
+                Answer::NotApplied
+            }
             (_, Reply::Failed(_)) => Answer::Unknown,
             _ => return Err(format!("{call:?} was answered with {reply:?}")),
         };
@@ -253,6 +288,9 @@ fn condition(guard: Guard) -> Condition {
         Guard::Always => Condition::ALWAYS,
         Guard::Absent => Condition { if_match: None, if_none_match: Some(Match::Any) },
         Guard::Present => Condition { if_match: Some(Match::Any), if_none_match: None },
-        Guard::Version(version) => Condition { if_match: Some(Match::Versions(vec![Version(version)])), if_none_match: None },
+        Guard::Version(version) => Condition {
+            if_match: Some(Match::Versions(vec![Version(version)])),
+            if_none_match: None,
+        },
     }
 }

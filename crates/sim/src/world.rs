@@ -164,7 +164,12 @@ pub struct World {
 impl World {
     pub fn new(seed: u64, scenario: Scenario, lines: Lines) -> World {
         let mut rng = Rng::new(seed);
-        let rngs = Rngs { network: rng.fork(), machines: rng.fork(), clients: rng.fork(), faults: rng.fork() };
+        let rngs = Rngs {
+            network: rng.fork(),
+            machines: rng.fork(),
+            clients: rng.fork(),
+            faults: rng.fork(),
+        };
         let mut world = World {
             now: Moment(0),
             queue: Queue::default(),
@@ -210,7 +215,8 @@ impl World {
     fn create_hosts(&mut self, rng: &mut Rng) {
         let scenario = self.scenario.clone();
         for number in 0..scenario.hosts {
-            let drift = rng.between(0, 2 * scenario.drift_ppm_max) as i64 - scenario.drift_ppm_max as i64;
+            let drift =
+                rng.between(0, 2 * scenario.drift_ppm_max) as i64 - scenario.drift_ppm_max as i64;
             self.hosts.push(Host {
                 name: format!("n{}", number + 1),
                 disk: SimulatedDisk::new(),
@@ -228,14 +234,19 @@ impl World {
                 flipped_file: None,
                 flipped_rows: Vec::new(),
             });
-            let span = if scenario.grows { scenario.fault_time.as_millis() as u64 * 2 / 3 } else { 500 };
+            let span =
+                if scenario.grows { scenario.fault_time.as_millis() as u64 * 2 / 3 } else { 500 };
             let at = if number == 0 { 0 } else { rng.between(50, span.max(51)) };
             self.schedule(Duration::from_millis(at), SimEvent::Start(number, 0));
         }
         for client in 0..scenario.workload.clients {
-            self.schedule(Duration::from_millis(300 + rng.below(300)), SimEvent::SendRequest(client));
+            self.schedule(
+                Duration::from_millis(300 + rng.below(300)),
+                SimEvent::SendRequest(client),
+            );
         }
-        (0..scenario.tellers).for_each(|_| self.schedule(Duration::from_millis(500), SimEvent::SendOrder));
+        (0..scenario.tellers)
+            .for_each(|_| self.schedule(Duration::from_millis(500), SimEvent::SendOrder));
         self.schedule(CONNECT_INTERVAL, SimEvent::Connect);
         self.schedule(Duration::from_millis(1_500), SimEvent::Fault);
     }
@@ -247,7 +258,8 @@ impl World {
     pub(crate) fn draw(rng: &mut Rng, latency: Latency) -> Duration {
         // Most latencies are near the lower limit.
         let span = latency.max_us - latency.min_us;
-        let us = latency.min_us + rng.below(span + 1).min(rng.below(span + 1)).min(rng.below(span + 1));
+        let us =
+            latency.min_us + rng.below(span + 1).min(rng.below(span + 1)).min(rng.below(span + 1));
         Duration::from_nanos(us * 1_000 + rng.below(1_000))
     }
 
@@ -274,17 +286,37 @@ impl World {
 
     fn handle(&mut self, event: SimEvent) {
         match event {
-            SimEvent::Turn(host, incarnation) if self.is_current(host, incarnation) => self.turn(host),
-            SimEvent::Timer(host, incarnation) if self.is_current(host, incarnation) => self.timer(host),
-            SimEvent::LogDone(host, incarnation) if self.is_current(host, incarnation) => self.log_done(host),
-            SimEvent::StoreDone(host, incarnation) if self.is_current(host, incarnation) => self.store_done(host),
-            SimEvent::CheckpointDone(host, incarnation) if self.is_current(host, incarnation) => self.finish_checkpoint(host),
-            SimEvent::Read(host, incarnation, job) if self.is_current(host, incarnation) => self.run_read(host, job),
-            SimEvent::Scan(host, incarnation, job) if self.is_current(host, incarnation) => self.run_scan(host, job),
-            SimEvent::SendJoin(host, incarnation) if self.is_current(host, incarnation) => self.send_join(host),
-            SimEvent::Start(host, incarnation) if self.is_current(host, incarnation) => self.start(host),
+            SimEvent::Turn(host, incarnation) if self.is_current(host, incarnation) => {
+                self.turn(host)
+            }
+            SimEvent::Timer(host, incarnation) if self.is_current(host, incarnation) => {
+                self.timer(host)
+            }
+            SimEvent::LogDone(host, incarnation) if self.is_current(host, incarnation) => {
+                self.log_done(host)
+            }
+            SimEvent::StoreDone(host, incarnation) if self.is_current(host, incarnation) => {
+                self.store_done(host)
+            }
+            SimEvent::CheckpointDone(host, incarnation) if self.is_current(host, incarnation) => {
+                self.finish_checkpoint(host)
+            }
+            SimEvent::Read(host, incarnation, job) if self.is_current(host, incarnation) => {
+                self.run_read(host, job)
+            }
+            SimEvent::Scan(host, incarnation, job) if self.is_current(host, incarnation) => {
+                self.run_scan(host, job)
+            }
+            SimEvent::SendJoin(host, incarnation) if self.is_current(host, incarnation) => {
+                self.send_join(host)
+            }
+            SimEvent::Start(host, incarnation) if self.is_current(host, incarnation) => {
+                self.start(host)
+            }
             SimEvent::Arrive(pipe) => self.arrive(pipe),
-            SimEvent::LinkDown { at, other, connection, refused } => self.link_down(at, other, connection, refused),
+            SimEvent::LinkDown { at, other, connection, refused } => {
+                self.link_down(at, other, connection, refused)
+            }
             SimEvent::Connect => self.connect_all(),
             SimEvent::SendRequest(client) => self.send_request(client),
             SimEvent::Poll(task) => self.poll_task(task),

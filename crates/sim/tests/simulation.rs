@@ -35,7 +35,10 @@ fn same_seed_gives_same_trace() {
     let [first, second] = [(); 2].map(|()| run_seed(17, Variant::default(), Lines::Kept));
     assert!(!first.lines.is_empty());
     assert_eq!(first.lines.iter().zip(&second.lines).find(|(a, b)| a != b), None);
-    assert_eq!((first.trace, first.events, first.lines.len()), (second.trace, second.events, second.lines.len()));
+    assert_eq!(
+        (first.trace, first.events, first.lines.len()),
+        (second.trace, second.events, second.lines.len())
+    );
 }
 
 fn pass(seed: u64, variant: Variant) -> Outcome {
@@ -48,8 +51,11 @@ fn pass(seed: u64, variant: Variant) -> Outcome {
 fn find(fault: PlantedFault) -> Outcome {
     let planted = Variant { plant: Some(fault), without_scrubs: true, ..Variant::default() };
     let mut seeds = (first_seed(fault)..).take(SEEDS_PER_FAULT_MAX);
-    let seed = seeds.find(|seed| is_found(fault, run_seed(*seed, planted, Lines::Dropped).violation.as_ref()));
-    let seed = seed.unwrap_or_else(|| panic!("the checker of {} does not find {}", checkers::planted(fault).1, fault.name()));
+    let seed = seeds
+        .find(|seed| is_found(fault, run_seed(*seed, planted, Lines::Dropped).violation.as_ref()));
+    let seed = seed.unwrap_or_else(|| {
+        panic!("the checker of {} does not find {}", checkers::planted(fault).1, fault.name())
+    });
     if fault.is_to_be_healed() {
         pass(seed, Variant { without_scrubs: false, ..planted });
     }
@@ -61,7 +67,10 @@ fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
     catch_panics();
     let mut outcomes: Vec<Outcome> = thread::scope(|scope| {
         let searches = PlantedFault::ALL.map(|fault| scope.spawn(move || find(fault)));
-        searches.into_iter().map(|search| search.join().expect("each planted bug is found")).collect()
+        searches
+            .into_iter()
+            .map(|search| search.join().expect("each planted bug is found"))
+            .collect()
     });
     let families: BTreeSet<String> = outcomes.iter().map(|outcome| outcome.family.name()).collect();
     assert_eq!(families.len(), Family::ALL.len(), "only {families:?} ran");
@@ -71,7 +80,9 @@ fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
         if coverage.absent().is_empty() {
             return;
         }
-        let seed = seeds.next().unwrap_or_else(|| panic!("never occurred: {}\n{}", coverage.absent().join(", "), coverage.table()));
+        let seed = seeds.next().unwrap_or_else(|| {
+            panic!("never occurred: {}\n{}", coverage.absent().join(", "), coverage.table())
+        });
         outcomes.push(pass(seed, Variant::default()));
     }
 }

@@ -43,12 +43,21 @@ impl Writer {
     fn open(dir: &Path, name: &str) -> Writer {
         let disk = FileDisk::open(dir.join(name)).expect("a writable directory");
         let (mut log, _) = RaftLog::open(disk, LogOptions::default()).expect("a new log");
-        let created = |group| LogRecord::Created { replica: key(group), start: (LogIndex(0), Term(0)), state: Bytes::new() };
+        let created = |group| LogRecord::Created {
+            replica: key(group),
+            start: (LogIndex(0), Term(0)),
+            state: Bytes::new(),
+        };
         let mut records = vec![LogRecord::Identity(Bytes::from_static(b"bench"))];
         records.extend((0..GROUPS).map(created));
         log.append(&LogBatch { records }).expect("there is space");
         log.sync().expect("the disk works");
-        Writer { log, last: vec![0; GROUPS as usize], turn: 0, data: Bytes::from(vec![7; ENTRY_BYTES]) }
+        Writer {
+            log,
+            last: vec![0; GROUPS as usize],
+            turn: 0,
+            data: Bytes::from(vec![7; ENTRY_BYTES]),
+        }
     }
 
     /// A batch with one entry for each of the next groups.
@@ -57,7 +66,12 @@ impl Writer {
             self.turn = (self.turn + 1) % GROUPS;
             let last = &mut self.last[self.turn as usize];
             *last += 1;
-            let entry = Entry { index: LogIndex(*last), term: Term(1), kind: EntryKind::Normal, data: self.data.clone() };
+            let entry = Entry {
+                index: LogIndex(*last),
+                term: Term(1),
+                kind: EntryKind::Normal,
+                data: self.data.clone(),
+            };
             LogRecord::Entries { replica: key(self.turn), entries: vec![entry] }
         });
         LogBatch { records: records.collect() }
@@ -65,7 +79,11 @@ impl Writer {
 
     /// Purges all entries.
     fn purge(&mut self) {
-        let purge = |(group, last): (usize, &u64)| LogRecord::Purge { replica: key(group as u32), through: LogIndex(*last), term: Term(1) };
+        let purge = |(group, last): (usize, &u64)| LogRecord::Purge {
+            replica: key(group as u32),
+            through: LogIndex(*last),
+            term: Term(1),
+        };
         let records = self.last.iter().enumerate().map(purge).collect();
         self.log.append(&LogBatch { records }).expect("there is space");
         self.log.sync().expect("the disk works");
@@ -74,7 +92,8 @@ impl Writer {
 
 fn synced(dir: &Path, batch_entries: usize) {
     let mut writer = Writer::open(dir, &format!("log-{batch_entries}"));
-    let plain_disk = FileDisk::open(dir.join(format!("plain-{batch_entries}"))).expect("a writable directory");
+    let plain_disk =
+        FileDisk::open(dir.join(format!("plain-{batch_entries}"))).expect("a writable directory");
     let plain = zero_filled(&plain_disk).expect("there is space");
     let bytes = vec![7; batch_entries * ENTRY_BYTES];
     let mut offset = 0;
@@ -129,7 +148,10 @@ fn unsynced(dir: &Path) {
         elapsed += begin.elapsed();
         count += 64;
     }
-    println!("append without sync, batches of 64: {:.2} us per entry", elapsed.as_secs_f64() * 1e6 / f64::from(count));
+    println!(
+        "append without sync, batches of 64: {:.2} us per entry",
+        elapsed.as_secs_f64() * 1e6 / f64::from(count)
+    );
 }
 
 fn recovery(dir: &Path) {
@@ -145,5 +167,9 @@ fn recovery(dir: &Path) {
     let disk = FileDisk::open(dir.join("recovery")).expect("an existing directory");
     let (log, recovered) = RaftLog::open(disk, LogOptions::default()).expect("a valid log");
     let entries: usize = recovered.replicas.values().map(|replica| replica.entries.len()).sum();
-    println!("recovery of {entries} entries in {} segments: {:.2} s", log.stats().segment_count, begin.elapsed().as_secs_f64());
+    println!(
+        "recovery of {entries} entries in {} segments: {:.2} s",
+        log.stats().segment_count,
+        begin.elapsed().as_secs_f64()
+    );
 }

@@ -61,11 +61,21 @@ impl Audience for Silent {
 }
 
 impl Finding {
-    pub fn damage(file: impl Into<String>, bytes: Range<u64>, what: impl Into<String>, advice: &'static str) -> Finding {
+    pub fn damage(
+        file: impl Into<String>,
+        bytes: Range<u64>,
+        what: impl Into<String>,
+        advice: &'static str,
+    ) -> Finding {
         Finding { weight: Weight::Damage, file: file.into(), bytes, what: what.into(), advice }
     }
 
-    pub fn note(file: impl Into<String>, bytes: Range<u64>, what: impl Into<String>, advice: &'static str) -> Finding {
+    pub fn note(
+        file: impl Into<String>,
+        bytes: Range<u64>,
+        what: impl Into<String>,
+        advice: &'static str,
+    ) -> Finding {
         Finding { weight: Weight::Note, file: file.into(), bytes, what: what.into(), advice }
     }
 
@@ -75,9 +85,20 @@ impl Finding {
             what = format!("{what}: {source}");
         }
         if error.is_damage() {
-            Finding::damage(file, 0..0, what, "check the disk, then start the node: it replaces unreadable data from other nodes")
+            Finding::damage(
+                file,
+                0..0,
+                what,
+                "check the disk, then start the node: it replaces unreadable data from other nodes",
+            )
         } else {
-            Finding { weight: Weight::Refused, file: file.into(), bytes: 0..0, what, advice: "make the file readable" }
+            Finding {
+                weight: Weight::Refused,
+                file: file.into(),
+                bytes: 0..0,
+                what,
+                advice: "make the file readable",
+            }
         }
     }
 }

@@ -28,19 +28,35 @@ fn flipped_bits_are_reported_and_change_no_other_replica() {
             continue;
         }
         reported_count += 1;
-        assert!(recovered.damage.iter().any(|d| d.file == file && d.offset <= offset), "{:?}, flipped {file} {offset}", recovered.damage);
-        let affected: Vec<ReplicaKey> = recovered.damage.iter().flat_map(|d| d.replicas.clone()).collect();
+        assert!(
+            recovered.damage.iter().any(|d| d.file == file && d.offset <= offset),
+            "{:?}, flipped {file} {offset}",
+            recovered.damage
+        );
+        let affected: Vec<ReplicaKey> =
+            recovered.damage.iter().flat_map(|d| d.replicas.clone()).collect();
         for (key, replica) in &recovered.replicas {
             assert_eq!(replica.is_lost, affected.contains(key), "{key}");
             if !replica.is_lost {
-                assert_eq!(Some(replica), sealed.replicas.get(key), "round {round}: {file} at {offset} changed {key}");
+                assert_eq!(
+                    Some(replica),
+                    sealed.replicas.get(key),
+                    "round {round}: {file} at {offset} changed {key}"
+                );
             }
         }
         let hidden = sealed.replicas.keys().any(|key| !recovered.replicas.contains_key(key));
-        assert!(!hidden || recovered.may_hide_replicas, "round {round}: {file} at {offset} hid a replica");
+        assert!(
+            !hidden || recovered.may_hide_replicas,
+            "round {round}: {file} at {offset} hid a replica"
+        );
         // The damaged segment may have been removed since.
         let (_, again) = open(&disk);
-        assert_eq!((again.may_hide_replicas, again.replicas), (recovered.may_hide_replicas, recovered.replicas), "round {round}");
+        assert_eq!(
+            (again.may_hide_replicas, again.replicas),
+            (recovered.may_hide_replicas, recovered.replicas),
+            "round {round}"
+        );
     }
     assert!(reported_count > 150, "{reported_count}");
 }
@@ -51,16 +67,30 @@ fn zeros_at_the_start_of_a_segment_are_damage() {
     for bytes in [4096, 8192] {
         for newest in [false, true] {
             let (disk, model) = sealed_log(3);
-            let names: Vec<String> = disk.list().expect("the disk works").into_iter().filter(|name| name.ends_with(".log")).collect();
-            let name = if newest { names.last() } else { names.first() }.expect("the log has segments");
+            let names: Vec<String> = disk
+                .list()
+                .expect("the disk works")
+                .into_iter()
+                .filter(|name| name.ends_with(".log"))
+                .collect();
+            let name =
+                if newest { names.last() } else { names.first() }.expect("the log has segments");
             let mut content = disk.content(name).expect("an existing file");
             let length = bytes.min(content.len());
             content[..length].fill(0);
             disk.put(name, &content);
             let (_, recovered) = open(&disk);
             assert!(!recovered.damage.is_empty(), "{name}, {length} bytes");
-            let is_known = |key| recovered.replicas.get(key).is_some_and(|replica| replica.is_lost || *replica == model.replicas[key]);
-            assert!(recovered.may_hide_replicas || model.replicas.keys().all(is_known), "{name}, {length} bytes");
+            let is_known = |key| {
+                recovered
+                    .replicas
+                    .get(key)
+                    .is_some_and(|replica| replica.is_lost || *replica == model.replicas[key])
+            };
+            assert!(
+                recovered.may_hide_replicas || model.replicas.keys().all(is_known),
+                "{name}, {length} bytes"
+            );
         }
     }
 }
@@ -72,7 +102,10 @@ fn lost_replicas_stay_known_after_the_damaged_segment_is_removed() {
     let (copy, first) = loop {
         let (file, offset) = disk.flip_bit(&mut rng).expect("the disk has files");
         let copy = SimulatedDisk::new();
-        disk.list().expect("the disk works").iter().for_each(|name| copy.put(name, &disk.content(name).expect("an existing file")));
+        disk.list()
+            .expect("the disk works")
+            .iter()
+            .for_each(|name| copy.put(name, &disk.content(name).expect("an existing file")));
         let opened = RaftLog::open(copy.clone(), options());
         if let Ok((_, recovered)) = opened
             && recovered.replicas.values().any(|replica| replica.is_lost)
@@ -82,7 +115,8 @@ fn lost_replicas_stay_known_after_the_damaged_segment_is_removed() {
         // Undo the flip.
         let bit = (0..8).find(|bit| {
             disk.flip_bit_at(&file, offset, *bit);
-            let is_restored = RaftLog::open(disk.clone(), options()).is_ok_and(|(_, r)| r.damage.is_empty() && r == sealed);
+            let is_restored = RaftLog::open(disk.clone(), options())
+                .is_ok_and(|(_, r)| r.damage.is_empty() && r == sealed);
             if !is_restored {
                 disk.flip_bit_at(&file, offset, *bit);
             }
@@ -90,15 +124,18 @@ fn lost_replicas_stay_known_after_the_damaged_segment_is_removed() {
         });
         assert!(bit.is_some(), "the log must be valid again");
     };
-    let lost: Vec<ReplicaKey> = first.replicas.iter().filter(|(_, r)| r.is_lost).map(|(key, _)| *key).collect();
+    let lost: Vec<ReplicaKey> =
+        first.replicas.iter().filter(|(_, r)| r.is_lost).map(|(key, _)| *key).collect();
     for _ in 0..3 {
         let (mut log, again) = open(&copy);
-        let lost_again: Vec<ReplicaKey> = again.replicas.iter().filter(|(_, r)| r.is_lost).map(|(key, _)| *key).collect();
+        let lost_again: Vec<ReplicaKey> =
+            again.replicas.iter().filter(|(_, r)| r.is_lost).map(|(key, _)| *key).collect();
         assert_eq!(lost, lost_again, "{:?}", again.damage);
         assert!(!again.damage.is_empty());
         for (key, replica) in again.replicas.iter().filter(|(_, r)| !r.is_lost) {
             if let Some(entry) = replica.entries.last() {
-                let purge = LogRecord::Purge { replica: *key, through: entry.index, term: entry.term };
+                let purge =
+                    LogRecord::Purge { replica: *key, through: entry.index, term: entry.term };
                 append(&mut log, vec![purge]);
             }
         }
@@ -131,7 +168,11 @@ fn missing_segment_is_damage() {
         disk.remove(&format!("{number:016x}.log")).expect("an existing file");
         let (_, recovered) = open(&disk);
         assert!(recovered.replicas[&key(1)].is_lost, "segment {number}");
-        assert!(recovered.damage.iter().any(|damage| damage.replicas == [key(1)]), "{:?}", recovered.damage);
+        assert!(
+            recovered.damage.iter().any(|damage| damage.replicas == [key(1)]),
+            "{:?}",
+            recovered.damage
+        );
     }
 }
 
@@ -143,12 +184,17 @@ fn value_poses_as_a_batch_only_if_it_has_the_segment_number() {
         drop(RaftLog::open(disk.clone(), options.clone()).expect("a new log"));
         // Length, offset, segment in two halves, sync mark and run.
         let fields = [32_u32, 2048, 1, 0, 2048, 1].map(u32::to_le_bytes).concat();
-        let forged = [&0xF107_B47C_u32.to_le_bytes()[..], &crc32c::crc32c(&fields).to_le_bytes(), &fields].concat();
+        let forged =
+            [&0xF107_B47C_u32.to_le_bytes()[..], &crc32c::crc32c(&fields).to_le_bytes(), &fields]
+                .concat();
         let name = format!("{first_segment:016x}.log");
         let mut content = disk.content(&name).expect("an existing file");
         content[2048..][..forged.len()].copy_from_slice(&forged);
         disk.put(&name, &content);
-        assert_eq!(!RaftLog::open(disk, options).is_ok_and(|(_, recovered)| recovered.damage.is_empty()), is_fooled);
+        assert_eq!(
+            !RaftLog::open(disk, options).is_ok_and(|(_, recovered)| recovered.damage.is_empty()),
+            is_fooled
+        );
     }
 }
 
@@ -162,7 +208,10 @@ fn newer_formats_and_foreign_files_are_rejected() {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&newer[..12]), &newer[16..64]);
     newer[12..16].copy_from_slice(&crc.to_le_bytes());
     disk.put(name, &newer);
-    assert!(matches!(RaftLog::open(disk.clone(), options()), Err(LogError::NewerFormat { found: 2, known: 1, .. })));
+    assert!(matches!(
+        RaftLog::open(disk.clone(), options()),
+        Err(LogError::NewerFormat { found: 2, known: 1, .. })
+    ));
     disk.put(name, b"something else");
     assert!(matches!(RaftLog::open(disk, options()), Err(LogError::Foreign { .. })));
 }
@@ -173,7 +222,10 @@ fn format_1_can_be_read() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1/log");
     for file in std::fs::read_dir(&dir).expect("the fixture exists") {
         let file = file.expect("a directory entry");
-        disk.put(&file.file_name().to_string_lossy(), &std::fs::read(file.path()).expect("a readable file"));
+        disk.put(
+            &file.file_name().to_string_lossy(),
+            &std::fs::read(file.path()).expect("a readable file"),
+        );
     }
     let (_, recovered) = open(&disk);
     assert_eq!(recovered, fixture().1);
@@ -187,7 +239,8 @@ fn write_fixture() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1/log");
     std::fs::create_dir_all(&dir).expect("a writable directory");
     for name in disk.list().expect("the disk works").iter().filter(|name| name.ends_with(".log")) {
-        std::fs::write(dir.join(name), disk.content(name).expect("an existing file")).expect("a writable file");
+        std::fs::write(dir.join(name), disk.content(name).expect("an existing file"))
+            .expect("a writable file");
     }
 }
 

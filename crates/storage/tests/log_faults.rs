@@ -1,6 +1,8 @@
 //! Crashes, failing calls and full disks. The result is compared with a model.
 
-use crate::log_model::{Log, Run, append, apply, created, entries, entry, key, open, options, purge, random_batch};
+use crate::log_model::{
+    Log, Run, append, apply, created, entries, entry, key, open, options, purge, random_batch,
+};
 use bytes::Bytes;
 use flotilla_storage::disk::{Disk, DiskError, FileDisk, SimulatedDisk};
 use flotilla_storage::log::{LogBatch, LogError, LogOptions, LogRecord, RaftLog, Recovered};
@@ -45,7 +47,10 @@ fn any_disk_call_may_fail() {
                 for _ in 0..60 {
                     if run.step(&mut log).is_err() {
                         let later = [log.append(&LogBatch::default()), log.sync(), log.seal()];
-                        assert!(later.iter().all(|r| matches!(r, Err(LogError::Poisoned))), "call {call} did not poison the log");
+                        assert!(
+                            later.iter().all(|r| matches!(r, Err(LogError::Poisoned))),
+                            "call {call} did not poison the log"
+                        );
                         break;
                     }
                 }
@@ -77,8 +82,8 @@ fn writes_of_a_killed_process_are_synced_before_new_ones_are_acknowledged() {
         for call in 0.. {
             let mut run = Run::new(seed);
             run.disk.fail_call(Some(call));
-            let failed =
-                RaftLog::open(run.disk.clone(), options()).map_or(true, |(mut log, _)| (0..60).any(|_| run.step(&mut log).is_err()));
+            let failed = RaftLog::open(run.disk.clone(), options())
+                .map_or(true, |(mut log, _)| (0..60).any(|_| run.step(&mut log).is_err()));
             if !failed {
                 break;
             }
@@ -96,7 +101,9 @@ fn writes_of_a_killed_process_are_synced_before_new_ones_are_acknowledged() {
 
 #[test]
 fn truncated_batches_never_reappear() {
-    let write = |log: &mut Log, index: u64, size: usize| append(log, vec![entries(1, vec![entry(index, 1, size)])]);
+    let write = |log: &mut Log, index: u64, size: usize| {
+        append(log, vec![entries(1, vec![entry(index, 1, size)])])
+    };
     let mut truncated = 0;
     for seed in 0..200 {
         let mut rng = Rng::new(seed);
@@ -221,7 +228,8 @@ fn large_entry_does_not_keep_later_segments() {
 #[test]
 fn spare_files_are_deleted_as_the_disk_fills() {
     let disk = SimulatedDisk::new();
-    let (mut log, _) = RaftLog::open(disk.clone(), LogOptions { spare_count_max: 8, ..options() }).expect("a new log");
+    let (mut log, _) = RaftLog::open(disk.clone(), LogOptions { spare_count_max: 8, ..options() })
+        .expect("a new log");
     append(&mut log, vec![created(1)]);
     (1..=200).for_each(|index| append(&mut log, vec![entries(1, vec![entry(index, 1, 500)])]));
     append(&mut log, vec![purge(1, 200)]);
@@ -238,16 +246,25 @@ fn spare_files_are_deleted_as_the_disk_fills() {
 fn only_one_process_can_open_the_log() {
     let disk = SimulatedDisk::new();
     let (first, _) = open(&disk);
-    assert!(matches!(RaftLog::open(disk.clone(), options()), Err(LogError::Disk(DiskError::Locked { .. }))));
+    assert!(matches!(
+        RaftLog::open(disk.clone(), options()),
+        Err(LogError::Disk(DiskError::Locked { .. }))
+    ));
     disk.crash(&mut Rng::new(1));
     let (_second, _) = open(&disk);
     drop(first);
-    assert!(RaftLog::open(disk.clone(), options()).is_err(), "the first process must not release the lock of the second");
+    assert!(
+        RaftLog::open(disk.clone(), options()).is_err(),
+        "the first process must not release the lock of the second"
+    );
 
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file_disk = || FileDisk::open(dir.path().join("a/log")).expect("a new directory");
     let log = RaftLog::open(file_disk(), options()).expect("a new log");
-    assert!(matches!(RaftLog::open(file_disk(), options()), Err(LogError::Disk(DiskError::Locked { .. }))));
+    assert!(matches!(
+        RaftLog::open(file_disk(), options()),
+        Err(LogError::Disk(DiskError::Locked { .. }))
+    ));
     drop(log);
     assert!(RaftLog::open(file_disk(), options()).is_ok());
 }
@@ -276,9 +293,12 @@ fn log_on_a_real_disk_matches_the_model() {
 #[test]
 fn first_write_to_a_page_fills_it() {
     let disk = SimulatedDisk::new();
-    let (mut log, _) = RaftLog::open(disk.clone(), LogOptions { segment_bytes: 64 << 10, ..options() }).expect("a new log");
+    let (mut log, _) =
+        RaftLog::open(disk.clone(), LogOptions { segment_bytes: 64 << 10, ..options() })
+            .expect("a new log");
     let name = format!("{:016x}.log", log.stats().segment);
     disk.write_at(&disk.open(&name).expect("the segment"), 4096, &[1; 8192]).expect("no faults");
-    log.append(&LogBatch { records: vec![LogRecord::Identity(vec![2; 5000].into())] }).expect("no faults");
+    log.append(&LogBatch { records: vec![LogRecord::Identity(vec![2; 5000].into())] })
+        .expect("no faults");
     assert_eq!(disk.content(&name).expect("the segment")[8191..=8192], [0, 1]);
 }

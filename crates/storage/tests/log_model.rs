@@ -4,13 +4,23 @@
 
 use bytes::Bytes;
 use flotilla_storage::disk::SimulatedDisk;
-use flotilla_storage::log::{InstallPhase, InstallRecord, LogBatch, LogError, LogOptions, LogRecord, RaftLog, Recovered, RecoveredReplica};
-use flotilla_types::{Entry, EntryKind, GroupId, HardState, LogIndex, ReplicaId, ReplicaKey, Rng, Term};
+use flotilla_storage::log::{
+    InstallPhase, InstallRecord, LogBatch, LogError, LogOptions, LogRecord, RaftLog, Recovered,
+    RecoveredReplica,
+};
+use flotilla_types::{
+    Entry, EntryKind, GroupId, HardState, LogIndex, ReplicaId, ReplicaKey, Rng, Term,
+};
 
 pub type Log = RaftLog<SimulatedDisk>;
 
 pub fn options() -> LogOptions {
-    LogOptions { segment_bytes: 8192, segment_count_max: 3, spare_count_max: 2, ..LogOptions::default() }
+    LogOptions {
+        segment_bytes: 8192,
+        segment_count_max: 3,
+        spare_count_max: 2,
+        ..LogOptions::default()
+    }
 }
 
 pub fn open(disk: &SimulatedDisk) -> (Log, Recovered) {
@@ -22,7 +32,12 @@ pub fn key(n: u64) -> ReplicaKey {
 }
 
 pub fn entry(index: u64, term: u64, size: usize) -> Entry {
-    Entry { index: LogIndex(index), term: Term(term), kind: EntryKind::Normal, data: Bytes::from(vec![(index + term) as u8; size]) }
+    Entry {
+        index: LogIndex(index),
+        term: Term(term),
+        kind: EntryKind::Normal,
+        data: Bytes::from(vec![(index + term) as u8; size]),
+    }
 }
 
 /// A new replica with an empty log.
@@ -68,7 +83,8 @@ pub fn apply(model: &mut Recovered, record: &LogRecord) {
             }
         }
         LogRecord::Installing { replica, snapshot } => {
-            model.replicas.get_mut(replica).expect("the replica exists").install = Some((InstallPhase::Installing, *snapshot));
+            model.replicas.get_mut(replica).expect("the replica exists").install =
+                Some((InstallPhase::Installing, *snapshot));
         }
         LogRecord::Installed { replica, snapshot } => {
             let r = model.replicas.get_mut(replica).expect("the replica exists");
@@ -78,7 +94,11 @@ pub fn apply(model: &mut Recovered, record: &LogRecord) {
             r.entries.clear();
         }
         LogRecord::Created { replica, start, state } => {
-            let created = RecoveredReplica { start: *start, first_state: state.clone(), ..RecoveredReplica::default() };
+            let created = RecoveredReplica {
+                start: *start,
+                first_state: state.clone(),
+                ..RecoveredReplica::default()
+            };
             model.replicas.insert(*replica, created);
         }
         LogRecord::Tombstone { replica } => {
@@ -100,7 +120,11 @@ pub fn random_batch(rng: &mut Rng, model: &Recovered, next_replica: &mut u64) ->
                 *next_replica += 1;
                 let start = rng.below(3);
                 let state = Bytes::from(vec![1; rng.below(200) as usize]);
-                LogRecord::Created { replica: key(*next_replica), start: (LogIndex(start), Term(start)), state }
+                LogRecord::Created {
+                    replica: key(*next_replica),
+                    start: (LogIndex(start), Term(start)),
+                    state,
+                }
             }
             (2, Some(replica)) if keys.len() > 3 => LogRecord::Tombstone { replica },
             (3, Some(replica)) => {
@@ -113,7 +137,8 @@ pub fn random_batch(rng: &mut Rng, model: &Recovered, next_replica: &mut u64) ->
             }
             (5 | 6, Some(replica)) => {
                 let vote = rng.chance(1, 2).then(|| ReplicaId(rng.below(9)));
-                let hard_state = HardState { term: Term(rng.below(50)), vote, commit: LogIndex(rng.below(50)) };
+                let hard_state =
+                    HardState { term: Term(rng.below(50)), vote, commit: LogIndex(rng.below(50)) };
                 LogRecord::HardState { replica, hard_state }
             }
             (7..=10, Some(replica)) => {
@@ -124,9 +149,15 @@ pub fn random_batch(rng: &mut Rng, model: &Recovered, next_replica: &mut u64) ->
             (_, Some(replica)) => {
                 let r = &after.replicas[&replica];
                 let last = r.start.0.0 + r.entries.len() as u64;
-                let first = if rng.chance(1, 4) { rng.between(r.start.0.0 + 1, last + 1) } else { last + 1 };
+                let first = if rng.chance(1, 4) {
+                    rng.between(r.start.0.0 + 1, last + 1)
+                } else {
+                    last + 1
+                };
                 let term = rng.between(1, 99);
-                let entries = (first..first + rng.between(1, 6)).map(|i| entry(i, term, rng.below(300) as usize)).collect();
+                let entries = (first..first + rng.between(1, 6))
+                    .map(|i| entry(i, term, rng.below(300) as usize))
+                    .collect();
                 LogRecord::Entries { replica, entries }
             }
         };
@@ -138,7 +169,11 @@ pub fn random_batch(rng: &mut Rng, model: &Recovered, next_replica: &mut u64) ->
 
 fn install(rng: &mut Rng, replica: &RecoveredReplica) -> InstallRecord {
     let last = replica.start.0.0 + replica.entries.len() as u64;
-    InstallRecord { index: LogIndex(last + rng.below(5)), term: Term(rng.below(9)), generation: rng.below(9) as u32 }
+    InstallRecord {
+        index: LogIndex(last + rng.below(5)),
+        term: Term(rng.below(9)),
+        generation: rng.below(9) as u32,
+    }
 }
 
 /// A log, and the states that recovery may return.
@@ -186,8 +221,14 @@ impl Run {
     pub fn check_recovered(&mut self, recovered: &Recovered) {
         assert_eq!(recovered.damage, [], "damage without a fault");
         let survivor = self.states.iter().rposition(|state| state == recovered);
-        let survivor = survivor.unwrap_or_else(|| panic!("unknown state\n{recovered:#?}\nlatest\n{:#?}", self.states.last()));
-        assert!(survivor >= self.synced, "state {} was synced, but recovery returned state {survivor}", self.synced);
+        let survivor = survivor.unwrap_or_else(|| {
+            panic!("unknown state\n{recovered:#?}\nlatest\n{:#?}", self.states.last())
+        });
+        assert!(
+            survivor >= self.synced,
+            "state {} was synced, but recovery returned state {survivor}",
+            self.synced
+        );
         self.states = vec![recovered.clone()];
         self.synced = 0;
     }
@@ -204,7 +245,10 @@ pub fn sealed_log(seed: u64) -> (SimulatedDisk, Recovered) {
         // Replicas that may keep old segments, in every other log.
         if seed % 2 == 1 {
             let replica = 1000 + index;
-            let records = vec![created(replica), entries(replica, (1..=2).map(|index| entry(index, 1, 250)).collect())];
+            let records = vec![
+                created(replica),
+                entries(replica, (1..=2).map(|index| entry(index, 1, 250)).collect()),
+            ];
             let mut after = run.latest().clone();
             records.iter().for_each(|record| apply(&mut after, record));
             run.states.push(after);

@@ -3,7 +3,10 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
-use flotilla_storage::store::{EngineOptions, EngineStore, RowWrite, SimulatedStore, StateStore, StoreError, StoreView, WriteBatch};
+use flotilla_storage::store::{
+    EngineOptions, EngineStore, RowWrite, SimulatedStore, StateStore, StoreError, StoreView,
+    WriteBatch,
+};
 use flotilla_types::Rng;
 use std::ops::ControlFlow;
 
@@ -27,7 +30,8 @@ fn scan<V: StoreView>(view: &V, from: &str, to: &str, count: usize) -> String {
 
 fn scan_back<V: StoreView>(view: &V, from: &str, to: &str, count: usize) -> String {
     let mut seen = Seen { text: String::new(), left: count };
-    view.scan_back(from.as_bytes(), to.as_bytes(), &mut |key, value| seen.visit(key, value)).unwrap();
+    view.scan_back(from.as_bytes(), to.as_bytes(), &mut |key, value| seen.visit(key, value))
+        .unwrap();
     seen.text
 }
 
@@ -47,11 +51,17 @@ impl Seen {
 fn check_contract<S: StateStore>(store: &S) {
     store.write(batch(&[("a", Some("1")), ("b", Some("2")), ("c", Some(""))])).unwrap();
     let view = store.view().unwrap();
-    store.write(batch(&[("a", None), ("b", Some("3")), ("d", Some("4")), ("absent", None)])).unwrap();
+    store
+        .write(batch(&[("a", None), ("b", Some("3")), ("d", Some("4")), ("absent", None)]))
+        .unwrap();
     assert_eq!(store.get(b"a").unwrap(), None);
     assert_eq!(store.get(b"b").unwrap().as_deref(), Some(&b"3"[..]));
     assert_eq!(store.get(b"c").unwrap().as_deref(), Some(&b""[..]));
-    assert_eq!(view.get(b"a").unwrap().as_deref(), Some(&b"1"[..]), "later writes do not change a view");
+    assert_eq!(
+        view.get(b"a").unwrap().as_deref(),
+        Some(&b"1"[..]),
+        "later writes do not change a view"
+    );
     assert_eq!(view.get(b"d").unwrap(), None);
     assert_eq!(scan(&view, "a", "z", 9), "a=1 b=2 c= ");
     assert_eq!(scan(&store.view().unwrap(), "b", "d", 9), "b=3 c= ", "the end is exclusive");
@@ -62,7 +72,14 @@ fn check_contract<S: StateStore>(store: &S) {
     assert_eq!(scan_back(&store.view().unwrap(), "z", "a", 9), "");
     store.persist().unwrap();
 
-    let mut twice = batch(&[("e", Some("1")), ("f", Some("1")), ("e", None), ("f", Some("2")), ("g", None), ("g", Some("3"))]);
+    let mut twice = batch(&[
+        ("e", Some("1")),
+        ("f", Some("1")),
+        ("e", None),
+        ("f", Some("2")),
+        ("g", None),
+        ("g", Some("3")),
+    ]);
     twice.keep_last_of_each_key();
     assert_eq!(twice.len(), 3);
     store.write(twice).unwrap();
@@ -101,7 +118,8 @@ fn crash_keeps_a_prefix_that_includes_all_persisted_batches() {
         }
         let after = store.crash(&mut Rng::new(seed));
         assert!(matches!(store.write(batch(&[("x", None)])), Err(StoreError::Io { .. })));
-        let last: usize = std::str::from_utf8(&after.get(b"last").unwrap().unwrap()).unwrap().parse().unwrap();
+        let last: usize =
+            std::str::from_utf8(&after.get(b"last").unwrap().unwrap()).unwrap().parse().unwrap();
         assert_eq!(after.rows().len(), last + 2, "no batch is missing, and no later one exists");
         survived.insert(last);
     }
@@ -112,10 +130,18 @@ fn crash_keeps_a_prefix_that_includes_all_persisted_batches() {
 #[test]
 fn many_checkpoints_are_merged() {
     let folder = tempfile::tempdir().unwrap();
-    let row = |key: &str, value: u32| RowWrite { key: Bytes::copy_from_slice(key.as_bytes()), value: Some(value.to_string().into()) };
+    let row = |key: &str, value: u32| RowWrite {
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        value: Some(value.to_string().into()),
+    };
     let store = EngineStore::open(folder.path(), EngineOptions::default()).unwrap();
     for number in 0..300 {
-        store.write_sorted(&mut [row("a", number), row(&format!("b{number:03}"), number), row("c", number)].into_iter()).unwrap();
+        store
+            .write_sorted(
+                &mut [row("a", number), row(&format!("b{number:03}"), number), row("c", number)]
+                    .into_iter(),
+            )
+            .unwrap();
     }
     drop(store);
     let store = EngineStore::open(folder.path(), EngineOptions::default()).unwrap();

@@ -3,7 +3,10 @@
 #![expect(clippy::disallowed_methods, reason = "the engine uses real files")]
 
 use bytes::Bytes;
-use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
+use flotilla_storage::store::{
+    EngineOptions, EngineStore, RecentStore, RowWrite, StateStore, StoreError, StoreView,
+    WriteBatch,
+};
 use flotilla_storage::verify::Silent;
 use flotilla_types::{ByteSize, Rng};
 use std::collections::BTreeMap;
@@ -37,11 +40,17 @@ fn rows(view: &impl StoreView) -> BTreeMap<Vec<u8>, Vec<u8>> {
 
 /// Some files are in `folder` itself, the tables in a directory.
 fn files(folder: &Path) -> Vec<PathBuf> {
-    let list =
-        |folder: &Path| std::fs::read_dir(folder).expect("a directory").map(|entry| entry.expect("an entry").path()).collect::<Vec<_>>();
+    let list = |folder: &Path| {
+        std::fs::read_dir(folder)
+            .expect("a directory")
+            .map(|entry| entry.expect("an entry").path())
+            .collect::<Vec<_>>()
+    };
     let mut files = list(folder);
     files.extend(list(&folder.join("tables")));
-    files.retain(|file| file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0));
+    files.retain(|file| {
+        file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
+    });
     files
 }
 
@@ -89,7 +98,11 @@ fn missing_files_are_damage() {
     for file in files(folder.path()) {
         let moved = folder.path().with_extension("moved");
         std::fs::rename(&file, &moved).expect("a writable directory");
-        assert!(matches!(open(folder.path()).map(drop), Err(StoreError::Damaged(_))), "{}", file.display());
+        assert!(
+            matches!(open(folder.path()).map(drop), Err(StoreError::Damaged(_))),
+            "{}",
+            file.display()
+        );
         std::fs::rename(&moved, &file).expect("a writable directory");
     }
     assert_eq!(rows(&open(folder.path()).expect("a store").view().expect("a view")).len(), 1);
@@ -106,8 +119,11 @@ fn newest_rows_survive_restarts_and_merges() {
         assert_eq!(rows(&view), expected, "round {round}");
         let before = expected.clone();
         for _ in 0..3 {
-            let changed: BTreeMap<_, _> =
-                (0..30).map(|_| (format!("{:02}", rng.below(60)), (!rng.chance(1, 4)).then(|| vec![round; 50]))).collect();
+            let changed: BTreeMap<_, _> = (0..30)
+                .map(|_| {
+                    (format!("{:02}", rng.below(60)), (!rng.chance(1, 4)).then(|| vec![round; 50]))
+                })
+                .collect();
             for (key, value) in &changed {
                 match value {
                     Some(value) => expected.insert(key.clone().into_bytes(), value.clone()),
@@ -130,7 +146,10 @@ fn damaged_table_does_not_end_writes() {
     let mut rng = Rng::new(1);
     let mut noise = || (0..125).flat_map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<u8>>();
     write(&store, (0..4_000).map(|at| (format!("{at:04}"), Some(noise()))));
-    let table = files(folder.path()).into_iter().max_by_key(|file| file.metadata().expect("a file").len()).expect("a table");
+    let table = files(folder.path())
+        .into_iter()
+        .max_by_key(|file| file.metadata().expect("a file").len())
+        .expect("a table");
     let mut content = std::fs::read(&table).expect("a readable file");
     let at = content.len() * 3 / 4;
     content[at..at + 4_000].fill(0xFF);
@@ -148,9 +167,15 @@ fn damaged_table_does_not_end_writes() {
     assert!(refused < 20, "{refused}");
     assert!(matches!(store.merge(), Err(StoreError::Damaged(_))));
     assert!(store.get(b"key").expect("a valid table").is_some());
-    let tables = files(folder.path()).into_iter().filter(|file| file.parent().is_some_and(|parent| parent.ends_with("tables")));
+    let tables = files(folder.path())
+        .into_iter()
+        .filter(|file| file.parent().is_some_and(|parent| parent.ends_with("tables")));
     let found: u64 = tables.map(|file| file.metadata().expect("a file").len()).sum();
-    assert!(found < store.disk_bytes() + (1 << 20), "failed merges left {found} bytes, {} are in use", store.disk_bytes());
+    assert!(
+        found < store.disk_bytes() + (1 << 20),
+        "failed merges left {found} bytes, {} are in use",
+        store.disk_bytes()
+    );
 }
 
 #[test]
@@ -160,26 +185,41 @@ fn scan_that_skips_damage_returns_exactly_the_readable_rows() {
     let store = open(folder.path()).expect("a new store");
     write(&store, (0..5_000).map(|number| (key(number), Some(vec![1; 100]))));
     // Each block of the newer table covers many rows of the older one.
-    write(&store, (0..5_000).step_by(10).map(|number| (key(number), (number % 20 == 0).then(|| vec![2; 200]))));
+    write(
+        &store,
+        (0..5_000)
+            .step_by(10)
+            .map(|number| (key(number), (number % 20 == 0).then(|| vec![2; 200]))),
+    );
     drop(store);
     let table = folder.path().join("tables/1");
     let mut bytes = std::fs::read(&table).expect("the newer table");
     bytes[20_000] ^= 1;
     std::fs::write(table, bytes).expect("a writable file");
 
-    let mut view = RecentStore::new(open(folder.path()).expect("only a block is damaged")).view().expect("a view");
+    let mut view = RecentStore::new(open(folder.path()).expect("only a block is damaged"))
+        .view()
+        .expect("a view");
     assert!(view.scan(&[0], &[0xFF], &mut |_, _| ControlFlow::Continue(())).is_err());
-    let read = |number| Some((key(number).into_bytes(), view.get(key(number).as_bytes()).ok()??.to_vec()));
+    let read =
+        |number| Some((key(number).into_bytes(), view.get(key(number).as_bytes()).ok()??.to_vec()));
     let readable: BTreeMap<_, _> = (0..5_000).filter_map(read).collect();
     view.skip_damage();
-    assert!(rows(&view) == readable && (4_700..4_750).contains(&readable.len()), "{} rows", readable.len());
+    assert!(
+        rows(&view) == readable && (4_700..4_750).contains(&readable.len()),
+        "{} rows",
+        readable.len()
+    );
 }
 
 /// Some bits are in the filter, which only gets read.
 #[test]
 fn scan_that_skips_damage_returns_all_rows_of_a_scan_that_succeeds() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    write(&open(folder.path()).expect("a new store"), (0..500).map(|number| (format!("key{number}"), Some(Vec::new()))));
+    write(
+        &open(folder.path()).expect("a new store"),
+        (0..500).map(|number| (format!("key{number}"), Some(Vec::new()))),
+    );
     let table = folder.path().join("tables/0");
     let (intact, mut failed_gets) = (std::fs::read(&table).expect("a table"), 0);
     for at in (0..intact.len()).step_by(200) {
@@ -187,7 +227,9 @@ fn scan_that_skips_damage_returns_all_rows_of_a_scan_that_succeeds() {
         bytes[at] ^= 1;
         std::fs::write(&table, bytes).expect("a writable file");
         let Ok(mut view) = open(folder.path()).and_then(|store| store.view()) else { continue };
-        if view.get(b"key1").is_err() && view.scan(&[0], &[0xFF], &mut |_, _| ControlFlow::Continue(())).is_ok() {
+        if view.get(b"key1").is_err()
+            && view.scan(&[0], &[0xFF], &mut |_, _| ControlFlow::Continue(())).is_ok()
+        {
             failed_gets += 1;
             view.skip_damage();
             assert_eq!(rows(&view).len(), 500);
@@ -199,14 +241,23 @@ fn scan_that_skips_damage_returns_all_rows_of_a_scan_that_succeeds() {
 #[test]
 fn get_reads_few_bytes_if_the_index_exceeds_the_cache() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(folder.path(), EngineOptions { cache_bytes: ByteSize(64 << 10), ..EngineOptions::default() })
-        .expect("a new store");
+    let store = EngineStore::open(
+        folder.path(),
+        EngineOptions { cache_bytes: ByteSize(64 << 10), ..EngineOptions::default() },
+    )
+    .expect("a new store");
     let key = |number: u32| Bytes::from(format!("{number:020}"));
-    let mut rows = (0..100_000).map(|number| RowWrite { key: key(number), value: Some(key(number)) });
+    let mut rows =
+        (0..100_000).map(|number| RowWrite { key: key(number), value: Some(key(number)) });
     store.write_sorted(&mut rows).expect("there is space");
     let bytes_read = || {
         let counters = std::fs::read_to_string("/proc/thread-self/io").expect("Linux has it");
-        counters.split_whitespace().nth(1).expect("rchar is first").parse::<u64>().expect("a number")
+        counters
+            .split_whitespace()
+            .nth(1)
+            .expect("rchar is first")
+            .parse::<u64>()
+            .expect("a number")
     };
     let before = bytes_read();
     for number in (0..100_000).step_by(1_000) {
@@ -228,7 +279,11 @@ fn unreadable_store_is_not_damaged() {
 }
 
 fn open_small(folder: &Path) -> EngineStore {
-    EngineStore::open(folder, EngineOptions { table_bytes: ByteSize(32 << 10), ..EngineOptions::default() }).expect("a store")
+    EngineStore::open(
+        folder,
+        EngineOptions { table_bytes: ByteSize(32 << 10), ..EngineOptions::default() },
+    )
+    .expect("a store")
 }
 
 /// Writes or deletes rows of 4 KiB, and merges.
@@ -271,10 +326,17 @@ fn freeing_space_neither_loses_nor_revives_rows() {
         let keys = (first..first + 1 + rng.below(40)).step_by(1 + rng.below(4) as usize / 3);
         let value = rng.chance(1, 2).then_some(round);
         for key in keys.clone().map(|key| format!("{key:04}").into_bytes()) {
-            _ = if let Some(byte) = value { expected.insert(key, byte) } else { expected.remove(&key) };
+            _ = if let Some(byte) = value {
+                expected.insert(key, byte)
+            } else {
+                expected.remove(&key)
+            };
         }
         change(&store, keys, value);
-        let found: BTreeMap<_, _> = rows(&store.view().expect("a view")).into_iter().map(|(key, value)| (key, value[0])).collect();
+        let found: BTreeMap<_, _> = rows(&store.view().expect("a view"))
+            .into_iter()
+            .map(|(key, value)| (key, value[0]))
+            .collect();
         assert_eq!(found, expected, "round {round}");
     }
 }
@@ -287,7 +349,10 @@ fn view_keeps_only_the_files_that_it_reads() {
     let mut view = RecentStore::new(store.clone()).view().expect("a view");
     view.keep_only(b"01");
     (2..5).for_each(|value| fill(&store, value));
-    assert_eq!(rows(&view).iter().filter(|(key, value)| key.starts_with(b"01") && value[0] == 1).count(), 100);
+    assert_eq!(
+        rows(&view).iter().filter(|(key, value)| key.starts_with(b"01") && value[0] == 1).count(),
+        100
+    );
     let kept = file_bytes(folder.path()) - store.disk_bytes();
     assert!(kept < 3 << 20, "{kept} bytes");
     drop(view);

@@ -57,7 +57,9 @@ impl DeadlineRule {
 /// Accepts only the text that an increment writes: no `+`, blanks or leading zeros.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     match text {
-        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] if text.len() <= 20 => std::str::from_utf8(text).ok()?.parse().ok(),
+        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] if text.len() <= 20 => {
+            std::str::from_utf8(text).ok()?.parse().ok()
+        }
         _ => None,
     }
 }
@@ -71,7 +73,22 @@ mod tests {
         for integer in [0, 7, -7, 10, i64::MAX, i64::MIN] {
             assert_eq!(parse_integer(integer.to_string().as_bytes()), Some(integer));
         }
-        for text in ["", "-", "-0", "00", "007", "+7", " 7", "7 ", "1.0", "1e3", "-+7", "9223372036854775808", "seven", "٧"] {
+        for text in [
+            "",
+            "-",
+            "-0",
+            "00",
+            "007",
+            "+7",
+            " 7",
+            "7 ",
+            "1.0",
+            "1e3",
+            "-+7",
+            "9223372036854775808",
+            "seven",
+            "٧",
+        ] {
             assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
         }
     }

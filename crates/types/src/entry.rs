@@ -7,11 +7,15 @@ use bytes::Bytes;
 use std::fmt;
 
 /// A Raft term (Raft paper, section 5.1). 0 before the first election.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize,
+)]
 pub struct Term(pub u64);
 
 /// A position in one group's Raft log. The first entry has index 1; 0 is the position before it.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize,
+)]
 pub struct LogIndex(pub u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -32,7 +32,19 @@ pub struct Slot(pub u16);
 
 /// Version of a key, also its ETag. Below 2^53. It increases with every change of the key and is
 /// never reused for that key, even after a delete.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    BorshSerialize,
+    BorshDeserialize,
+)]
 pub struct Version(pub u64);
 
 /// The versions that an `If-Match` or `If-None-Match` header lists (RFC 9110, section 13.1).
@@ -129,7 +141,8 @@ impl Condition {
 
     /// Whether the condition is true for a key with version `present` (`None`: the key is absent).
     pub fn holds(&self, present: Option<Version>) -> bool {
-        self.if_match.as_ref().is_none_or(|m| m.matches(present)) && !self.if_none_match.as_ref().is_some_and(|m| m.matches(present))
+        self.if_match.as_ref().is_none_or(|m| m.matches(present))
+            && !self.if_none_match.as_ref().is_some_and(|m| m.matches(present))
     }
 }
 
@@ -154,7 +167,9 @@ pub(crate) fn crc16_slot(hashed: &[u8]) -> Slot {
 
 /// CRC-16/XMODEM (Redis Cluster specification, appendix A).
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0u16, |crc, &byte| (crc << 8) ^ CRC16_TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+    bytes
+        .iter()
+        .fold(0u16, |crc, &byte| (crc << 8) ^ CRC16_TABLE[usize::from((crc >> 8) as u8 ^ byte)])
 }
 
 const CRC16_TABLE: [u16; 256] = {
@@ -204,7 +219,9 @@ mod tests {
         assert!(of(Some(Match::Any), None).holds(v(1)) && !of(Some(Match::Any), None).holds(None));
         assert!(of(None, Some(Match::Any)).holds(None) && !of(None, Some(Match::Any)).holds(v(1)));
         let two = Match::Versions(vec![Version(1), Version(2)]);
-        assert!(of(Some(two.clone()), None).holds(v(2)) && !of(Some(two.clone()), None).holds(v(3)));
+        assert!(
+            of(Some(two.clone()), None).holds(v(2)) && !of(Some(two.clone()), None).holds(v(3))
+        );
         assert!(of(None, Some(two.clone())).holds(v(3)) && !of(None, Some(two)).holds(v(1)));
     }
 }

@@ -88,7 +88,10 @@ mod tests {
     use proptest::prelude::*;
 
     fn range(start: &str, end: Option<&str>) -> KeyRange {
-        KeyRange { start: Bytes::copy_from_slice(start.as_bytes()), end: end.map(|end| Bytes::copy_from_slice(end.as_bytes())) }
+        KeyRange {
+            start: Bytes::copy_from_slice(start.as_bytes()),
+            end: end.map(|end| Bytes::copy_from_slice(end.as_bytes())),
+        }
     }
 
     #[test]
@@ -104,7 +107,11 @@ mod tests {
         let slot = |key: &str| Key::new(key.to_owned()).expect("a key").slot();
         assert_eq!(KeyRange::of_prefix(b"{user1}").slot(), Some(slot("{user1}x")));
         assert_eq!(KeyRange::of_prefix(b"a{user1}.b").slot(), Some(slot("user1")));
-        assert_eq!(KeyRange::of_prefix(b"a{user1}.b").behind(b"a{user1}.bc").slot(), Some(slot("user1")), "also from the middle on");
+        assert_eq!(
+            KeyRange::of_prefix(b"a{user1}.b").behind(b"a{user1}.bc").slot(),
+            Some(slot("user1")),
+            "also from the middle on"
+        );
         assert_eq!(range("{t}a", Some("{t}c")).slot(), Some(slot("t")));
         assert_eq!(range("{t}a", Some("{u")).slot(), None, "the range goes beyond the tag");
         assert_eq!(range("{t}a", None).slot(), None);

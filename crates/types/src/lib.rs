@@ -23,7 +23,10 @@ pub use edit::{DeadlineRule, Edit, parse_integer};
 pub use entry::{Entry, EntryKind, HardState, LogIndex, Term};
 pub use fault::PlantedFault;
 pub use id::{ClusterId, GroupId, NodeId, ReplicaId, ReplicaKey, ShardId};
-pub use key::{Condition, KEY_BYTES_MAX, Key, KeyError, Match, SLOT_COUNT, Slot, VALUE_BYTES_DEFAULT_MAX, Version};
+pub use key::{
+    Condition, KEY_BYTES_MAX, Key, KeyError, Match, SLOT_COUNT, Slot, VALUE_BYTES_DEFAULT_MAX,
+    Version,
+};
 pub use key_range::KeyRange;
 pub use membership::{Member, MemberStep, Membership, MembershipChange, Role};
 pub use mutation::{Change, Mutation, MutationResult, RequestId, WriteRefusal};
@@ -32,4 +35,6 @@ pub use rng::Rng;
 pub use size::ByteSize;
 pub use slots::Slots;
 pub use time::{Instant, Timestamp, Ttl};
-pub use transaction::{Check, Expected, Head, Operation, OperationResult, Transaction, TransactionResult};
+pub use transaction::{
+    Check, Expected, Head, Operation, OperationResult, Transaction, TransactionResult,
+};

@@ -10,7 +10,19 @@ use std::collections::BTreeMap;
 /// The format of [`MembershipChange`].
 const CHANGE_FORMAT: u8 = 2;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    serde::Serialize,
+    serde::Deserialize,
+    BorshSerialize,
+    BorshDeserialize,
+)]
 pub struct Member {
     pub replica: ReplicaId,
     pub node: NodeId,
@@ -57,7 +69,10 @@ pub struct MembershipChange {
 impl Membership {
     /// A configuration without learners.
     pub fn of_voters(members: impl IntoIterator<Item = Member>) -> Membership {
-        Membership { voters: members.into_iter().map(|m| (m.replica, m.node)).collect(), ..Membership::default() }
+        Membership {
+            voters: members.into_iter().map(|m| (m.replica, m.node)).collect(),
+            ..Membership::default()
+        }
     }
 
     /// The membership after a change, as Raft applies it.
@@ -83,7 +98,8 @@ impl Membership {
                 MemberStep::AddLearner(member) => {
                     next.voters.remove(&member.replica);
                     let later = next.outgoing.contains_key(&member.replica);
-                    if later { &mut next.learners_next } else { &mut next.learners }.insert(member.replica, member.node);
+                    if later { &mut next.learners_next } else { &mut next.learners }
+                        .insert(member.replica, member.node);
                 }
                 MemberStep::Remove(replica) => {
                     next.voters.remove(replica);
@@ -104,7 +120,9 @@ impl Membership {
     }
 
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
-        [&self.voters, &self.outgoing, &self.learners, &self.learners_next].into_iter().find_map(|m| m.get(&replica).copied())
+        [&self.voters, &self.outgoing, &self.learners, &self.learners_next]
+            .into_iter()
+            .find_map(|m| m.get(&replica).copied())
     }
 
     /// Incoming and outgoing voters are both voters.
@@ -140,7 +158,9 @@ impl Membership {
             let count = half.iter().filter(|(r, n)| agrees(**r, **n)).count();
             count > half.len() / 2
         };
-        !self.voters.is_empty() && majority(&self.voters) && (self.outgoing.is_empty() || majority(&self.outgoing))
+        !self.voters.is_empty()
+            && majority(&self.voters)
+            && (self.outgoing.is_empty() || majority(&self.outgoing))
     }
 
     /// Appends the encoding (docs/formats.md, "Membership").

@@ -207,7 +207,10 @@ impl Mutation {
             kind::PUT => Change::Put { value: reader.bytes("value")?, ttl: None },
             kind::PUT_FOR => {
                 let value = reader.bytes("value")?;
-                Change::Put { value, ttl: Some(Ttl::For(Duration::from_millis(reader.u64("time to live")?))) }
+                Change::Put {
+                    value,
+                    ttl: Some(Ttl::For(Duration::from_millis(reader.u64("time to live")?))),
+                }
             }
             kind::PUT_UNTIL => {
                 let value = reader.bytes("value")?;
@@ -235,7 +238,9 @@ impl BorshSerialize for Mutation {
 impl BorshDeserialize for Mutation {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Mutation> {
         let mut reader = Reader::new(Bytes::deserialize_reader(reader)?);
-        Mutation::decode(&mut reader).and_then(|mutation| reader.finish().map(|()| mutation)).map_err(io::Error::other)
+        Mutation::decode(&mut reader)
+            .and_then(|mutation| reader.finish().map(|()| mutation))
+            .map_err(io::Error::other)
     }
 }
 
@@ -270,10 +275,17 @@ impl MutationResult {
     pub fn decode(reader: &mut Reader) -> Result<MutationResult, DecodeError> {
         let version = |reader: &mut Reader| reader.u64("version").map(Version);
         Ok(match reader.u8("result kind")? {
-            1 => MutationResult::Put { version: version(reader)?, created: reader.bool("created")? },
+            1 => {
+                MutationResult::Put { version: version(reader)?, created: reader.bool("created")? }
+            }
             2 => MutationResult::Deleted { deleted: reader.bool("deleted")? },
-            3 => MutationResult::ConditionFailed { present: Some(version(reader)?).filter(|version| version.0 != 0) },
-            4 => MutationResult::Incremented { value: reader.u64("sum")? as i64, version: version(reader)? },
+            3 => MutationResult::ConditionFailed {
+                present: Some(version(reader)?).filter(|version| version.0 != 0),
+            },
+            4 => MutationResult::Incremented {
+                value: reader.u64("sum")? as i64,
+                version: version(reader)?,
+            },
             5 => MutationResult::Refused(reader.value("refusal")?),
             other => return Err(DecodeError::Invalid("result kind", u64::from(other))),
         })
@@ -307,7 +319,9 @@ fn match_code(m: &Option<Match>) -> u8 {
 }
 
 fn condition_bytes(condition: &Condition) -> usize {
-    let versions = |m: &Option<Match>| if let Some(Match::Versions(versions)) = m { 4 + versions.len() * 8 } else { 0 };
+    let versions = |m: &Option<Match>| {
+        if let Some(Match::Versions(versions)) = m { 4 + versions.len() * 8 } else { 0 }
+    };
     1 + versions(&condition.if_match) + versions(&condition.if_none_match)
 }
 
@@ -329,7 +343,10 @@ fn decode_condition(reader: &mut Reader) -> Result<Condition, DecodeError> {
     if codes == 0 {
         return Ok(Condition::ALWAYS);
     }
-    Ok(Condition { if_match: decode_match(codes & 0x0F, reader)?, if_none_match: decode_match(codes >> 4, reader)? })
+    Ok(Condition {
+        if_match: decode_match(codes & 0x0F, reader)?,
+        if_none_match: decode_match(codes >> 4, reader)?,
+    })
 }
 
 fn decode_match(code: u8, reader: &mut Reader) -> Result<Option<Match>, DecodeError> {
@@ -338,7 +355,8 @@ fn decode_match(code: u8, reader: &mut Reader) -> Result<Option<Match>, DecodeEr
         MATCH_ANY => Ok(Some(Match::Any)),
         MATCH_VERSIONS => {
             let count = reader.count(8, "versions")?;
-            let versions = (0..count).map(|_| reader.u64("version").map(Version)).collect::<Result<_, _>>()?;
+            let versions =
+                (0..count).map(|_| reader.u64("version").map(Version)).collect::<Result<_, _>>()?;
             Ok(Some(Match::Versions(versions)))
         }
         other => Err(DecodeError::Invalid("condition", u64::from(other))),
@@ -354,7 +372,8 @@ mod tests {
         prop_oneof![
             Just(None),
             Just(Some(Match::Any)),
-            proptest::collection::vec(any::<u64>().prop_map(Version), 0..4).prop_map(|v| Some(Match::Versions(v))),
+            proptest::collection::vec(any::<u64>().prop_map(Version), 0..4)
+                .prop_map(|v| Some(Match::Versions(v))),
         ]
     }
 
@@ -402,7 +421,8 @@ mod tests {
 
     #[test]
     fn result_round_trips() {
-        let refusals = (1..=8).map(|byte| MutationResult::Refused(borsh::from_slice(&[byte]).expect("a refusal")));
+        let refusals = (1..=8)
+            .map(|byte| MutationResult::Refused(borsh::from_slice(&[byte]).expect("a refusal")));
         let results = [
             MutationResult::Put { version: Version(9), created: true },
             MutationResult::Deleted { deleted: true },
@@ -420,11 +440,19 @@ mod tests {
 
     #[test]
     fn unknown_and_nested_kinds_are_rejected() {
-        let decode = |bytes: &'static [u8]| Mutation::decode(&mut Reader::new(Bytes::from_static(bytes)));
+        let decode =
+            |bytes: &'static [u8]| Mutation::decode(&mut Reader::new(Bytes::from_static(bytes)));
         assert_eq!(decode(b"\xC8"), Err(DecodeError::Invalid("mutation kind", 200)));
         let id = b"\x06\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x06";
-        assert_eq!(decode(id), Err(DecodeError::Invalid("mutation kind", 6)), "a request id within another");
+        assert_eq!(
+            decode(id),
+            Err(DecodeError::Invalid("mutation kind", 6)),
+            "a request id within another"
+        );
         // Found by fuzzing: the condition was read and dropped.
-        assert_eq!(decode(b"\x05\x01\x01\0\0\0f"), Err(DecodeError::Invalid("condition of an expiry", 1)));
+        assert_eq!(
+            decode(b"\x05\x01\x01\0\0\0f"),
+            Err(DecodeError::Invalid("condition of an expiry", 1))
+        );
     }
 }

@@ -15,9 +15,22 @@ impl FromStr for ByteSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<ByteSize, String> {
-        let invalid = || format!("invalid size {text:?}: expected a whole number with B, KiB, MiB or GiB, such as 64MiB");
-        let (digits, factor) = UNITS.iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, *factor))).unwrap_or((text, 1));
-        digits.trim().parse::<u64>().ok().and_then(|n| n.checked_mul(factor)).map(ByteSize).ok_or_else(invalid)
+        let invalid = || {
+            format!(
+                "invalid size {text:?}: expected a whole number with B, KiB, MiB or GiB, such as 64MiB"
+            )
+        };
+        let (digits, factor) = UNITS
+            .iter()
+            .find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, *factor)))
+            .unwrap_or((text, 1));
+        digits
+            .trim()
+            .parse::<u64>()
+            .ok()
+            .and_then(|n| n.checked_mul(factor))
+            .map(ByteSize)
+            .ok_or_else(invalid)
     }
 }
 
@@ -31,7 +44,8 @@ impl TryFrom<String> for ByteSize {
 
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (unit, factor) = UNITS.iter().find(|(_, factor)| self.0 >= *factor).unwrap_or(&UNITS[3]);
+        let (unit, factor) =
+            UNITS.iter().find(|(_, factor)| self.0 >= *factor).unwrap_or(&UNITS[3]);
         if self.0.is_multiple_of(*factor) {
             write!(f, "{}{unit}", self.0 / factor)
         } else {

@@ -5,7 +5,19 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::fmt;
 
 /// From `start` up to, but not including, `end`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    BorshSerialize,
+    BorshDeserialize,
+)]
 pub struct Slots {
     pub start: u16,
     pub end: u16,
@@ -45,17 +57,24 @@ impl Slots {
     }
 
     pub fn intersection(self, other: Slots) -> Option<Slots> {
-        Some(Slots { start: self.start.max(other.start), end: self.end.min(other.end) }).filter(|common| !common.is_empty())
+        Some(Slots { start: self.start.max(other.start), end: self.end.min(other.end) })
+            .filter(|common| !common.is_empty())
     }
 
     pub fn adjoins(self, other: Slots) -> bool {
-        !self.is_empty() && !other.is_empty() && (self.end == other.start || other.end == self.start)
+        !self.is_empty()
+            && !other.is_empty()
+            && (self.end == other.start || other.end == self.start)
     }
 
     /// Adds an adjoining range.
     #[must_use]
     pub fn with(self, other: Slots) -> Slots {
-        if self.is_empty() { other } else { Slots { start: self.start.min(other.start), end: self.end.max(other.end) } }
+        if self.is_empty() {
+            other
+        } else {
+            Slots { start: self.start.min(other.start), end: self.end.max(other.end) }
+        }
     }
 
     /// What is left if `last` and all later slots go.

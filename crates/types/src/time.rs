@@ -9,11 +9,15 @@ use std::ops::{Add, Sub};
 use std::time::Duration;
 
 /// Monotonic time in nanoseconds since an arbitrary start in this process.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize,
+)]
 pub struct Instant(u64);
 
 /// Wall-clock time in milliseconds since the Unix epoch.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, BorshSerialize, BorshDeserialize,
+)]
 pub struct Timestamp(pub u64);
 
 /// How long a key lives.
@@ -44,7 +48,11 @@ impl BorshSerialize for Ttl {
 impl BorshDeserialize for Ttl {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Ttl> {
         let (is_absolute, ms) = <(bool, u64)>::deserialize_reader(reader)?;
-        Ok(if is_absolute { Ttl::Until(Timestamp(ms)) } else { Ttl::For(Duration::from_millis(ms)) })
+        Ok(if is_absolute {
+            Ttl::Until(Timestamp(ms))
+        } else {
+            Ttl::For(Duration::from_millis(ms))
+        })
     }
 }
 

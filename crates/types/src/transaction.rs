@@ -107,8 +107,10 @@ impl Transaction {
 
     /// Bytes of keys and values.
     pub fn data_bytes(&self) -> usize {
-        let of_check =
-            |Check { key, expected }: &Check| key.as_bytes().len() + if let Expected::Value(value) = expected { value.len() } else { 0 };
+        let of_check = |Check { key, expected }: &Check| {
+            key.as_bytes().len()
+                + if let Expected::Value(value) = expected { value.len() } else { 0 }
+        };
         self.checks.iter().map(of_check).chain(self.operations().map(Operation::data_bytes)).sum()
     }
 
@@ -120,7 +122,9 @@ impl Transaction {
 impl Operation {
     pub fn key(&self) -> &Key {
         match self {
-            Operation::Get(key) | Operation::Head(key) | Operation::Write(Mutation { key, .. }) => key,
+            Operation::Get(key) | Operation::Head(key) | Operation::Write(Mutation { key, .. }) => {
+                key
+            }
         }
     }
 

@@ -98,7 +98,8 @@ impl Reader {
     /// A value with a derived encoding. Its byte strings are copied.
     pub fn value<T: BorshDeserialize>(&mut self, what: &'static str) -> Result<T, DecodeError> {
         let mut rest = &self.0[..];
-        let value = T::deserialize(&mut rest).map_err(|error| DecodeError::Derived(what, error.to_string()))?;
+        let value = T::deserialize(&mut rest)
+            .map_err(|error| DecodeError::Derived(what, error.to_string()))?;
         let read = self.0.len() - rest.len();
         self.0.advance(read);
         Ok(value)
@@ -123,7 +124,9 @@ pub trait Write: BufMut {
 
     /// Appends a byte string with a u32 length prefix.
     fn write_bytes(&mut self, bytes: &[u8]) {
-        self.put_u32_le(u32::try_from(bytes.len()).expect("every byte string we write is bounded below 4 GiB"));
+        self.put_u32_le(
+            u32::try_from(bytes.len()).expect("every byte string we write is bounded below 4 GiB"),
+        );
         self.put_slice(bytes);
     }
 
@@ -142,7 +145,11 @@ pub fn encode_with_format(format: u8, value: &impl BorshSerialize) -> Bytes {
 }
 
 /// Fails if the value has another format.
-pub fn decode_with_format<T: BorshDeserialize>(format: u8, what: &'static str, bytes: Bytes) -> Result<T, DecodeError> {
+pub fn decode_with_format<T: BorshDeserialize>(
+    format: u8,
+    what: &'static str,
+    bytes: Bytes,
+) -> Result<T, DecodeError> {
     let mut reader = Reader::new(bytes);
     let found = reader.u8(what)?;
     if found != format {

@@ -67,9 +67,12 @@ impl BatchOp {
 /// # Errors
 /// If the body or one of its operations is invalid.
 pub fn parse_batch(json: &[u8], value_bytes_max: usize) -> Result<Vec<BatchOp>, Problem> {
-    let body: Body<'_> = serde_json::from_slice(json).map_err(|error| bad(format!("invalid batch: {error}")))?;
+    let body: Body<'_> =
+        serde_json::from_slice(json).map_err(|error| bad(format!("invalid batch: {error}")))?;
     if body.ops.0.len() > BATCH_OPS_MAX {
-        return Err(bad(format!("invalid batch: expected a list of at most {BATCH_OPS_MAX} operations")));
+        return Err(bad(format!(
+            "invalid batch: expected a list of at most {BATCH_OPS_MAX} operations"
+        )));
     }
     body.ops.convert("ops", |op| op.check(value_bytes_max))
 }
@@ -107,7 +110,9 @@ pub fn batch_response(results: &[BatchResult]) -> Vec<u8> {
 }
 
 pub(super) fn response(start: &str, results: &[BatchResult]) -> Vec<u8> {
-    let bytes = results.iter().map(|result| if let BatchResult::Value { value, .. } = result { 48 + value.len() } else { 48 });
+    let bytes = results.iter().map(|result| {
+        if let BatchResult::Value { value, .. } = result { 48 + value.len() } else { 48 }
+    });
     let mut json = Vec::with_capacity(40 + bytes.sum::<usize>());
     json.extend_from_slice(start.as_bytes());
     json.extend_from_slice(b"\"results\":[");
@@ -134,8 +139,12 @@ fn write_result(json: &mut Vec<u8>, result: &BatchResult) {
                 write_number_field(json, "expires_at_ms", deadline.0);
             }
         }
-        BatchResult::Deleted { deleted: true } => json.extend_from_slice(b"{\"status\":200,\"deleted\":true"),
-        BatchResult::Deleted { deleted: false } => json.extend_from_slice(b"{\"status\":200,\"deleted\":false"),
+        BatchResult::Deleted { deleted: true } => {
+            json.extend_from_slice(b"{\"status\":200,\"deleted\":true")
+        }
+        BatchResult::Deleted { deleted: false } => {
+            json.extend_from_slice(b"{\"status\":200,\"deleted\":false")
+        }
         BatchResult::Failed { problem, outcome, present } => {
             json.extend_from_slice(b"{\"status\":");
             json.extend_from_slice(itoa::Buffer::new().format(problem.code.status()).as_bytes());
@@ -212,9 +221,20 @@ impl<T> Default for List<T> {
 
 impl<T> List<T> {
     /// Converts each item. An error gets the name of the list and the position.
-    pub(super) fn convert<U>(self, name: &str, convert: impl Fn(T) -> Result<U, Problem>) -> Result<Vec<U>, Problem> {
-        let locate = |place, problem: Problem| Problem { detail: format!("{name}[{place}]: {}", problem.detail), ..problem };
-        self.0.into_iter().enumerate().map(|(place, item)| convert(item).map_err(|problem| locate(place, problem))).collect()
+    pub(super) fn convert<U>(
+        self,
+        name: &str,
+        convert: impl Fn(T) -> Result<U, Problem>,
+    ) -> Result<Vec<U>, Problem> {
+        let locate = |place, problem: Problem| Problem {
+            detail: format!("{name}[{place}]: {}", problem.detail),
+            ..problem
+        };
+        self.0
+            .into_iter()
+            .enumerate()
+            .map(|(place, item)| convert(item).map_err(|problem| locate(place, problem)))
+            .collect()
     }
 }
 
@@ -247,17 +267,27 @@ impl Op<'_> {
             Op::Put(put) => {
                 let value = required("value", put.value, put.value_b64)?;
                 if value.len() > value_bytes_max {
-                    let detail = format!("the value has {} bytes: the limit is {value_bytes_max}", value.len());
+                    let detail = format!(
+                        "the value has {} bytes: the limit is {value_bytes_max}",
+                        value.len()
+                    );
                     return Err(Problem::new(ErrorCode::TooLarge, detail));
                 }
                 let key = key_of(required("key", put.key, put.key_b64)?)?;
-                let change = Change::Put { value: value.into(), ttl: ttl(put.ttl_ms, put.expires_at_ms)? };
-                BatchOp::Write(Mutation { condition: condition(put.if_version), ..Mutation::new(key, change) })
+                let change =
+                    Change::Put { value: value.into(), ttl: ttl(put.ttl_ms, put.expires_at_ms)? };
+                BatchOp::Write(Mutation {
+                    condition: condition(put.if_version),
+                    ..Mutation::new(key, change)
+                })
             }
             Op::Get(get) => BatchOp::Get { key: key_of(required("key", get.key, get.key_b64)?)? },
             Op::Delete(delete) => {
                 let key = key_of(required("key", delete.key, delete.key_b64)?)?;
-                BatchOp::Write(Mutation { condition: condition(delete.if_version), ..Mutation::new(key, Change::Delete) })
+                BatchOp::Write(Mutation {
+                    condition: condition(delete.if_version),
+                    ..Mutation::new(key, Change::Delete)
+                })
             }
         })
     }
@@ -266,10 +296,16 @@ impl Op<'_> {
 fn ttl(ttl_ms: Option<u64>, expires_at_ms: Option<u64>) -> Result<Option<Ttl>, Problem> {
     match (ttl_ms, expires_at_ms) {
         (None, None) => Ok(None),
-        (Some(ms), None) if (1..=TTL_MAX.as_millis()).contains(&u128::from(ms)) => Ok(Some(Ttl::For(Duration::from_millis(ms)))),
-        (Some(ms), None) => Err(bad(format!("invalid ttl_ms {ms}: expected 1 to {}", TTL_MAX.as_millis()))),
+        (Some(ms), None) if (1..=TTL_MAX.as_millis()).contains(&u128::from(ms)) => {
+            Ok(Some(Ttl::For(Duration::from_millis(ms))))
+        }
+        (Some(ms), None) => {
+            Err(bad(format!("invalid ttl_ms {ms}: expected 1 to {}", TTL_MAX.as_millis())))
+        }
         (None, Some(ms @ ..=EXPIRES_AT_MS_MAX)) => Ok(Some(Ttl::Until(Timestamp(ms)))),
-        (None, Some(ms)) => Err(bad(format!("invalid expires_at_ms {ms}: expected milliseconds since 1970, at most {EXPIRES_AT_MS_MAX}"))),
+        (None, Some(ms)) => Err(bad(format!(
+            "invalid expires_at_ms {ms}: expected milliseconds since 1970, at most {EXPIRES_AT_MS_MAX}"
+        ))),
         (Some(_), Some(_)) => Err(bad("give ttl_ms or expires_at_ms, not both")),
     }
 }
@@ -279,12 +315,21 @@ fn condition(if_version: Option<u64>) -> Condition {
     match if_version {
         None => Condition::ALWAYS,
         Some(0) => Condition::IF_ABSENT,
-        Some(version) => Condition { if_match: Some(Match::Versions(vec![Version(version)])), if_none_match: None },
+        Some(version) => Condition {
+            if_match: Some(Match::Versions(vec![Version(version)])),
+            if_none_match: None,
+        },
     }
 }
 
-pub(super) fn required(name: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Vec<u8>, Problem> {
-    bytes_from_field(name, text, base64).map_err(bad)?.ok_or_else(|| bad(format!("{name} or {name}_b64 is missing")))
+pub(super) fn required(
+    name: &str,
+    text: Option<Text<'_>>,
+    base64: Option<Text<'_>>,
+) -> Result<Vec<u8>, Problem> {
+    bytes_from_field(name, text, base64)
+        .map_err(bad)?
+        .ok_or_else(|| bad(format!("{name} or {name}_b64 is missing")))
 }
 
 pub(super) fn bad(detail: impl Into<String>) -> Problem {
@@ -307,14 +352,19 @@ mod tests {
             r#"{"ops":[{"put":{"key":"a","value":"\u00e4","ttl_ms":30000}},{"get":{"key_b64":"/w=="}},
                 {"put":{"key":"a","value_b64":"AAE=","if_version":7,"expires_at_ms":1}},{"delete":{"key":"a","if_version":0}},{"delete":{"key":"a"}}]}"#,
         );
-        let version_7 = Condition { if_match: Some(Match::Versions(vec![Version(7)])), if_none_match: None };
+        let version_7 =
+            Condition { if_match: Some(Match::Versions(vec![Version(7)])), if_none_match: None };
         let absent = Condition { if_match: None, if_none_match: Some(Match::Any) };
         let until = Mutation::put_with_ttl(key(b"a"), vec![0, 1], Ttl::Until(Timestamp(1)));
         let delete = || Mutation::new(key(b"a"), Change::Delete);
         assert_eq!(
             ops.expect("a batch"),
             [
-                BatchOp::Write(Mutation::put_with_ttl(key(b"a"), "ä", Ttl::For(Duration::from_secs(30)))),
+                BatchOp::Write(Mutation::put_with_ttl(
+                    key(b"a"),
+                    "ä",
+                    Ttl::For(Duration::from_secs(30))
+                )),
                 BatchOp::Get { key: key(b"\xff") },
                 BatchOp::Write(Mutation { condition: version_7, ..until }),
                 BatchOp::Write(Mutation { condition: absent, ..delete() }),
@@ -334,18 +384,50 @@ mod tests {
             (r#"{"ops":[],"ops":[]}"#, ErrorCode::BadBody, "duplicate"),
             (r#"{"ops":[{"incr":{"key":"a"}}]}"#, ErrorCode::BadBody, "incr"),
             (r#"{"ops":[{"get":{"key":"a"},"put":{}}]}"#, ErrorCode::BadBody, "invalid batch"),
-            (r#"{"ops":[{"get":{"key":"a"}},{"get":{}}]}"#, ErrorCode::BadBody, "ops[1]: key or key_b64 is missing"),
+            (
+                r#"{"ops":[{"get":{"key":"a"}},{"get":{}}]}"#,
+                ErrorCode::BadBody,
+                "ops[1]: key or key_b64 is missing",
+            ),
             (r#"{"ops":[{"get":{"key":"a","key_b64":"YQ=="}}]}"#, ErrorCode::BadBody, "not both"),
             (r#"{"ops":[{"get":{"key_b64":"YQ"}}]}"#, ErrorCode::BadBody, "base64"),
             (r#"{"ops":[{"put":{"key":"a","value":"123456789"}}]}"#, ErrorCode::TooLarge, "ops[0]"),
             (r#"{"ops":[{"put":{"key":"a"}}]}"#, ErrorCode::BadBody, "value or value_b64"),
-            (r#"{"ops":[{"put":{"key":"a","value":"v","ttl":"30s"}}]}"#, ErrorCode::BadBody, "unknown field `ttl`"),
-            (r#"{"ops":[{"put":{"key":"a","value":"v","ttl_ms":0}}]}"#, ErrorCode::BadBody, "ops[0]: invalid ttl_ms 0"),
-            (r#"{"ops":[{"put":{"key":"a","value":"v","ttl_ms":315360000001}}]}"#, ErrorCode::BadBody, "ttl_ms"),
-            (r#"{"ops":[{"put":{"key":"a","value":"v","expires_at_ms":9007199254740992}}]}"#, ErrorCode::BadBody, "expires_at_ms"),
-            (r#"{"ops":[{"put":{"key":"a","value":"v","ttl_ms":1,"expires_at_ms":1}}]}"#, ErrorCode::BadBody, "not both"),
-            (r#"{"ops":[{"get":{"key":"a","version":1}}]}"#, ErrorCode::BadBody, "unknown field `version`"),
-            (r#"{"ops":[{"put":{"key":"a","value":"v","if_version":-1}}]}"#, ErrorCode::BadBody, "invalid batch"),
+            (
+                r#"{"ops":[{"put":{"key":"a","value":"v","ttl":"30s"}}]}"#,
+                ErrorCode::BadBody,
+                "unknown field `ttl`",
+            ),
+            (
+                r#"{"ops":[{"put":{"key":"a","value":"v","ttl_ms":0}}]}"#,
+                ErrorCode::BadBody,
+                "ops[0]: invalid ttl_ms 0",
+            ),
+            (
+                r#"{"ops":[{"put":{"key":"a","value":"v","ttl_ms":315360000001}}]}"#,
+                ErrorCode::BadBody,
+                "ttl_ms",
+            ),
+            (
+                r#"{"ops":[{"put":{"key":"a","value":"v","expires_at_ms":9007199254740992}}]}"#,
+                ErrorCode::BadBody,
+                "expires_at_ms",
+            ),
+            (
+                r#"{"ops":[{"put":{"key":"a","value":"v","ttl_ms":1,"expires_at_ms":1}}]}"#,
+                ErrorCode::BadBody,
+                "not both",
+            ),
+            (
+                r#"{"ops":[{"get":{"key":"a","version":1}}]}"#,
+                ErrorCode::BadBody,
+                "unknown field `version`",
+            ),
+            (
+                r#"{"ops":[{"put":{"key":"a","value":"v","if_version":-1}}]}"#,
+                ErrorCode::BadBody,
+                "invalid batch",
+            ),
             (r#"{"ops":[{"get":{"key":""}}]}"#, ErrorCode::KeyEmpty, "ops[0]"),
         ] {
             let problem = parse(body).expect_err(body);
@@ -358,7 +440,9 @@ mod tests {
 
     #[test]
     fn number_of_operations_is_limited() {
-        let of = |count: usize| format!(r#"{{"ops":[{}]}}"#, vec![r#"{"get":{"key":"a"}}"#; count].join(","));
+        let of = |count: usize| {
+            format!(r#"{{"ops":[{}]}}"#, vec![r#"{"get":{"key":"a"}}"#; count].join(","))
+        };
         assert_eq!(parse(&of(BATCH_OPS_MAX)).expect("at the limit").len(), BATCH_OPS_MAX);
         let problem = parse(&of(BATCH_OPS_MAX + 1)).expect_err("above the limit");
         assert!(problem.detail.contains("at most 10000 operations"), "{}", problem.detail);
@@ -366,19 +450,28 @@ mod tests {
 
     #[test]
     fn results_are_json() {
-        let failed =
-            |outcome, present| BatchResult::Failed { problem: Problem::new(ErrorCode::ConditionFailed, "a \"d\""), outcome, present };
+        let failed = |outcome, present| BatchResult::Failed {
+            problem: Problem::new(ErrorCode::ConditionFailed, "a \"d\""),
+            outcome,
+            present,
+        };
         let results = [
             BatchResult::Put { version: Version(1), created: true },
             BatchResult::Put { version: Version(2), created: false },
-            BatchResult::Value { version: Version(2), value: Bytes::from_static(b"\xff"), expires_at: Some(Timestamp(9)) },
+            BatchResult::Value {
+                version: Version(2),
+                value: Bytes::from_static(b"\xff"),
+                expires_at: Some(Timestamp(9)),
+            },
             BatchResult::Expired,
             BatchResult::Deleted { deleted: false },
             failed(Some(Outcome::NotApplied), Some(Version(2))),
             failed(None, None),
         ];
-        let json: serde_json::Value = serde_json::from_slice(&batch_response(&results)).expect("valid JSON");
-        let condition = serde_json::json!({"status":412,"code":"condition_failed","detail":"a \"d\""});
+        let json: serde_json::Value =
+            serde_json::from_slice(&batch_response(&results)).expect("valid JSON");
+        let condition =
+            serde_json::json!({"status":412,"code":"condition_failed","detail":"a \"d\""});
         let mut with_outcome = condition.clone();
         with_outcome["outcome"] = "not-applied".into();
         with_outcome["version"] = 2.into();

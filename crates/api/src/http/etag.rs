@@ -16,7 +16,9 @@ pub fn write_etag(out: &mut Vec<u8>, version: Version) {
 ///
 /// # Errors
 /// If they are malformed.
-pub fn parse_if_match<'a>(fields: impl Iterator<Item = &'a [u8]>) -> Result<Option<Match>, Problem> {
+pub fn parse_if_match<'a>(
+    fields: impl Iterator<Item = &'a [u8]>,
+) -> Result<Option<Match>, Problem> {
     parse(fields, "If-Match", |weak| !weak)
 }
 
@@ -24,14 +26,22 @@ pub fn parse_if_match<'a>(fields: impl Iterator<Item = &'a [u8]>) -> Result<Opti
 ///
 /// # Errors
 /// If they are malformed.
-pub fn parse_if_none_match<'a>(fields: impl Iterator<Item = &'a [u8]>) -> Result<Option<Match>, Problem> {
+pub fn parse_if_none_match<'a>(
+    fields: impl Iterator<Item = &'a [u8]>,
+) -> Result<Option<Match>, Problem> {
     parse(fields, "If-None-Match", |_| true)
 }
 
 /// Several headers with the same name are equal to one with their values joined by commas.
-fn parse<'a>(fields: impl Iterator<Item = &'a [u8]>, name: &str, is_counted: impl Fn(bool) -> bool) -> Result<Option<Match>, Problem> {
+fn parse<'a>(
+    fields: impl Iterator<Item = &'a [u8]>,
+    name: &str,
+    is_counted: impl Fn(bool) -> bool,
+) -> Result<Option<Match>, Problem> {
     let malformed = || {
-        let detail = format!("invalid {name}: expected * or a list of entity tags in quotes, such as \"42\"");
+        let detail = format!(
+            "invalid {name}: expected * or a list of entity tags in quotes, such as \"42\""
+        );
         Problem::new(ErrorCode::BadCondition, detail)
     };
     let (mut any, mut tags, mut present) = (false, 0usize, false);
@@ -58,7 +68,10 @@ fn parse<'a>(fields: impl Iterator<Item = &'a [u8]>, name: &str, is_counted: imp
             let inside = quoted.strip_prefix(b"\"").ok_or_else(malformed)?;
             let length = memchr::memchr(b'"', inside).ok_or_else(malformed)?;
             let tag = &inside[..length];
-            if !tag.iter().all(|&byte| byte == 0x21 || (0x23..=0x7e).contains(&byte) || byte >= 0x80) {
+            if !tag
+                .iter()
+                .all(|&byte| byte == 0x21 || (0x23..=0x7e).contains(&byte) || byte >= 0x80)
+            {
                 return Err(malformed());
             }
             tags += 1;
@@ -81,7 +94,9 @@ fn parse<'a>(fields: impl Iterator<Item = &'a [u8]>, name: &str, is_counted: imp
 
 /// `None` if [`write_etag`] writes no version this way.
 fn version_of(tag: &[u8]) -> Option<Version> {
-    let digits = std::str::from_utf8(tag).ok().filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+    let digits = std::str::from_utf8(tag)
+        .ok()
+        .filter(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
     let canonical = digits == "0" || !digits.starts_with('0');
     digits.parse().ok().filter(|_| canonical).map(Version)
 }
@@ -105,17 +120,36 @@ mod tests {
         assert_eq!(if_match(&[" * "]), Ok(Some(Match::Any)));
         assert_eq!(if_match(&["\"7\""]), versions(&[7]));
         assert_eq!(if_match(&["\"7\" , \"8\"", ",,\"9\","]), versions(&[7, 8, 9]));
-        assert_eq!(if_match(&["\"abc\",\"007\",\"\",\"99999999999999999999\",\"+1\",\"a,b\""]), versions(&[]), "no version has these tags");
+        assert_eq!(
+            if_match(&["\"abc\",\"007\",\"\",\"99999999999999999999\",\"+1\",\"a,b\""]),
+            versions(&[]),
+            "no version has these tags"
+        );
         assert_eq!(if_match(&["W/\"7\", \"8\""]), versions(&[8]), "If-Match ignores weak tags");
-        let weak = parse_if_none_match([&b"W/\"7\""[..]].into_iter()).map_err(|problem| problem.code);
+        let weak =
+            parse_if_none_match([&b"W/\"7\""[..]].into_iter()).map_err(|problem| problem.code);
         assert_eq!(weak, versions(&[7]), "If-None-Match accepts weak tags");
     }
 
     #[test]
     fn malformed_conditions_are_refused() {
-        for field in
-            ["", "7", "\"7", "7\"", "\"7\" \"8\"", "\"7\"x", "*,\"7\"", "\"7\",*", "**", "w/\"7\"", "W/7", "W/", ",", "\"a b\"", "'7'"]
-        {
+        for field in [
+            "",
+            "7",
+            "\"7",
+            "7\"",
+            "\"7\" \"8\"",
+            "\"7\"x",
+            "*,\"7\"",
+            "\"7\",*",
+            "**",
+            "w/\"7\"",
+            "W/7",
+            "W/",
+            ",",
+            "\"a b\"",
+            "'7'",
+        ] {
             assert_eq!(if_match(&[field]), Err(ErrorCode::BadCondition), "{field}");
         }
         assert_eq!(if_match(&["*", "*"]), Err(ErrorCode::BadCondition));

@@ -15,12 +15,18 @@ pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
 ///
 /// # Errors
 /// If both are present, or the second is not valid base64.
-pub fn bytes_from_field(name: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Option<Vec<u8>>, String> {
+pub fn bytes_from_field(
+    name: &str,
+    text: Option<Text<'_>>,
+    base64: Option<Text<'_>>,
+) -> Result<Option<Vec<u8>>, String> {
     match (text, base64) {
         (Some(text), None) => Ok(Some(text.0.into_owned().into_bytes())),
         (None, Some(base64)) => match BASE64_STANDARD.decode(&*base64.0) {
             Ok(bytes) => Ok(Some(bytes)),
-            Err(_) => Err(format!("{name}_b64 is not standard base64 (RFC 4648, section 4, with padding)")),
+            Err(_) => Err(format!(
+                "{name}_b64 is not standard base64 (RFC 4648, section 4, with padding)"
+            )),
         },
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err(format!("give {name} or {name}_b64, not both")),
@@ -56,7 +62,9 @@ pub(super) fn write_number_field(out: &mut Vec<u8>, name: &str, number: u64) {
 pub fn write_json_string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
     let mut rest = text.as_bytes();
-    while let Some(position) = rest.iter().position(|&byte| byte < 0x20 || byte == b'"' || byte == b'\\') {
+    while let Some(position) =
+        rest.iter().position(|&byte| byte < 0x20 || byte == b'"' || byte == b'\\')
+    {
         out.extend_from_slice(&rest[..position]);
         match rest[position] {
             b'"' => out.extend_from_slice(b"\\\""),

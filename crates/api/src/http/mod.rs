@@ -13,15 +13,19 @@ mod response;
 mod scan;
 mod transaction;
 
-pub use batch::{BATCH_OPS_MAX, BATCH_PARAMETERS, BatchOp, BatchResult, PutOp, batch_response, parse_batch};
+pub use batch::{
+    BATCH_OPS_MAX, BATCH_PARAMETERS, BatchOp, BatchResult, PutOp, batch_response, parse_batch,
+};
 pub use etag::{parse_if_match, parse_if_none_match, write_etag};
 pub use json::{Text, bytes_from_field, write_bytes_field, write_json_string};
 pub use move_rate::{MOVE_RATE_MIN, parse_move_rate};
 pub use path::{decode_key, decode_segment, encode_key, encode_segment};
-pub use query::{Consistency, Query, TIMEOUT_DEFAULT, TIMEOUT_MAX, TTL_MAX, WAIT_MAX, parse_duration};
+pub use query::{
+    Consistency, Query, TIMEOUT_DEFAULT, TIMEOUT_MAX, TTL_MAX, WAIT_MAX, parse_duration,
+};
 pub use response::{increment_response, put_response};
 pub use scan::{
-    DELETE_RANGE_PARAMETERS, Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, SCAN_PARAMETERS, ScanParameters, accepts_ndjson,
-    error_line, parse_range, scan_page, write_item,
+    DELETE_RANGE_PARAMETERS, Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, SCAN_PARAMETERS,
+    ScanParameters, accepts_ndjson, error_line, parse_range, scan_page, write_item,
 };
 pub use transaction::{parse_transaction, transaction_response};

@@ -7,7 +7,8 @@ use flotilla_types::{KEY_BYTES_MAX, Key, KeyError};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 /// All bytes except `/` and the unreserved characters of RFC 3986.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~').remove(b'/').remove(b'.');
+const ENCODED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'~').remove(b'/').remove(b'.');
 
 /// # Errors
 /// If the encoding or the key is invalid.
@@ -39,7 +40,11 @@ pub fn decode_segment(segment: &str) -> Result<String, Problem> {
 pub fn encode_key(key: &[u8]) -> String {
     let text = percent_encode(key, ENCODED).to_string();
     // URL libraries and curl may remove empty segments, `.` and `..` before they send the request.
-    if text.split('/').any(|segment| matches!(segment, "" | "." | "..")) { text.replace('/', "%2F").replace('.', "%2E") } else { text }
+    if text.split('/').any(|segment| matches!(segment, "" | "." | "..")) {
+        text.replace('/', "%2F").replace('.', "%2E")
+    } else {
+        text
+    }
 }
 
 /// Encodes a segment of a path, or a value in a query.
@@ -51,14 +56,18 @@ pub fn encode_segment(bytes: &[u8]) -> String {
 pub(super) fn percent_decode(text: &[u8], plus_is_space: bool) -> Result<Vec<u8>, Problem> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some(position) = rest.iter().position(|&byte| byte == b'%' || (plus_is_space && byte == b'+')) {
+    while let Some(position) =
+        rest.iter().position(|&byte| byte == b'%' || (plus_is_space && byte == b'+'))
+    {
         bytes.extend_from_slice(&rest[..position]);
         if rest[position] == b'+' {
             bytes.push(b' ');
             rest = &rest[position + 1..];
             continue;
         }
-        let digits = rest.get(position + 1..position + 3).and_then(|digits| Some((hex(digits[0])?, hex(digits[1])?)));
+        let digits = rest
+            .get(position + 1..position + 3)
+            .and_then(|digits| Some((hex(digits[0])?, hex(digits[1])?)));
         let Some((high, low)) = digits else {
             return Err(Problem::new(
                 ErrorCode::BadEncoding,
@@ -77,7 +86,10 @@ fn hex(digit: u8) -> Option<u8> {
 }
 
 fn too_long(length: usize) -> Problem {
-    Problem::new(ErrorCode::KeyTooLong, format!("the key has {length} bytes or more: a key has 1 to {KEY_BYTES_MAX} bytes"))
+    Problem::new(
+        ErrorCode::KeyTooLong,
+        format!("the key has {length} bytes or more: a key has 1 to {KEY_BYTES_MAX} bytes"),
+    )
 }
 
 #[cfg(test)]
@@ -111,14 +123,23 @@ mod tests {
             assert_eq!(decoded(path), Err(ErrorCode::BadEncoding), "{path}");
         }
         assert_eq!(decoded(""), Err(ErrorCode::KeyEmpty));
-        assert!(decoded(&"k".repeat(KEY_BYTES_MAX)).is_ok() && decoded(&"%41".repeat(KEY_BYTES_MAX)).is_ok());
+        assert!(
+            decoded(&"k".repeat(KEY_BYTES_MAX)).is_ok()
+                && decoded(&"%41".repeat(KEY_BYTES_MAX)).is_ok()
+        );
         assert_eq!(decoded(&"k".repeat(KEY_BYTES_MAX + 1)), Err(ErrorCode::KeyTooLong));
         assert_eq!(decoded(&"%41".repeat(KEY_BYTES_MAX + 1)), Err(ErrorCode::KeyTooLong));
     }
 
     #[test]
     fn segments_that_libraries_resolve_are_encoded() {
-        for (bytes, path) in [("a/b.c", "a/b.c"), ("a/../b", "a%2F%2E%2E%2Fb"), (".", "%2E"), ("/a", "%2Fa"), ("a b?", "a%20b%3F")] {
+        for (bytes, path) in [
+            ("a/b.c", "a/b.c"),
+            ("a/../b", "a%2F%2E%2E%2Fb"),
+            (".", "%2E"),
+            ("/a", "%2Fa"),
+            ("a b?", "a%20b%3F"),
+        ] {
             assert_eq!(encode_key(bytes.as_bytes()), path);
         }
     }

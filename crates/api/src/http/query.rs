@@ -38,12 +38,22 @@ impl Query {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = percent_decode(name.as_bytes(), true)?;
             let Some(name) = allowed.iter().find(|allowed| allowed.as_bytes() == name) else {
-                let known = if allowed.is_empty() { "has none".to_owned() } else { format!("has {}", allowed.join(", ")) };
-                let detail = format!("unknown query parameter {:?}: this route {known}", String::from_utf8_lossy(&name));
+                let known = if allowed.is_empty() {
+                    "has none".to_owned()
+                } else {
+                    format!("has {}", allowed.join(", "))
+                };
+                let detail = format!(
+                    "unknown query parameter {:?}: this route {known}",
+                    String::from_utf8_lossy(&name)
+                );
                 return Err(Problem::new(ErrorCode::UnknownParameter, detail));
             };
             if parameters.iter().any(|(known, _)| known == name) {
-                return Err(Problem::new(ErrorCode::RepeatedParameter, format!("repeated query parameter {name}: give it once")));
+                return Err(Problem::new(
+                    ErrorCode::RepeatedParameter,
+                    format!("repeated query parameter {name}: give it once"),
+                ));
             }
             parameters.push(((*name).to_owned(), percent_decode(value.as_bytes(), true)?));
         }
@@ -80,7 +90,12 @@ impl Query {
     pub fn by(&self) -> Result<i64, Problem> {
         let Some(value) = self.value("by") else { return Ok(1) };
         let by = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-        by.ok_or_else(|| Problem::new(ErrorCode::BadParameter, "by must be a whole number between -2^63 and 2^63 - 1"))
+        by.ok_or_else(|| {
+            Problem::new(
+                ErrorCode::BadParameter,
+                "by must be a whole number between -2^63 and 2^63 - 1",
+            )
+        })
     }
 
     /// # Errors
@@ -90,7 +105,9 @@ impl Query {
             None => Ok(None),
             Some(b"true" | b"1") => Ok(Some(true)),
             Some(b"false" | b"0") => Ok(Some(false)),
-            Some(_) => Err(Problem::new(ErrorCode::BadParameter, format!("{name} must be true or false"))),
+            Some(_) => {
+                Err(Problem::new(ErrorCode::BadParameter, format!("{name} must be true or false")))
+            }
         }
     }
 
@@ -107,7 +124,10 @@ impl Query {
         match self.value("consistency") {
             None | Some(b"linearizable") => Ok(Consistency::Linearizable),
             Some(b"stale") => Ok(Consistency::Stale),
-            Some(_) => Err(Problem::new(ErrorCode::BadParameter, "consistency must be linearizable or stale")),
+            Some(_) => Err(Problem::new(
+                ErrorCode::BadParameter,
+                "consistency must be linearizable or stale",
+            )),
         }
     }
 }
@@ -127,7 +147,8 @@ fn duration(name: &str, value: &[u8], max: Duration, max_text: &str) -> Result<D
 /// If it is invalid or too long. The message does not repeat the text.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || "expected a whole number with ms, s, m, h or d, such as 30s".to_owned();
-    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let (digits, unit) =
+        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let millis_per_unit = match unit {
         "ms" => 1,
         "" | "s" => 1_000,
@@ -151,7 +172,10 @@ mod tests {
 
     #[test]
     fn unknown_and_repeated_parameters_are_refused() {
-        assert_eq!(parse("timeout=1s&consistency=stale").expect("fine").consistency().expect("fine"), Consistency::Stale);
+        assert_eq!(
+            parse("timeout=1s&consistency=stale").expect("fine").consistency().expect("fine"),
+            Consistency::Stale
+        );
         assert_eq!(parse("%74imeout=1%73").expect("fine").value("timeout"), Some(&b"1s"[..]));
         assert_eq!(Query::parse(None, &[]), Ok(Query::default()));
         assert_eq!(parse("&"), Ok(Query::default()));
@@ -166,13 +190,35 @@ mod tests {
 
     #[test]
     fn timeout_has_unit_and_limits() {
-        let timeout = |value: &str| parse(&format!("timeout={value}")).expect("known").timeout().map_err(|problem| problem.code);
+        let timeout = |value: &str| {
+            parse(&format!("timeout={value}"))
+                .expect("known")
+                .timeout()
+                .map_err(|problem| problem.code)
+        };
         assert_eq!(parse("").expect("fine").timeout(), Ok(TIMEOUT_DEFAULT));
         assert_eq!(timeout("5s"), Ok(Duration::from_secs(5)));
         assert_eq!(timeout("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(timeout("1m"), Ok(TIMEOUT_MAX));
-        assert_eq!(timeout("5"), Ok(Duration::from_secs(5)), "the default unit is seconds, as for Redis, etcd and curl");
-        for wrong in ["", "61", "s", "0s", "61s", "60001ms", "-1s", "1.5s", "5S", "5s ", "99999999999999999999s", "18446744073709551615h"] {
+        assert_eq!(
+            timeout("5"),
+            Ok(Duration::from_secs(5)),
+            "the default unit is seconds, as for Redis, etcd and curl"
+        );
+        for wrong in [
+            "",
+            "61",
+            "s",
+            "0s",
+            "61s",
+            "60001ms",
+            "-1s",
+            "1.5s",
+            "5S",
+            "5s ",
+            "99999999999999999999s",
+            "18446744073709551615h",
+        ] {
             assert_eq!(timeout(wrong), Err(ErrorCode::BadParameter), "{wrong}");
         }
         assert!(parse("consistency=Stale").expect("known").consistency().is_err());

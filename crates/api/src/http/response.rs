@@ -30,7 +30,10 @@ mod tests {
 
     #[test]
     fn increment_response_has_number() {
-        assert_eq!(increment_response(i64::MIN, Version(7)), b"{\"value\":-9223372036854775808,\"version\":7}\n");
+        assert_eq!(
+            increment_response(i64::MIN, Version(7)),
+            b"{\"value\":-9223372036854775808,\"version\":7}\n"
+        );
     }
 
     #[test]

@@ -12,7 +12,17 @@ use bytes::Bytes;
 use flotilla_types::wire::{Reader, Write};
 use flotilla_types::{Key, KeyRange, Timestamp, Version};
 
-pub const SCAN_PARAMETERS: &[&str] = &["prefix", "start", "end", "limit", "reverse", "keys_only", "skip_damaged", "cursor", "timeout"];
+pub const SCAN_PARAMETERS: &[&str] = &[
+    "prefix",
+    "start",
+    "end",
+    "limit",
+    "reverse",
+    "keys_only",
+    "skip_damaged",
+    "cursor",
+    "timeout",
+];
 pub const DELETE_RANGE_PARAMETERS: &[&str] = &["prefix", "start", "end", "timeout"];
 /// Items per page.
 pub const LIMIT_DEFAULT: u32 = 100;
@@ -39,24 +49,42 @@ impl ScanParameters {
     /// If a parameter is invalid, or the cursor is damaged or belongs to another scan.
     pub fn parse(query: &Query, limit_max: u32) -> Result<ScanParameters, Problem> {
         let limit = query.value("limit").map(|value| parse_limit(value, limit_max)).transpose()?;
-        let (reverse, keys_only) = (query.switch("reverse")?, query.switch("keys_only")?.unwrap_or(false));
-        let (skips_damaged, bounds) = (query.switch("skip_damaged")?.unwrap_or(false), parse_range(query)?);
+        let (reverse, keys_only) =
+            (query.switch("reverse")?, query.switch("keys_only")?.unwrap_or(false));
+        let (skips_damaged, bounds) =
+            (query.switch("skip_damaged")?.unwrap_or(false), parse_range(query)?);
         let requested = (bounds.is_some() || reverse.is_some()).then(|| {
             let (range, reverse) = (bounds.unwrap_or_default(), reverse.unwrap_or(false));
             (fingerprint(&range, reverse), range, reverse)
         });
         let Some(cursor) = given(query, "cursor") else {
-            let (fingerprint, range, reverse) =
-                requested.unwrap_or_else(|| (fingerprint(&KeyRange::default(), false), KeyRange::default(), false));
-            return Ok(ScanParameters { range, limit, reverse, keys_only, skips_damaged, fingerprint });
+            let (fingerprint, range, reverse) = requested.unwrap_or_else(|| {
+                (fingerprint(&KeyRange::default(), false), KeyRange::default(), false)
+            });
+            return Ok(ScanParameters {
+                range,
+                limit,
+                reverse,
+                keys_only,
+                skips_damaged,
+                fingerprint,
+            });
         };
-        let cursor = Cursor::decode(cursor).ok_or_else(|| bad("invalid cursor: expected the cursor of the previous page"))?;
+        let cursor = Cursor::decode(cursor)
+            .ok_or_else(|| bad("invalid cursor: expected the cursor of the previous page"))?;
         if requested.is_some_and(|(fingerprint, ..)| fingerprint != cursor.fingerprint) {
             return Err(bad(
                 "the cursor belongs to another scan: repeat prefix, start, end and reverse of the first request, or omit all of them",
             ));
         }
-        Ok(ScanParameters { range: cursor.rest, limit, reverse: cursor.reverse, keys_only, skips_damaged, fingerprint: cursor.fingerprint })
+        Ok(ScanParameters {
+            range: cursor.rest,
+            limit,
+            reverse: cursor.reverse,
+            keys_only,
+            skips_damaged,
+            fingerprint: cursor.fingerprint,
+        })
     }
 
     /// The cursor of the next page. `rest` is the part of the range that it continues with.
@@ -79,18 +107,28 @@ pub fn parse_range(query: &Query) -> Result<Option<KeyRange>, Problem> {
     if prefix.is_none() && start.is_none() && end.is_none() {
         return Ok(None);
     }
-    let bounds = KeyRange { start: Bytes::copy_from_slice(start.unwrap_or_default()), end: end.map(Bytes::copy_from_slice) };
-    Ok(Some(prefix.map_or_else(|| bounds.clone(), |prefix| bounds.intersection(&KeyRange::of_prefix(prefix)))))
+    let bounds = KeyRange {
+        start: Bytes::copy_from_slice(start.unwrap_or_default()),
+        end: end.map(Bytes::copy_from_slice),
+    };
+    Ok(Some(prefix.map_or_else(
+        || bounds.clone(),
+        |prefix| bounds.intersection(&KeyRange::of_prefix(prefix)),
+    )))
 }
 
 /// Whether the `Accept` headers name [`NDJSON_CONTENT_TYPE`] without `q=0`.
 pub fn accepts_ndjson<'a>(accept: impl Iterator<Item = &'a [u8]>) -> bool {
     let is_ndjson = |range: &[u8]| {
         let mut parts = range.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
-        let is_named = parts.next().is_some_and(|name| name.eq_ignore_ascii_case(NDJSON_CONTENT_TYPE.as_bytes()));
+        let is_named = parts
+            .next()
+            .is_some_and(|name| name.eq_ignore_ascii_case(NDJSON_CONTENT_TYPE.as_bytes()));
         let is_refused = parts.any(|part| {
             let weight = part.strip_prefix(b"q=").or_else(|| part.strip_prefix(b"Q="));
-            weight.is_some_and(|weight| weight.starts_with(b"0") && weight.iter().all(|byte| matches!(byte, b'0' | b'.')))
+            weight.is_some_and(|weight| {
+                weight.starts_with(b"0") && weight.iter().all(|byte| matches!(byte, b'0' | b'.'))
+            })
         });
         is_named && !is_refused
     };
@@ -148,8 +186,12 @@ fn given<'a>(query: &'a Query, name: &str) -> Option<&'a [u8]> {
 }
 
 fn parse_limit(value: &[u8], limit_max: u32) -> Result<u32, Problem> {
-    let digits = std::str::from_utf8(value).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
-    let limit = digits.and_then(|digits| digits.parse().ok()).filter(|limit| (1..=limit_max).contains(limit));
+    let digits = std::str::from_utf8(value)
+        .ok()
+        .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
+    let limit = digits
+        .and_then(|digits| digits.parse().ok())
+        .filter(|limit| (1..=limit_max).contains(limit));
     limit.ok_or_else(|| bad(format!("limit must be a whole number from 1 to {limit_max}")))
 }
 
@@ -197,12 +239,14 @@ impl Cursor {
         if reader.u8("format").ok()? != CURSOR_FORMAT {
             return None;
         }
-        let (reverse, fingerprint) = (reader.bool("reverse").ok()?, reader.u32("fingerprint").ok()?);
-        let (start, has_end, end) = (reader.bytes("start").ok()?, reader.bool("end").ok()?, reader.bytes("end").ok()?);
+        let (reverse, fingerprint) =
+            (reader.bool("reverse").ok()?, reader.u32("fingerprint").ok()?);
+        let (start, has_end, end) =
+            (reader.bytes("start").ok()?, reader.bool("end").ok()?, reader.bytes("end").ok()?);
         reader.finish().ok()?;
         let rest = KeyRange { start, end: has_end.then_some(end) };
-        let is_valid =
-            rest.start.len() <= KeyRange::BOUND_BYTES_MAX && rest.end.as_ref().is_none_or(|end| end.len() <= KeyRange::BOUND_BYTES_MAX);
+        let is_valid = rest.start.len() <= KeyRange::BOUND_BYTES_MAX
+            && rest.end.as_ref().is_none_or(|end| end.len() <= KeyRange::BOUND_BYTES_MAX);
         is_valid.then_some(Cursor { reverse, fingerprint, rest })
     }
 }
@@ -228,16 +272,33 @@ mod tests {
     #[test]
     fn prefix_start_and_end_are_intersected() {
         assert_eq!(range(""), KeyRange::default());
-        assert_eq!(range("prefix=&start=&end=&cursor="), KeyRange::default(), "empty parameters are ignored");
+        assert_eq!(
+            range("prefix=&start=&end=&cursor="),
+            KeyRange::default(),
+            "empty parameters are ignored"
+        );
         assert_eq!(range("prefix=a%2Fb"), KeyRange::of_prefix(b"a/b"));
-        let b_to_c = KeyRange { start: Bytes::from_static(b"b"), end: Some(Bytes::from_static(b"c")) };
+        let b_to_c =
+            KeyRange { start: Bytes::from_static(b"b"), end: Some(Bytes::from_static(b"c")) };
         assert_eq!(range("start=b&end=c"), b_to_c);
         assert_eq!(range("prefix=b&end=d"), b_to_c);
-        for empty in ["start=b&end=b", "start=c&end=b", "prefix=b&start=c", "prefix=b&end=b", "prefix=b&start=c&end=d"] {
+        for empty in [
+            "start=b&end=b",
+            "start=c&end=b",
+            "prefix=b&start=c",
+            "prefix=b&end=b",
+            "prefix=b&start=c&end=d",
+        ] {
             assert!(range(empty).is_empty(), "{empty}");
         }
-        assert_eq!(parse("limit=7&reverse=true&keys_only=1").map(|p| (p.limit, p.reverse, p.keys_only)), Ok((Some(7), true, true)));
-        assert_eq!(parse("reverse=false&keys_only=0").map(|p| (p.limit, p.reverse, p.keys_only)), Ok((None, false, false)));
+        assert_eq!(
+            parse("limit=7&reverse=true&keys_only=1").map(|p| (p.limit, p.reverse, p.keys_only)),
+            Ok((Some(7), true, true))
+        );
+        assert_eq!(
+            parse("reverse=false&keys_only=0").map(|p| (p.limit, p.reverse, p.keys_only)),
+            Ok((None, false, false))
+        );
     }
 
     #[test]
@@ -265,18 +326,33 @@ mod tests {
         let first = parse("prefix=a&reverse=true").expect("fine");
         let rest = first.range.before(b"ab");
         let cursor = first.cursor(rest.clone());
-        for query in [format!("cursor={cursor}"), format!("prefix=a&reverse=true&limit=5&cursor={cursor}")] {
+        for query in
+            [format!("cursor={cursor}"), format!("prefix=a&reverse=true&limit=5&cursor={cursor}")]
+        {
             let next = parse(&query).expect("valid");
             assert_eq!((&next.range, next.reverse), (&rest, true));
-            assert_eq!(next.cursor(next.range.before(b"aa")), first.cursor(first.range.before(b"aa")), "after the second page");
+            assert_eq!(
+                next.cursor(next.range.before(b"aa")),
+                first.cursor(first.range.before(b"aa")),
+                "after the second page"
+            );
         }
-        for other in ["prefix=b&reverse=true", "prefix=a", "prefix=a&reverse=false", "reverse=true", "start=a&end=ab&reverse=true"] {
+        for other in [
+            "prefix=b&reverse=true",
+            "prefix=a",
+            "prefix=a&reverse=false",
+            "reverse=true",
+            "start=a&end=ab&reverse=true",
+        ] {
             assert!(parse(&format!("{other}&cursor={cursor}")).is_err(), "{other}");
         }
         for place in 0..cursor.len() {
             for replacement in ["A", "-", "_", "", "%00", "AB"] {
                 let changed = format!("{}{replacement}{}", &cursor[..place], &cursor[place + 1..]);
-                assert!(changed == cursor || parse(&format!("cursor={changed}")).is_err(), "{changed}");
+                assert!(
+                    changed == cursor || parse(&format!("cursor={changed}")).is_err(),
+                    "{changed}"
+                );
             }
         }
     }
@@ -293,7 +369,11 @@ mod tests {
             (&["application/json"], false),
             (&[], false),
         ] {
-            assert_eq!(accepts_ndjson(accept.iter().map(|field| field.as_bytes())), expected, "{accept:?}");
+            assert_eq!(
+                accepts_ndjson(accept.iter().map(|field| field.as_bytes())),
+                expected,
+                "{accept:?}"
+            );
         }
     }
 

@@ -31,15 +31,23 @@ struct Condition<'a> {
 /// # Errors
 /// If the body, a condition or an operation is invalid, or there are too many of them.
 pub fn parse_transaction(json: &[u8], value_bytes_max: usize) -> Result<Transaction, Problem> {
-    let body: Body<'_> = serde_json::from_slice(json).map_err(|error| bad(format!("invalid transaction: {error}")))?;
+    let body: Body<'_> = serde_json::from_slice(json)
+        .map_err(|error| bad(format!("invalid transaction: {error}")))?;
     if body.r#if.0.len() + body.then.0.len() + body.r#else.0.len() > Transaction::OPERATIONS_MAX {
-        let detail = format!("a transaction has at most {} conditions and operations", Transaction::OPERATIONS_MAX);
+        let detail = format!(
+            "a transaction has at most {} conditions and operations",
+            Transaction::OPERATIONS_MAX
+        );
         return Err(Problem::new(ErrorCode::TooLarge, detail));
     }
     let operation = |op: Op<'_>| match op.check(value_bytes_max)? {
         BatchOp::Get { key } => Ok(Operation::Get(key)),
-        BatchOp::Write(mutation) if mutation.condition.is_always() => Ok(Operation::Write(mutation)),
-        BatchOp::Write(_) => Err(bad(r#"if_version is not allowed in a transaction: use "if":[{"key":"alice","version":42}]"#)),
+        BatchOp::Write(mutation) if mutation.condition.is_always() => {
+            Ok(Operation::Write(mutation))
+        }
+        BatchOp::Write(_) => Err(bad(
+            r#"if_version is not allowed in a transaction: use "if":[{"key":"alice","version":42}]"#,
+        )),
     };
     Ok(Transaction {
         checks: body.r#if.convert("if", check)?,
@@ -49,14 +57,17 @@ pub fn parse_transaction(json: &[u8], value_bytes_max: usize) -> Result<Transact
     })
 }
 
-fn check(Condition { key, key_b64, version, exists, value, value_b64 }: Condition<'_>) -> Result<Check, Problem> {
-    let expected = match (version, exists, bytes_from_field("value", value, value_b64).map_err(bad)?) {
-        (Some(0), None, None) => Expected::Exists(false),
-        (Some(version), None, None) => Expected::Version(Version(version)),
-        (None, Some(exists), None) => Expected::Exists(exists),
-        (None, None, Some(value)) => Expected::Value(value.into()),
-        _ => return Err(bad("expected exactly one of version, exists and value")),
-    };
+fn check(
+    Condition { key, key_b64, version, exists, value, value_b64 }: Condition<'_>,
+) -> Result<Check, Problem> {
+    let expected =
+        match (version, exists, bytes_from_field("value", value, value_b64).map_err(bad)?) {
+            (Some(0), None, None) => Expected::Exists(false),
+            (Some(version), None, None) => Expected::Version(Version(version)),
+            (None, Some(exists), None) => Expected::Exists(exists),
+            (None, None, Some(value)) => Expected::Value(value.into()),
+            _ => return Err(bad("expected exactly one of version, exists and value")),
+        };
     Ok(Check { key: key_of(required("key", key, key_b64)?)?, expected })
 }
 

@@ -3,7 +3,9 @@
 use super::plan::refusal_reply;
 use super::{Pattern, Plan, Protocol, Shape, Value};
 use bytes::Bytes;
-use flotilla_types::{Key, Operation, SLOT_COUNT, Slot, Timestamp, Transaction, WriteRefusal, parse_integer};
+use flotilla_types::{
+    Key, Operation, SLOT_COUNT, Slot, Timestamp, Transaction, WriteRefusal, parse_integer,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
@@ -94,7 +96,9 @@ pub(super) const NAMES_MAX: usize = 128;
 impl Call {
     pub fn operations(&self) -> &[Operation] {
         match self {
-            Call::Keys(Plan { operations, .. }) | Call::SetIfAbsent(operations) | Call::Watch(operations) => operations,
+            Call::Keys(Plan { operations, .. })
+            | Call::SetIfAbsent(operations)
+            | Call::Watch(operations) => operations,
             _ => &[],
         }
     }
@@ -107,7 +111,10 @@ impl Arguments<'_> {
 
     pub(super) fn value(&self, word: &Bytes) -> Result<Bytes, Value> {
         match self.limits.value_bytes_max {
-            limit if word.len() > limit => Err(Value::error(format_args!("the value has {} bytes: the limit is {limit}", word.len()))),
+            limit if word.len() > limit => Err(Value::error(format_args!(
+                "the value has {} bytes: the limit is {limit}",
+                word.len()
+            ))),
             _ => Ok(word.clone()),
         }
     }
@@ -120,10 +127,15 @@ impl Arguments<'_> {
     ) -> Result<Vec<Operation>, Value> {
         match self.words.len() / width {
             count if count * width != self.words.len() => Err(wrong_arity(self.name)),
-            count if count > Transaction::OPERATIONS_MAX => {
-                Err(Value::error(format_args!("the command has {count} keys: the limit is {}", Transaction::OPERATIONS_MAX)))
-            }
-            _ => self.words.chunks(width).map(|words| operation(key(&words[0])?, &words[1..])).collect(),
+            count if count > Transaction::OPERATIONS_MAX => Err(Value::error(format_args!(
+                "the command has {count} keys: the limit is {}",
+                Transaction::OPERATIONS_MAX
+            ))),
+            _ => self
+                .words
+                .chunks(width)
+                .map(|words| operation(key(&words[0])?, &words[1..]))
+                .collect(),
         }
     }
 
@@ -165,8 +177,12 @@ pub(super) fn wrong_arity(name: &str) -> Value {
 pub(super) fn name(word: &[u8], subject: &str) -> Result<String, Value> {
     match word.iter().all(u8::is_ascii_graphic) {
         true if word.len() <= NAME_BYTES_MAX => Ok(String::from_utf8_lossy(word).into_owned()),
-        true => Err(Value::error(format_args!("{subject} cannot be longer than {NAME_BYTES_MAX} bytes."))),
-        false => Err(Value::error(format_args!("{subject} cannot contain spaces, newlines or special characters."))),
+        true => Err(Value::error(format_args!(
+            "{subject} cannot be longer than {NAME_BYTES_MAX} bytes."
+        ))),
+        false => Err(Value::error(format_args!(
+            "{subject} cannot contain spaces, newlines or special characters."
+        ))),
     }
 }
 
@@ -183,18 +199,37 @@ pub(super) fn hello(arguments: &Arguments) -> Parsed {
         None => None,
         Some(Some(2)) => Some(Protocol::Resp2),
         Some(Some(3)) => Some(Protocol::Resp3),
-        Some(Some(_)) => return Err(Value::Error("NOPROTO unsupported protocol version".to_owned())),
-        Some(None) => return Err(Value::error("Protocol version is not an integer or out of range")),
+        Some(Some(_)) => {
+            return Err(Value::Error("NOPROTO unsupported protocol version".to_owned()));
+        }
+        Some(None) => {
+            return Err(Value::error("Protocol version is not an integer or out of range"));
+        }
     };
-    let (mut credentials, mut client, mut options) = (None, None, arguments.words.get(1..).unwrap_or_default());
+    let (mut credentials, mut client, mut options) =
+        (None, None, arguments.words.get(1..).unwrap_or_default());
     loop {
         match options {
-            [] => return Ok(Call::Connection(ConnectionCall::Hello { protocol, credentials, name: client })),
-            [option, user, token, rest @ ..] if is(option, "auth") => {
-                (credentials, options) = (Some(Credentials { user: Some(user.clone()), token: token.clone() }), rest);
+            [] => {
+                return Ok(Call::Connection(ConnectionCall::Hello {
+                    protocol,
+                    credentials,
+                    name: client,
+                }));
             }
-            [option, word, rest @ ..] if is(option, "setname") => (client, options) = (Some(name(word, "Client names")?), rest),
-            [option, ..] => return Err(Value::error(format_args!("Syntax error in HELLO option '{}'", shown(option)))),
+            [option, user, token, rest @ ..] if is(option, "auth") => {
+                (credentials, options) =
+                    (Some(Credentials { user: Some(user.clone()), token: token.clone() }), rest);
+            }
+            [option, word, rest @ ..] if is(option, "setname") => {
+                (client, options) = (Some(name(word, "Client names")?), rest)
+            }
+            [option, ..] => {
+                return Err(Value::error(format_args!(
+                    "Syntax error in HELLO option '{}'",
+                    shown(option)
+                )));
+            }
         }
     }
 }
@@ -202,27 +237,42 @@ pub(super) fn hello(arguments: &Arguments) -> Parsed {
 pub(super) fn auth(arguments: &Arguments) -> Parsed {
     match arguments.words {
         [user @ .., token] if user.len() < 2 => {
-            Ok(Call::Connection(ConnectionCall::Auth(Credentials { user: user.first().cloned(), token: token.clone() })))
+            Ok(Call::Connection(ConnectionCall::Auth(Credentials {
+                user: user.first().cloned(),
+                token: token.clone(),
+            })))
         }
         _ => Err(syntax_error()),
     }
 }
 
 pub(super) fn select(arguments: &Arguments) -> Parsed {
-    if integer(&arguments.words[0])? == 0 { Ok(Call::Reply(Value::OK)) } else { Err(Value::error("DB index is out of range")) }
+    if integer(&arguments.words[0])? == 0 {
+        Ok(Call::Reply(Value::OK))
+    } else {
+        Err(Value::error("DB index is out of range"))
+    }
 }
 
 pub(super) fn set_info(Arguments { words, .. }: &Arguments) -> Parsed {
     let value = name(&words[1], &shown(&words[0]));
     match &words[0] {
-        option if is(option, "lib-name") => Ok(Call::Connection(ConnectionCall::SetLibrary(value?))),
-        option if is(option, "lib-ver") => Ok(Call::Connection(ConnectionCall::SetLibraryVersion(value?))),
+        option if is(option, "lib-name") => {
+            Ok(Call::Connection(ConnectionCall::SetLibrary(value?)))
+        }
+        option if is(option, "lib-ver") => {
+            Ok(Call::Connection(ConnectionCall::SetLibraryVersion(value?)))
+        }
         option => Err(Value::error(format_args!("Unrecognized option '{}'", shown(option)))),
     }
 }
 
 pub(super) fn config(arguments: &Arguments) -> Parsed {
-    let patterns = arguments.words.iter().take(NAMES_MAX).map(|word| Pattern::parse(&word.to_ascii_lowercase()));
+    let patterns = arguments
+        .words
+        .iter()
+        .take(NAMES_MAX)
+        .map(|word| Pattern::parse(&word.to_ascii_lowercase()));
     Ok(Call::Server(ServerCall::Config(patterns.collect::<Result<_, _>>()?)))
 }
 
@@ -236,7 +286,8 @@ pub(super) fn wait(arguments: &Arguments) -> Parsed {
 }
 
 pub(super) fn flush(Arguments { words, .. }: &Arguments) -> Parsed {
-    let is_valid = words.len() < 2 && words.iter().all(|mode| is(mode, "sync") || is(mode, "async"));
+    let is_valid =
+        words.len() < 2 && words.iter().all(|mode| is(mode, "sync") || is(mode, "async"));
     if is_valid { Ok(Call::Keyspace(KeyspaceCall::Flush)) } else { Err(syntax_error()) }
 }
 
@@ -257,14 +308,18 @@ pub(super) fn scan(Arguments { words, .. }: &Arguments) -> Parsed {
         }
     }
     Ok(match wants_strings {
-        true => Call::Keyspace(KeyspaceCall::Scan { cursor, pattern: Pattern::parse(pattern)?, count }),
+        true => {
+            Call::Keyspace(KeyspaceCall::Scan { cursor, pattern: Pattern::parse(pattern)?, count })
+        }
         false => Call::Reply(Value::Array(vec![Value::bulk(0), Value::Array(Vec::new())])),
     })
 }
 
 pub(super) fn count_in_slot(arguments: &Arguments) -> Parsed {
     match integer(&arguments.words[0])? {
-        slot if (0..SLOT_COUNT.into()).contains(&slot) => Ok(Call::Keyspace(KeyspaceCall::CountInSlot(Slot(slot as u16)))),
+        slot if (0..SLOT_COUNT.into()).contains(&slot) => {
+            Ok(Call::Keyspace(KeyspaceCall::CountInSlot(Slot(slot as u16))))
+        }
         _ => Err(Value::error("Invalid slot")),
     }
 }

@@ -27,15 +27,30 @@ impl Command {
     /// # Errors
     /// If the command is unknown, or has a wrong number of arguments.
     pub fn find(words: &[Bytes]) -> Result<&'static Command, Value> {
-        let mut command = Command::named(&words[0]).filter(|command| !command.is_subcommand()).ok_or_else(|| unknown(words))?;
+        let mut command = Command::named(&words[0])
+            .filter(|command| !command.is_subcommand())
+            .ok_or_else(|| unknown(words))?;
         if command.flags == CONTAINER
             && let Some(word) = words.get(1)
         {
-            let unknown = || Value::error(format_args!("unknown subcommand '{}'. Try {} HELP.", shown(word), command.name.to_uppercase()));
-            command = command.subcommands().find(|one| is(word, &one.name[command.name.len() + 1..])).ok_or_else(unknown)?;
+            let unknown = || {
+                Value::error(format_args!(
+                    "unknown subcommand '{}'. Try {} HELP.",
+                    shown(word),
+                    command.name.to_uppercase()
+                ))
+            };
+            command = command
+                .subcommands()
+                .find(|one| is(word, &one.name[command.name.len() + 1..]))
+                .ok_or_else(unknown)?;
         }
         let count = words.len() as i64;
-        if count == command.arity || (command.arity < 0 && count >= -command.arity) { Ok(command) } else { Err(wrong_arity(command.name)) }
+        if count == command.arity || (command.arity < 0 && count >= -command.arity) {
+            Ok(command)
+        } else {
+            Err(wrong_arity(command.name))
+        }
     }
 
     /// `words` are those of [`Command::find`]. Invalid arguments become a reply, which `MULTI` delays like any other.
@@ -60,14 +75,20 @@ impl Command {
 
     /// Whether a small request has a large reply, or a large [`Call`].
     pub fn is_verbose(&self) -> bool {
-        matches!(self.group, "server" | "cluster") || matches!(self.name, "client|info" | "client|help" | "client|getname")
+        matches!(self.group, "server" | "cluster")
+            || matches!(self.name, "client|info" | "client|help" | "client|getname")
     }
 
     /// The table in docs/redis.md.
     pub fn markdown_table() -> String {
-        let commands = COMMANDS.iter().filter(|command| command.flags != CONTAINER && !command.name.ends_with("|help"));
-        let rows: String =
-            commands.map(|command| format!("| `{}` | {} |\n", command.synopsis().replace('|', "\\|"), command.summary)).collect();
+        let commands = COMMANDS
+            .iter()
+            .filter(|command| command.flags != CONTAINER && !command.name.ends_with("|help"));
+        let rows: String = commands
+            .map(|command| {
+                format!("| `{}` | {} |\n", command.synopsis().replace('|', "\\|"), command.summary)
+            })
+            .collect();
         format!("| Command | Effect |\n|---|---|\n{rows}")
     }
 
@@ -80,16 +101,26 @@ impl Command {
     }
 
     fn subcommands(&self) -> impl Iterator<Item = &'static Command> {
-        COMMANDS.iter().filter(|other| other.name.strip_prefix(self.name).is_some_and(|rest| rest.starts_with('|')))
+        COMMANDS.iter().filter(|other| {
+            other.name.strip_prefix(self.name).is_some_and(|rest| rest.starts_with('|'))
+        })
     }
 
     fn synopsis(&self) -> String {
-        format!("{} {}", self.name.replace('|', " ").to_uppercase(), self.usage).trim_end().to_owned()
+        format!("{} {}", self.name.replace('|', " ").to_uppercase(), self.usage)
+            .trim_end()
+            .to_owned()
     }
 
     fn info(&self) -> Value {
-        let flags = self.flags.split_whitespace().filter(|flag| *flag != CONTAINER).map(Value::Status).collect();
-        let mut fields = vec![Value::bulk(self.name), Value::Integer(self.arity), Value::Set(flags)];
+        let flags = self
+            .flags
+            .split_whitespace()
+            .filter(|flag| *flag != CONTAINER)
+            .map(Value::Status)
+            .collect();
+        let mut fields =
+            vec![Value::bulk(self.name), Value::Integer(self.arity), Value::Set(flags)];
         fields.extend(self.keys.map(Value::Integer));
         // Categories, tips and key specifications.
         fields.extend([const { Value::Set(Vec::new()) }; 3]);
@@ -98,11 +129,17 @@ impl Command {
     }
 
     fn docs(&self) -> (&'static str, Value) {
-        let mut fields = vec![("summary", Value::bulk(self.summary)), ("since", Value::bulk("1.0.0")), ("group", Value::bulk(self.group))];
+        let mut fields = vec![
+            ("summary", Value::bulk(self.summary)),
+            ("since", Value::bulk("1.0.0")),
+            ("group", Value::bulk(self.group)),
+        ];
         // `redis-cli` shows them as hints.
-        let argument = |word| Value::Map(vec![("name", Value::bulk(word)), ("type", Value::bulk("string"))]);
+        let argument =
+            |word| Value::Map(vec![("name", Value::bulk(word)), ("type", Value::bulk("string"))]);
         if self.flags == CONTAINER {
-            fields.push(("subcommands", Value::Map(self.subcommands().map(Command::docs).collect())));
+            fields
+                .push(("subcommands", Value::Map(self.subcommands().map(Command::docs).collect())));
         } else if !self.usage.is_empty() {
             fields.push(("arguments", Value::Array(self.usage.split(' ').map(argument).collect())));
         }
@@ -116,7 +153,10 @@ fn unknown(words: &[Bytes]) -> Value {
         let Some(space @ 1..) = 128usize.checked_sub(start.len()) else { break };
         start += &format!("'{}' ", shown(&word[..word.len().min(space)]));
     }
-    Value::error(format_args!("unknown command '{}', with args beginning with: {start}", shown(&words[0])))
+    Value::error(format_args!(
+        "unknown command '{}', with args beginning with: {start}",
+        shown(&words[0])
+    ))
 }
 
 /// The commands that the arguments name, or else all.
@@ -132,16 +172,26 @@ pub(super) fn count(arguments: &Arguments) -> Parsed {
 }
 
 pub(super) fn info(arguments: &Arguments) -> Parsed {
-    Ok(Call::Reply(Value::Array(selected(arguments).into_iter().map(|command| command.map_or(Value::Null, Command::info)).collect())))
+    Ok(Call::Reply(Value::Array(
+        selected(arguments)
+            .into_iter()
+            .map(|command| command.map_or(Value::Null, Command::info))
+            .collect(),
+    )))
 }
 
 pub(super) fn docs(arguments: &Arguments) -> Parsed {
-    Ok(Call::Reply(Value::Map(selected(arguments).into_iter().flatten().map(Command::docs).collect())))
+    Ok(Call::Reply(Value::Map(
+        selected(arguments).into_iter().flatten().map(Command::docs).collect(),
+    )))
 }
 
 pub(super) fn help(arguments: &Arguments) -> Parsed {
     let container = arguments.name.trim_end_matches("help");
-    let title = format!("{} <subcommand> [<arg> ...]. Subcommands are:", container.trim_end_matches('|').to_uppercase());
+    let title = format!(
+        "{} <subcommand> [<arg> ...]. Subcommands are:",
+        container.trim_end_matches('|').to_uppercase()
+    );
     let lines = COMMANDS
         .iter()
         .filter(|command| command.name.starts_with(container))

@@ -16,7 +16,12 @@ pub(super) enum Unit {
 
 impl Unit {
     pub(super) fn of_option(word: &[u8]) -> Option<Unit> {
-        let units = [("ex", Unit::Seconds), ("px", Unit::Millis), ("exat", Unit::UnixSeconds), ("pxat", Unit::UnixMillis)];
+        let units = [
+            ("ex", Unit::Seconds),
+            ("px", Unit::Millis),
+            ("exat", Unit::UnixSeconds),
+            ("pxat", Unit::UnixMillis),
+        ];
         units.into_iter().find_map(|(option, unit)| is(word, option).then_some(unit))
     }
 }
@@ -25,10 +30,17 @@ impl Arguments<'_> {
     /// Refuses numbers below `min`.
     pub(super) fn ttl(&self, word: &[u8], unit: Unit, min: i64) -> Result<Ttl, Value> {
         let factor = if matches!(unit, Unit::Seconds | Unit::UnixSeconds) { 1000 } else { 1 };
-        match Some(integer(word)?).filter(|number| *number >= min).and_then(|number| number.checked_mul(factor)) {
+        match Some(integer(word)?)
+            .filter(|number| *number >= min)
+            .and_then(|number| number.checked_mul(factor))
+        {
             Some(..=0) => Ok(Ttl::Until(Timestamp(0))),
-            Some(ms) if matches!(unit, Unit::UnixSeconds | Unit::UnixMillis) => Ok(Ttl::Until(Timestamp(ms as u64))),
-            Some(ms) if ms.checked_add_unsigned(self.limits.now.0).is_some() => Ok(Ttl::For(Duration::from_millis(ms as u64))),
+            Some(ms) if matches!(unit, Unit::UnixSeconds | Unit::UnixMillis) => {
+                Ok(Ttl::Until(Timestamp(ms as u64)))
+            }
+            Some(ms) if ms.checked_add_unsigned(self.limits.now.0).is_some() => {
+                Ok(Ttl::For(Duration::from_millis(ms as u64)))
+            }
             _ => Err(Value::error(format_args!("invalid expire time in '{}' command", self.name))),
         }
     }
@@ -39,21 +51,29 @@ pub(super) fn set_deadline(key: Key, ttl: Ttl, rules: Vec<DeadlineRule>) -> Oper
 }
 
 pub(super) fn persist(key: Key) -> Operation {
-    Operation::Write(Mutation::edit(key, Edit::SetDeadline { ttl: None, rules: vec![DeadlineRule::IfSet] }))
+    Operation::Write(Mutation::edit(
+        key,
+        Edit::SetDeadline { ttl: None, rules: vec![DeadlineRule::IfSet] },
+    ))
 }
 
 pub(super) fn expire(arguments: &Arguments, unit: Unit) -> Parsed {
     use DeadlineRule::*;
     let mut rules = Vec::new();
     for word in &arguments.words[2..] {
-        match [("nx", IfUnset), ("xx", IfSet), ("gt", IfLater), ("lt", IfEarlier)].into_iter().find(|(option, _)| is(word, option)) {
+        match [("nx", IfUnset), ("xx", IfSet), ("gt", IfLater), ("lt", IfEarlier)]
+            .into_iter()
+            .find(|(option, _)| is(word, option))
+        {
             Some((_, rule)) if rules.contains(&rule) => {}
             Some((_, rule)) => rules.push(rule),
             None => return Err(Value::error(format_args!("Unsupported option {}", shown(word)))),
         }
     }
     if rules.contains(&IfUnset) && rules.len() > 1 {
-        return Err(Value::error("NX and XX, GT or LT options at the same time are not compatible"));
+        return Err(Value::error(
+            "NX and XX, GT or LT options at the same time are not compatible",
+        ));
     }
     if rules.contains(&IfLater) && rules.contains(&IfEarlier) {
         return Err(Value::error("GT and LT options at the same time are not compatible"));

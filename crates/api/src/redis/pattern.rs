@@ -21,7 +21,10 @@ impl Pattern {
     /// If it is too long.
     pub fn parse(mut text: &[u8]) -> Result<Pattern, Value> {
         if text.len() > BYTES_MAX {
-            return Err(Value::error(format_args!("the pattern has {} bytes: the limit is {BYTES_MAX}", text.len())));
+            return Err(Value::error(format_args!(
+                "the pattern has {} bytes: the limit is {BYTES_MAX}",
+                text.len()
+            )));
         }
         let mut tokens = Vec::new();
         loop {
@@ -39,7 +42,10 @@ impl Pattern {
 
     /// The keys that begin with its literal prefix.
     pub fn range(&self) -> KeyRange {
-        let prefix = self.0.iter().map_while(|token| if let Token::Literal(byte) = token { Some(*byte) } else { None });
+        let prefix = self
+            .0
+            .iter()
+            .map_while(|token| if let Token::Literal(byte) = token { Some(*byte) } else { None });
         KeyRange::of_prefix(&prefix.collect::<Vec<u8>>())
     }
 
@@ -54,10 +60,14 @@ impl Pattern {
                     continue;
                 }
                 Some(Token::Literal(literal)) => literal == byte,
-                Some(Token::Class { is_negated, ranges }) => ranges.iter().any(|(low, high)| (low..=high).contains(&byte)) != *is_negated,
+                Some(Token::Class { is_negated, ranges }) => {
+                    ranges.iter().any(|(low, high)| (low..=high).contains(&byte)) != *is_negated
+                }
                 None => false,
             };
-            let Some(next) = (if is_match { Some((token + 1, at + 1)) } else { retry }) else { return false };
+            let Some(next) = (if is_match { Some((token + 1, at + 1)) } else { retry }) else {
+                return false;
+            };
             (token, at) = next;
         }
         self.0[token..].iter().all(|token| *token == Token::Any)

@@ -43,26 +43,38 @@ impl Shape {
         let (mut value, mut head, mut sum, mut count, mut holds) = (None, None, 0, 0, true);
         for result in results {
             match result {
-                OperationResult::Written(MutationResult::Refused(refusal)) => return refusal_reply(*refusal),
+                OperationResult::Written(MutationResult::Refused(refusal)) => {
+                    return refusal_reply(*refusal);
+                }
                 OperationResult::Written(MutationResult::ConditionFailed { .. }) => holds = false,
                 OperationResult::Written(MutationResult::Incremented { value, .. }) => sum = *value,
-                OperationResult::Written(MutationResult::Deleted { deleted }) => count += i64::from(*deleted),
+                OperationResult::Written(MutationResult::Deleted { deleted }) => {
+                    count += i64::from(*deleted)
+                }
                 OperationResult::Written(MutationResult::Put { .. }) | OperationResult::Absent => {}
                 OperationResult::Value { value: found, .. } => value = Some(found.clone()),
                 OperationResult::Head(found) => (head, count) = (Some(*found), count + 1),
             }
         }
         let time = |unit_ms: u64, since_ms: fn(Head) -> u64| {
-            let in_units = |ms: u64| i64::try_from(ms.saturating_add(unit_ms / 2) / unit_ms).unwrap_or(i64::MAX);
-            Value::Integer(head.map_or(-2, |head| head.expires_at.map_or(-1, |at| in_units(at.0.saturating_sub(since_ms(head))))))
+            let in_units = |ms: u64| {
+                i64::try_from(ms.saturating_add(unit_ms / 2) / unit_ms).unwrap_or(i64::MAX)
+            };
+            Value::Integer(head.map_or(-2, |head| {
+                head.expires_at.map_or(-1, |at| in_units(at.0.saturating_sub(since_ms(head))))
+            }))
         };
         match self {
             Shape::Stored if holds => Value::OK,
             Shape::Stored => Value::Null,
             Shape::Changed => Value::Integer(holds.into()),
             Shape::Value => value.map_or(Value::Null, Value::Bulk),
-            Shape::Values => Value::Array(results.chunks(1).map(|result| Shape::Value.reply(result)).collect()),
-            Shape::Range(first, last) => Value::Bulk(range_of(&value.unwrap_or_default(), first, last)),
+            Shape::Values => {
+                Value::Array(results.chunks(1).map(|result| Shape::Value.reply(result)).collect())
+            }
+            Shape::Range(first, last) => {
+                Value::Bulk(range_of(&value.unwrap_or_default(), first, last))
+            }
             Shape::Count => Value::Integer(count),
             Shape::Sum => Value::Integer(sum),
             Shape::Length => Value::Integer(head.map_or(0, |head| head.value_bytes.into())),
@@ -75,7 +87,8 @@ impl Shape {
 }
 
 fn range_of(value: &Bytes, first: i64, last: i64) -> Bytes {
-    let position = |at: i64| if at < 0 { (value.len() as i64 + at).max(0) as usize } else { at as usize };
+    let position =
+        |at: i64| if at < 0 { (value.len() as i64 + at).max(0) as usize } else { at as usize };
     let (start, end) = (position(first), (position(last) + 1).min(value.len()));
     if start >= end || (last < first && first < 0) { Bytes::new() } else { value.slice(start..end) }
 }
@@ -87,7 +100,11 @@ pub(super) fn refusal_reply(refusal: WriteRefusal) -> Value {
         WriteRefusal::NotAFloat => "value is not a valid float",
         WriteRefusal::NotFinite => "increment would produce NaN or Infinity",
         WriteRefusal::TooLong => "string exceeds maximum allowed size (proto-max-bulk-len)",
-        WriteRefusal::TooManyRewrites => "the transaction has changed too many large values or numbers: send this command separately",
-        WriteRefusal::IdReused | WriteRefusal::TableFull => "Redis commands have no request id: this is a bug",
+        WriteRefusal::TooManyRewrites => {
+            "the transaction has changed too many large values or numbers: send this command separately"
+        }
+        WriteRefusal::IdReused | WriteRefusal::TableFull => {
+            "Redis commands have no request id: this is a bug"
+        }
     })
 }

@@ -42,18 +42,29 @@ impl Reader {
     /// Takes bytes from `input` up to the end of the next command. `None`: it has taken all of them.
     pub fn next(&mut self, input: &mut &[u8]) -> Option<Frame> {
         while !input.is_empty() {
-            let result = if self.bytes_missing > 0 { Ok(self.read_argument(input)) } else { self.read_line(input) };
+            let result = if self.bytes_missing > 0 {
+                Ok(self.read_argument(input))
+            } else {
+                self.read_line(input)
+            };
             match result {
                 Ok(false) => {}
                 Ok(true) => {
                     self.argument_bytes = 0;
                     let arguments = std::mem::take(&mut self.arguments);
                     return Some(match self.discarded.take() {
-                        Some(reply) => Frame::Discarded(arguments.into_iter().next().unwrap_or_default(), reply),
+                        Some(reply) => Frame::Discarded(
+                            arguments.into_iter().next().unwrap_or_default(),
+                            reply,
+                        ),
                         None => Frame::Command(arguments),
                     });
                 }
-                Err(problem) => return Some(Frame::Invalid(Value::error(format_args!("Protocol error: {problem}")))),
+                Err(problem) => {
+                    return Some(Frame::Invalid(Value::error(format_args!(
+                        "Protocol error: {problem}"
+                    ))));
+                }
             }
         }
         None
@@ -103,7 +114,9 @@ impl Reader {
         let end = memchr::memchr(b'\n', input);
         let piece;
         (piece, *input) = input.split_at(end.map_or(input.len(), |end| end + 1));
-        if self.partial.len() + piece.len() > if self.is_stranger { STRANGER_BYTES_MAX } else { LINE_BYTES_MAX } {
+        if self.partial.len() + piece.len()
+            > if self.is_stranger { STRANGER_BYTES_MAX } else { LINE_BYTES_MAX }
+        {
             let part = match self.partial.first().unwrap_or(&piece[0]) {
                 _ if self.is_in_array() => "bulk count string",
                 b'*' => "mbulk count string",
@@ -126,7 +139,9 @@ impl Reader {
         let number = line[1..].strip_suffix(b"\r\n").and_then(parse_integer);
         match (self.is_in_array(), line[0]) {
             (true, b'$') => {
-                let length = number.filter(|length| (0..=ARGUMENT_BYTES_MAX).contains(length)).ok_or("invalid bulk length")?;
+                let length = number
+                    .filter(|length| (0..=ARGUMENT_BYTES_MAX).contains(length))
+                    .ok_or("invalid bulk length")?;
                 if self.is_stranger && self.argument_bytes + length as usize > STRANGER_BYTES_MAX {
                     return Err("unauthenticated bulk length".into());
                 }
@@ -134,7 +149,9 @@ impl Reader {
             }
             (true, other) => return Err(format!("expected '$', got '{}'", char::from(other))),
             (false, b'*') => {
-                let count = number.filter(|count| *count <= ARGUMENTS_MAX).ok_or("invalid multibulk length")?;
+                let count = number
+                    .filter(|count| *count <= ARGUMENTS_MAX)
+                    .ok_or("invalid multibulk length")?;
                 if self.is_stranger && count > STRANGER_ARGUMENTS_MAX {
                     return Err("unauthenticated multibulk length".into());
                 }
@@ -157,12 +174,18 @@ fn split_words(line: &[u8]) -> Option<Vec<Bytes>> {
         let (mut word, mut quote) = (Vec::new(), None);
         loop {
             let (byte, length) = match (quote, rest) {
-                (Some(b'"'), [b'\\', b'x', high, low, ..]) if let Some((high, low)) = hex(high).zip(hex(low)) => {
+                (Some(b'"'), [b'\\', b'x', high, low, ..])
+                    if let Some((high, low)) = hex(high).zip(hex(low)) =>
+                {
                     (Some((high * 16 + low) as u8), 4)
                 }
-                (Some(b'"'), [b'\\', escaped, ..]) => {
-                    (Some(memchr::memchr(*escaped, b"nrtba").map_or(*escaped, |at| b"\n\r\t\x08\x07"[at])), 2)
-                }
+                (Some(b'"'), [b'\\', escaped, ..]) => (
+                    Some(
+                        memchr::memchr(*escaped, b"nrtba")
+                            .map_or(*escaped, |at| b"\n\r\t\x08\x07"[at]),
+                    ),
+                    2,
+                ),
                 (Some(b'\''), [b'\\', b'\'', ..]) => (Some(b'\''), 2),
                 (Some(open), [byte, next, ..]) if *byte == open => {
                     quote = next.is_ascii_whitespace().then_some(None)?;
@@ -212,6 +235,9 @@ mod tests {
         reader.discard(Value::Null);
         assert_eq!((reader.next(&mut &b"\r\nDEL"[..]), reader.bytes()), (None, 0));
         let input = &mut &b"\r\n\r\n$1\r\nv\r\nPING\r\n"[..];
-        assert_eq!([reader.next(input), reader.next(input)], [Some(Frame::Discarded("SET".into(), Value::Null)), Some(command(&["PING"]))]);
+        assert_eq!(
+            [reader.next(input), reader.next(input)],
+            [Some(Frame::Discarded("SET".into(), Value::Null)), Some(command(&["PING"]))]
+        );
     }
 }

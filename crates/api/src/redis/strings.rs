@@ -24,12 +24,19 @@ impl<'a> Options<'a> {
         let (mut options, mut words) = (Options::default(), words.iter());
         while let Some(word) = words.next() {
             match Unit::of_option(word) {
-                Some(unit) if !options.has_ttl_flag && options.ttl.is_none_or(|(earlier, _)| earlier == unit) => {
+                Some(unit)
+                    if !options.has_ttl_flag
+                        && options.ttl.is_none_or(|(earlier, _)| earlier == unit) =>
+                {
                     options.ttl = Some((unit, words.next().ok_or_else(syntax_error)?));
                 }
                 _ if is(word, ttl_flag) && options.ttl.is_none() => options.has_ttl_flag = true,
-                _ if is(word, "nx") && options.condition != Condition::IF_PRESENT => options.condition = Condition::IF_ABSENT,
-                _ if is(word, "xx") && options.condition != Condition::IF_ABSENT => options.condition = Condition::IF_PRESENT,
+                _ if is(word, "nx") && options.condition != Condition::IF_PRESENT => {
+                    options.condition = Condition::IF_ABSENT
+                }
+                _ if is(word, "xx") && options.condition != Condition::IF_ABSENT => {
+                    options.condition = Condition::IF_PRESENT
+                }
                 _ if is(word, "get") => options.returns_old = true,
                 _ => return Err(syntax_error()),
             }
@@ -41,25 +48,53 @@ impl<'a> Options<'a> {
 fn put(arguments: &Arguments, value: &Bytes, options: Options, shape: Shape) -> Parsed {
     let ttl = options.ttl.map(|(unit, word)| arguments.ttl(word, unit, 1)).transpose()?;
     let (key, value) = (arguments.key()?, arguments.value(value)?);
-    let change = if options.has_ttl_flag { Change::Edit(Box::new(Edit::Replace(value))) } else { Change::Put { value, ttl } };
+    let change = if options.has_ttl_flag {
+        Change::Edit(Box::new(Edit::Replace(value)))
+    } else {
+        Change::Put { value, ttl }
+    };
     let write = Write(Mutation { condition: options.condition, ..Mutation::new(key, change) });
-    if options.returns_old { plan(vec![Get(arguments.key()?), write], Shape::Value) } else { plan(vec![write], shape) }
+    if options.returns_old {
+        plan(vec![Get(arguments.key()?), write], Shape::Value)
+    } else {
+        plan(vec![write], shape)
+    }
 }
 
 pub(super) fn set(arguments: &Arguments) -> Parsed {
-    put(arguments, &arguments.words[1], Options::parse(&arguments.words[2..], "keepttl")?, Shape::Stored)
+    put(
+        arguments,
+        &arguments.words[1],
+        Options::parse(&arguments.words[2..], "keepttl")?,
+        Shape::Stored,
+    )
 }
 
 pub(super) fn setnx(arguments: &Arguments) -> Parsed {
-    put(arguments, &arguments.words[1], Options { condition: Condition::IF_ABSENT, ..Options::default() }, Shape::Changed)
+    put(
+        arguments,
+        &arguments.words[1],
+        Options { condition: Condition::IF_ABSENT, ..Options::default() },
+        Shape::Changed,
+    )
 }
 
 pub(super) fn setex(arguments: &Arguments, unit: Unit) -> Parsed {
-    put(arguments, &arguments.words[2], Options { ttl: Some((unit, &arguments.words[1])), ..Options::default() }, Shape::Stored)
+    put(
+        arguments,
+        &arguments.words[2],
+        Options { ttl: Some((unit, &arguments.words[1])), ..Options::default() },
+        Shape::Stored,
+    )
 }
 
 pub(super) fn getset(arguments: &Arguments) -> Parsed {
-    put(arguments, &arguments.words[1], Options { returns_old: true, ..Options::default() }, Shape::Value)
+    put(
+        arguments,
+        &arguments.words[1],
+        Options { returns_old: true, ..Options::default() },
+        Shape::Value,
+    )
 }
 
 pub(super) fn getex(arguments: &Arguments) -> Parsed {
@@ -69,7 +104,9 @@ pub(super) fn getex(arguments: &Arguments) -> Parsed {
     }
     let key = arguments.key()?;
     match options.ttl.map(|(unit, word)| arguments.ttl(word, unit, 1)) {
-        Some(Ok(ttl)) => plan(vec![Get(key.clone()), set_deadline(key, ttl, Vec::new())], Shape::Value),
+        Some(Ok(ttl)) => {
+            plan(vec![Get(key.clone()), set_deadline(key, ttl, Vec::new())], Shape::Value)
+        }
         // Redis looks for the key first.
         Some(Err(error)) => plan(vec![Head(key)], Shape::IfPresent(Box::new(error))),
         None if options.has_ttl_flag => plan(vec![Get(key.clone()), persist(key)], Shape::Value),
@@ -86,7 +123,10 @@ pub(super) fn delete(key: Key) -> Operation {
 }
 
 pub(super) fn getrange(arguments: &Arguments) -> Parsed {
-    plan(vec![Get(arguments.key()?)], Shape::Range(integer(&arguments.words[1])?, integer(&arguments.words[2])?))
+    plan(
+        vec![Get(arguments.key()?)],
+        Shape::Range(integer(&arguments.words[1])?, integer(&arguments.words[2])?),
+    )
 }
 
 pub(super) fn setrange(arguments: &Arguments) -> Parsed {
@@ -102,7 +142,11 @@ pub(super) fn splice(arguments: &Arguments, offset: Option<usize>, bytes: &Bytes
     if offset.unwrap_or(0) + bytes.len() > limit {
         return Err(refusal_reply(WriteRefusal::TooLong));
     }
-    let edit = Edit::Splice { offset: offset.map(|offset| offset as u32), bytes: bytes.clone(), value_bytes_max: limit as u32 };
+    let edit = Edit::Splice {
+        offset: offset.map(|offset| offset as u32),
+        bytes: bytes.clone(),
+        value_bytes_max: limit as u32,
+    };
     plan(vec![Write(Mutation::edit(key.clone(), edit)), Head(key)], Shape::Length)
 }
 

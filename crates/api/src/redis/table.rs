@@ -136,6 +136,9 @@ mod tests {
     #[test]
     fn docs_list_all_commands() {
         let table = super::Command::markdown_table();
-        assert!(include_str!("../../../../docs/redis.md").contains(&table), "docs/redis.md needs this table:\n{table}");
+        assert!(
+            include_str!("../../../../docs/redis.md").contains(&table),
+            "docs/redis.md needs this table:\n{table}"
+        );
     }
 }

@@ -45,13 +45,19 @@ impl Value {
             Value::Error(text) => write_line(b'-', &text.replace(['\r', '\n'], " "), out),
             Value::Integer(number) => write_number(b':', *number, out),
             Value::Bulk(bytes) => write_bytes(b'$', bytes, out),
-            Value::Text(text) if is_resp3 => write_bytes(b'=', format!("txt:{text}").as_bytes(), out),
+            Value::Text(text) if is_resp3 => {
+                write_bytes(b'=', format!("txt:{text}").as_bytes(), out)
+            }
             Value::Text(text) => write_bytes(b'$', text.as_bytes(), out),
             Value::Null | Value::NullArray if is_resp3 => write_line(b'_', "", out),
             Value::Null => write_line(b'$', "-1", out),
             Value::NullArray => write_line(b'*', "-1", out),
             Value::Array(items) | Value::Set(items) => {
-                write_number(if is_resp3 && matches!(self, Value::Set(_)) { b'~' } else { b'*' }, items.len(), out);
+                write_number(
+                    if is_resp3 && matches!(self, Value::Set(_)) { b'~' } else { b'*' },
+                    items.len(),
+                    out,
+                );
                 items.iter().for_each(|item| item.write(protocol, out));
             }
             Value::Map(fields) => {

@@ -5,7 +5,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
-const NOT_APPLIED: &str = "HTTP/1.1 503 x\r\nflotilla-outcome: not-applied\r\ncontent-length: 0\r\n\r\n";
+const NOT_APPLIED: &str =
+    "HTTP/1.1 503 x\r\nflotilla-outcome: not-applied\r\ncontent-length: 0\r\n\r\n";
 const UNKNOWN: &str = "HTTP/1.1 503 x\r\nflotilla-outcome: unknown\r\ncontent-length: 0\r\n\r\n";
 
 /// A server that gives every request the same response. If that is empty, it closes the connection. Counts requests.
@@ -31,7 +32,8 @@ async fn listen() -> (Endpoint, TcpListener) {
 }
 
 fn run<F: Future>(future: F) -> F::Output {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, future)
 }
 
@@ -51,10 +53,14 @@ fn write_is_retried_only_if_it_was_not_applied() {
 
         let (unsure, _) = serve(UNKNOWN).await;
         let client = Client::new(vec![unsure, good.clone()], Duration::from_secs(5));
-        assert_eq!(client.send(&put()).await.expect("a response").outcome(), Some(Outcome::Unknown));
+        assert_eq!(
+            client.send(&put()).await.expect("a response").outcome(),
+            Some(Outcome::Unknown)
+        );
         let (closing, _) = serve("").await;
         let client = Client::new(vec![closing, good], Duration::from_secs(5));
-        let error = client.send(&put()).await.expect_err("the connection closes without a response");
+        let error =
+            client.send(&put()).await.expect_err("the connection closes without a response");
         assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
         assert_eq!(requests.get(), 1, "a write with unknown outcome was repeated");
     });
@@ -96,10 +102,14 @@ fn timeout_limits_request_over_all_endpoints() {
 fn failures_are_distinguished() {
     run(async {
         let (other, _) = serve("SSH-2.0-OpenSSH_9.9\r\n").await;
-        let error = Client::new(vec![other], Duration::from_secs(5)).get("/").await.expect_err("no HTTP");
+        let error =
+            Client::new(vec![other], Duration::from_secs(5)).get("/").await.expect_err("no HTTP");
         assert!(matches!(error, ClientError::NotHttp { .. }), "{error:?}");
         let (refusing, _) = serve(NOT_APPLIED).await;
-        let error = Client::new(vec![refusing], Duration::from_secs(5)).get("/").await.expect_err("status 503");
+        let error = Client::new(vec![refusing], Duration::from_secs(5))
+            .get("/")
+            .await
+            .expect_err("status 503");
         assert!(matches!(error, ClientError::Refused(_)), "{error:?}");
     });
 }

@@ -6,7 +6,10 @@
 use bytes::{Bytes, BytesMut};
 use flotilla_consensus::{Group, GroupConfig, Message, RaftRole, Ready, Restored, SnapshotMeta};
 use flotilla_types::wire::Reader;
-use flotilla_types::{Entry, EntryKind, HardState, LogIndex, Member, Membership, MembershipChange, NodeId, ReplicaId, Rng, Term};
+use flotilla_types::{
+    Entry, EntryKind, HardState, LogIndex, Member, Membership, MembershipChange, NodeId, ReplicaId,
+    Rng, Term,
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
@@ -79,7 +82,12 @@ impl Cluster {
     pub fn new(voters: &[u64], learners: &[u64]) -> Cluster {
         let mut cluster = Cluster::default();
         for id in voters.iter().chain(learners) {
-            let disk = Disk { start: START, applied: START.0, membership: membership(voters, learners), ..Disk::default() };
+            let disk = Disk {
+                start: START,
+                applied: START.0,
+                membership: membership(voters, learners),
+                ..Disk::default()
+            };
             cluster.add(*id, disk);
         }
         cluster
@@ -114,7 +122,8 @@ impl Cluster {
         for to in self.group(id).snapshots_wanted() {
             let Replica { group, disk, .. } = &self.replicas[&id];
             let term = group.term_at(disk.applied).expect("the term of an applied entry is known");
-            let meta = SnapshotMeta { index: disk.applied, term, membership: disk.membership.clone() };
+            let meta =
+                SnapshotMeta { index: disk.applied, term, membership: disk.membership.clone() };
             let rows = disk.values.clone();
             if self.group(id).offer_snapshot(to, &meta) {
                 self.rows.insert((to.0, meta.index), rows);
@@ -143,7 +152,8 @@ impl Cluster {
             (disk.start, disk.applied) = ((meta.index, meta.term), meta.index);
             (disk.membership, disk.values) = (meta.membership.clone(), values);
             disk.entries.clear();
-            writeln!(self.trace, "n{id} installed snapshot {}", meta.index).expect("writing to a string cannot fail");
+            writeln!(self.trace, "n{id} installed snapshot {}", meta.index)
+                .expect("writing to a string cannot fail");
             for (other, replica) in &mut self.replicas {
                 if *other != id {
                     replica.group.report_snapshot(ReplicaId(id), true);
@@ -180,7 +190,8 @@ impl Cluster {
                     value
                 }
             };
-            writeln!(trace, "n{id} applied {} {} {effect}", entry.index, entry.term).expect("writing to a string cannot fail");
+            writeln!(trace, "n{id} applied {} {} {effect}", entry.index, entry.term)
+                .expect("writing to a string cannot fail");
             group.on_applied(entry.index);
         }
         self.trace += &trace;
@@ -190,7 +201,10 @@ impl Cluster {
         for message in messages {
             let mut bytes = BytesMut::new();
             message.encode(&mut bytes);
-            assert!(bytes.len() <= message.encoded_bytes_max(), "the encoding is longer than `encoded_bytes_max`");
+            assert!(
+                bytes.len() <= message.encoded_bytes_max(),
+                "the encoding is longer than `encoded_bytes_max`"
+            );
             self.network.push_back((from, message.to().0, bytes.freeze()));
         }
     }
@@ -201,12 +215,16 @@ impl Cluster {
             let mut reader = Reader::new(bytes);
             let message = Message::decode(&mut reader).expect("a valid message");
             reader.finish().expect("one message");
-            let lost = self.cut.contains(&from) || self.cut.contains(&to) || !self.replicas.contains_key(&to);
+            let lost = self.cut.contains(&from)
+                || self.cut.contains(&to)
+                || !self.replicas.contains_key(&to);
             let lost_mark = if lost { " lost" } else { "" };
-            writeln!(self.trace, "n{from} → n{to} {}{lost_mark}", describe(&message)).expect("writing to a string cannot fail");
+            writeln!(self.trace, "n{from} → n{to} {}{lost_mark}", describe(&message))
+                .expect("writing to a string cannot fail");
             if !lost {
                 if let Err(error) = self.group(to).step(message) {
-                    writeln!(self.trace, "n{to} refused: {error}").expect("writing to a string cannot fail");
+                    writeln!(self.trace, "n{to} refused: {error}")
+                        .expect("writing to a string cannot fail");
                 }
             } else if message.is_snapshot() {
                 self.group(from).report_snapshot(ReplicaId(to), false);
@@ -224,7 +242,11 @@ impl Cluster {
     }
 
     pub fn leader(&self) -> Option<u64> {
-        self.replicas.iter().filter(|(_, r)| r.group.role() == RaftRole::Leader).max_by_key(|(_, r)| r.group.term()).map(|(id, _)| *id)
+        self.replicas
+            .iter()
+            .filter(|(_, r)| r.group.role() == RaftRole::Leader)
+            .max_by_key(|(_, r)| r.group.term())
+            .map(|(id, _)| *id)
     }
 
     pub fn status(&self) -> String {
@@ -246,9 +268,15 @@ impl Cluster {
 }
 
 pub fn show(membership: &Membership) -> String {
-    let list = |half: &BTreeMap<ReplicaId, NodeId>| half.keys().map(|r| format!("n{}", r.0)).collect::<Vec<_>>().join(" ");
+    let list = |half: &BTreeMap<ReplicaId, NodeId>| {
+        half.keys().map(|r| format!("n{}", r.0)).collect::<Vec<_>>().join(" ")
+    };
     let mut text = format!("voters=({})", list(&membership.voters));
-    for (name, half) in [("outgoing", &membership.outgoing), ("learners", &membership.learners), ("next", &membership.learners_next)] {
+    for (name, half) in [
+        ("outgoing", &membership.outgoing),
+        ("learners", &membership.learners),
+        ("next", &membership.learners_next),
+    ] {
         if !half.is_empty() {
             write!(text, " {name}=({})", list(half)).expect("writing to a string cannot fail");
         }
@@ -259,10 +287,12 @@ pub fn show(membership: &Membership) -> String {
 fn describe(message: &Message) -> String {
     let mut text = format!("{:?} {}", message.kind(), message.term());
     if message.entry_count() > 0 {
-        write!(text, " entries={}", message.entry_count()).expect("writing to a string cannot fail");
+        write!(text, " entries={}", message.entry_count())
+            .expect("writing to a string cannot fail");
     }
     if let Some(meta) = message.snapshot_meta() {
-        write!(text, " {} {}", meta.index, show(&meta.membership)).expect("writing to a string cannot fail");
+        write!(text, " {} {}", meta.index, show(&meta.membership))
+            .expect("writing to a string cannot fail");
     }
     text
 }

@@ -46,9 +46,15 @@ pub(crate) struct BackupArgs {
 
 /// Counts bytes, on a terminal only.
 pub(super) fn progress_bar(length: Option<u64>, message: &'static str) -> ProgressBar {
-    let template = length.map_or("{spinner} {msg}: {bytes}, {bytes_per_sec}", |_| "{msg} {wide_bar} {bytes} of {total_bytes}, {eta} left");
+    let template = length.map_or(
+        "{spinner} {msg}: {bytes}, {bytes_per_sec}",
+        |_| "{msg} {wide_bar} {bytes} of {total_bytes}, {eta} left",
+    );
     let style = ProgressStyle::with_template(template).expect("a valid template");
-    ProgressBar::new(length.unwrap_or(u64::MAX)).with_style(style).with_message(message).with_finish(ProgressFinish::AndClear)
+    ProgressBar::new(length.unwrap_or(u64::MAX))
+        .with_style(style)
+        .with_message(message)
+        .with_finish(ProgressFinish::AndClear)
 }
 
 pub(super) fn describe(what: &str, (end, bytes): &(End, u64), json: bool) -> String {
@@ -56,14 +62,21 @@ pub(super) fn describe(what: &str, (end, bytes): &(End, u64), json: bool) -> Str
         return serde_json::json!({"keys": end.keys, "bytes": bytes, "restore_point_ms": end.point.0}).to_string();
     }
     // Later years have no such format.
-    let point = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(end.point.0.min(1 << 47)));
+    let point =
+        httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(end.point.0.min(1 << 47)));
     let keys = if end.keys == 1 { "key" } else { "keys" };
-    format!("{what} {} {keys} ({}) as of {point} (Unix time {} ms)", HumanCount(end.keys), HumanBytes(*bytes), end.point.0)
+    format!(
+        "{what} {} {keys} ({}) as of {point} (Unix time {} ms)",
+        HumanCount(end.keys),
+        HumanBytes(*bytes),
+        end.point.0
+    )
 }
 
 /// Creates a locked file for an incomplete backup, and deletes those of killed commands.
 fn create_partial(directory: &Path) -> std::io::Result<NamedTempFile> {
-    let is_partial = |name: &str| name.starts_with(PARTIAL_PREFIX) && name.ends_with(PARTIAL_SUFFIX);
+    let is_partial =
+        |name: &str| name.starts_with(PARTIAL_PREFIX) && name.ends_with(PARTIAL_SUFFIX);
     for entry in directory.read_dir().into_iter().flatten().flatten() {
         // An empty one may not be locked yet.
         if entry.file_name().to_str().is_some_and(is_partial)
@@ -73,14 +86,18 @@ fn create_partial(directory: &Path) -> std::io::Result<NamedTempFile> {
             let _ = std::fs::remove_file(entry.path());
         }
     }
-    let partial = tempfile::Builder::new().prefix(PARTIAL_PREFIX).suffix(PARTIAL_SUFFIX).tempfile_in(directory)?;
+    let partial = tempfile::Builder::new()
+        .prefix(PARTIAL_PREFIX)
+        .suffix(PARTIAL_SUFFIX)
+        .tempfile_in(directory)?;
     // Without locks on this file system, no other command deletes it either.
     let _ = partial.as_file().try_lock();
     Ok(partial)
 }
 
 async fn record(nodes: &mut Failover, end: &End) -> anyhow::Result<()> {
-    let request = Request::new(Method::POST, format!("/v1/backup?restore_point_ms={}", end.point.0));
+    let request =
+        Request::new(Method::POST, format!("/v1/backup?restore_point_ms={}", end.point.0));
     while let Err(error) = nodes.client().stream(&request).await {
         nodes.handle(error.into()).await?;
     }
@@ -92,10 +109,15 @@ impl BackupArgs {
         let context = || format!("cannot write {}", self.file.display());
         let is_stdout = self.file == Path::new("-");
         if is_stdout && stdout().is_terminal() {
-            return Err(CommandError::Usage("a backup is binary: name a file, or pipe it to another program".to_owned()));
+            return Err(CommandError::Usage(
+                "a backup is binary: name a file, or pipe it to another program".to_owned(),
+            ));
         }
         if self.file.as_os_str().as_encoded_bytes().ends_with(b"/") {
-            return Err(CommandError::Usage(format!("{} is a directory: name a file", self.file.display())));
+            return Err(CommandError::Usage(format!(
+                "{} is a directory: name a file",
+                self.file.display()
+            )));
         }
         let mut nodes = Failover::new(&self.target, SILENCE_MAX, self.retry_for).await?;
         let is_stream = is_stdout || (self.file.exists() && !self.file.is_file());
@@ -105,8 +127,15 @@ impl BackupArgs {
             // A named pipe or a device must not be replaced.
             self.write(&mut nodes, File::create(&self.file).with_context(context)?).await?
         } else {
-            let path = if self.file.is_symlink() { self.file.canonicalize().with_context(context)? } else { self.file.clone() };
-            let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            let path = if self.file.is_symlink() {
+                self.file.canonicalize().with_context(context)?
+            } else {
+                self.file.clone()
+            };
+            let directory = path
+                .parent()
+                .filter(|parent| !parent.as_os_str().is_empty())
+                .unwrap_or(Path::new("."));
             let partial = create_partial(directory).with_context(context)?;
             let interruption = interruption()?;
             let (end, bytes) = tokio::select! {
@@ -123,13 +152,20 @@ impl BackupArgs {
             }
             partial.as_file().sync_all().with_context(context)?;
             partial.persist(&path).with_context(context)?;
-            File::open(directory).and_then(|directory| directory.sync_all()).with_context(context)?;
+            File::open(directory)
+                .and_then(|directory| directory.sync_all())
+                .with_context(context)?;
             (end, bytes)
         };
         if !self.no_record
-            && let Err(error) = timeout(self.target.timeout, record(&mut nodes, &saved.0)).await.context("no answer").flatten()
+            && let Err(error) = timeout(self.target.timeout, record(&mut nodes, &saved.0))
+                .await
+                .context("no answer")
+                .flatten()
         {
-            eprintln!("flotilla: the backup is complete, but the cluster's status may not show it: {error:#}");
+            eprintln!(
+                "flotilla: the backup is complete, but the cluster's status may not show it: {error:#}"
+            );
         }
         if !is_stream {
             print_line(&describe("saved", &saved, self.json))?;
@@ -139,17 +175,24 @@ impl BackupArgs {
 
     /// Returns the end of the backup, and its size.
     async fn write(&self, nodes: &mut Failover, mut out: impl Write) -> anyhow::Result<(End, u64)> {
-        let (mut reader, mut from, bar) = (BlockReader::default(), String::new(), progress_bar(None, "starting"));
+        let (mut reader, mut from, bar) =
+            (BlockReader::default(), String::new(), progress_bar(None, "starting"));
         let mut empty_blocks = 0;
         loop {
-            let request =
-                Request::new(Method::GET, format!("/v1/backup?record=false&bytes_per_second={}", self.bytes_per_second)).endless();
+            let request = Request::new(
+                Method::GET,
+                format!("/v1/backup?record=false&bytes_per_second={}", self.bytes_per_second),
+            )
+            .endless();
             let copy = async {
-                let mut stream = nodes.client().stream(&request.header("last-event-id", &from)).await?;
+                let mut stream =
+                    nodes.client().stream(&request.header("last-event-id", &from)).await?;
                 while let Some(part) = stream.next().await? {
                     reader.push(&part);
                     while let Some((block, bytes)) = reader.next_block()? {
-                        out.write_all(&bytes).and_then(|()| out.flush()).context("cannot write the backup")?;
+                        out.write_all(&bytes)
+                            .and_then(|()| out.flush())
+                            .context("cannot write the backup")?;
                         nodes.note_progress();
                         bar.inc(bytes.len() as u64);
                         empty_blocks = if block.changes.is_empty() { empty_blocks + 1 } else { 0 };

@@ -79,7 +79,9 @@ enum Workload {
 impl BenchArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         if self.rate.is_some_and(|rate| !(rate > 0.0 && rate <= 1e7)) {
-            return Err(CommandError::Usage("--rate must be above 0 and at most 10,000,000".to_owned()));
+            return Err(CommandError::Usage(
+                "--rate must be above 0 and at most 10,000,000".to_owned(),
+            ));
         }
         let plan = self.plan().await?;
         let bar = progress_bar();
@@ -101,7 +103,9 @@ impl BenchArgs {
                 print_line(&line)?;
             }
             let endpoint = &self.target.endpoints()[0];
-            print_line(&format!("the test keys were kept; to delete them: curl -X DELETE '{endpoint}/v1/kv?prefix=bench/'"))?;
+            print_line(&format!(
+                "the test keys were kept; to delete them: curl -X DELETE '{endpoint}/v1/kv?prefix=bench/'"
+            ))?;
         }
         Ok(if report.operations == 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
@@ -110,17 +114,26 @@ impl BenchArgs {
         let endpoints = self.target.endpoints();
         let targets: Vec<SocketAddr> = endpoints.iter().map(resolve).collect::<Result<_, _>>()?;
         if self.leader_direct && ![0, targets.len()].contains(&self.redis.len()) {
-            return Err(CommandError::Usage("with --leader-direct, --redis needs one address for each endpoint".to_owned()));
+            return Err(CommandError::Usage(
+                "with --leader-direct, --redis needs one address for each endpoint".to_owned(),
+            ));
         }
         let leaders = if self.leader_direct {
             let status = self.target.cluster_status().await?;
-            Some(ShardMap::of(&status, &targets).map_err(|error| CommandError::Usage(format!("--leader-direct: {error}")))?)
+            Some(
+                ShardMap::of(&status, &targets)
+                    .map_err(|error| CommandError::Usage(format!("--leader-direct: {error}")))?,
+            )
         } else {
             None
         };
         let (targets, protocol) = match (self.workload, self.redis.is_empty()) {
             (Workload::Txn, true) => (targets, Protocol::Transactions),
-            (Workload::Txn, false) => return Err(CommandError::Usage("--redis supports the workloads put, get and mixed".to_owned())),
+            (Workload::Txn, false) => {
+                return Err(CommandError::Usage(
+                    "--redis supports the workloads put, get and mixed".to_owned(),
+                ));
+            }
             (_, true) => (targets, Protocol::Flotilla),
             (_, false) => (self.redis.clone(), Protocol::Redis { pipeline: self.pipeline.into() }),
         };
@@ -149,7 +162,10 @@ impl BenchArgs {
 }
 
 fn resolve(endpoint: &Endpoint) -> anyhow::Result<SocketAddr> {
-    let addresses = endpoint.authority().to_socket_addrs().with_context(|| format!("cannot resolve {endpoint}"))?;
+    let addresses = endpoint
+        .authority()
+        .to_socket_addrs()
+        .with_context(|| format!("cannot resolve {endpoint}"))?;
     // `localhost` may also be an IPv6 address, but nodes listen on 127.0.0.1 by default.
     let addresses: Vec<SocketAddr> = addresses.collect();
     let first = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
@@ -157,7 +173,12 @@ fn resolve(endpoint: &Endpoint) -> anyhow::Result<SocketAddr> {
 }
 
 fn progress_bar() -> ProgressBar {
-    let target = if std::io::stderr().is_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-    let style = ProgressStyle::with_template("{bar:40} {percent:>3} % {msg}").expect("a valid template");
+    let target = if std::io::stderr().is_terminal() {
+        ProgressDrawTarget::stderr()
+    } else {
+        ProgressDrawTarget::hidden()
+    };
+    let style =
+        ProgressStyle::with_template("{bar:40} {percent:>3} % {msg}").expect("a valid template");
     ProgressBar::with_draw_target(Some(1000), target).with_style(style)
 }

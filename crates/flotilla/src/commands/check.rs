@@ -60,12 +60,27 @@ impl CheckArgs {
             return Err(CommandError::Usage(format!("{} is not a directory", dir.display())));
         }
         let _lock = lock(dir)?;
-        let bar = if std::io::stderr().is_terminal() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
-        let mut report =
-            Report { json: self.json, bar, shown_at: Instant::now(), files: 0, bytes: 0, notes: 0, damages: 0, output_error: None };
+        let bar = if std::io::stderr().is_terminal() {
+            ProgressBar::new_spinner()
+        } else {
+            ProgressBar::hidden()
+        };
+        let mut report = Report {
+            json: self.json,
+            bar,
+            shown_at: Instant::now(),
+            files: 0,
+            bytes: 0,
+            notes: 0,
+            damages: 0,
+            output_error: None,
+        };
         report.marker(dir)?;
-        let log =
-            if dir.join("log").is_dir() { log::verify(&FileDisk::read_only(dir.join("log")), &mut report) } else { LogReport::default() };
+        let log = if dir.join("log").is_dir() {
+            log::verify(&FileDisk::read_only(dir.join("log")), &mut report)
+        } else {
+            LogReport::default()
+        };
         let rows = report.store(&dir.join("store"), &log)?;
         report.summary(&log, rows.as_ref())?;
         match report.output_error.take() {
@@ -79,9 +94,10 @@ impl CheckArgs {
 fn lock(dir: &Path) -> Result<Option<<FileDisk as Disk>::Lock>, CommandError> {
     match FileDisk::read_only(dir.join("log")).lock() {
         Ok(lock) => Ok(Some(lock)),
-        Err(DiskError::Locked { .. }) => {
-            Err(CommandError::Failed(anyhow!("a node uses the data directory {}: stop it first, or check a copy", dir.display())))
-        }
+        Err(DiskError::Locked { .. }) => Err(CommandError::Failed(anyhow!(
+            "a node uses the data directory {}: stop it first, or check a copy",
+            dir.display()
+        ))),
         Err(DiskError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(CommandError::Failed(error.into())),
     }
@@ -94,16 +110,24 @@ impl Report {
         let bytes = match std::fs::read(&marker) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound && !dir.join("log").is_dir() => {
-                return Err(CommandError::Usage(format!("{} is not the data directory of a node", dir.display())));
+                return Err(CommandError::Usage(format!(
+                    "{} is not the data directory of a node",
+                    dir.display()
+                )));
             }
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(anyhow::Error::from(error).context(format!("cannot read {}", marker.display())).into()),
+            Err(error) => {
+                return Err(anyhow::Error::from(error)
+                    .context(format!("cannot read {}", marker.display()))
+                    .into());
+            }
         };
         let (file, length) = (marker.display().to_string(), bytes.len() as u64);
         self.file(FileUse { file: file.clone(), bytes: length, bytes_used: length });
         let supported = Formats::SUPPORTED.min..=Formats::SUPPORTED.max;
         if DataDir::parse_marker(&bytes).is_none_or(|format| !supported.contains(&format)) {
-            let what = format!("invalid marker file: \"{}\"", bytes[..bytes.len().min(64)].escape_ascii());
+            let what =
+                format!("invalid marker file: \"{}\"", bytes[..bytes.len().min(64)].escape_ascii());
             let fix = "if a later release wrote it, use that one; otherwise replace it with the line \"flotilla data-dir, format 1\"";
             self.finding(Finding::damage(file, 0..length, what, fix));
         }
@@ -155,22 +179,35 @@ impl Report {
         let log_name = dir.with_file_name("log").display().to_string();
         match recovered.identity.clone().map(Identity::decode) {
             Some(Err(error)) => {
-                self.finding(Finding::damage(&log_name, 0..0, format!("invalid node identity: {error}"), REPLACE_NODE));
+                self.finding(Finding::damage(
+                    &log_name,
+                    0..0,
+                    format!("invalid node identity: {error}"),
+                    REPLACE_NODE,
+                ));
             }
             None if rows.rows > 0 => {
-                self.finding(Finding::damage(&log_name, 0..0, "the store has rows, but the log has no replicas", REPLACE_NODE));
+                self.finding(Finding::damage(
+                    &log_name,
+                    0..0,
+                    "the store has rows, but the log has no replicas",
+                    REPLACE_NODE,
+                ));
             }
             _ => {}
         }
         let stored = rows.states.iter().map(|(key, state)| (*key, Ok(state.clone()))).collect();
-        let differing = compare(recovered, &stored).into_iter().filter(|(replica, _)| !rows.damaged.contains(replica));
+        let differing = compare(recovered, &stored)
+            .into_iter()
+            .filter(|(replica, _)| !rows.damaged.contains(replica));
         differing.for_each(|(replica, what)| report_row(self, Some(replica), what));
         Ok(Some(rows))
     }
 
     fn summary(&mut self, log: &LogReport, rows: Option<&CheckedRows>) -> Result<(), CommandError> {
         self.bar.finish_and_clear();
-        let (row_count, key_count) = rows.map_or((None, None), |rows| (Some(rows.rows), Some(rows.keys)));
+        let (row_count, key_count) =
+            rows.map_or((None, None), |rows| (Some(rows.rows), Some(rows.keys)));
         if self.json {
             let line = json!({
                 "kind": "summary", "files": self.files, "bytes": self.bytes, "log_batches": log.batches, "log_records": log.records,
@@ -179,7 +216,9 @@ impl Report {
             return print_line(&line.to_string());
         }
         let rows = match (row_count, key_count) {
-            (Some(rows), Some(keys)) => format!("{} rows, including {} keys", HumanCount(rows), HumanCount(keys)),
+            (Some(rows), Some(keys)) => {
+                format!("{} rows, including {} keys", HumanCount(rows), HumanCount(keys))
+            }
             _ => "rows not checked because files are damaged".to_owned(),
         };
         let found = match self.damages {
@@ -210,7 +249,10 @@ impl Audience for Report {
         self.bytes += file.bytes;
         if self.json {
             let FileUse { file, bytes, bytes_used } = file;
-            self.print(&json!({ "kind": "file", "file": file, "bytes": bytes, "bytes_used": bytes_used }).to_string());
+            self.print(
+                &json!({ "kind": "file", "file": file, "bytes": bytes, "bytes_used": bytes_used })
+                    .to_string(),
+            );
         }
     }
 
@@ -225,8 +267,11 @@ impl Audience for Report {
         let line = if self.json {
             json!({ "kind": kind, "file": file, "from": bytes.start, "to": bytes.end, "what": what, "advice": advice }).to_string()
         } else {
-            let place =
-                if bytes.is_empty() { format!("at byte {}", bytes.start) } else { format!("bytes {} to {}", bytes.start, bytes.end) };
+            let place = if bytes.is_empty() {
+                format!("at byte {}", bytes.start)
+            } else {
+                format!("bytes {} to {}", bytes.start, bytes.end)
+            };
             format!("{kind}: {file} {place}: {what}; {advice}")
         };
         self.print(&line);

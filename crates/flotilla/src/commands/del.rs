@@ -31,7 +31,8 @@ impl DelArgs {
         if self.json {
             print(&response.body)?;
         } else {
-            let result: serde_json::Value = serde_json::from_slice(&response.body).context("invalid response")?;
+            let result: serde_json::Value =
+                serde_json::from_slice(&response.body).context("invalid response")?;
             print_line(if result["deleted"] == true { "deleted" } else { "no such key" })?;
         }
         Ok(ExitCode::SUCCESS)

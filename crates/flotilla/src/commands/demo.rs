@@ -56,16 +56,31 @@ impl DemoArgs {
         let mut stop = std::pin::pin!(flotilla_server::shutdown::signal_received()?);
         let temporary = match &self.dir {
             Some(dir) => {
-                std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-                let is_empty = std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?.next().is_none();
+                std::fs::create_dir_all(dir)
+                    .with_context(|| format!("cannot create {}", dir.display()))?;
+                let is_empty = std::fs::read_dir(dir)
+                    .with_context(|| format!("cannot read {}", dir.display()))?
+                    .next()
+                    .is_none();
                 if !is_empty && !addresses_file(dir).exists() {
-                    return Err(anyhow!("{} has files that are not from a demo: use a new or empty directory", dir.display()).into());
+                    return Err(anyhow!(
+                        "{} has files that are not from a demo: use a new or empty directory",
+                        dir.display()
+                    )
+                    .into());
                 }
                 None
             }
-            None => Some(tempfile::Builder::new().prefix("flotilla-demo-").tempdir().context("cannot create a temporary directory")?),
+            None => Some(
+                tempfile::Builder::new()
+                    .prefix("flotilla-demo-")
+                    .tempdir()
+                    .context("cannot create a temporary directory")?,
+            ),
         };
-        let dir = temporary.as_ref().map_or_else(|| self.dir.clone().unwrap_or_default(), |dir| dir.path().to_path_buf());
+        let dir = temporary
+            .as_ref()
+            .map_or_else(|| self.dir.clone().unwrap_or_default(), |dir| dir.path().to_path_buf());
         let mut demo = tokio::select! {
             demo = Demo::start(usize::from(self.nodes), &dir) => demo?,
             () = &mut stop => return Ok(ExitCode::SUCCESS),
@@ -74,7 +89,10 @@ impl DemoArgs {
             let code = chaos::run(&mut demo, self.duration).await?;
             demo.stop();
             if let Some(temporary) = temporary.filter(|_| code != ExitCode::SUCCESS) {
-                eprintln!("flotilla: the data and the output of the nodes are in {}", temporary.keep().display());
+                eprintln!(
+                    "flotilla: the data and the output of the nodes are in {}",
+                    temporary.keep().display()
+                );
             }
             return Ok(code);
         }
@@ -87,7 +105,11 @@ impl DemoArgs {
         let restarted = demo.restarted();
         if let Some(temporary) = temporary.filter(|_| !restarted.is_empty()) {
             let dir = temporary.keep();
-            eprintln!("flotilla: {} is still running: stop it, then delete {}", restarted.join(", "), dir.display());
+            eprintln!(
+                "flotilla: {} is still running: stop it, then delete {}",
+                restarted.join(", "),
+                dir.display()
+            );
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -100,7 +122,8 @@ impl Demo {
             None => (choose_addresses(count, true)?, false),
         };
         if !is_restart && first[0].0.port() != FIRST_HTTP_PORT {
-            let ports: Vec<String> = first.iter().map(|(http, _)| http.port().to_string()).collect();
+            let ports: Vec<String> =
+                first.iter().map(|(http, _)| http.port().to_string()).collect();
             eprintln!(
                 "flotilla: a port from {FIRST_HTTP_PORT} to {} is in use, perhaps by another demo; using {}",
                 FIRST_HTTP_PORT + count as u16 - 1,
@@ -115,28 +138,41 @@ impl Demo {
     }
 
     async fn start_at(addresses: &[(SocketAddr, SocketAddr)], dir: &Path) -> anyhow::Result<Demo> {
-        std::fs::write(addresses_file(dir), serde_json::to_vec(addresses)?).context("cannot save the addresses")?;
+        std::fs::write(addresses_file(dir), serde_json::to_vec(addresses)?)
+            .context("cannot save the addresses")?;
         let binary = std::env::current_exe().context("cannot find this program")?;
         let has_usual_ports = addresses[0].0.port() == FIRST_HTTP_PORT;
-        let redis = free_addresses(addresses.len(), has_usual_ports.then_some(FIRST_REDIS_PORT)).context("cannot find free ports")?;
+        let redis = free_addresses(addresses.len(), has_usual_ports.then_some(FIRST_REDIS_PORT))
+            .context("cannot find free ports")?;
         let mut nodes = Vec::new();
         for (index, (http, peer)) in addresses.iter().enumerate() {
             // The first node creates the cluster, the others join it.
             let join = if index == 0 { Vec::new() } else { vec![addresses[0].0] };
-            let spec = NodeSpec { resp: Some(redis[index]), ..NodeSpec::new(&format!("n{}", index + 1), dir, *http, *peer, join) };
+            let spec = NodeSpec {
+                resp: Some(redis[index]),
+                ..NodeSpec::new(&format!("n{}", index + 1), dir, *http, *peer, join)
+            };
             let process = spec.start(&binary)?;
             nodes.push((spec, Some(process)));
         }
         let mut demo = Demo { binary, nodes };
         for (spec, process) in &mut demo.nodes {
-            wait_ready(spec, process.as_mut().context("the process was just started")?, START_TIME_MAX).await?;
+            wait_ready(
+                spec,
+                process.as_mut().context("the process was just started")?,
+                START_TIME_MAX,
+            )
+            .await?;
         }
         wait_settled(&demo.client(), addresses.len(), START_TIME_MAX).await?;
         Ok(demo)
     }
 
     fn client(&self) -> Client {
-        Client::new(self.nodes.iter().map(|(spec, _)| spec.endpoint()).collect(), Duration::from_secs(2))
+        Client::new(
+            self.nodes.iter().map(|(spec, _)| spec.endpoint()).collect(),
+            Duration::from_secs(2),
+        )
     }
 
     fn print_instructions(&self, kept_dir: Option<&Path>) -> Result<(), CommandError> {
@@ -144,7 +180,9 @@ impl Demo {
         let last = url(self.nodes.len() - 1);
         print_line(&match self.nodes.len() {
             1 => "A cluster of one node is up.".to_owned(),
-            count => format!("A cluster of {count} nodes is up; each key has {} replicas.", count.min(3)),
+            count => {
+                format!("A cluster of {count} nodes is up; each key has {} replicas.", count.min(3))
+            }
         })?;
         for index in 0..self.nodes.len() {
             print_line(&url(index).to_string())?;
@@ -153,12 +191,23 @@ impl Demo {
         print_line(&format!("  curl -X PUT {}/v1/kv/greeting -d 'hello'", url(0)))?;
         print_line(&format!("  curl {last}/v1/kv/greeting"))?;
         if let Some(redis) = self.nodes[0].0.resp {
-            let ports: Vec<String> = self.nodes.iter().filter_map(|(spec, _)| Some(spec.resp?.port().to_string())).collect();
-            print_line(&format!("  redis-cli -p {} get greeting    # Redis ports: {}", redis.port(), ports.join(", ")))?;
+            let ports: Vec<String> = self
+                .nodes
+                .iter()
+                .filter_map(|(spec, _)| Some(spec.resp?.port().to_string()))
+                .collect();
+            print_line(&format!(
+                "  redis-cli -p {} get greeting    # Redis ports: {}",
+                redis.port(),
+                ports.join(", ")
+            ))?;
         }
         print_line(&format!("  flotilla cluster status --endpoint {}", url(0)))?;
         if let Some((_, Some(victim))) = self.nodes.get(2) {
-            print_line(&format!("  kill -9 {}    # stops one node; the others keep serving", victim.id()))?;
+            print_line(&format!(
+                "  kill -9 {}    # stops one node; the others keep serving",
+                victim.id()
+            ))?;
         }
         print_line(&match kept_dir {
             Some(dir) => format!("\nData is kept in {}. Ctrl-C stops the cluster.", dir.display()),
@@ -170,14 +219,24 @@ impl Demo {
     async fn watch(&mut self) -> anyhow::Result<()> {
         loop {
             for (spec, process) in &mut self.nodes {
-                let Some(status) = process.as_mut().map(NodeProcess::ended).transpose()?.flatten() else { continue };
+                let Some(status) = process.as_mut().map(NodeProcess::ended).transpose()?.flatten()
+                else {
+                    continue;
+                };
                 *process = None;
                 if spec.output_tail().contains("was removed from the cluster") {
                     eprintln!("flotilla: node {} was removed from the cluster", spec.name);
                     continue;
                 }
-                let arguments: Vec<String> = spec.arguments().iter().map(|word| word.to_string_lossy().into_owned()).collect();
-                eprintln!("flotilla: node {} at http://{} ended ({status}). To restart it:", spec.name, spec.http);
+                let arguments: Vec<String> = spec
+                    .arguments()
+                    .iter()
+                    .map(|word| word.to_string_lossy().into_owned())
+                    .collect();
+                eprintln!(
+                    "flotilla: node {} at http://{} ended ({status}). To restart it:",
+                    spec.name, spec.http
+                );
                 eprintln!("  {} {}", self.binary.display(), arguments.join(" "));
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
@@ -187,12 +246,15 @@ impl Demo {
     /// Nodes that the user restarted. Their data is in use.
     fn restarted(&self) -> Vec<&str> {
         let ended = self.nodes.iter().filter(|(_, process)| process.is_none());
-        let runs = |spec: &NodeSpec| std::net::TcpStream::connect_timeout(&spec.http, Duration::from_secs(1)).is_ok();
+        let runs = |spec: &NodeSpec| {
+            std::net::TcpStream::connect_timeout(&spec.http, Duration::from_secs(1)).is_ok()
+        };
         ended.filter(|(spec, _)| runs(spec)).map(|(spec, _)| spec.name.as_str()).collect()
     }
 
     fn stop(&mut self) {
-        let running: Vec<&mut NodeProcess> = self.nodes.iter_mut().filter_map(|(_, process)| process.as_mut()).collect();
+        let running: Vec<&mut NodeProcess> =
+            self.nodes.iter_mut().filter_map(|(_, process)| process.as_mut()).collect();
         // At the same time. Otherwise the remaining nodes would start elections.
         for process in &running {
             process.signal(libc::SIGTERM);
@@ -203,10 +265,15 @@ impl Demo {
     }
 }
 
-fn choose_addresses(count: usize, prefers_default: bool) -> anyhow::Result<Vec<(SocketAddr, SocketAddr)>> {
+fn choose_addresses(
+    count: usize,
+    prefers_default: bool,
+) -> anyhow::Result<Vec<(SocketAddr, SocketAddr)>> {
     let preferred = |port| prefers_default.then_some(port);
-    let http = free_addresses(count, preferred(FIRST_HTTP_PORT)).context("cannot find free ports")?;
-    let peer = free_addresses(count, preferred(FIRST_PEER_PORT)).context("cannot find free ports")?;
+    let http =
+        free_addresses(count, preferred(FIRST_HTTP_PORT)).context("cannot find free ports")?;
+    let peer =
+        free_addresses(count, preferred(FIRST_PEER_PORT)).context("cannot find free ports")?;
     Ok(http.into_iter().zip(peer).collect())
 }
 
@@ -215,10 +282,13 @@ fn addresses_file(dir: &Path) -> PathBuf {
 }
 
 /// The addresses of the cluster in `dir`, if there is one.
-fn saved_addresses(dir: &Path, count: usize) -> anyhow::Result<Option<Vec<(SocketAddr, SocketAddr)>>> {
+fn saved_addresses(
+    dir: &Path,
+    count: usize,
+) -> anyhow::Result<Option<Vec<(SocketAddr, SocketAddr)>>> {
     let Ok(bytes) = std::fs::read(addresses_file(dir)) else { return Ok(None) };
-    let addresses: Vec<(SocketAddr, SocketAddr)> =
-        serde_json::from_slice(&bytes).with_context(|| format!("cannot read {}", addresses_file(dir).display()))?;
+    let addresses: Vec<(SocketAddr, SocketAddr)> = serde_json::from_slice(&bytes)
+        .with_context(|| format!("cannot read {}", addresses_file(dir).display()))?;
     anyhow::ensure!(
         addresses.len() == count,
         "{} contains a cluster of {} nodes: start it with --nodes {}",

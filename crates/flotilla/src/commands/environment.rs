@@ -6,7 +6,11 @@ pub(super) fn unknown_variables() -> Vec<String> {
     let mut known = Vec::new();
     collect(&crate::Flotilla::command(), &mut known);
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    names.filter(|name| name.starts_with("FLOTILLA_") && !known.contains(name) && !is_service_link(name)).collect()
+    names
+        .filter(|name| {
+            name.starts_with("FLOTILLA_") && !known.contains(name) && !is_service_link(name)
+        })
+        .collect()
 }
 
 pub(super) fn unknown_variable(name: &str) -> String {
@@ -14,7 +18,11 @@ pub(super) fn unknown_variable(name: &str) -> String {
 }
 
 fn collect(command: &clap::Command, known: &mut Vec<String>) {
-    known.extend(command.get_arguments().filter_map(|argument| Some(argument.get_env()?.to_string_lossy().into_owned())));
+    known.extend(
+        command
+            .get_arguments()
+            .filter_map(|argument| Some(argument.get_env()?.to_string_lossy().into_owned())),
+    );
     command.get_subcommands().for_each(|command| collect(command, known));
 }
 

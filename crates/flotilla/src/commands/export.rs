@@ -67,7 +67,12 @@ impl ExportArgs {
         let partial = with_suffix(&path, ".partial");
         let state_path = with_suffix(&partial, ".export");
         let cluster_id = self.target.cluster_status().await?.cluster_id;
-        let state = ExportState { cluster_id, prefix: request.prefix.clone(), start: request.start.clone(), end: request.end.clone() };
+        let state = ExportState {
+            cluster_id,
+            prefix: request.prefix.clone(),
+            start: request.start.clone(),
+            end: request.end.clone(),
+        };
         let file = open_partial(&partial, &state_path, &state, &mut request)?;
         let interruption = interruption()?;
         tokio::select! {
@@ -80,14 +85,21 @@ impl ExportArgs {
             }
         }
         file.sync_all().with_context(|| format!("cannot write {}", partial.display()))?;
-        std::fs::rename(&partial, &path).with_context(|| format!("cannot rename {} to {}", partial.display(), path.display()))?;
+        std::fs::rename(&partial, &path).with_context(|| {
+            format!("cannot rename {} to {}", partial.display(), path.display())
+        })?;
         remove(&state_path)?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
 /// Creates the partial file or continues an earlier export. Then `request` starts after the last line of the file.
-fn open_partial(partial: &Path, state_path: &Path, state: &ExportState, request: &mut ScanRequest) -> anyhow::Result<File> {
+fn open_partial(
+    partial: &Path,
+    state_path: &Path,
+    state: &ExportState,
+    request: &mut ScanRequest,
+) -> anyhow::Result<File> {
     let known = load::<ExportState>(state_path)?;
     match known.filter(|_| partial.exists()) {
         Some(known) if known != *state => {
@@ -99,9 +111,12 @@ fn open_partial(partial: &Path, state_path: &Path, state: &ExportState, request:
         }
         Some(_) => {
             let context = || format!("cannot continue {}", partial.display());
-            let mut file = File::options().read(true).write(true).open(partial).with_context(context)?;
+            let mut file =
+                File::options().read(true).write(true).open(partial).with_context(context)?;
             if let Some(last) = truncate_after_last_line(&mut file).with_context(context)? {
-                let last = Item::parse(last).context("its last line is damaged: delete the file to start again").with_context(context)?;
+                let last = Item::parse(last)
+                    .context("its last line is damaged: delete the file to start again")
+                    .with_context(context)?;
                 request.start = [&last.key[..], &[0]].concat();
             }
             Ok(file)
@@ -109,7 +124,8 @@ fn open_partial(partial: &Path, state_path: &Path, state: &ExportState, request:
         None => {
             // Before the partial file, which must never exist without it.
             save(state_path, state)?;
-            let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(partial);
+            let file =
+                File::options().write(true).create(true).truncate(true).mode(0o600).open(partial);
             file.with_context(|| format!("cannot create {}", partial.display()))
         }
     }
@@ -129,7 +145,10 @@ fn truncate_after_last_line(file: &mut File) -> anyhow::Result<Option<Vec<u8>>> 
         part.append(&mut tail);
         tail = part;
         let end = memchr::memrchr(b'\n', &tail).map_or(0, |end| end + 1);
-        let line_start = tail[..end].strip_suffix(b"\n").and_then(|line| memchr::memrchr(b'\n', line)).map(|last| last + 1);
+        let line_start = tail[..end]
+            .strip_suffix(b"\n")
+            .and_then(|line| memchr::memrchr(b'\n', line))
+            .map(|last| last + 1);
         if line_start.is_none() && start > 0 {
             continue;
         }
@@ -169,7 +188,12 @@ impl Progress {
 
     fn text(&self) -> String {
         let rate = self.keys as f64 / self.start.elapsed().as_secs_f64().max(0.001);
-        format!("{} keys, {}, {} keys/s", HumanCount(self.keys), HumanBytes(self.bytes), HumanCount(rate as u64))
+        format!(
+            "{} keys, {}, {} keys/s",
+            HumanCount(self.keys),
+            HumanBytes(self.bytes),
+            HumanCount(rate as u64)
+        )
     }
 }
 
@@ -184,11 +208,18 @@ mod tests {
     #[test]
     fn export_continues_after_last_complete_line() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (partial, state_path) = (dir.path().join("x.partial"), dir.path().join("x.partial.export"));
-        let state = |start: &str| ExportState { cluster_id: ClusterId(1), prefix: Vec::new(), start: start.into(), end: Vec::new() };
+        let (partial, state_path) =
+            (dir.path().join("x.partial"), dir.path().join("x.partial.export"));
+        let state = |start: &str| ExportState {
+            cluster_id: ClusterId(1),
+            prefix: Vec::new(),
+            start: start.into(),
+            end: Vec::new(),
+        };
         let open = |start: &str| {
             let mut request = request(start);
-            open_partial(&partial, &state_path, &state(start), &mut request).map(|file| (file, request.start))
+            open_partial(&partial, &state_path, &state(start), &mut request)
+                .map(|file| (file, request.start))
         };
         assert_eq!(open("").expect("new").1, b"");
         let long = format!("{{\"key\":\"b\",\"value\":\"{}\"}}\n", "v".repeat(3 << 20));

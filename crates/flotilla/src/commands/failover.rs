@@ -19,19 +19,33 @@ pub(super) struct Failover {
 
 impl Failover {
     /// Uses the endpoints, then the other members.
-    pub(super) async fn new(target: &Target, timeout: Duration, retry_for: Duration) -> anyhow::Result<Failover> {
-        let status: ClusterStatus = serde_json::from_slice(&target.client().get("/v1/cluster?consistency=stale").await?)?;
+    pub(super) async fn new(
+        target: &Target,
+        timeout: Duration,
+        retry_for: Duration,
+    ) -> anyhow::Result<Failover> {
+        let status: ClusterStatus =
+            serde_json::from_slice(&target.client().get("/v1/cluster?consistency=stale").await?)?;
         let mut all = Target { endpoint: target.endpoints(), ..target.clone() };
         let scheme = if all.endpoint[0].is_tls() { "https" } else { "http" };
-        let members = status.members().filter_map(|node| format!("{scheme}://{}", node.http.as_ref()?).parse::<Endpoint>().ok());
+        let members = status.members().filter_map(|node| {
+            format!("{scheme}://{}", node.http.as_ref()?).parse::<Endpoint>().ok()
+        });
         // The token of the local node works only there.
         for member in members.filter(|member| !member.is_tls() || target.token.is_some()) {
             if all.endpoint.iter().all(|known| known.authority() != member.authority()) {
                 all.endpoint.push(member);
             }
         }
-        let client = |endpoint| Client::new(vec![endpoint], timeout.max(target.timeout)).with_authorities(target.authorities());
-        Ok(Failover { clients: all.endpoints().into_iter().map(client).collect(), retry_for, failing_since: None })
+        let client = |endpoint| {
+            Client::new(vec![endpoint], timeout.max(target.timeout))
+                .with_authorities(target.authorities())
+        };
+        Ok(Failover {
+            clients: all.endpoints().into_iter().map(client).collect(),
+            retry_for,
+            failing_since: None,
+        })
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -45,9 +59,13 @@ impl Failover {
     /// Changes the node, or returns the error if that cannot help.
     pub(super) async fn handle(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
         match error.downcast_ref() {
-            Some(ClientError::Refused(response)) if !matches!(response.status, 408 | 502..=504) => return Err(error),
+            Some(ClientError::Refused(response)) if !matches!(response.status, 408 | 502..=504) => {
+                return Err(error);
+            }
             None => return Err(error),
-            Some(lost @ ClientError::Disconnected { .. }) if self.failing_since.is_none() => eprintln!("flotilla: {lost}; retrying"),
+            Some(lost @ ClientError::Disconnected { .. }) if self.failing_since.is_none() => {
+                eprintln!("flotilla: {lost}; retrying")
+            }
             Some(_) if self.failing_since.is_none() => eprintln!("flotilla: {error:#}; retrying"),
             Some(_) => {}
         }

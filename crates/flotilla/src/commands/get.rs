@@ -34,13 +34,19 @@ pub(crate) struct GetArgs {
 }
 
 fn parse_wait(text: &str) -> Result<Duration, String> {
-    Some(parse_duration(text)?).filter(|wait| !wait.is_zero() && *wait <= WAIT_MAX).ok_or_else(|| "must be from 1ms to 10m".to_owned())
+    Some(parse_duration(text)?)
+        .filter(|wait| !wait.is_zero() && *wait <= WAIT_MAX)
+        .ok_or_else(|| "must be from 1ms to 10m".to_owned())
 }
 
 impl GetArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         let query = match self.wait {
-            Some(wait) => format!("?wait={}ms&timeout={}ms", wait.as_millis(), self.target.timeout.min(TIMEOUT_MAX).as_millis() / 2),
+            Some(wait) => format!(
+                "?wait={}ms&timeout={}ms",
+                wait.as_millis(),
+                self.target.timeout.min(TIMEOUT_MAX).as_millis() / 2
+            ),
             None => if self.stale { "?consistency=stale" } else { "" }.to_owned(),
         };
         let mut request = Request::new(Method::GET, key_path("/v1/kv", &self.key)? + &query);
@@ -61,10 +67,14 @@ impl GetArgs {
         let mut text = response.body.to_vec();
         if self.json {
             let version = Version(response.version().context("the response has no version")?);
-            let expires_at = response.header(EXPIRES_HEADER).and_then(|ms| ms.parse().ok()).map(Timestamp);
+            let expires_at =
+                response.header(EXPIRES_HEADER).and_then(|ms| ms.parse().ok()).map(Timestamp);
             let key = Key::new(self.key.into_vec())?;
             text.clear();
-            write_item(&mut text, &Item { key: &key, version, value: Some(&response.body), expires_at });
+            write_item(
+                &mut text,
+                &Item { key: &key, version, value: Some(&response.body), expires_at },
+            );
         }
         if self.json || (std::io::stdout().is_terminal() && !text.ends_with(b"\n")) {
             text.push(b'\n');

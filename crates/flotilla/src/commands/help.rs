@@ -37,13 +37,17 @@ impl HelpArgs {
         let mut found = &mut program;
         for word in &self.command {
             let name = found.get_bin_name().unwrap_or("flotilla").to_owned();
-            found = found
-                .find_subcommand_mut(word)
-                .ok_or_else(|| CommandError::Usage(format!("unknown command `{name} {word}`: see `{name} --help`")))?;
+            found = found.find_subcommand_mut(word).ok_or_else(|| {
+                CommandError::Usage(format!("unknown command `{name} {word}`: see `{name} --help`"))
+            })?;
         }
         if !self.man {
             let text = found.render_help();
-            let text = if std::io::stdout().is_terminal() { text.ansi().to_string() } else { text.to_string() };
+            let text = if std::io::stdout().is_terminal() {
+                text.ansi().to_string()
+            } else {
+                text.to_string()
+            };
             print(text.as_bytes())?;
             return Ok(ExitCode::SUCCESS);
         }
@@ -57,7 +61,12 @@ impl HelpArgs {
 impl CompletionsArgs {
     pub(super) fn run(self) -> Result<ExitCode, CommandError> {
         let mut script = Vec::new();
-        clap_complete::generate(self.shell, &mut crate::Flotilla::command(), "flotilla", &mut script);
+        clap_complete::generate(
+            self.shell,
+            &mut crate::Flotilla::command(),
+            "flotilla",
+            &mut script,
+        );
         print(&script)?;
         Ok(ExitCode::SUCCESS)
     }

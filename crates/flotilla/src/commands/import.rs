@@ -95,14 +95,17 @@ enum End {
 impl ImportArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         let path = self.file.as_ref().filter(|file| *file != Path::new("-"));
-        let mut lines = Lines { input: Box::new(BufReader::new(std::io::stdin())), offset: 0, number: 0 };
+        let mut lines =
+            Lines { input: Box::new(BufReader::new(std::io::stdin())), offset: 0, number: 0 };
         let (mut state_file, mut input_bytes) = (None, None);
         if let Some(path) = path {
-            let mut file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+            let mut file =
+                File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
             input_bytes = Some(file.metadata()?.len());
             if !self.dry_run {
                 let cluster_id = self.target.cluster_status().await?.cluster_id;
-                let state_file = state_file.insert(StateFile::open(path, file.try_clone()?, cluster_id)?);
+                let state_file =
+                    state_file.insert(StateFile::open(path, file.try_clone()?, cluster_id)?);
                 (lines.offset, lines.number) = (state_file.state.offset, state_file.state.lines);
             }
             file.seek(SeekFrom::Start(lines.offset))?;
@@ -129,7 +132,9 @@ impl ImportArgs {
             let _ = tokio::time::timeout(self.target.timeout, import.stop()).await;
         }
         match &mut state_file {
-            Some(state_file) if is_complete || import.acknowledged_offset() == 0 => remove(&state_file.path)?,
+            Some(state_file) if is_complete || import.acknowledged_offset() == 0 => {
+                remove(&state_file.path)?
+            }
             Some(state_file) => state_file.save(import.acknowledged_offset())?,
             None => {}
         }
@@ -142,9 +147,13 @@ impl ImportArgs {
         let written = import.count().written;
         match end {
             Ok(End::Complete) => Ok(ExitCode::SUCCESS),
-            Ok(End::Interrupted) => Err(anyhow!("interrupted after {written} keys: {next_step}").into()),
+            Ok(End::Interrupted) => {
+                Err(anyhow!("interrupted after {written} keys: {next_step}").into())
+            }
             Err(error) if error.is::<InvalidInput>() => Err(error.into()),
-            Err(error) => Err(error.context(format!("the import failed after {written} keys; {next_step}")).into()),
+            Err(error) => Err(error
+                .context(format!("the import failed after {written} keys; {next_step}"))
+                .into()),
         }
     }
 
@@ -174,12 +183,19 @@ impl ImportArgs {
             }
             // Lets the runtime handle signals and responses.
             tokio::task::yield_now().await;
-            if let Some(state_file) = state_file.as_mut().filter(|state_file| state_file.saved_at.elapsed() >= SAVE_INTERVAL) {
+            if let Some(state_file) = state_file
+                .as_mut()
+                .filter(|state_file| state_file.saved_at.elapsed() >= SAVE_INTERVAL)
+            {
                 state_file.save(import.acknowledged_offset())?;
             }
             if shown_at.elapsed() >= PROGRESS_INTERVAL {
                 shown_at = Instant::now();
-                bar.set_position(if self.dry_run { lines.offset } else { import.acknowledged_offset() });
+                bar.set_position(if self.dry_run {
+                    lines.offset
+                } else {
+                    import.acknowledged_offset()
+                });
                 bar.set_message(format!("{} lines", HumanCount(lines.number)));
             }
         }
@@ -190,7 +206,13 @@ impl ImportArgs {
         }
     }
 
-    fn print_summary(&self, count: ImportCount, lines: u64, start: Instant, is_complete: bool) -> Result<(), CommandError> {
+    fn print_summary(
+        &self,
+        count: ImportCount,
+        lines: u64,
+        start: Instant,
+        is_complete: bool,
+    ) -> Result<(), CommandError> {
         let ImportCount { written, skipped, expired, repeated } = count;
         if std::io::stderr().is_terminal() && !self.dry_run {
             let rate = written as f64 / start.elapsed().as_secs_f64().max(0.001);
@@ -216,7 +238,12 @@ impl Lines {
     fn next(&mut self) -> anyhow::Result<Option<Put>> {
         loop {
             let (offset, mut text) = (self.offset, Vec::new());
-            let length = self.input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut text).context("cannot read the input")?;
+            let length = self
+                .input
+                .by_ref()
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut text)
+                .context("cannot read the input")?;
             if length == 0 {
                 return Ok(None);
             }
@@ -225,13 +252,19 @@ impl Lines {
             if text.trim_ascii().is_empty() {
                 continue;
             }
-            return self.parse(offset, text).with_context(|| format!("line {}", self.number)).map(Some);
+            return self
+                .parse(offset, text)
+                .with_context(|| format!("line {}", self.number))
+                .map(Some);
         }
     }
 
     fn parse(&self, offset: u64, text: Vec<u8>) -> anyhow::Result<Put> {
         if text.len() as u64 == LINE_BYTES_MAX {
-            bail!("longer than {}: expected a file written by `flotilla export`", HumanBytes(LINE_BYTES_MAX));
+            bail!(
+                "longer than {}: expected a file written by `flotilla export`",
+                HumanBytes(LINE_BYTES_MAX)
+            );
         }
         if text.starts_with(&flotilla_feed::MAGIC) {
             bail!("this is a backup, not an export: use `flotilla restore`");
@@ -240,7 +273,13 @@ impl Lines {
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
             bail!("invalid key of {} bytes: expected 1 to {KEY_BYTES_MAX} bytes", key.len());
         }
-        Ok(Put { offset, line: self.number, key, value: value.context("missing value")?, expires_at_ms })
+        Ok(Put {
+            offset,
+            line: self.number,
+            key,
+            value: value.context("missing value")?,
+            expires_at_ms,
+        })
     }
 }
 
@@ -251,24 +290,42 @@ impl StateFile {
         let next_step = || format!("delete {} to start again", state_path.display());
         let state = match load::<ImportState>(&state_path)? {
             Some(state) if state.cluster_id != cluster_id => {
-                bail!("an import of {} into another cluster ({}) was interrupted: {}", path.display(), state.cluster_id, next_step())
+                bail!(
+                    "an import of {} into another cluster ({}) was interrupted: {}",
+                    path.display(),
+                    state.cluster_id,
+                    next_step()
+                )
             }
             Some(state) if sample(&mut input, state.offset)? != Some(state.sample) => {
-                bail!("{} has changed since its import was interrupted: {}", path.display(), next_step())
+                bail!(
+                    "{} has changed since its import was interrupted: {}",
+                    path.display(),
+                    next_step()
+                )
             }
             Some(state) => state,
             None => ImportState { cluster_id, offset: 0, lines: 0, sample: crc32c::crc32c(b"") },
         };
-        Ok(StateFile { path: state_path, input, state, line_ends: VecDeque::new(), saved_at: Instant::now() })
+        Ok(StateFile {
+            path: state_path,
+            input,
+            state,
+            line_ends: VecDeque::new(),
+            saved_at: Instant::now(),
+        })
     }
 
     /// Saves the end of the last line that is acknowledged completely.
     fn save(&mut self, acknowledged_offset: u64) -> anyhow::Result<()> {
         self.saved_at = Instant::now();
-        while let Some((line, end)) = self.line_ends.pop_front_if(|(_, end)| *end <= acknowledged_offset) {
+        while let Some((line, end)) =
+            self.line_ends.pop_front_if(|(_, end)| *end <= acknowledged_offset)
+        {
             (self.state.lines, self.state.offset) = (line, end);
         }
-        self.state.sample = sample(&mut self.input, self.state.offset)?.context("the input was truncated during the import")?;
+        self.state.sample = sample(&mut self.input, self.state.offset)?
+            .context("the input was truncated during the import")?;
         save(&self.path, &self.state)
     }
 }
@@ -290,8 +347,12 @@ fn progress_bar(input_bytes: Option<u64>, offset: u64) -> ProgressBar {
         return ProgressBar::hidden();
     }
     let Some(input_bytes) = input_bytes else { return ProgressBar::new_spinner() };
-    let style = ProgressStyle::with_template("{bar:20} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left");
-    let bar = ProgressBar::new(input_bytes).with_style(style.expect("a valid template")).with_position(offset);
+    let style = ProgressStyle::with_template(
+        "{bar:20} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left",
+    );
+    let bar = ProgressBar::new(input_bytes)
+        .with_style(style.expect("a valid template"))
+        .with_position(offset);
     bar.reset_eta();
     bar
 }
@@ -306,12 +367,20 @@ mod tests {
 
     #[test]
     fn lines_have_numbers_and_offsets() {
-        let mut lines = lines("{\"key\":\"a\",\"value\":\"1\",\"version\":3}\n\n{\"key_b64\":\"/w==\",\"value_b64\":\"/w==\"}");
+        let mut lines = lines(
+            "{\"key\":\"a\",\"value\":\"1\",\"version\":3}\n\n{\"key_b64\":\"/w==\",\"value_b64\":\"/w==\"}",
+        );
         let first = lines.next().expect("valid").expect("a line");
-        assert_eq!((first.offset, first.line, &*first.key, &*first.value), (0, 1, &b"a"[..], &b"1"[..]));
+        assert_eq!(
+            (first.offset, first.line, &*first.key, &*first.value),
+            (0, 1, &b"a"[..], &b"1"[..])
+        );
         assert_eq!(lines.offset, 36);
         let second = lines.next().expect("valid").expect("a line");
-        assert_eq!((second.offset, second.line, &*second.key, &*second.value), (37, 3, &b"\xff"[..], &b"\xff"[..]));
+        assert_eq!(
+            (second.offset, second.line, &*second.key, &*second.value),
+            (37, 3, &b"\xff"[..], &b"\xff"[..])
+        );
         assert!(lines.next().expect("valid").is_none());
     }
 
@@ -321,7 +390,10 @@ mod tests {
             ("{\"key\":\"a\",\"value\":\"1\"}\nx\n", "line 2: not a JSON object"),
             ("{\"key\":\"a\"}\n", "line 1: missing value"),
             ("FLOTBAK1", "line 1: this is a backup"),
-            ("\n{\"key\":\"a\",\"value\":\"1\",\"ttl\":\"30s\"}\n", "line 2: unknown field `ttl`, expected one of"),
+            (
+                "\n{\"key\":\"a\",\"value\":\"1\",\"ttl\":\"30s\"}\n",
+                "line 2: unknown field `ttl`, expected one of",
+            ),
             ("{\"value\":\"a\"}\n", "line 1: missing key"),
             ("{\"key\":\"\",\"value\":\"a\"}\n", "line 1: invalid key of 0 bytes"),
             ("{\"error\":{\"status\":503,\"detail\":\"no quorum\"}}\n", "line 1: no quorum"),
@@ -344,11 +416,16 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("keys");
         std::fs::write(&path, "first line\nsecond line\n").expect("written");
-        let open = |cluster: u128| StateFile::open(&path, File::open(&path).expect("the file"), ClusterId(cluster));
+        let open = |cluster: u128| {
+            StateFile::open(&path, File::open(&path).expect("the file"), ClusterId(cluster))
+        };
         let mut file = open(1).expect("no earlier import");
         file.line_ends.extend([(1, 11), (2, 23)]);
         file.save(15).expect("saved");
-        assert_eq!(open(1).expect("the same import").state, ImportState { offset: 11, lines: 1, ..file.state });
+        assert_eq!(
+            open(1).expect("the same import").state,
+            ImportState { offset: 11, lines: 1, ..file.state }
+        );
         assert!(open(2).err().expect("another cluster").to_string().contains("another cluster"));
         std::fs::write(&path, "other line\nsecond line\n").expect("written");
         assert!(open(1).err().expect("another file").to_string().contains("has changed"));

@@ -35,8 +35,11 @@ impl IncrArgs {
         if self.json {
             print(&response.body)?;
         } else {
-            let result: serde_json::Value = serde_json::from_slice(&response.body).context("invalid response")?;
-            print_line(&result["value"].as_i64().context("the response has no value")?.to_string())?;
+            let result: serde_json::Value =
+                serde_json::from_slice(&response.body).context("invalid response")?;
+            print_line(
+                &result["value"].as_i64().context("the response has no value")?.to_string(),
+            )?;
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -97,7 +97,9 @@ If it is interrupted, the same command continues.")]
     /// Show and manage nodes and shards.
     Cluster(cluster::ClusterArgs),
     /// Find the problems of a running cluster, and print how to fix them. Exits with 1 if there are any.
-    #[command(after_help = "Example: flotilla doctor --endpoint http://10.0.0.1:7070,http://10.0.0.2:7070")]
+    #[command(
+        after_help = "Example: flotilla doctor --endpoint http://10.0.0.1:7070,http://10.0.0.2:7070"
+    )]
     Doctor(doctor::DoctorArgs),
     /// Manage users and their tokens.
     User(user::UserArgs),
@@ -126,7 +128,13 @@ pub(crate) enum CommandError {
 pub(crate) struct Target {
     /// URLs of one or more nodes. If one does not respond, the next one is tried [default: the node on this machine, or
     /// http://127.0.0.1:7070].
-    #[arg(long, alias = "endpoints", value_name = "URL,URL", value_delimiter = ',', env = "FLOTILLA_ENDPOINT")]
+    #[arg(
+        long,
+        alias = "endpoints",
+        value_name = "URL,URL",
+        value_delimiter = ',',
+        env = "FLOTILLA_ENDPOINT"
+    )]
     endpoint: Vec<Endpoint>,
     /// How long to wait for the cluster, over all endpoints.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
@@ -148,7 +156,9 @@ impl Command {
         }
         match self {
             Command::Demo(args) => block_on(args.run()),
-            Command::Serve(settings) => serve::run(*settings, matches.subcommand_matches("serve").expect("this command")),
+            Command::Serve(settings) => {
+                serve::run(*settings, matches.subcommand_matches("serve").expect("this command"))
+            }
             Command::Get(args) => block_on(args.run()),
             Command::Put(args) => block_on(args.run()),
             Command::Del(args) => block_on(args.run()),
@@ -178,7 +188,8 @@ impl CommandError {
             Some(ClientError::Refused(response)) => response.problem(),
             _ => None,
         };
-        let code = problem.and_then(|problem| ErrorCode::ALL.iter().find(|code| code.as_str() == problem.code));
+        let code = problem
+            .and_then(|problem| ErrorCode::ALL.iter().find(|code| code.as_str() == problem.code));
         code.map_or(ExitCode::FAILURE, |code| ExitCode::from(code.exit_code()))
     }
 }
@@ -198,9 +209,15 @@ impl Target {
             ([], _) => vec![Endpoint::from(SocketAddr::from(([127, 0, 0, 1], 7070)))],
             (given, _) => given.to_vec(),
         };
-        let token_of = |endpoint: &Endpoint| local.iter().find(|node| node.is_at(endpoint.authority()))?.token();
+        let token_of = |endpoint: &Endpoint| {
+            local.iter().find(|node| node.is_at(endpoint.authority()))?.token()
+        };
         let with_token = |endpoint: Endpoint| {
-            let token = self.token.clone().filter(|token| !token.as_str().is_empty()).or_else(|| token_of(&endpoint));
+            let token = self
+                .token
+                .clone()
+                .filter(|token| !token.as_str().is_empty())
+                .or_else(|| token_of(&endpoint));
             endpoint.with_token(token)
         };
         given.into_iter().map(with_token).collect()
@@ -209,12 +226,16 @@ impl Target {
     /// The first endpoint that is a node on this machine.
     fn local_node(&self) -> Option<LocalNode> {
         let endpoints = self.endpoints();
-        LocalNode::all().into_iter().find(|node| endpoints.iter().any(|endpoint| node.is_at(endpoint.authority())))
+        LocalNode::all()
+            .into_iter()
+            .find(|node| endpoints.iter().any(|endpoint| node.is_at(endpoint.authority())))
     }
 
     /// For `https` endpoints.
     pub(crate) fn authorities(&self) -> Option<Authorities> {
-        self.ca.clone().or_else(|| Authorities::from_pem(self.local_node()?.authorities?.as_bytes()).ok())
+        self.ca
+            .clone()
+            .or_else(|| Authorities::from_pem(self.local_node()?.authorities?.as_bytes()).ok())
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -239,7 +260,10 @@ fn read_authorities(file: &str) -> Result<Authorities, String> {
 /// The path of a key below `route`.
 pub(crate) fn key_path(route: &str, key: &OsStr) -> Result<String, CommandError> {
     if key.is_empty() || key.len() > KEY_BYTES_MAX {
-        return Err(CommandError::Usage(format!("invalid key of {} bytes: expected 1 to {KEY_BYTES_MAX} bytes", key.len())));
+        return Err(CommandError::Usage(format!(
+            "invalid key of {} bytes: expected 1 to {KEY_BYTES_MAX} bytes",
+            key.len()
+        )));
     }
     Ok(format!("{route}/{}", encode_key(key.as_bytes())))
 }

@@ -45,7 +45,9 @@ impl PutArgs {
             path += &format!("?ttl={}ms", ttl.as_millis());
         }
         let value = match (&self.file, self.value) {
-            (Some(file), _) => std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?,
+            (Some(file), _) => {
+                std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?
+            }
             (None, Some(value)) if value != "-" => value.into_vec(),
             _ => {
                 let mut value = Vec::new();

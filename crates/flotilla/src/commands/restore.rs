@@ -50,14 +50,19 @@ struct Source {
 impl RestoreArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         if self.dry_run {
-            print_line(&describe("the backup is intact:", &self.open("verifying")?.verify()?, self.json))?;
+            print_line(&describe(
+                "the backup is intact:",
+                &self.open("verifying")?.verify()?,
+                self.json,
+            ))?;
             return Ok(ExitCode::SUCCESS);
         }
         let can_repeat = self.file != Path::new("-") && self.file.is_file();
         if can_repeat {
             self.open("verifying")?.verify()?;
         }
-        let (nodes, interruption) = (Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?, interruption()?);
+        let (nodes, interruption) =
+            (Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?, interruption()?);
         let has_sent = Cell::new(false);
         let result = tokio::select! {
             () = interruption.notified() => Err(anyhow!("interrupted")),
@@ -70,16 +75,24 @@ impl RestoreArgs {
         })?;
         print_line(&describe("restored", &restored, self.json))?;
         if !self.json {
-            print_line("Requests with an Idempotency-Key are refused until 15 minutes after that time.")?;
+            print_line(
+                "Requests with an Idempotency-Key are refused until 15 minutes after that time.",
+            )?;
         }
         Ok(ExitCode::SUCCESS)
     }
 
-    async fn restore(&self, mut nodes: Failover, can_repeat: bool, has_sent: &Cell<bool>) -> anyhow::Result<(End, u64)> {
+    async fn restore(
+        &self,
+        mut nodes: Failover,
+        can_repeat: bool,
+        has_sent: &Cell<bool>,
+    ) -> anyhow::Result<(End, u64)> {
         let mut furthest = 0;
         loop {
             // A pipe must not be spent on a dead node.
-            if let Err(error) = nodes.client().with_timeout(self.target.timeout).get("/livez").await {
+            if let Err(error) = nodes.client().with_timeout(self.target.timeout).get("/livez").await
+            {
                 nodes.handle(error.into()).await?;
                 continue;
             }
@@ -98,9 +111,17 @@ impl RestoreArgs {
     }
 
     fn open(&self, message: &'static str) -> anyhow::Result<Source> {
-        let file = if self.file == Path::new("-") { stdin().as_fd().try_clone_to_owned().map(File::from) } else { File::open(&self.file) };
+        let file = if self.file == Path::new("-") {
+            stdin().as_fd().try_clone_to_owned().map(File::from)
+        } else {
+            File::open(&self.file)
+        };
         let file = file.with_context(|| format!("cannot read {}", self.file.display()))?;
-        let length = file.metadata().ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len());
+        let length = file
+            .metadata()
+            .ok()
+            .filter(|metadata| metadata.is_file())
+            .map(|metadata| metadata.len());
         Ok(Source { file, reader: BlockReader::default(), bar: progress_bar(length, message) })
     }
 }
@@ -108,7 +129,12 @@ impl RestoreArgs {
 impl Source {
     fn next_piece(&mut self) -> anyhow::Result<Option<Bytes>> {
         let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
-        if (&self.file).take(PIECE_BYTES).read_to_end(&mut piece).context("cannot read the backup")? == 0 {
+        if (&self.file)
+            .take(PIECE_BYTES)
+            .read_to_end(&mut piece)
+            .context("cannot read the backup")?
+            == 0
+        {
             return Ok(self.reader.finish().map(|_| None)?);
         }
         self.reader.push(&piece);
@@ -125,8 +151,14 @@ impl Source {
 
     async fn send(&mut self, client: &Client, has_sent: &Cell<bool>) -> anyhow::Result<(End, u64)> {
         let mut failure = None;
-        let next = async || self.next_piece().map_err(|error| failure = Some(error)).unwrap_or_default().inspect(|_| has_sent.set(true));
-        let response = client.upload(&Request::new(Method::POST, "/v1/restore").endless(), next).await;
+        let next = async || {
+            self.next_piece()
+                .map_err(|error| failure = Some(error))
+                .unwrap_or_default()
+                .inspect(|_| has_sent.set(true))
+        };
+        let response =
+            client.upload(&Request::new(Method::POST, "/v1/restore").endless(), next).await;
         failure.map_or_else(|| response.map_err(anyhow::Error::from), Err)?;
         self.verify()
     }

@@ -42,14 +42,17 @@ pub(super) fn save<T: Serialize>(path: &Path, state: &T) -> anyhow::Result<()> {
 
 pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
     match std::fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error).with_context(|| format!("cannot delete {}", path.display())),
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("cannot delete {}", path.display()))
+        }
         _ => Ok(()),
     }
 }
 
 /// Notifies at the first Ctrl-C or SIGTERM. The second one ends the process.
 pub(super) fn interruption() -> anyhow::Result<Rc<Notify>> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let notify = Rc::new(Notify::new());
     let notified = notify.clone();
     tokio::task::spawn_local(async move {

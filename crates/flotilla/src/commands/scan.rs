@@ -50,7 +50,12 @@ pub(crate) struct RangeArgs {
 impl RangeArgs {
     pub(super) fn request(self) -> ScanRequest {
         let RangeArgs { prefix, start, end } = self;
-        ScanRequest { prefix: prefix.into_vec(), start: start.into_vec(), end: end.into_vec(), ..ScanRequest::default() }
+        ScanRequest {
+            prefix: prefix.into_vec(),
+            start: start.into_vec(),
+            end: end.into_vec(),
+            ..ScanRequest::default()
+        }
     }
 }
 
@@ -68,7 +73,9 @@ impl ScanArgs {
             };
             match if is_terminal { written.and_then(|()| out.flush()) } else { written } {
                 // The reader has closed the pipe, as in `flotilla scan | head`.
-                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(ExitCode::SUCCESS),
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => {
+                    return Ok(ExitCode::SUCCESS);
+                }
                 result => result?,
             }
         }
@@ -82,7 +89,8 @@ impl ScanArgs {
 pub(super) fn line(item: &Item, is_terminal: bool) -> String {
     let key = escape(&item.key);
     let Some(value) = &item.value else { return format!("{key}\n") };
-    let start = if is_terminal { &value[..value.len().min(4 * VALUE_CHARS_MAX)] } else { &value[..] };
+    let start =
+        if is_terminal { &value[..value.len().min(4 * VALUE_CHARS_MAX)] } else { &value[..] };
     let mut text = escape(start);
     if is_terminal && let Some((end, _)) = text.char_indices().nth(VALUE_CHARS_MAX) {
         text.truncate(end);
@@ -101,7 +109,9 @@ fn escape(bytes: &[u8]) -> String {
                 '\n' => text.push_str("\\n"),
                 '\r' => text.push_str("\\r"),
                 '\t' => text.push_str("\\t"),
-                control if control.is_control() => text.extend(control.to_string().bytes().map(|byte| format!("\\x{byte:02x}"))),
+                control if control.is_control() => {
+                    text.extend(control.to_string().bytes().map(|byte| format!("\\x{byte:02x}")))
+                }
                 c => text.push(c),
             }
         }
@@ -116,12 +126,20 @@ mod tests {
 
     #[test]
     fn long_values_are_truncated_on_terminal() {
-        let item = |value: Option<Vec<u8>>| Item { line: Vec::new(), key: b"a\tb".to_vec(), value, expires_at_ms: None };
+        let item = |value: Option<Vec<u8>>| Item {
+            line: Vec::new(),
+            key: b"a\tb".to_vec(),
+            value,
+            expires_at_ms: None,
+        };
         assert_eq!(line(&item(None), true), "a\\tb\n");
         assert_eq!(line(&item(Some(b"1\n\xff".to_vec())), false), "a\\tb\t1\\n\\xff\n");
         assert_eq!(line(&item(Some(vec![b'v'; 500])), false).len(), 506);
         let truncated = line(&item(Some(vec![b'v'; 500])), true);
-        assert!(truncated.ends_with("v… (500 bytes)\n") && truncated.chars().count() < 130, "{truncated}");
+        assert!(
+            truncated.ends_with("v… (500 bytes)\n") && truncated.chars().count() < 130,
+            "{truncated}"
+        );
     }
 
     #[test]

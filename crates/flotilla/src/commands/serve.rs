@@ -44,13 +44,21 @@ pub(super) fn run(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, Co
 fn hide_join_token() -> Result<(), CommandError> {
     const FLAG: &str = "--join-token";
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
-    let Some(place) = arguments.iter().position(|argument| argument.to_string_lossy().starts_with(FLAG)) else { return Ok(()) };
+    let Some(place) =
+        arguments.iter().position(|argument| argument.to_string_lossy().starts_with(FLAG))
+    else {
+        return Ok(());
+    };
     let flag = arguments.remove(place);
     let value = match flag.to_string_lossy().split_once('=') {
         Some((_, value)) => value.into(),
         None => arguments.remove(place),
     };
-    let error = Command::new(std::env::current_exe()?).arg0(&arguments[0]).args(&arguments[1..]).env("FLOTILLA_JOIN_TOKEN", value).exec();
+    let error = Command::new(std::env::current_exe()?)
+        .arg0(&arguments[0])
+        .args(&arguments[1..])
+        .env("FLOTILLA_JOIN_TOKEN", value)
+        .exec();
     Err(error.into())
 }
 
@@ -66,7 +74,12 @@ fn announce(started: &Started, data_dir: &Path) {
         StartKind::Restarted => "has restarted with the data of cluster",
     };
     let (http, peer) = (&started.advertised_http, &started.advertised_peer);
-    let _ = print_line(&format!("node {} {how} {}; its data is in {}", started.name, started.cluster, data_dir.display()));
+    let _ = print_line(&format!(
+        "node {} {how} {}; its data is in {}",
+        started.name,
+        started.cluster,
+        data_dir.display()
+    ));
     let scheme = if started.requires_tls { "https" } else { "http" };
     let _ = print_line(&format!("{scheme}://{http}  (other nodes reach it at {peer})"));
     if let Some(address) = &started.advertised_resp {
@@ -123,7 +136,11 @@ fn next_node(started: &Started, data_dir: &str) -> String {
             )
         }
         (http_is_local, _) => {
-            let (flag, other) = if http_is_local { ("--http-addr", "--peer-addr") } else { ("--peer-addr", "--http-addr") };
+            let (flag, other) = if http_is_local {
+                ("--http-addr", "--peer-addr")
+            } else {
+                ("--peer-addr", "--http-addr")
+            };
             format!(
                 "Nodes on other machines cannot join: {flag} is on loopback and {other} is not. Start this node with both on the same address."
             )
@@ -132,11 +149,17 @@ fn next_node(started: &Started, data_dir: &str) -> String {
 }
 
 fn log_to_stderr(level: &str, format: LogFormat) -> Result<(), CommandError> {
-    let filter = parse_filter(level).map_err(|error| CommandError::Usage(format!("--log-level {level:?}: {error}")))?;
+    let filter = parse_filter(level)
+        .map_err(|error| CommandError::Usage(format!("--log-level {level:?}: {error}")))?;
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     match format {
         LogFormat::Text => subscriber.with_ansi(std::io::stderr().is_terminal()).init(),
-        LogFormat::Json => subscriber.json().flatten_event(true).with_span_list(false).with_current_span(false).init(),
+        LogFormat::Json => subscriber
+            .json()
+            .flatten_event(true)
+            .with_span_list(false)
+            .with_current_span(false)
+            .init(),
     }
     Ok(())
 }
@@ -147,8 +170,12 @@ fn parse_filter(text: &str) -> Result<EnvFilter, String> {
     for part in &parts {
         // The library would accept a misspelled level as the name of a module.
         let level = part.rsplit_once('=').map_or(*part, |(_, level)| level);
-        if !["off", "error", "warn", "info", "debug", "trace"].contains(&level.to_ascii_lowercase().as_str()) {
-            return Err(format!("invalid level {level:?}: expected error, warn, info, debug, trace or off, or MODULE=LEVEL"));
+        if !["off", "error", "warn", "info", "debug", "trace"]
+            .contains(&level.to_ascii_lowercase().as_str())
+        {
+            return Err(format!(
+                "invalid level {level:?}: expected error, warn, info, debug, trace or off, or MODULE=LEVEL"
+            ));
         }
     }
     EnvFilter::try_new(parts.join(",")).map_err(|error| error.to_string())
@@ -160,7 +187,9 @@ mod tests {
 
     #[test]
     fn filter_has_levels_and_modules() {
-        for filter in ["info", "INFO", "off", "warn,flotilla_server::peer=debug", "info, flotilla_node=trace"] {
+        for filter in
+            ["info", "INFO", "off", "warn,flotilla_server::peer=debug", "info, flotilla_node=trace"]
+        {
             assert!(parse_filter(filter).is_ok(), "{filter}");
         }
         for filter in ["", "wran", "flotilla_node", "info,", "flotilla_node=loud", "info;debug"] {

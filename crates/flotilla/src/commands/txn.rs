@@ -23,11 +23,15 @@ impl TxnArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         let json = match self.json {
             Some(file) if Path::new(&file).is_file() => {
-                return Err(CommandError::Usage(format!("to read a file, use `flotilla txn < {file}`")));
+                return Err(CommandError::Usage(format!(
+                    "to read a file, use `flotilla txn < {file}`"
+                )));
             }
             Some(json) if json != "-" => json,
             None if stdin().is_terminal() => {
-                return Err(CommandError::Usage("the transaction is missing: see `flotilla txn --help`".to_owned()));
+                return Err(CommandError::Usage(
+                    "the transaction is missing: see `flotilla txn --help`".to_owned(),
+                ));
             }
             _ => read_to_string(stdin()).context("cannot read standard input")?,
         };
@@ -37,7 +41,8 @@ impl TxnArgs {
         }
         let response = self.target.send(&request).await?;
         print(&response.body)?;
-        let result: serde_json::Value = serde_json::from_slice(&response.body).context("invalid response")?;
+        let result: serde_json::Value =
+            serde_json::from_slice(&response.body).context("invalid response")?;
         if result["succeeded"] == true {
             Ok(ExitCode::SUCCESS)
         } else {

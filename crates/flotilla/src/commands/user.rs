@@ -71,10 +71,16 @@ impl UserArgs {
         match self.command {
             UserCommand::Create { name, read, write, admin, cert, target } => {
                 if read.iter().chain(&write).any(|prefix| prefix.ends_with('*')) {
-                    eprintln!("flotilla: * is not a wildcard: a prefix covers all keys that start with it, and '' covers all keys");
+                    eprintln!(
+                        "flotilla: * is not a wildcard: a prefix covers all keys that start with it, and '' covers all keys"
+                    );
                 }
                 let user = json!({"name": name, "admin": admin, "read": read, "write": write, "certificate": read_certificate(cert)?});
-                print_token(&target, Request::new(Method::POST, "/v1/users").body(user.to_string())).await?;
+                print_token(
+                    &target,
+                    Request::new(Method::POST, "/v1/users").body(user.to_string()),
+                )
+                .await?;
             }
             UserCommand::List { json, target } => {
                 let body = target.client().get("/v1/users").await?;
@@ -84,12 +90,22 @@ impl UserArgs {
                 }
             }
             UserCommand::Rotate { name, now, cert, target } => {
-                let path = format!("/v1/users/{}/rotate?now={now}", encode_segment(name.as_bytes()));
-                print_token(&target, Request::new(Method::POST, path).body(json!({"certificate": read_certificate(cert)?}).to_string()))
-                    .await?;
+                let path =
+                    format!("/v1/users/{}/rotate?now={now}", encode_segment(name.as_bytes()));
+                print_token(
+                    &target,
+                    Request::new(Method::POST, path)
+                        .body(json!({"certificate": read_certificate(cert)?}).to_string()),
+                )
+                .await?;
             }
             UserCommand::Delete { name, target } => {
-                target.send(&Request::new(Method::DELETE, format!("/v1/users/{}", encode_segment(name.as_bytes())))).await?;
+                target
+                    .send(&Request::new(
+                        Method::DELETE,
+                        format!("/v1/users/{}", encode_segment(name.as_bytes())),
+                    ))
+                    .await?;
                 print_line("deleted")?;
             }
         }
@@ -98,12 +114,15 @@ impl UserArgs {
 }
 
 fn read_certificate(file: Option<PathBuf>) -> Result<Option<String>, CommandError> {
-    let read = |file: PathBuf| std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()));
+    let read = |file: PathBuf| {
+        std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))
+    };
     Ok(file.map(read).transpose()?)
 }
 
 async fn print_token(target: &Target, request: Request) -> Result<(), CommandError> {
-    let response: Value = serde_json::from_slice(&target.send(&request).await?.body).context("invalid response")?;
+    let response: Value =
+        serde_json::from_slice(&target.send(&request).await?.body).context("invalid response")?;
     match &response["token"] {
         Value::Null => print_line("certificate registered: nodes accept it within a second"),
         token => print_line(token.as_str().context("the response has no token")?),
@@ -117,13 +136,22 @@ fn list(users: &Vec<Value>) -> Result<(), CommandError> {
     for user in users {
         let prefixes = |right: &str| -> Vec<String> {
             let texts = user[right].as_array().into_iter().flatten().filter_map(Value::as_str);
-            texts.map(|prefix| if prefix.is_empty() { format!("{right} all keys") } else { format!("{right} {prefix}") }).collect()
+            texts
+                .map(|prefix| {
+                    if prefix.is_empty() {
+                        format!("{right} all keys")
+                    } else {
+                        format!("{right} {prefix}")
+                    }
+                })
+                .collect()
         };
         let rights = match user["admin"] == true {
             true => vec!["admin".to_owned()],
             false => [prefixes("read"), prefixes("write")].concat(),
         };
-        let rights = if rights.is_empty() { "status and metrics".to_owned() } else { rights.join(", ") };
+        let rights =
+            if rights.is_empty() { "status and metrics".to_owned() } else { rights.join(", ") };
         let login = if user["has_certificate"] == true { " (client certificate)" } else { "" };
         print_line(&format!("{}{login}: {rights}", user["name"].as_str().unwrap_or_default()))?;
     }

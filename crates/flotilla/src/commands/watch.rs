@@ -44,7 +44,11 @@ impl WatchArgs {
         loop {
             match self.follow(&mut nodes).await {
                 Ok(()) => nodes.change_node().await,
-                Err(error) if error.downcast_ref().map(io::Error::kind) == Some(ErrorKind::BrokenPipe) => return Ok(ExitCode::SUCCESS),
+                Err(error)
+                    if error.downcast_ref().map(io::Error::kind) == Some(ErrorKind::BrokenPipe) =>
+                {
+                    return Ok(ExitCode::SUCCESS);
+                }
                 Err(error) => nodes.handle(error).await?,
             }
         }
@@ -52,26 +56,47 @@ impl WatchArgs {
 
     /// Prints the events of one connection.
     async fn follow(&mut self, nodes: &mut Failover) -> anyhow::Result<()> {
-        let (name, keys) = self.key.clone().map_or(("prefix", self.prefix.clone().unwrap_or_default()), |key| ("key", key));
-        let path = format!("/v1/watch?{name}={}&initial={}&keys_only={}", encode_segment(keys.as_bytes()), self.initial, self.keys_only);
-        let request = Request::new(Method::GET, path).header("last-event-id", self.from.clone().unwrap_or_default()).endless();
+        let (name, keys) = self
+            .key
+            .clone()
+            .map_or(("prefix", self.prefix.clone().unwrap_or_default()), |key| ("key", key));
+        let path = format!(
+            "/v1/watch?{name}={}&initial={}&keys_only={}",
+            encode_segment(keys.as_bytes()),
+            self.initial,
+            self.keys_only
+        );
+        let request = Request::new(Method::GET, path)
+            .header("last-event-id", self.from.clone().unwrap_or_default())
+            .endless();
         let (mut stream, mut received) = (nodes.client().stream(&request).await?, Vec::new());
         while let Some(part) = stream.next().await? {
             let searched = received.len().saturating_sub(1);
             received.extend_from_slice(&part);
             let Some(end) = memchr::memmem::rfind(&received[searched..], b"\n\n") else { continue };
-            let (events, mut lines, mut is_degraded) =
-                (String::from_utf8(received.drain(..searched + end + 2).collect())?, String::new(), false);
+            let (events, mut lines, mut is_degraded) = (
+                String::from_utf8(received.drain(..searched + end + 2).collect())?,
+                String::new(),
+                false,
+            );
             for event in events.split_terminator("\n\n").filter(|event| !event.starts_with(':')) {
-                let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).context("invalid event");
+                let field = |name| {
+                    event.lines().find_map(|line| line.strip_prefix(name)).context("invalid event")
+                };
                 let (name, data, id) = (field("event: ")?, field("data: ")?, field("id: ")?);
-                lines.extend(self.line(name, data, id)?.map(|line| line.trim_end_matches('\n').to_owned() + "\n"));
-                (self.from, is_degraded) = (Some(id.to_owned()), is_degraded || (name == "progress" && data != "{}"));
+                lines.extend(
+                    self.line(name, data, id)?
+                        .map(|line| line.trim_end_matches('\n').to_owned() + "\n"),
+                );
+                (self.from, is_degraded) =
+                    (Some(id.to_owned()), is_degraded || (name == "progress" && data != "{}"));
             }
             stdout().write_all(lines.as_bytes())?;
             nodes.note_progress();
             if is_degraded {
-                eprintln!("flotilla: some shards are down, cut off or being restored, so their changes are delayed; trying the next node");
+                eprintln!(
+                    "flotilla: some shards are down, cut off or being restored, so their changes are delayed; trying the next node"
+                );
                 break;
             }
         }
@@ -87,7 +112,10 @@ impl WatchArgs {
             }
             "progress" => None,
             "reset" | "synced" => Some(name.to_owned()),
-            _ => Some(format!("{name}\t{}", scan::line(&Item::parse(data.into())?, stdout().is_terminal()))),
+            _ => Some(format!(
+                "{name}\t{}",
+                scan::line(&Item::parse(data.into())?, stdout().is_terminal())
+            )),
         })
     }
 }

@@ -7,7 +7,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
-const COUNTERS: [&str; 3] = ["flotilla_mutations_total", "flotilla_proposals_total", "flotilla_log_sync_duration_seconds_count"];
+const COUNTERS: [&str; 3] = [
+    "flotilla_mutations_total",
+    "flotilla_proposals_total",
+    "flotilla_log_sync_duration_seconds_count",
+];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BatchSizes {
@@ -26,7 +30,9 @@ pub(super) async fn batch_counts(servers: &[SocketAddr]) -> Option<BatchCounts> 
         let body = Client::new(vec![server.into()], TIMEOUT).get("/metrics").await.ok()?;
         let text = std::str::from_utf8(&body).ok()?;
         for (sum, name) in sums.iter_mut().zip(COUNTERS) {
-            *sum += text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<u64>().ok())?;
+            *sum += text
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<u64>().ok())?;
         }
     }
     Some(sums)
@@ -36,7 +42,10 @@ impl BatchSizes {
     /// `None` without writes.
     pub(super) fn between(earlier: &BatchCounts, later: &BatchCounts) -> Option<BatchSizes> {
         let [writes, entries, syncs] = from_fn(|at| later[at].saturating_sub(earlier[at]) as f64);
-        (writes > 0.0 && syncs > 0.0).then(|| BatchSizes { writes_per_log_entry: writes / entries, writes_per_sync: writes / syncs })
+        (writes > 0.0 && syncs > 0.0).then(|| BatchSizes {
+            writes_per_log_entry: writes / entries,
+            writes_per_sync: writes / syncs,
+        })
     }
 }
 

@@ -45,7 +45,8 @@ impl KeyChooser {
         let zipf = (distribution == Distribution::Zipfian).then(|| {
             let zeta: f64 = (1..=key_count).map(|rank| (rank as f64).powf(-ZIPF_THETA)).sum();
             let zeta_of_2 = 1.0 + 0.5f64.powf(ZIPF_THETA);
-            let eta = (1.0 - (2.0 / key_count as f64).powf(1.0 - ZIPF_THETA)) / (1.0 - zeta_of_2 / zeta);
+            let eta =
+                (1.0 - (2.0 / key_count as f64).powf(1.0 - ZIPF_THETA)) / (1.0 - zeta_of_2 / zeta);
             Zipf { zeta, alpha: 1.0 / (1.0 - ZIPF_THETA), eta }
         });
         KeyChooser { key_count, zipf }
@@ -57,7 +58,9 @@ impl KeyChooser {
         let rank = match unit * zipf.zeta {
             uz if uz < 1.0 => 0,
             uz if uz < 1.0 + 0.5f64.powf(ZIPF_THETA) => 1,
-            _ => (self.key_count as f64 * (zipf.eta * unit - zipf.eta + 1.0).powf(zipf.alpha)) as u64,
+            _ => {
+                (self.key_count as f64 * (zipf.eta * unit - zipf.eta + 1.0).powf(zipf.alpha)) as u64
+            }
         };
         // Spreads the most frequent keys over the key space.
         rank.min(self.key_count - 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) % self.key_count
@@ -74,11 +77,16 @@ impl ShardMap {
     /// If a shard has no leader, or its leader is not one of the targets.
     pub fn of(cluster: &ClusterStatus, targets: &[SocketAddr]) -> Result<ShardMap, String> {
         let leader_of = |shard: &ShardStatus| {
-            let name = shard.leader.as_deref().ok_or_else(|| format!("{} has no leader", shard.id))?;
+            let name =
+                shard.leader.as_deref().ok_or_else(|| format!("{} has no leader", shard.id))?;
             let http = cluster.node(name).and_then(|node| node.http.as_deref()).unwrap_or_default();
             let at = targets.iter().position(|target| target.to_string() == http);
-            at.map(|at| (shard.slots[1], at))
-                .ok_or_else(|| format!("the leader of {} is {name} at {http:?}, which is not an endpoint", shard.id))
+            at.map(|at| (shard.slots[1], at)).ok_or_else(|| {
+                format!(
+                    "the leader of {} is {name} at {http:?}, which is not an endpoint",
+                    shard.id
+                )
+            })
         };
         Ok(ShardMap { leaders: cluster.shards.iter().map(leader_of).collect::<Result<_, _>>()? })
     }
@@ -86,7 +94,9 @@ impl ShardMap {
     /// The index of the target that leads the key's shard.
     pub fn target_of(&self, key: &Key) -> usize {
         let slot = key.slot().0;
-        self.leaders.get(self.leaders.partition_point(|(last, _)| *last < slot)).map_or(0, |(_, target)| *target)
+        self.leaders
+            .get(self.leaders.partition_point(|(last, _)| *last < slot))
+            .map_or(0, |(_, target)| *target)
     }
 }
 

@@ -22,7 +22,12 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) fn new(start: Instant, rate_per_s: f64) -> Pace {
-        Pace { start, interval: Duration::from_secs_f64(1.0 / rate_per_s), due: Semaphore::new(0), taken: Cell::new(0) }
+        Pace {
+            start,
+            interval: Duration::from_secs_f64(1.0 / rate_per_s),
+            due: Semaphore::new(0),
+            taken: Cell::new(0),
+        }
     }
 
     /// Waits until the next request is due. Returns the time when it was due.
@@ -59,7 +64,9 @@ impl Pace {
 
 fn new_timer() -> io::Result<OwnedFd> {
     // SAFETY: the call has no pointers.
-    let descriptor = unsafe { libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC) };
+    let descriptor = unsafe {
+        libc::timerfd_create(libc::CLOCK_MONOTONIC, libc::TFD_NONBLOCK | libc::TFD_CLOEXEC)
+    };
     if descriptor < 0 {
         return Err(io::Error::last_os_error());
     }
@@ -71,7 +78,10 @@ fn set_timer(timer: &OwnedFd, after: Duration) -> io::Result<()> {
     // Zero would disarm the timer.
     let after = after.max(Duration::from_nanos(1));
     let never = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    let value = libc::timespec { tv_sec: after.as_secs() as libc::time_t, tv_nsec: i64::from(after.subsec_nanos()) };
+    let value = libc::timespec {
+        tv_sec: after.as_secs() as libc::time_t,
+        tv_nsec: i64::from(after.subsec_nanos()),
+    };
     let setting = libc::itimerspec { it_interval: never, it_value: value };
     // SAFETY: `setting` is valid during the call, and a null pointer is allowed for the old setting.
     match unsafe { libc::timerfd_settime(timer.as_raw_fd(), 0, &setting, std::ptr::null_mut()) } {
@@ -86,7 +96,8 @@ mod tests {
 
     #[test]
     fn due_requests_wait_for_connections() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let start = Instant::now();
         let pace = Pace::new(start, 2000.0);
         let fifth = runtime.block_on(async {

@@ -70,10 +70,15 @@ impl LoadReport {
             )
         };
         let mut lines = vec![
-            format!("operations    {} in {:.1} s: {:.0} per second", self.operations, self.seconds, self.operations_per_s),
+            format!(
+                "operations    {} in {:.1} s: {:.0} per second",
+                self.operations, self.seconds, self.operations_per_s
+            ),
             row("latency", &self.latency),
         ];
-        lines.extend(self.service_time.as_ref().map(|service_time| row("service time", service_time)));
+        lines.extend(
+            self.service_time.as_ref().map(|service_time| row("service time", service_time)),
+        );
         if self.misses > 0 {
             lines.push(format!("misses        {} reads of missing keys", self.misses));
         }
@@ -86,7 +91,10 @@ impl LoadReport {
             lines.push(format!("failures      {}", parts.join(", ")));
         }
         lines.push(match self.server_cpu_s_per_100k {
-            Some(cpu) => format!("server CPU    {cpu:.2} s per 100k operations, {} processes", self.server_processes),
+            Some(cpu) => format!(
+                "server CPU    {cpu:.2} s per 100k operations, {} processes",
+                self.server_processes
+            ),
             None => "server CPU    unavailable: a server is remote or has stopped".to_owned(),
         });
         let threads = self.thread_cpu_s_per_100k.iter().filter(|(_, cpu)| **cpu >= 0.01);
@@ -97,7 +105,10 @@ impl LoadReport {
         lines.extend(self.batches.map(|BatchSizes { writes_per_log_entry, writes_per_sync }| {
             format!("batches       {writes_per_log_entry:.2} writes per log entry, {writes_per_sync:.2} per sync")
         }));
-        lines.extend(self.client_cpu_s_per_100k.map(|cpu| format!("client CPU    {cpu:.2} s per 100k operations")));
+        lines.extend(
+            self.client_cpu_s_per_100k
+                .map(|cpu| format!("client CPU    {cpu:.2} s per 100k operations")),
+        );
         lines
     }
 }

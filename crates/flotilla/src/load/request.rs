@@ -38,7 +38,9 @@ impl Requests {
         let mut rng = Rng::new(seed);
         let value: Vec<u8> = (0..value_bytes).map(|_| b'!' + rng.below(94) as u8).collect();
         let template = |before: String, after: Vec<u8>| Template(vec![before.into_bytes(), after]);
-        let token = token.as_ref().map_or_else(String::new, |token| format!("authorization: Bearer {}\r\n", token.as_str()));
+        let token = token.as_ref().map_or_else(String::new, |token| {
+            format!("authorization: Bearer {}\r\n", token.as_str())
+        });
         let key_bytes = key_of(0).len();
         match protocol {
             Protocol::Redis { .. } => Requests {
@@ -50,15 +52,29 @@ impl Requests {
                 get: template(format!("*2\r\n$3\r\nGET\r\n${key_bytes}\r\n"), b"\r\n".into()),
             },
             Protocol::Transactions => {
-                let (start, end) = (r#"{"put":{"key":""#, format!(r#"","value":"{}"}}}}"#, &BASE64_STANDARD.encode(&value)[..value_bytes]));
+                let (start, end) = (
+                    r#"{"put":{"key":""#,
+                    format!(
+                        r#"","value":"{}"}}}}"#,
+                        &BASE64_STANDARD.encode(&value)[..value_bytes]
+                    ),
+                );
                 let length = r#"{"then":[,]}"#.len() + 2 * (start.len() + key_bytes + end.len());
-                let head = format!("POST /v1/txn HTTP/1.1\r\nhost: {target}\r\n{token}content-length: {length}\r\n\r\n");
-                let parts = [format!(r#"{head}{{"then":[{start}"#), format!("{end},{start}"), format!("{end}]}}")];
+                let head = format!(
+                    "POST /v1/txn HTTP/1.1\r\nhost: {target}\r\n{token}content-length: {length}\r\n\r\n"
+                );
+                let parts = [
+                    format!(r#"{head}{{"then":[{start}"#),
+                    format!("{end},{start}"),
+                    format!("{end}]}}"),
+                ];
                 let put = Template(parts.map(String::into_bytes).into());
                 Requests { protocol, get: put.clone(), put }
             }
             Protocol::Flotilla => {
-                let put_tail = format!(" HTTP/1.1\r\nhost: {target}\r\n{token}content-length: {value_bytes}\r\n\r\n");
+                let put_tail = format!(
+                    " HTTP/1.1\r\nhost: {target}\r\n{token}content-length: {value_bytes}\r\n\r\n"
+                );
                 let get_tail = format!(" HTTP/1.1\r\nhost: {target}\r\n{token}\r\n");
                 Requests {
                     protocol,
@@ -78,7 +94,10 @@ impl Requests {
                 // Without `serializable`, reads are linearizable, as in Flotilla.
                 Requests {
                     protocol,
-                    put: post("put", format!(r#"","value":"{}"}}"#, BASE64_STANDARD.encode(&value))),
+                    put: post(
+                        "put",
+                        format!(r#"","value":"{}"}}"#, BASE64_STANDARD.encode(&value)),
+                    ),
                     get: post("range", r#""}"#.into()),
                 }
             }
@@ -92,7 +111,12 @@ impl Requests {
     }
 
     /// Calls `choose` for the number of each key.
-    pub(super) fn append(&self, buffer: &mut Vec<u8>, is_put: bool, mut choose: impl FnMut() -> u64) {
+    pub(super) fn append(
+        &self,
+        buffer: &mut Vec<u8>,
+        is_put: bool,
+        mut choose: impl FnMut() -> u64,
+    ) {
         let Template(parts) = if is_put { &self.put } else { &self.get };
         buffer.extend_from_slice(&parts[0]);
         for part in &parts[1..] {
@@ -114,7 +138,8 @@ impl Requests {
                 }
                 buffer.extend_from_slice(&digits);
             }
-            Protocol::EtcdGateway => buffer.extend_from_slice(BASE64_STANDARD.encode(key_of(number).as_bytes()).as_bytes()),
+            Protocol::EtcdGateway => buffer
+                .extend_from_slice(BASE64_STANDARD.encode(key_of(number).as_bytes()).as_bytes()),
         }
     }
 }
@@ -127,7 +152,11 @@ mod tests {
     fn text(protocol: Protocol, is_put: bool) -> String {
         let mut buffer = Vec::new();
         let target = "127.0.0.1:80".parse().expect("an address");
-        Requests::new(&LoadPlan { protocol, ..plan_for(target) }, target).write(&mut buffer, is_put, 1234);
+        Requests::new(&LoadPlan { protocol, ..plan_for(target) }, target).write(
+            &mut buffer,
+            is_put,
+            1234,
+        );
         String::from_utf8(buffer).expect("text")
     }
 
@@ -142,9 +171,13 @@ mod tests {
 
     #[test]
     fn request_has_key() {
-        assert!(text(Protocol::Flotilla, false).starts_with(&format!("GET /v1/kv/{} HTTP/1.1\r\n", key_of(1234))));
         assert!(
-            text(Protocol::EtcdGateway, false).ends_with(&format!(r#"{{"key":"{}"}}"#, BASE64_STANDARD.encode(key_of(1234).as_bytes())))
+            text(Protocol::Flotilla, false)
+                .starts_with(&format!("GET /v1/kv/{} HTTP/1.1\r\n", key_of(1234)))
         );
+        assert!(text(Protocol::EtcdGateway, false).ends_with(&format!(
+            r#"{{"key":"{}"}}"#,
+            BASE64_STANDARD.encode(key_of(1234).as_bytes())
+        )));
     }
 }

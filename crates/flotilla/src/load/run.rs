@@ -6,7 +6,9 @@ use super::keys::{KeyChooser, key_of};
 use super::pace::Pace;
 use super::report::{LatencyMs, LoadReport, per_100k};
 use super::request::{Protocol, Requests};
-use crate::process_cpu::{listening_processes, processor_time_between, processor_times, thread_times};
+use crate::process_cpu::{
+    listening_processes, processor_time_between, processor_times, thread_times,
+};
 use flotilla_client::{Connection, Stream};
 use flotilla_types::{Key, Rng};
 use hdrhistogram::Histogram;
@@ -64,8 +66,11 @@ pub async fn run(plan: LoadPlan, progress: impl Fn(f64, u64)) -> Result<LoadRepo
     let mut connections = Vec::with_capacity(plan.connections);
     for index in 0..plan.connections {
         let target = plan.targets[index % plan.targets.len()];
-        connections
-            .push(Connection::open_with(target, plan.authorities.as_ref()).await.map_err(|source| LoadError::Connect { target, source })?);
+        connections.push(
+            Connection::open_with(target, plan.authorities.as_ref())
+                .await
+                .map_err(|source| LoadError::Connect { target, source })?,
+        );
     }
     let plan = Rc::new(plan);
     let chooser = Rc::new(KeyChooser::new(plan.key_count, plan.distribution));
@@ -102,16 +107,29 @@ pub async fn run(plan: LoadPlan, progress: impl Fn(f64, u64)) -> Result<LoadRepo
         .run_until(async {
             tokio::time::sleep_until(measure_from.into()).await;
             tally.measuring.set(true);
-            let (measured_from, servers_before, client_before) = (Instant::now(), processor_times(&processes), own_processor_time());
+            let (measured_from, servers_before, client_before) =
+                (Instant::now(), processor_times(&processes), own_processor_time());
             let threads_before = thread_times(&processes);
             // The load does not wait for these responses.
             let counts_before = tokio::task::spawn_local({
                 let plan = plan.clone();
-                async move { if let Protocol::Redis { .. } = plan.protocol { None } else { batch_counts(&plan.targets).await } }
+                async move {
+                    if let Protocol::Redis { .. } = plan.protocol {
+                        None
+                    } else {
+                        batch_counts(&plan.targets).await
+                    }
+                }
             });
             while Instant::now() < end && tasks.iter().any(|task| !task.is_finished()) {
-                tokio::time::sleep(Duration::from_millis(100).min(end.saturating_duration_since(Instant::now()))).await;
-                progress(measured_from.elapsed().as_secs_f64() / plan.duration.as_secs_f64(), tally.operations.get());
+                tokio::time::sleep(
+                    Duration::from_millis(100).min(end.saturating_duration_since(Instant::now())),
+                )
+                .await;
+                progress(
+                    measured_from.elapsed().as_secs_f64() / plan.duration.as_secs_f64(),
+                    tally.operations.get(),
+                );
             }
             let seconds = measured_from.elapsed().as_secs_f64();
             let operations = tally.operations.get();
@@ -129,13 +147,22 @@ pub async fn run(plan: LoadPlan, progress: impl Fn(f64, u64)) -> Result<LoadRepo
                 let stuck = tasks.iter().filter(|task| !task.is_finished()).count() as u64;
                 *tally.failures.borrow_mut().entry(0).or_default() += stuck;
             }
-            let mut report = tally.report(seconds, operations, &plan, processes.len(), server_time, client_time);
+            let mut report =
+                tally.report(seconds, operations, &plan, processes.len(), server_time, client_time);
             if server_time.is_some() {
                 for (name, time) in threads {
-                    let time = time.saturating_sub(threads_before.get(&name).copied().unwrap_or_default());
-                    report.thread_cpu_s_per_100k.extend(per_100k(time, operations).map(|cpu| (name, cpu)));
+                    let time =
+                        time.saturating_sub(threads_before.get(&name).copied().unwrap_or_default());
+                    report
+                        .thread_cpu_s_per_100k
+                        .extend(per_100k(time, operations).map(|cpu| (name, cpu)));
                 }
-                let batches = async { BatchSizes::between(&counts_before.await.ok()??, &batch_counts(&plan.targets).await?) };
+                let batches = async {
+                    BatchSizes::between(
+                        &counts_before.await.ok()??,
+                        &batch_counts(&plan.targets).await?,
+                    )
+                };
                 report.batches = batches.await;
             }
             Ok(report)
@@ -152,21 +179,27 @@ pub async fn preload(plan: &LoadPlan, progress: impl Fn(f64)) -> Result<(), Load
     let local = LocalSet::new();
     let tasks: Vec<_> = (0..plan.connections.min(plan.key_count as usize))
         .map(|index| {
-            let (target, next, key_count) = (plan.targets[index % plan.targets.len()], next.clone(), plan.key_count);
-            let (protocol, requests, authorities) = (plan.protocol, Requests::new(plan, target), plan.authorities.clone());
+            let (target, next, key_count) =
+                (plan.targets[index % plan.targets.len()], next.clone(), plan.key_count);
+            let (protocol, requests, authorities) =
+                (plan.protocol, Requests::new(plan, target), plan.authorities.clone());
             local.spawn_local(async move {
-                let mut connection =
-                    Connection::open_with(target, authorities.as_ref()).await.map_err(|source| LoadError::Connect { target, source })?;
+                let mut connection = Connection::open_with(target, authorities.as_ref())
+                    .await
+                    .map_err(|source| LoadError::Connect { target, source })?;
                 let mut buffer = Vec::new();
                 while next.get() < key_count {
                     let number = next.replace(next.get() + 1);
                     requests.write(&mut buffer, true, number);
                     let mut problem = None;
                     let take = |status, body: &[u8]| {
-                        problem = (status >= 300).then(|| format!("status {status}: {}", String::from_utf8_lossy(body)))
+                        problem = (status >= 300)
+                            .then(|| format!("status {status}: {}", String::from_utf8_lossy(body)))
                     };
                     let error = exchange(&mut connection, protocol, &buffer, 1, take).await.err();
-                    let Some(problem) = error.map(|error| error.to_string()).or(problem) else { continue };
+                    let Some(problem) = error.map(|error| error.to_string()).or(problem) else {
+                        continue;
+                    };
                     return Err(LoadError::Preload { key: key_of(number), problem });
                 }
                 Ok(())
@@ -193,7 +226,9 @@ impl Worker {
         let requests = Requests::new(&self.plan, address);
         let mut connection = Some(connection);
         let mut buffer = Vec::new();
-        while Instant::now() < self.end && self.plan.operations_max.is_none_or(|max| self.tally.sent.get() < max) {
+        while Instant::now() < self.end
+            && self.plan.operations_max.is_none_or(|max| self.tally.sent.get() < max)
+        {
             let due = match &self.pace {
                 Some(pace) => match tokio::time::timeout_at(self.end.into(), pace.next()).await {
                     Ok(due) => Some(due),
@@ -212,16 +247,26 @@ impl Worker {
                 }
             }
             let Some(open) = &mut connection else { continue };
-            let count = if let Protocol::Redis { pipeline } = self.plan.protocol { pipeline } else { 1 };
+            let count =
+                if let Protocol::Redis { pipeline } = self.plan.protocol { pipeline } else { 1 };
             let is_put = !self.rng.chance(u64::from(self.plan.read_percent), 100);
             buffer.clear();
             for _ in 0..count {
-                requests
-                    .append(&mut buffer, is_put, || choose_key(&self.chooser, self.leader_of_key.as_deref(), self.target, &mut self.rng));
+                requests.append(&mut buffer, is_put, || {
+                    choose_key(
+                        &self.chooser,
+                        self.leader_of_key.as_deref(),
+                        self.target,
+                        &mut self.rng,
+                    )
+                });
             }
             self.tally.sent.set(self.tally.sent.get() + count as u64);
             let sent = Instant::now();
-            let kept = exchange(open, self.plan.protocol, &buffer, count, |status, _| self.tally.count(status, is_put, sent, due)).await;
+            let kept = exchange(open, self.plan.protocol, &buffer, count, |status, _| {
+                self.tally.count(status, is_put, sent, due)
+            })
+            .await;
             if !kept.inspect_err(|_| self.tally.fail(0)).unwrap_or(false) {
                 connection = None;
             }
@@ -253,7 +298,12 @@ async fn exchange(
 }
 
 /// If the leaders are known, chooses a key whose leader is `target`.
-fn choose_key(chooser: &KeyChooser, leader_of_key: Option<&Vec<u8>>, target: usize, rng: &mut Rng) -> u64 {
+fn choose_key(
+    chooser: &KeyChooser,
+    leader_of_key: Option<&Vec<u8>>,
+    target: usize,
+    rng: &mut Rng,
+) -> u64 {
     const DRAWS_MAX: usize = 1000;
     let mut number = chooser.choose(rng);
     let Some(leaders) = leader_of_key else { return number };
@@ -269,7 +319,8 @@ fn choose_key(chooser: &KeyChooser, leader_of_key: Option<&Vec<u8>>, target: usi
 
 impl Tally {
     fn new() -> Tally {
-        let histogram = || RefCell::new(Histogram::new_with_max(LATENCY_NANOS_MAX, 3).expect("valid limits"));
+        let histogram =
+            || RefCell::new(Histogram::new_with_max(LATENCY_NANOS_MAX, 3).expect("valid limits"));
         Tally {
             measuring: Cell::new(false),
             sent: Cell::new(0),
@@ -292,7 +343,9 @@ impl Tally {
         }
         self.operations.set(self.operations.get() + 1);
         let now = Instant::now();
-        let nanos_since = |earlier| u64::try_from(now.saturating_duration_since(earlier).as_nanos()).unwrap_or(u64::MAX);
+        let nanos_since = |earlier| {
+            u64::try_from(now.saturating_duration_since(earlier).as_nanos()).unwrap_or(u64::MAX)
+        };
         self.latency.borrow_mut().saturating_record(nanos_since(due.unwrap_or(sent)));
         if due.is_some() {
             self.service_time.borrow_mut().saturating_record(nanos_since(sent));
@@ -354,7 +407,9 @@ mod tests {
                         if count % 1000 == 0 {
                             tokio::time::sleep(stall).await;
                         }
-                        let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await;
+                        let _ = stream
+                            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}")
+                            .await;
                     }
                 });
             }
@@ -363,13 +418,19 @@ mod tests {
     }
 
     fn block_on<F: Future>(future: F) -> F::Output {
-        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(future)
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .expect("a runtime")
+            .block_on(future)
     }
 
     #[test]
     fn closed_loop_counts_every_operation() {
         block_on(async {
-            let report = run(plan_for(fake_server(Duration::ZERO).await), |_, _| {}).await.expect("the server responds");
+            let report = run(plan_for(fake_server(Duration::ZERO).await), |_, _| {})
+                .await
+                .expect("the server responds");
             assert_eq!(report.failure_count(), 0);
             // Some responses may arrive before the measurement starts.
             assert!((1490..=1500).contains(&report.operations), "{report:?}");
@@ -380,7 +441,9 @@ mod tests {
     fn open_loop_latency_includes_delay_by_stall() {
         block_on(async {
             let target = fake_server(Duration::from_millis(300)).await;
-            let report = run(LoadPlan { rate_per_s: Some(2000.0), ..plan_for(target) }, |_, _| {}).await.expect("the server responds");
+            let report = run(LoadPlan { rate_per_s: Some(2000.0), ..plan_for(target) }, |_, _| {})
+                .await
+                .expect("the server responds");
             let service_time = report.service_time.expect("an open loop");
             // 600 of 1500 requests were due during the stall, but only one was in flight.
             assert!(report.latency.p90 > 100.0, "{:?}", report.latency);
@@ -391,8 +454,15 @@ mod tests {
     #[test]
     fn missing_server_is_an_error() {
         block_on(async {
-            let target = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
-            assert!(matches!(run(plan_for(target), |_, _| {}).await, Err(LoadError::Connect { .. })));
+            let target = TcpListener::bind("127.0.0.1:0")
+                .await
+                .expect("a free port")
+                .local_addr()
+                .expect("bound");
+            assert!(matches!(
+                run(plan_for(target), |_, _| {}).await,
+                Err(LoadError::Connect { .. })
+            ));
         });
     }
 }

@@ -6,7 +6,8 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 
 fn succeed(cluster: &Cluster, arguments: &[&str]) -> String {
-    let (code, out, error) = flotilla(&[arguments, &["--endpoint", &cluster.endpoints(), "--timeout", "30s"]].concat());
+    let (code, out, error) =
+        flotilla(&[arguments, &["--endpoint", &cluster.endpoints(), "--timeout", "30s"]].concat());
     assert_eq!(code, 0, "{}: {error}", arguments[0]);
     out
 }
@@ -14,11 +15,17 @@ fn succeed(cluster: &Cluster, arguments: &[&str]) -> String {
 #[test]
 fn watch_and_backup_continue_at_another_node() {
     let mut cluster = Cluster::start(3);
-    (0..10).for_each(|number| _ = succeed(&cluster, &["put", &format!("k{number}"), &"x".repeat(100_000)]));
+    (0..10).for_each(|number| {
+        _ = succeed(&cluster, &["put", &format!("k{number}"), &"x".repeat(100_000)])
+    });
     let endpoints = cluster.endpoints();
     let spawn = |arguments: &str| {
         let mut command = Command::new(binary());
-        command.args(arguments.split(' ')).arg("--endpoint").args(endpoints.split(',').take(1)).stdout(Stdio::piped());
+        command
+            .args(arguments.split(' '))
+            .arg("--endpoint")
+            .args(endpoints.split(',').take(1))
+            .stdout(Stdio::piped());
         let mut process = spawn_bound(&mut command).expect("the binary runs");
         (BufReader::new(process.stdout.take().expect("piped")), process)
     };
@@ -49,29 +56,73 @@ fn watch_and_backup_continue_at_another_node() {
 #[test]
 fn backup_follows_links_and_does_not_replace_data_with_nothing() {
     let (cluster, directory) = (Cluster::start(1), tempfile::tempdir().expect("a directory"));
-    let [file, link] = ["file", "link"].map(|name| directory.path().join(name).to_str().expect("text").to_owned());
-    std::fs::write(&file, "").and_then(|()| std::os::unix::fs::symlink(&file, &link)).expect("space");
+    let [file, link] =
+        ["file", "link"].map(|name| directory.path().join(name).to_str().expect("text").to_owned());
+    std::fs::write(&file, "")
+        .and_then(|()| std::os::unix::fs::symlink(&file, &link))
+        .expect("space");
     succeed(&cluster, &["put", "k", &"x".repeat(1_000)]);
     let leftover = directory.path().join("flotilla-killed.partial");
     std::fs::write(&leftover, "x").expect("space");
-    assert!(flotilla(&["backup", "/dev/full", "--endpoint", &cluster.endpoints()]).2.contains("cannot write"));
+    assert!(
+        flotilla(&["backup", "/dev/full", "--endpoint", &cluster.endpoints()])
+            .2
+            .contains("cannot write")
+    );
     succeed(&cluster, &["backup", "/dev/null", "--no-record"]);
     assert!(!succeed(&cluster, &["cluster", "status"]).contains("last backup: "));
-    assert!(flotilla(&["backup", &format!("{file}/"), "--endpoint", &cluster.endpoints()]).2.contains("is a directory"));
-    assert!(succeed(&cluster, &["backup", &link, "--json"]).contains("\"keys\":1,") && !leftover.exists());
+    assert!(
+        flotilla(&["backup", &format!("{file}/"), "--endpoint", &cluster.endpoints()])
+            .2
+            .contains("is a directory")
+    );
+    assert!(
+        succeed(&cluster, &["backup", &link, "--json"]).contains("\"keys\":1,")
+            && !leftover.exists()
+    );
     assert!(succeed(&cluster, &["cluster", "status"]).contains("last backup: "));
-    assert!(flotilla(&["get", "k", "--wait", "10ms", "--since", "1", "--endpoint", &cluster.endpoints()]).2.contains("has not changed"));
+    assert!(
+        flotilla(&[
+            "get",
+            "k",
+            "--wait",
+            "10ms",
+            "--since",
+            "1",
+            "--endpoint",
+            &cluster.endpoints()
+        ])
+        .2
+        .contains("has not changed")
+    );
     succeed(&cluster, &["del", "k"]);
     let last_backup = || {
-        serde_json::from_str::<serde_json::Value>(&succeed(&cluster, &["cluster", "status", "--json"])).expect("JSON")["last_backup_ms"]
+        serde_json::from_str::<serde_json::Value>(&succeed(
+            &cluster,
+            &["cluster", "status", "--json"],
+        ))
+        .expect("JSON")["last_backup_ms"]
             .as_u64()
     };
     let before = last_backup();
-    assert!(flotilla(&["backup", &link, "--endpoint", &cluster.endpoints()]).2.contains("was not replaced"));
-    assert!(before.is_some() && last_backup() == before, "a backup counts although it failed after its last block");
+    assert!(
+        flotilla(&["backup", &link, "--endpoint", &cluster.endpoints()])
+            .2
+            .contains("was not replaced")
+    );
+    assert!(
+        before.is_some() && last_backup() == before,
+        "a backup counts although it failed after its last block"
+    );
     assert!(flotilla(&["restore", "--dry-run", &file]).1.contains("intact: 1 key "));
 
     let full = std::fs::File::create("/dev/full").expect("a device");
-    let status = Command::new(binary()).args(["backup", &format!("{file}2"), "--endpoint", &cluster.endpoints()]).stdout(full).status();
-    assert!(!status.expect("the binary runs").success() && last_backup() > before, "a stored backup counts, even if printing fails");
+    let status = Command::new(binary())
+        .args(["backup", &format!("{file}2"), "--endpoint", &cluster.endpoints()])
+        .stdout(full)
+        .status();
+    assert!(
+        !status.expect("the binary runs").success() && last_backup() > before,
+        "a stored backup counts, even if printing fails"
+    );
 }

@@ -11,7 +11,8 @@ fn start(dir: &Path) -> (Child, SocketAddr) {
     let addresses = free_addresses(6, None).expect("free ports");
     // The demo uses the addresses in this file.
     let pairs: Vec<_> = addresses.chunks(2).collect();
-    std::fs::write(dir.join("addresses.json"), serde_json::to_vec(&pairs).expect("JSON")).expect("written");
+    std::fs::write(dir.join("addresses.json"), serde_json::to_vec(&pairs).expect("JSON"))
+        .expect("written");
     let mut command = Command::new(binary());
     command.args(["demo", "--chaos", "--duration", "5s", "--dir"]).arg(dir).stdout(Stdio::piped());
     (spawn_bound(&mut command).expect("the binary runs"), addresses[0])
@@ -20,7 +21,10 @@ fn start(dir: &Path) -> (Child, SocketAddr) {
 /// Returns the exit code and the lines of the output.
 fn finish(demo: Child) -> (Option<i32>, Vec<String>) {
     let output = demo.wait_with_output().expect("our child");
-    (output.status.code(), String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect())
+    (
+        output.status.code(),
+        String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect(),
+    )
 }
 
 #[test]
@@ -28,8 +32,15 @@ fn chaos_prints_faults_and_verdict() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (code, lines) = finish(start(dir.path()).0);
     let (verdict, faults) = lines.split_last().expect("a verdict");
-    assert!(code == Some(0) && verdict.contains(" writes acknowledged, 0 lost, 0 wrong; longest gap "), "{code:?} {lines:#?}");
-    assert!(faults[0].ends_with(" ms  (n1 killed)") && verdict.contains(&format!(" over {} fault", faults.len())), "{lines:#?}");
+    assert!(
+        code == Some(0) && verdict.contains(" writes acknowledged, 0 lost, 0 wrong; longest gap "),
+        "{code:?} {lines:#?}"
+    );
+    assert!(
+        faults[0].ends_with(" ms  (n1 killed)")
+            && verdict.contains(&format!(" over {} fault", faults.len())),
+        "{lines:#?}"
+    );
 }
 
 #[test]
@@ -40,7 +51,10 @@ fn chaos_reports_node_that_does_not_come_back() {
     // The port is free after the node is killed.
     let _listener = wait_for("fault", || TcpListener::bind(first).ok());
     let (code, lines) = finish(demo);
-    assert!(code == Some(1) && lines[0].contains(" 0 lost, 0 wrong; longest gap "), "{code:?} {lines:#?}");
+    assert!(
+        code == Some(1) && lines[0].contains(" 0 lost, 0 wrong; longest gap "),
+        "{code:?} {lines:#?}"
+    );
     assert!(lines[1].starts_with("failed: n1 did not come back: n1 ended"), "{lines:#?}");
 }
 

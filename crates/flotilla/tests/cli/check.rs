@@ -17,12 +17,27 @@ fn check_finds_damage_and_changes_nothing() {
     let long = "x".repeat(100_000);
     for key in ["a", "b", "c", "d", "e"] {
         assert_eq!(flotilla(&["put", key, &long, "--endpoint", &endpoint]).0, 0);
-        assert_eq!(flotilla(&["put", &format!("{key}-short"), "y", "--ttl", "1h", "--endpoint", &endpoint]).0, 0);
+        assert_eq!(
+            flotilla(&[
+                "put",
+                &format!("{key}-short"),
+                "y",
+                "--ttl",
+                "1h",
+                "--endpoint",
+                &endpoint
+            ])
+            .0,
+            0
+        );
     }
     let data_dir = cluster.nodes[0].0.data_dir.clone();
     let dir = data_dir.to_str().expect("text");
     let (code, _, error) = flotilla(&["check", "--data-dir", dir]);
-    assert!(code == 1 && error.contains("a node uses the data directory") && error.lines().count() == 1, "{code} {error}");
+    assert!(
+        code == 1 && error.contains("a node uses the data directory") && error.lines().count() == 1,
+        "{code} {error}"
+    );
     assert!(cluster.nodes[0].1.stop(), "SIGTERM does not stop the node");
 
     // This removes files that the node left over.
@@ -32,16 +47,26 @@ fn check_finds_damage_and_changes_nothing() {
     assert_eq!((code, error.as_str()), (0, ""), "{out}");
     assert!(out.ends_with(": no damage\n") && out.contains("including 10 keys"), "{out}");
     let (code, json, _) = flotilla(&["check", "--data-dir", dir, "--json"]);
-    let summary: serde_json::Value = serde_json::from_str(json.lines().last().expect("a summary")).expect("JSON");
-    assert_eq!((code, summary["keys"].as_u64(), summary["damages"].as_u64()), (0, Some(10), Some(0)), "{json}");
+    let summary: serde_json::Value =
+        serde_json::from_str(json.lines().last().expect("a summary")).expect("JSON");
+    assert_eq!(
+        (code, summary["keys"].as_u64(), summary["damages"].as_u64()),
+        (0, Some(10), Some(0)),
+        "{json}"
+    );
     assert_eq!(files(&data_dir), before);
 
-    let segment = before.iter().map(|file| file.0.clone()).find(|path| path.to_string_lossy().ends_with("0001.log")).expect("a segment");
+    let segment = before
+        .iter()
+        .map(|file| file.0.clone())
+        .find(|path| path.to_string_lossy().ends_with("0001.log"))
+        .expect("a segment");
     assert!(!segment.ends_with("0000000000000001.log"), "clients must not guess its number");
     let current = data_dir.join("store/current");
     flip_bit(&segment, 200);
     flip_bit(&current, 9);
-    std::fs::write(data_dir.join("flotilla-data"), "flotilla data-dir, format 9\n").expect("writable");
+    std::fs::write(data_dir.join("flotilla-data"), "flotilla data-dir, format 9\n")
+        .expect("writable");
     let (code, out, _) = flotilla(&["check", "--data-dir", dir]);
     assert_eq!(code, 1, "{out}");
     assert!(out.contains(&format!("damage: {} at byte 192", segment.display())), "{out}");
@@ -53,12 +78,14 @@ fn check_finds_damage_and_changes_nothing() {
 fn export_saves_the_readable_keys_of_a_damaged_node() {
     let mut cluster = Cluster::start_with(1, &["--shards", "2"]);
     let (endpoint, file) = (cluster.endpoints(), cluster.dir.path().join("keys"));
-    let lines = (0..2_000).map(|number| format!("{{\"key\":\"k{number}\",\"value\":\"{number:0500}\"}}\n"));
+    let lines =
+        (0..2_000).map(|number| format!("{{\"key\":\"k{number}\",\"value\":\"{number:0500}\"}}\n"));
     std::fs::write(&file, lines.collect::<String>()).expect("writable");
     assert_eq!(flotilla(&["import", file.to_str().expect("text"), "--endpoint", &endpoint]).0, 0);
     assert!(cluster.nodes[0].1.stop(), "SIGTERM does not stop the node");
     let tables = files(&cluster.nodes[0].0.data_dir.join("store/tables"));
-    let (table, _, bytes) = tables.iter().max_by_key(|(.., bytes)| bytes.len()).expect("the stop has written a table");
+    let (table, _, bytes) =
+        tables.iter().max_by_key(|(.., bytes)| bytes.len()).expect("the stop has written a table");
     flip_bit(table, bytes.len() / 4);
 
     cluster.restart(0);
@@ -66,7 +93,11 @@ fn export_saves_the_readable_keys_of_a_damaged_node() {
     let (code, _, error) = flotilla(&["export", "--endpoint", &endpoint]);
     assert!(code == 1 && error.contains("damaged"), "{code} {error}");
     let (code, out, error) = flotilla(&["export", "--skip-damaged", "--endpoint", &endpoint]);
-    assert!(code == 0 && (1_980..2_000).contains(&out.lines().count()), "{code}, {} keys: {error}", out.lines().count());
+    assert!(
+        code == 0 && (1_980..2_000).contains(&out.lines().count()),
+        "{code}, {} keys: {error}",
+        out.lines().count()
+    );
 }
 
 #[test]
@@ -88,7 +119,10 @@ fn files(dir: &Path) -> Vec<(PathBuf, SystemTime, Vec<u8>)> {
             if path.is_dir() {
                 dirs.push(path);
             } else {
-                let modified = path.metadata().and_then(|metadata| metadata.modified()).expect("a modification time");
+                let modified = path
+                    .metadata()
+                    .and_then(|metadata| metadata.modified())
+                    .expect("a modification time");
                 files.push((path.clone(), modified, std::fs::read(&path).expect("readable")));
             }
         }

@@ -8,7 +8,8 @@ impl Cluster {
         let endpoints = self.endpoints();
         wait_for(&texts.join(" and "), || {
             let (code, out, _) = flotilla(&["doctor", "--timeout", "3s", "--endpoint", &endpoints]);
-            let is_expected = out.matches("fail  ").count() == problems && texts.iter().all(|text| out.contains(text));
+            let is_expected = out.matches("fail  ").count() == problems
+                && texts.iter().all(|text| out.contains(text));
             is_expected.then(|| assert_eq!(code, i32::from(problems > 0), "{out}")).map(|()| out)
         })
     }
@@ -22,12 +23,33 @@ fn doctor_finds_killed_and_frozen_nodes() {
 
     // The first endpoint does not respond any more.
     cluster.nodes[0].1.kill();
-    cluster.diagnose(1, &["fail  nodes: n1 has been down for ", "      fix: start it again", "ok    shards: all 8 have a leader"]);
+    cluster.diagnose(
+        1,
+        &[
+            "fail  nodes: n1 has been down for ",
+            "      fix: start it again",
+            "ok    shards: all 8 have a leader",
+        ],
+    );
     let (code, json, _) = flotilla(&["doctor", "--json", "--endpoint", &cluster.endpoints()]);
-    let findings: Vec<serde_json::Value> = json.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-    assert!(code == 1 && findings[0]["ok"] == false && findings[0]["fix"].is_string() && findings[1]["ok"] == true, "{json}");
+    let findings: Vec<serde_json::Value> =
+        json.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    assert!(
+        code == 1
+            && findings[0]["ok"] == false
+            && findings[0]["fix"].is_string()
+            && findings[1]["ok"] == true,
+        "{json}"
+    );
 
     // Only one node is left, so no shard has a quorum.
     cluster.nodes[1].1.signal(libc::SIGSTOP);
-    cluster.diagnose(3, &["fail  nodes: n2 accepts connections", "fix: run `kill -CONT", "fail  shards: 8 of 8 have no leader"]);
+    cluster.diagnose(
+        3,
+        &[
+            "fail  nodes: n2 accepts connections",
+            "fix: run `kill -CONT",
+            "fail  shards: 8 of 8 have no leader",
+        ],
+    );
 }

@@ -25,7 +25,12 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
 
     cluster.nodes[2].1.kill();
     let health = cluster.status().health;
-    assert!(health.can_lose_nodes == 0 && health.level != HealthLevel::Ok && health.problems[0].starts_with("n3 "), "{health}");
+    assert!(
+        health.can_lose_nodes == 0
+            && health.level != HealthLevel::Ok
+            && health.problems[0].starts_with("n3 "),
+        "{health}"
+    );
     cluster.wait_for_log("WARN flotilla_node: node n3 has been unreachable");
     cluster.restart(2);
     cluster.wait_for_log("node n3 is reachable again");
@@ -35,7 +40,9 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
     cluster.nodes[1..].iter().for_each(|(_, process)| process.signal(libc::SIGSTOP));
     let health = cluster.status().health;
     assert_eq!(health.can_lose_nodes, 0, "{health}");
-    cluster.wait_for_health(|health| health.level == HealthLevel::Down && health.summary.contains("6 of 6 shards do not serve"));
+    cluster.wait_for_health(|health| {
+        health.level == HealthLevel::Down && health.summary.contains("6 of 6 shards do not serve")
+    });
     let log = cluster.wait_for_log("ERROR flotilla_node: 7 replicas on this node (control, s0, s1, s2, s3, ...) have no leader");
     cluster.nodes[1..].iter().for_each(|(_, process)| process.signal(libc::SIGCONT));
     cluster.wait_for_log("all replicas on this node have a leader again");
@@ -46,7 +53,9 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
 #[test]
 fn new_cluster_can_lose_a_node_as_soon_as_its_status_says_so() {
     let mut cluster = Cluster::start_with(1, &[]);
-    let put = |cluster: &Cluster, key: &str| flotilla(&["put", key, key, "--endpoint", &cluster.endpoints()]).0 == 0;
+    let put = |cluster: &Cluster, key: &str| {
+        flotilla(&["put", key, key, "--endpoint", &cluster.endpoints()]).0 == 0
+    };
     let keys = Vec::from_iter((0..30).map(|number| format!("k{number}")));
     assert!(keys.iter().all(|key| put(&cluster, key)));
     cluster.add("n2");
@@ -55,7 +64,10 @@ fn new_cluster_can_lose_a_node_as_soon_as_its_status_says_so() {
     // The node that had the only replicas.
     cluster.nodes[0].1.kill();
     for key in &keys {
-        let get = || Some(flotilla(&["get", key, "--endpoint", &cluster.endpoints()])).filter(|(code, ..)| *code != 1);
+        let get = || {
+            Some(flotilla(&["get", key, "--endpoint", &cluster.endpoints()]))
+                .filter(|(code, ..)| *code != 1)
+        };
         assert_eq!(wait_for("a leader", get).1.trim_end(), key);
         wait_for("a write", || put(&cluster, key).then_some(()));
     }
@@ -67,14 +79,21 @@ fn status_reports_missing_replicas_of_removed_node() {
     cluster.nodes[3].1.kill();
     let endpoint = cluster.nodes[0].0.endpoint().to_string();
     // The command is refused until the node is down.
-    wait_for("removal of n4", || (flotilla(&["cluster", "remove", "n4", "--force", "--endpoint", &endpoint]).0 == 0).then_some(()));
+    wait_for("removal of n4", || {
+        (flotilla(&["cluster", "remove", "n4", "--force", "--endpoint", &endpoint]).0 == 0)
+            .then_some(())
+    });
     let mut was_incomplete = false;
     wait_for("settled cluster", || {
         let status = cluster.status();
-        let is_complete = status
-            .shards
-            .iter()
-            .all(|shard| shard.replicas.iter().filter(|replica| replica.role == "voter" && replica.node != "n4").count() >= 3);
+        let is_complete = status.shards.iter().all(|shard| {
+            shard
+                .replicas
+                .iter()
+                .filter(|replica| replica.role == "voter" && replica.node != "n4")
+                .count()
+                >= 3
+        });
         assert!(is_complete || status.health.can_lose_nodes == 0, "{}", status.health);
         was_incomplete |= !is_complete;
         status.is_settled().then_some(())

@@ -31,7 +31,11 @@ fn binary() -> &'static Path {
 }
 
 fn run(arguments: &[&str]) -> Output {
-    Command::new(binary()).args(arguments).env_remove("FLOTILLA_ENDPOINT").output().expect("the binary runs")
+    Command::new(binary())
+        .args(arguments)
+        .env_remove("FLOTILLA_ENDPOINT")
+        .output()
+        .expect("the binary runs")
 }
 
 /// Runs a command. Returns its exit code, standard output and standard error.
@@ -42,7 +46,11 @@ fn flotilla(arguments: &[&str]) -> (i32, String, String) {
 }
 
 fn block_on<F: Future>(future: F) -> F::Output {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime")
+        .block_on(future)
 }
 
 /// Polls until `probe` returns a value.
@@ -70,7 +78,11 @@ impl Cluster {
     }
 
     fn start_with(count: usize, flags: &'static [&'static str]) -> Cluster {
-        let mut cluster = Cluster { dir: tempfile::tempdir().expect("a temporary directory"), flags, nodes: Vec::new() };
+        let mut cluster = Cluster {
+            dir: tempfile::tempdir().expect("a temporary directory"),
+            flags,
+            nodes: Vec::new(),
+        };
         for number in 1..=count {
             cluster.add(&format!("n{number}"));
         }
@@ -97,7 +109,10 @@ impl Cluster {
     }
 
     fn client(&self) -> Client {
-        Client::new(self.nodes.iter().map(|(spec, _)| spec.endpoint()).collect(), Duration::from_secs(5))
+        Client::new(
+            self.nodes.iter().map(|(spec, _)| spec.endpoint()).collect(),
+            Duration::from_secs(5),
+        )
     }
 
     fn wait_settled(&self) {
@@ -106,14 +121,16 @@ impl Cluster {
 
     /// The value of `--endpoint`.
     fn endpoints(&self) -> String {
-        let urls: Vec<String> = self.nodes.iter().map(|(spec, _)| spec.endpoint().to_string()).collect();
+        let urls: Vec<String> =
+            self.nodes.iter().map(|(spec, _)| spec.endpoint().to_string()).collect();
         urls.join(",")
     }
 
     /// Runs `flotilla cluster` through the first node. It must succeed.
     fn command(&self, arguments: &[&str]) -> String {
         let endpoint = self.nodes[0].0.endpoint().to_string();
-        let (code, out, error) = flotilla(&[&["cluster"], arguments, &["--endpoint", &endpoint]].concat());
+        let (code, out, error) =
+            flotilla(&[&["cluster"], arguments, &["--endpoint", &endpoint]].concat());
         assert_eq!(code, 0, "{arguments:?}: {error}");
         out
     }

@@ -21,14 +21,22 @@ fn drain_replace_and_leader_change_the_cluster() {
     // Moves a leader from the node with the most to the one with the fewest, so rebalancing does not move it back.
     let (shard, to) = wait_for("even leaders", || {
         let status = cluster.status();
-        let mut nodes: Vec<_> = status.members().map(|node| (node.leaders, node.name.clone())).collect();
+        let mut nodes: Vec<_> =
+            status.members().map(|node| (node.leaders, node.name.clone())).collect();
         nodes.sort();
         let [(2, fewest), _, (3, most)] = &nodes[..] else { return None };
-        Some((status.shards.iter().find(|shard| shard.leader.as_ref() == Some(most))?.id, fewest.clone()))
+        Some((
+            status.shards.iter().find(|shard| shard.leader.as_ref() == Some(most))?.id,
+            fewest.clone(),
+        ))
     });
     cluster.command(&["leader", &shard.0.to_string(), "--to", &to]);
     wait_for("new leader", || {
         let status = cluster.status();
-        status.shards.iter().any(|found| found.id == shard && found.leader.as_ref() == Some(&to)).then_some(())
+        status
+            .shards
+            .iter()
+            .any(|found| found.id == shard && found.leader.as_ref() == Some(&to))
+            .then_some(())
     });
 }

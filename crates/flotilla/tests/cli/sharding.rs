@@ -7,17 +7,28 @@ fn split_and_merge_change_the_shards_and_keep_the_keys() {
     let cluster = Cluster::start_with(3, &["--shards", "2"]);
     let endpoints = cluster.endpoints();
     let run = |arguments: &[&str]| flotilla(&[arguments, &["--endpoint", &endpoints]].concat());
-    let first_slots = || Vec::from_iter(cluster.status().shards.iter().map(|shard| (shard.id.0, shard.slots[0])));
+    let first_slots =
+        || Vec::from_iter(cluster.status().shards.iter().map(|shard| (shard.id.0, shard.slots[0])));
     for key in ["a", "b", "c", "d", "e", "f"] {
         assert_eq!(run(&["put", key, key]).0, 0);
     }
     let keys = run(&["export"]).1;
     assert_eq!(keys.lines().count(), 6, "{keys}");
 
-    let plan = wait_for("plan", || Some(run(&["cluster", "split", "0", "--dry-run"])).filter(|output| output.0 == 0)).1;
-    assert!(plan.starts_with("slots 4096-8191 would move from s0 to s2") && plan.ends_with("would have 3 shards\n"), "{plan}");
+    let plan = wait_for("plan", || {
+        Some(run(&["cluster", "split", "0", "--dry-run"])).filter(|output| output.0 == 0)
+    })
+    .1;
+    assert!(
+        plan.starts_with("slots 4096-8191 would move from s0 to s2")
+            && plan.ends_with("would have 3 shards\n"),
+        "{plan}"
+    );
     assert_eq!(first_slots(), [(0, 0), (1, 8192)]);
-    assert_eq!(cluster.command(&["split", "0"]), "slots 4096-8191 moved from s0 to s2\nthe cluster has 3 shards\n");
+    assert_eq!(
+        cluster.command(&["split", "0"]),
+        "slots 4096-8191 moved from s0 to s2\nthe cluster has 3 shards\n"
+    );
     assert_eq!(cluster.command(&["split", "0", "--slot", "4096"]), "the cluster has 3 shards\n");
     assert_eq!(first_slots(), [(0, 0), (2, 4096), (1, 8192)]);
 
@@ -30,7 +41,10 @@ fn split_and_merge_change_the_shards_and_keep_the_keys() {
     let (code, _, error) = run(&["cluster", "merge", gone, "1"]);
     assert!(code != 0 && error.contains("unknown shard"), "{error}");
 
-    assert_eq!(cluster.command(&["split", "--total", "7", "--dry-run"]), "the cluster would have 8 shards\n");
+    assert_eq!(
+        cluster.command(&["split", "--total", "7", "--dry-run"]),
+        "the cluster would have 8 shards\n"
+    );
     assert!(cluster.command(&["split", "--total", "4"]).ends_with("the cluster has 4 shards\n"));
     assert_eq!(run(&["export"]).1, keys);
 }

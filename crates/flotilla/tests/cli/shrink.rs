@@ -64,7 +64,13 @@ fn cluster_shrinks_to_one_node_and_grows_without_losing_writes() {
     let (code, out, error) = flotilla(&["scan", "--keys-only", "--endpoint", &cluster.endpoints()]);
     assert_eq!((code, error.as_str()), (0, ""));
     let found: BTreeSet<&str> = out.lines().collect();
-    let lost: Vec<&String> = acknowledged.iter().filter(|key| !found.contains(key.as_str())).collect();
-    assert!(lost.is_empty(), "{} of {} acknowledged writes are lost: {lost:?}", lost.len(), acknowledged.len());
+    let lost: Vec<&String> =
+        acknowledged.iter().filter(|key| !found.contains(key.as_str())).collect();
+    assert!(
+        lost.is_empty(),
+        "{} of {} acknowledged writes are lost: {lost:?}",
+        lost.len(),
+        acknowledged.len()
+    );
     assert!(acknowledged.len() > 100, "only {} writes were acknowledged", acknowledged.len());
 }

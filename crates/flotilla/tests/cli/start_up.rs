@@ -10,7 +10,8 @@ use std::time::Duration;
 #[test]
 fn joining_node_answers_probes_and_stops_on_sigterm() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let [http, peer, absent] = free_addresses(3, None).expect("free ports").try_into().expect("three");
+    let [http, peer, absent] =
+        free_addresses(3, None).expect("free ports").try_into().expect("three");
     let spec = NodeSpec::new("n2", dir.path(), http, peer, vec![absent]);
     let mut process = spec.start(binary()).expect("started");
     let client = Client::new(vec![spec.endpoint()], Duration::from_millis(500));
@@ -37,7 +38,15 @@ fn address_in_use_is_reported_in_one_line() {
     let address = listener.local_addr().expect("bound").to_string();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let data_dir = dir.path().join("data").display().to_string();
-    let (code, _, error) = flotilla(&["serve", "--data-dir", &data_dir, "--http-addr", &address, "--peer-addr", "127.0.0.1:0"]);
+    let (code, _, error) = flotilla(&[
+        "serve",
+        "--data-dir",
+        &data_dir,
+        "--http-addr",
+        &address,
+        "--peer-addr",
+        "127.0.0.1:0",
+    ]);
     assert!(code == 1 && error.lines().count() == 1 && error.contains("in use"), "{code} {error}");
 }
 

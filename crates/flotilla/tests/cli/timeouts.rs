@@ -12,12 +12,23 @@ fn timeout_limits_commands_without_quorum() {
     let endpoints = cluster.endpoints();
     let run = |arguments: &[&str]| {
         let start = Instant::now();
-        let (code, out, error) = flotilla(&[arguments, &["--timeout", "1s", "--endpoint", &endpoints]].concat());
+        let (code, out, error) =
+            flotilla(&[arguments, &["--timeout", "1s", "--endpoint", &endpoints]].concat());
         // The timeout and 2 s for a slow machine.
-        assert!(start.elapsed() < Duration::from_secs(3), "{arguments:?} took {:?}: {error}", start.elapsed());
+        assert!(
+            start.elapsed() < Duration::from_secs(3),
+            "{arguments:?} took {:?}: {error}",
+            start.elapsed()
+        );
         (code, out)
     };
-    for arguments in [&["scan"][..], &["get", "a"], &["put", "a", "1"], &["incr", "a"], &["cluster", "remove", "n1"]] {
+    for arguments in [
+        &["scan"][..],
+        &["get", "a"],
+        &["put", "a", "1"],
+        &["incr", "a"],
+        &["cluster", "remove", "n1"],
+    ] {
         assert_eq!(run(arguments).0, 1, "{arguments:?}");
     }
     let (code, status) = run(&["cluster", "status"]);

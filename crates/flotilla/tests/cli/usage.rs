@@ -20,19 +20,28 @@ fn help_prints_manuals_and_completions() {
 
 #[test]
 fn usage_errors_exit_with_2_and_one_line() {
-    for arguments in [&["cluster", "split"][..], &["get", ""], &["serve", "--data-dir", "/x", "--replicas", "2"]] {
+    for arguments in
+        [&["cluster", "split"][..], &["get", ""], &["serve", "--data-dir", "/x", "--replicas", "2"]]
+    {
         let (code, out, error) = flotilla(arguments);
-        assert_eq!((code, out.as_str(), error.lines().count()), (2, "", 1), "{arguments:?}: {error}");
+        assert_eq!(
+            (code, out.as_str(), error.lines().count()),
+            (2, "", 1),
+            "{arguments:?}: {error}"
+        );
     }
-    let (code, _, error) = flotilla(&["serve", "--data-dir", "/x", "--join", "https://127.0.0.1:1"]);
+    let (code, _, error) =
+        flotilla(&["serve", "--data-dir", "/x", "--join", "https://127.0.0.1:1"]);
     assert!(code == 2 && error.contains("flotilla cluster join-token"), "{code} {error}");
 }
 
 #[test]
 fn misspelled_commands_and_settings_are_reported() {
-    for (arguments, expected) in
-        [(&["exprt"][..], "'export'"), (&["cluster", "stats"], "'status'"), (&["cluster", "rebalance", "limit", "10"], "such as 10MiB")]
-    {
+    for (arguments, expected) in [
+        (&["exprt"][..], "'export'"),
+        (&["cluster", "stats"], "'status'"),
+        (&["cluster", "rebalance", "limit", "10"], "such as 10MiB"),
+    ] {
         let (code, _, error) = flotilla(arguments);
         assert!(code == 2 && error.contains(expected), "{code} {error}");
     }
@@ -44,13 +53,21 @@ fn misspelled_commands_and_settings_are_reported() {
     assert!(code == 2 && error.contains("\n2 | shards = many\n  |          ^"), "{code} {error}");
 
     let error_with = |name: &str, value: &str, arguments: &[&str]| {
-        let output = Command::new(binary()).args(arguments).env(name, value).output().expect("the binary runs");
+        let output = Command::new(binary())
+            .args(arguments)
+            .env(name, value)
+            .output()
+            .expect("the binary runs");
         String::from_utf8(output.stderr).expect("text")
     };
     let serve = ["serve", "--data-dir", "/x", "--replicas", "2"];
     assert!(error_with("FLOTILLA_SHARD", "8", &serve).contains("FLOTILLA_SHARD is unknown"));
-    assert!(!error_with("FLOTILLA_SERVICE_HOST", "10.0.0.1", &serve).contains("unknown"), "Kubernetes sets this variable");
-    for (value, expected) in [("1", "--replicas"), ("false", "--replicas"), ("maybe", "--insecure")] {
+    assert!(
+        !error_with("FLOTILLA_SERVICE_HOST", "10.0.0.1", &serve).contains("unknown"),
+        "Kubernetes sets this variable"
+    );
+    for (value, expected) in [("1", "--replicas"), ("false", "--replicas"), ("maybe", "--insecure")]
+    {
         assert!(error_with("FLOTILLA_INSECURE", value, &serve).contains(expected), "{value}");
     }
 }
@@ -63,7 +80,10 @@ fn flags_override_environment_and_file() {
     std::fs::write(&file, "data-dir = \"/x\"\nzone = \"of file\"\n").expect("written");
     let error_with = |environment: Option<&str>, flag: Option<&str>| {
         let mut command = Command::new(binary());
-        command.args(["serve", "--config"]).arg(&file).args(flag.into_iter().flat_map(|zone| ["--zone", zone]));
+        command
+            .args(["serve", "--config"])
+            .arg(&file)
+            .args(flag.into_iter().flat_map(|zone| ["--zone", zone]));
         command.envs(environment.map(|zone| ("FLOTILLA_ZONE", zone)));
         String::from_utf8(command.output().expect("the binary runs").stderr).expect("text")
     };

@@ -14,7 +14,8 @@ fn start(spec: &NodeSpec) -> NodeProcess {
 
 #[test]
 fn tokens_are_required_except_on_the_machine_of_the_node() {
-    let (dir, elsewhere) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let (dir, elsewhere) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let addresses = free_addresses(4, None).expect("free ports");
     let mut first = NodeSpec::new("n1", dir.path(), addresses[0], addresses[1], Vec::new());
     first.flags = ["--require-credentials", "--shards", "2"].iter().map(Into::into).collect();
@@ -24,7 +25,10 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
     let run = |machine: &Path, token: Option<&str>, arguments: &[&str]| {
         let mut command = Command::new(binary());
         command.args(arguments).args(["--endpoint", &url]).env("XDG_RUNTIME_DIR", machine);
-        let output = command.envs(token.map(|token| ("FLOTILLA_TOKEN", token))).output().expect("the binary runs");
+        let output = command
+            .envs(token.map(|token| ("FLOTILLA_TOKEN", token)))
+            .output()
+            .expect("the binary runs");
         let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
         (output.status.code().expect("an exit code"), text.trim_end().to_owned())
     };
@@ -36,8 +40,14 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
     let (admin, shop) = (create(&["me", "--admin"]), create(&["shop", "--write", "shop/"]));
     // Another process may listen there.
     let other_address = format!("http://localhost:{}", first.http.port());
-    let output = Command::new(binary()).args(["get", "a", "--endpoint", &other_address]).env("XDG_RUNTIME_DIR", dir.path()).output();
-    assert!(String::from_utf8_lossy(&output.expect("the binary runs").stderr).contains("credentials are required"));
+    let output = Command::new(binary())
+        .args(["get", "a", "--endpoint", &other_address])
+        .env("XDG_RUNTIME_DIR", dir.path())
+        .output();
+    assert!(
+        String::from_utf8_lossy(&output.expect("the binary runs").stderr)
+            .contains("credentials are required")
+    );
     let remote = |token: Option<&str>, arguments: &[&str]| run(elsewhere.path(), token, arguments);
 
     let (code, error) = remote(None, &["put", "shop/1", "v"]);
@@ -51,18 +61,30 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
 
     // The token must not cross the network as plain text.
     let authority = elsewhere.path().join("ca.pem");
-    let pem = wait_for("authority", || block_on(Client::new(vec![first.endpoint()], WAIT_MAX).get("/ca.pem")).ok());
+    let pem = wait_for("authority", || {
+        block_on(Client::new(vec![first.endpoint()], WAIT_MAX).get("/ca.pem")).ok()
+    });
     std::fs::write(&authority, pem).expect("a writable directory");
     let https = |arguments: &[&str], ca: bool| {
         let url = format!("https://{}", first.http);
         let mut command = Command::new(binary());
-        command.args(arguments).args(["--endpoint", &url]).env("FLOTILLA_TOKEN", &admin).current_dir(&elsewhere);
+        command
+            .args(arguments)
+            .args(["--endpoint", &url])
+            .env("FLOTILLA_TOKEN", &admin)
+            .current_dir(&elsewhere);
         command.envs(ca.then_some(("FLOTILLA_CA", &authority))).output().expect("the binary runs")
     };
     wait_for("certificate", || (https(&["get", "shop/1"], true).stdout == b"v").then_some(()));
     assert_eq!(https(&["get", "shop/1"], false).stdout, b"", "the authority is unknown");
     // These commands have their own clients.
-    for command in ["scan", "export keys", "import keys --retry-for 5s", "backup all", "bench put -c 1 --keys 10 --duration 100ms"] {
+    for command in [
+        "scan",
+        "export keys",
+        "import keys --retry-for 5s",
+        "backup all",
+        "bench put -c 1 --keys 10 --duration 100ms",
+    ] {
         let output = https(&Vec::from_iter(command.split(' ')), true);
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
@@ -73,18 +95,28 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
     }
     assert_eq!(remote(Some(&admin), &["user", "delete", "shop"]).0, 0);
     assert!(remote(Some(&admin), &["user", "delete", "shop"]).1.contains("unknown user shop"));
-    wait_for("end of the token", || (remote(Some(&rotated), &["put", "shop/1", "x"]).0 != 0).then_some(()));
+    wait_for("end of the token", || {
+        (remote(Some(&rotated), &["put", "shop/1", "x"]).0 != 0).then_some(())
+    });
 
     let mut second = NodeSpec::new("n2", dir.path(), addresses[2], addresses[3], vec![first.http]);
-    second.environment = vec![("FLOTILLA_JOIN_TOKEN".into(), admin.into()), ("XDG_RUNTIME_DIR".into(), elsewhere.path().into())];
+    second.environment = vec![
+        ("FLOTILLA_JOIN_TOKEN".into(), admin.into()),
+        ("XDG_RUNTIME_DIR".into(), elsewhere.path().into()),
+    ];
     second.flags = vec!["--require-credentials".into()];
     let _second = start(&second);
     // The local token works only on its own node, so `doctor` shows that node's key to the other one.
-    wait_for("answer of both nodes", || run(dir.path(), None, &["doctor"]).1.contains("nodes: 2 of 2 responding").then_some(()));
+    wait_for("answer of both nodes", || {
+        run(dir.path(), None, &["doctor"]).1.contains("nodes: 2 of 2 responding").then_some(())
+    });
 
     // The file of a killed node must not attract commands, or their token.
     process.kill();
-    let output = Command::new(binary()).args(["get", "a", "--timeout", "1s"]).env("XDG_RUNTIME_DIR", dir.path()).output();
+    let output = Command::new(binary())
+        .args(["get", "a", "--timeout", "1s"])
+        .env("XDG_RUNTIME_DIR", dir.path())
+        .output();
     assert!(!String::from_utf8_lossy(&output.expect("the binary runs").stderr).contains(&url));
 }
 
@@ -95,15 +127,26 @@ fn restarted_node_does_not_call_a_token_invalid_before_it_has_caught_up() {
     // A request that fails during the election may still create its user.
     let mut names = (0..).map(|number| format!("u{number}"));
     let token = wait_for("token", || {
-        let (code, token, _) = super::flotilla(&["user", "create", &names.next()?, "--endpoint", &cluster.endpoints()]);
+        let (code, token, _) = super::flotilla(&[
+            "user",
+            "create",
+            &names.next()?,
+            "--endpoint",
+            &cluster.endpoints(),
+        ]);
         (code == 0).then_some(token)
     });
     cluster.nodes[..2].iter_mut().for_each(|(_, process)| process.kill());
     cluster.restart(2);
     let client = Client::new(vec![cluster.nodes[2].0.endpoint()], WAIT_MAX);
-    let request = Request::new(Method::GET, "/v1/cluster").header("authorization", format!("Bearer {}", token.trim()));
-    let ask = || block_on(client.send(&request)).ok().inspect(|response| assert_ne!(response.status, 401));
-    wait_for("refusal", || ask().filter(|response| response.error_text().contains("cannot verify the credentials")));
+    let request = Request::new(Method::GET, "/v1/cluster")
+        .header("authorization", format!("Bearer {}", token.trim()));
+    let ask = || {
+        block_on(client.send(&request)).ok().inspect(|response| assert_ne!(response.status, 401))
+    };
+    wait_for("refusal", || {
+        ask().filter(|response| response.error_text().contains("cannot verify the credentials"))
+    });
     (0..2).for_each(|node| cluster.restart(node));
     wait_for("success", || ask().filter(|response| response.status == 200));
 }

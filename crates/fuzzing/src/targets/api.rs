@@ -3,9 +3,10 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::{
-    BatchOp, DELETE_RANGE_PARAMETERS, Item, LIMIT_MAX, PutOp, Query, SCAN_PARAMETERS, ScanParameters, accepts_ndjson, decode_key,
-    decode_segment, encode_key, increment_response, parse_batch, parse_if_match, parse_if_none_match, parse_range, parse_transaction,
-    put_response, scan_page, write_etag, write_item,
+    BatchOp, DELETE_RANGE_PARAMETERS, Item, LIMIT_MAX, PutOp, Query, SCAN_PARAMETERS,
+    ScanParameters, accepts_ndjson, decode_key, decode_segment, encode_key, increment_response,
+    parse_batch, parse_if_match, parse_if_none_match, parse_range, parse_transaction, put_response,
+    scan_page, write_etag, write_item,
 };
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_types::{Change, Key, Mutation, RequestId, Timestamp, Version};
@@ -35,9 +36,12 @@ pub(super) fn key_path_seeds() -> Vec<Vec<u8>> {
 
 pub(super) fn query(input: &[u8]) {
     let text = text(input);
-    for allowed in [&["timeout", "consistency", "ttl", "by"][..], SCAN_PARAMETERS, DELETE_RANGE_PARAMETERS] {
+    for allowed in
+        [&["timeout", "consistency", "ttl", "by"][..], SCAN_PARAMETERS, DELETE_RANGE_PARAMETERS]
+    {
         let Ok(query) = Query::parse(Some(&text), allowed) else { continue };
-        let _ = (query.timeout(), query.ttl(), query.by(), query.consistency(), parse_range(&query));
+        let _ =
+            (query.timeout(), query.ttl(), query.by(), query.consistency(), parse_range(&query));
         let _ = ScanParameters::parse(&query, LIMIT_MAX);
     }
     accepts_ndjson(input.split(|&byte| byte == b'\n'));
@@ -62,9 +66,12 @@ pub(super) fn batch(input: &[u8]) {
         .collect();
     let mut json = b"{\"ops\":[".to_vec();
     for (number, op) in puts.iter().enumerate() {
-        let BatchOp::Write(Mutation { key, change: Change::Put { value, .. }, .. }) = op else { continue };
+        let BatchOp::Write(Mutation { key, change: Change::Put { value, .. }, .. }) = op else {
+            continue;
+        };
         json.extend_from_slice(if number == 0 { b"" } else { b"," });
-        PutOp { key: key.as_bytes(), value, if_version: None, expires_at_ms: None }.write(&mut json);
+        PutOp { key: key.as_bytes(), value, if_version: None, expires_at_ms: None }
+            .write(&mut json);
     }
     json.extend_from_slice(b"]}");
     assert_eq!(parse_batch(&json, VALUE_BYTES_MAX), Ok(puts));
@@ -84,7 +91,8 @@ pub(super) fn cursor(input: &[u8]) {
     let Ok(query) = Query::parse(Some(&query), SCAN_PARAMETERS) else { return };
     let Ok(parameters) = ScanParameters::parse(&query, LIMIT_MAX) else { return };
     let again = format!("cursor={}", parameters.cursor(parameters.range.clone()));
-    let again = Query::parse(Some(&again), SCAN_PARAMETERS).and_then(|query| ScanParameters::parse(&query, LIMIT_MAX));
+    let again = Query::parse(Some(&again), SCAN_PARAMETERS)
+        .and_then(|query| ScanParameters::parse(&query, LIMIT_MAX));
     assert_eq!(again, Ok(parameters));
 }
 
@@ -114,7 +122,9 @@ pub(super) fn etag_seeds() -> Vec<Vec<u8>> {
 
 /// Responses are valid JSON for all keys, values and error details.
 pub(super) fn json_answers(input: &[u8]) {
-    let is_json = |bytes: Vec<u8>| serde_json::from_slice::<serde_json::Value>(&bytes).expect("an answer is JSON");
+    let is_json = |bytes: Vec<u8>| {
+        serde_json::from_slice::<serde_json::Value>(&bytes).expect("an answer is JSON")
+    };
     let problem = Problem::new(ErrorCode::Internal, text(input));
     assert_eq!(is_json(problem.to_json())["detail"], *text(input));
     let (head, tail) = input.split_at(input.len() / 2);
@@ -128,7 +138,14 @@ pub(super) fn json_answers(input: &[u8]) {
     write_item(&mut json, &item);
     let item = is_json(json);
     let value = item["value"].as_str().map(|text| text.as_bytes().to_vec());
-    assert_eq!(value.or_else(|| BASE64_STANDARD.decode(item["value_b64"].as_str().expect("one of both")).ok()).as_deref(), Some(tail));
+    assert_eq!(
+        value
+            .or_else(|| BASE64_STANDARD
+                .decode(item["value_b64"].as_str().expect("one of both"))
+                .ok())
+            .as_deref(),
+        Some(tail)
+    );
 }
 
 pub(super) fn json_answers_seeds() -> Vec<Vec<u8>> {

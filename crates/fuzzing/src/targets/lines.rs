@@ -9,7 +9,15 @@ pub(super) fn ndjson_line(input: &[u8]) {
     assert_eq!(item.line, input);
     let Ok(key) = Key::new(item.key.clone()) else { return };
     let mut line = Vec::new();
-    write_item(&mut line, &flotilla_api::http::Item { key: &key, version: Version(1), value: item.value.as_deref(), expires_at: None });
+    write_item(
+        &mut line,
+        &flotilla_api::http::Item {
+            key: &key,
+            version: Version(1),
+            value: item.value.as_deref(),
+            expires_at: None,
+        },
+    );
     let again = Item::parse(line).expect("exported lines can be imported");
     assert_eq!((again.key, again.value), (item.key, item.value));
 }

@@ -5,7 +5,9 @@ use flotilla_node::boot::Identity;
 use flotilla_node::control::{ControlCommand, ControlState, Removal, RowKey};
 use flotilla_node::fuzzing;
 use flotilla_node::protocol::message::DegradedReason;
-use flotilla_node::protocol::message::{Forward, LeaderCommit, LeaderCommits, PeerMessage, ScanForward};
+use flotilla_node::protocol::message::{
+    Forward, LeaderCommit, LeaderCommits, PeerMessage, ScanForward,
+};
 use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
@@ -13,8 +15,9 @@ use flotilla_node::protocol::transaction::{Part, Step};
 use flotilla_node::state_machine::{Item, MutationBatch, Mutations, ReplicaState};
 use flotilla_types::wire::Reader;
 use flotilla_types::{
-    Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, LogIndex, Match, Membership, MembershipChange, Mutation,
-    MutationResult, NodeId, Operation, ReplicaId, RequestId, Slots, Term, Timestamp, Transaction, Ttl, Version,
+    Change, ClusterId, Condition, Edit, GroupId, Instant, Key, KeyRange, LogIndex, Match,
+    Membership, MembershipChange, Mutation, MutationResult, NodeId, Operation, ReplicaId,
+    RequestId, Slots, Term, Timestamp, Transaction, Ttl, Version,
 };
 use std::time::Duration;
 
@@ -56,7 +59,10 @@ pub(super) fn mutations_seeds() -> Vec<Vec<u8>> {
     };
     let delete = |name| Mutation::new(key(name), Change::Delete);
     let mut run = MutationBatch::default();
-    let operations = vec![Operation::Get(key("a")), Operation::Write(Mutation::edit(key("a"), Edit::AddFloat("1".into())))];
+    let operations = vec![
+        Operation::Get(key("a")),
+        Operation::Write(Mutation::edit(key("a"), Edit::AddFloat("1".into()))),
+    ];
     run.push_step(&Step::Run(Part { transaction: Transaction::of(operations), ..Part::default() }));
     vec![
         run.finish(Timestamp(42)).to_vec(),
@@ -64,7 +70,10 @@ pub(super) fn mutations_seeds() -> Vec<Vec<u8>> {
         entry(&[Mutation::put_with_ttl(key("a"), "value", Ttl::For(Duration::from_secs(1)))]),
         entry(&[Mutation { condition: condition(), ..delete("b") }]),
         entry(&[Mutation::new(key("n"), Change::Increment { by: -2 })]),
-        entry(&[Mutation::new(key("e"), Change::Expire), Mutation { request_id: Some(RequestId(43)), ..delete("c") }]),
+        entry(&[
+            Mutation::new(key("e"), Change::Expire),
+            Mutation { request_id: Some(RequestId(43)), ..delete("c") },
+        ]),
     ]
 }
 
@@ -76,7 +85,9 @@ pub(super) fn rows(input: &[u8]) {
 }
 
 pub(super) fn rows_seeds() -> Vec<Vec<u8>> {
-    let row = |relative_key: &[u8], body: &[u8]| [&[relative_key.len() as u8], relative_key, body].concat();
+    let row = |relative_key: &[u8], body: &[u8]| {
+        [&[relative_key.len() as u8], relative_key, body].concat()
+    };
     vec![
         row(b"\x01key", &[&[0][..], &[9; 8], b"value"].concat()),
         row(b"\x01key", &[&[1][..], &[9; 8], &[0, 0, 2, 0, 2, 0, 0, 0]].concat()),
@@ -95,7 +106,9 @@ pub(super) fn snapshot_chunk_seeds() -> Vec<Vec<u8>> {
         let bytes = [&[1, kind, number, 0, 0, 0], body].concat();
         [&(bytes.len() as u16).to_le_bytes(), bytes.as_slice()].concat()
     };
-    let first = [fuzzing::row_in_chunk(b"\x01a", b"body"), fuzzing::row_in_chunk(b"\x01b", b"body")].concat();
+    let first =
+        [fuzzing::row_in_chunk(b"\x01a", b"body"), fuzzing::row_in_chunk(b"\x01b", b"body")]
+            .concat();
     let bytes = 2 * (2 + 4 + 4u64);
     let end = [2u64.to_le_bytes(), bytes.to_le_bytes()].concat();
     vec![chunk(0, 0, &first), [chunk(0, 0, &first), chunk(1, 1, &end)].concat()]
@@ -124,12 +137,19 @@ pub(super) fn control_seeds() -> Vec<Vec<u8>> {
     let commands = [
         ControlCommand::AddNode { node, profile: profile(), replaces: Some(NodeId(6)) },
         ControlCommand::RemoveNode { node, removal: Removal::Dead },
-        ControlCommand::SetGroup { group, expected_epoch: 3, voters: vec![node], learners: vec![NodeId(8)], preferred_leader: Some(node) },
+        ControlCommand::SetGroup {
+            group,
+            expected_epoch: 3,
+            voters: vec![node],
+            learners: vec![NodeId(8)],
+            preferred_leader: Some(node),
+        },
         ControlCommand::ReseedReplica { group, replica: ReplicaId(9) },
         ControlCommand::ConfirmLeft { group, expected_epoch: 3, replicas: vec![ReplicaId(9)] },
         ControlCommand::RaiseFormat { level: 1 },
     ];
-    let mut seeds: Vec<Vec<u8>> = commands.iter().map(|command| command.encode().to_vec()).collect();
+    let mut seeds: Vec<Vec<u8>> =
+        commands.iter().map(|command| command.encode().to_vec()).collect();
     seeds.push(ControlState::genesis(ClusterId(1), node, profile(), 2, 3).encode().to_vec());
     seeds
 }
@@ -164,12 +184,19 @@ pub(super) fn node_state_seeds() -> Vec<Vec<u8>> {
     state.checkpoint = Some((LogIndex(5), 6));
     let mut out = BytesMut::new();
     membership.encode(&mut out);
-    vec![created.encode().to_vec(), state.encode().to_vec(), out.to_vec(), fuzzing::report_seed().to_vec()]
+    vec![
+        created.encode().to_vec(),
+        state.encode().to_vec(),
+        out.to_vec(),
+        fuzzing::report_seed().to_vec(),
+    ]
 }
 
 /// All messages between nodes.
 pub(super) fn peer_message(input: &[u8]) {
-    let Ok(message) = PeerMessage::decode(&mut Reader::new(Bytes::copy_from_slice(input))) else { return };
+    let Ok(message) = PeerMessage::decode(&mut Reader::new(Bytes::copy_from_slice(input))) else {
+        return;
+    };
     let bytes = encoded(&message);
     let mut reader = Reader::new(bytes.clone());
     let again = PeerMessage::decode(&mut reader).expect("a valid message");
@@ -204,7 +231,12 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         bytes_max: 1 << 20,
         fill: PageFill::Shares,
     };
-    let item = ScanItem { key: key("k"), version: Version(7), value: Some(Bytes::from_static(b"value")), expires_at: Some(Timestamp(9)) };
+    let item = ScanItem {
+        key: key("k"),
+        version: Version(7),
+        value: Some(Bytes::from_static(b"value")),
+        expires_at: Some(Timestamp(9)),
+    };
     let put = Mutation::put_with_ttl(key("k"), "value", Ttl::For(Duration::from_secs(1)));
     let put = Mutation { condition: condition(), request_id: Some(RequestId(9)), ..put };
     vec![
@@ -212,7 +244,11 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         forward(Request::Get { key: key("k") }),
         forward(Request::Write(put)),
         forward(Request::Write(Mutation::new(key("k"), Change::Delete))),
-        reply(Reply::Value { version: Version(7), value: Bytes::from_static(b"value"), expires_at: Some(Timestamp(9)) }),
+        reply(Reply::Value {
+            version: Version(7),
+            value: Bytes::from_static(b"value"),
+            expires_at: Some(Timestamp(9)),
+        }),
         reply(Reply::Written(MutationResult::Put { version: Version(7), created: true })),
         reply(Reply::Stale { lag_ms: 3, reply: Box::new(Reply::Absent) }),
         reply(Reply::Failed(Failure::unknown(FailureReason::Timeout, "no answer"))),
@@ -232,16 +268,35 @@ pub(super) fn messages() -> Vec<PeerMessage> {
         PeerMessage::LeaderCommits(LeaderCommits {
             sent_at: Instant::from_nanos(5),
             receiver_clock: Instant::ZERO,
-            groups: vec![LeaderCommit { group, term: Term(2), commit: LogIndex(9), unconfirmed_ms: 1 }],
+            groups: vec![LeaderCommit {
+                group,
+                term: Term(2),
+                commit: LogIndex(9),
+                unconfirmed_ms: 1,
+            }],
         }),
-        PeerMessage::LeaderCommitsSeen { asked: Instant::from_nanos(5), clock: Instant::from_nanos(7) },
+        PeerMessage::LeaderCommitsSeen {
+            asked: Instant::from_nanos(5),
+            clock: Instant::from_nanos(7),
+        },
         PeerMessage::Degraded { reason: DegradedReason::SlowDisk },
-        PeerMessage::Scan(ScanForward { number: 4, expires_in_ms: 1000, groups: vec![(group, Slots::ALL)], request: ask }),
+        PeerMessage::Scan(ScanForward {
+            number: 4,
+            expires_in_ms: 1000,
+            groups: vec![(group, Slots::ALL)],
+            request: ask,
+        }),
         PeerMessage::ScanPart {
             number: 4,
-            answer: Ok(ScanPart { chunk: ScanChunk { items: vec![item], more: true }, refused: vec![(group, Some(NodeId(7)))] }),
+            answer: Ok(ScanPart {
+                chunk: ScanChunk { items: vec![item], more: true },
+                refused: vec![(group, Some(NodeId(7)))],
+            }),
         },
-        PeerMessage::ScanPart { number: 4, answer: Err(Failure::not_applied(FailureReason::NoQuorum, "none")) },
+        PeerMessage::ScanPart {
+            number: 4,
+            answer: Err(Failure::not_applied(FailureReason::NoQuorum, "none")),
+        },
     ]
 }
 
@@ -249,7 +304,8 @@ pub(super) fn messages() -> Vec<PeerMessage> {
 const RAFT: u8 = 1;
 
 pub(super) fn peer_message_seeds() -> Vec<Vec<u8>> {
-    let mut seeds: Vec<Vec<u8>> = messages().iter().map(|message| encoded(message).to_vec()).collect();
+    let mut seeds: Vec<Vec<u8>> =
+        messages().iter().map(|message| encoded(message).to_vec()).collect();
     // Raft messages (docs/formats.md): kind, receiver, sender, term, and the fields of the kind.
     let numbers = |count: u64| (1..=count).flat_map(u64::to_le_bytes).collect::<Vec<u8>>();
     let entry = [&numbers(1)[..], &[0, 4, 0, 0, 0], b"data"].concat();
@@ -263,7 +319,9 @@ pub(super) fn peer_message_seeds() -> Vec<Vec<u8>> {
         (9, [&numbers(2)[..], &membership].concat()),
         (10, Vec::new()),
     ];
-    seeds.extend(rests.map(|(kind, rest)| [&[RAFT, 2, 0, 0, 0, kind][..], &numbers(3), &rest].concat()));
+    seeds.extend(
+        rests.map(|(kind, rest)| [&[RAFT, 2, 0, 0, 0, kind][..], &numbers(3), &rest].concat()),
+    );
     seeds
 }
 

@@ -9,10 +9,18 @@ pub(super) fn commands(input: &[u8]) {
     assert_eq!(frames, read(input, 1 + input.len() % 7));
     for frame in frames {
         let Frame::Command(words) = frame else { continue };
-        match Command::find(&words).map(|command| command.parse(&words, Limits { value_bytes_max: 64, now: Timestamp(1) })) {
+        match Command::find(&words)
+            .map(|command| command.parse(&words, Limits { value_bytes_max: 64, now: Timestamp(1) }))
+        {
             Ok(Call::Keys(plan)) => assert!(!plan.operations.is_empty()),
-            Ok(Call::Keyspace(KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. })) => {
-                assert!(words.iter().all(|word| !pattern.matches(word) || pattern.range().contains(word)));
+            Ok(Call::Keyspace(
+                KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. },
+            )) => {
+                assert!(
+                    words
+                        .iter()
+                        .all(|word| !pattern.matches(word) || pattern.range().contains(word))
+                );
             }
             Ok(Call::Reply(reply)) | Err(reply) => reply.write(Protocol::Resp3, &mut Vec::new()),
             Ok(_) => {}
@@ -33,8 +41,13 @@ fn read(input: &[u8], piece_bytes: usize) -> Vec<Frame> {
 }
 
 pub(super) fn commands_seeds() -> Vec<Vec<u8>> {
-    let inline = COMMANDS.iter().map(|command| format!("{} {}\r\n", command.name, command.usage).replace(['|', '[', ']'], " "));
-    let others =
-        ["*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n10\r\n", "scan 0 match \"[^a-\\x7a]?*\" count '5'\n", "expire k 9223372036854775 gt\n"];
+    let inline = COMMANDS.iter().map(|command| {
+        format!("{} {}\r\n", command.name, command.usage).replace(['|', '[', ']'], " ")
+    });
+    let others = [
+        "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n10\r\n",
+        "scan 0 match \"[^a-\\x7a]?*\" count '5'\n",
+        "expire k 9223372036854775 gt\n",
+    ];
     inline.chain(others.map(str::to_owned)).map(String::into_bytes).collect()
 }

@@ -20,7 +20,8 @@ pub(super) fn peer_frames(input: &[u8]) {
         bytes[at + 4..at + 8].copy_from_slice(&checksum);
         at = end;
     }
-    let (mut reader, mut buffer, mut messages) = (FrameReader::default(), BytesMut::from(bytes.as_slice()), Vec::new());
+    let (mut reader, mut buffer, mut messages) =
+        (FrameReader::default(), BytesMut::from(bytes.as_slice()), Vec::new());
     loop {
         let missing = reader.missing_bytes(&buffer);
         match reader.next(&mut buffer, &mut messages) {
@@ -63,7 +64,12 @@ pub(super) fn peer_frames_seeds() -> Vec<Vec<u8>> {
     let message = encoded(&all[0]);
     let part = |last: u8, bytes: &[u8]| {
         let payload = [&[2, last], bytes].concat();
-        [&(payload.len() as u32).to_le_bytes(), &crc32c::crc32c(&payload).to_le_bytes(), payload.as_slice()].concat()
+        [
+            &(payload.len() as u32).to_le_bytes(),
+            &crc32c::crc32c(&payload).to_le_bytes(),
+            payload.as_slice(),
+        ]
+        .concat()
     };
     seeds.push([part(0, &message[..4]), part(1, &message[4..])].concat());
     seeds
@@ -77,7 +83,9 @@ pub(super) fn handshake(input: &[u8]) {
         let again = Answer::decode(answer.encode().freeze()).expect("a valid answer");
         // Long reasons are truncated.
         match (&again, &answer) {
-            (Answer::Refused { reason: truncated }, Answer::Refused { reason }) => assert!(reason.starts_with(truncated.as_str())),
+            (Answer::Refused { reason: truncated }, Answer::Refused { reason }) => {
+                assert!(reason.starts_with(truncated.as_str()))
+            }
             _ => assert_eq!(again, answer),
         }
     }
@@ -94,7 +102,8 @@ pub(super) fn handshake_seeds() -> Vec<Vec<u8>> {
         channel: Channel::Main,
         address: Some("h:1".to_owned()),
     };
-    let answers = [Answer::Accepted { format: 1 }, Answer::Refused { reason: "another cluster".into() }];
+    let answers =
+        [Answer::Accepted { format: 1 }, Answer::Refused { reason: "another cluster".into() }];
     let mut seeds = vec![hello.encode().to_vec()];
     seeds.extend(answers.iter().map(|answer| answer.encode().to_vec()));
     seeds
@@ -102,13 +111,24 @@ pub(super) fn handshake_seeds() -> Vec<Vec<u8>> {
 
 pub(super) fn join(input: &[u8]) {
     if let Ok(request) = join_bodies::decode_request(input) {
-        assert_eq!(join_bodies::decode_request(&join_bodies::encode_request(&request)), Ok(request));
+        assert_eq!(
+            join_bodies::decode_request(&join_bodies::encode_request(&request)),
+            Ok(request)
+        );
     }
     let _ = join_bodies::decode_answer(input);
-    assert_eq!(join_bodies::decode_answer(&join_bodies::encode_answer(input)).as_deref(), Some(input));
+    assert_eq!(
+        join_bodies::decode_answer(&join_bodies::encode_answer(input)).as_deref(),
+        Some(input)
+    );
 }
 
 pub(super) fn join_seeds() -> Vec<Vec<u8>> {
-    let request = JoinRequest { id: NodeId(7), profile: NodeProfile::new("n1", "h:1", "h:2"), replace: false, token: None };
+    let request = JoinRequest {
+        id: NodeId(7),
+        profile: NodeProfile::new("n1", "h:1", "h:2"),
+        replace: false,
+        token: None,
+    };
     vec![join_bodies::encode_request(&request), join_bodies::encode_answer(b"state")]
 }

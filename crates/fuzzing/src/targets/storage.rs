@@ -11,7 +11,12 @@ pub(super) fn log_record(input: &[u8]) {
 
 pub(super) fn log_record_seeds() -> Vec<Vec<u8>> {
     let replica = ReplicaKey { group: GroupId(1), replica: ReplicaId(3) };
-    let entry = |index| Entry { index: LogIndex(index), term: Term(2), kind: EntryKind::Normal, data: Bytes::from_static(b"data") };
+    let entry = |index| Entry {
+        index: LogIndex(index),
+        term: Term(2),
+        kind: EntryKind::Normal,
+        data: Bytes::from_static(b"data"),
+    };
     let hard_state = HardState { term: Term(2), vote: Some(ReplicaId(3)), commit: LogIndex(1) };
     let snapshot = InstallRecord { index: LogIndex(9), term: Term(2), generation: 1 };
     [
@@ -35,21 +40,40 @@ pub(super) fn log_recovery(input: &[u8]) {
 
 /// Segments of a real log, without their headers.
 pub(super) fn log_recovery_seeds() -> Vec<Vec<u8>> {
-    let replica = |number| ReplicaKey { group: GroupId(number), replica: ReplicaId(u64::from(number)) };
-    let entry = |index| Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Normal, data: Bytes::from_static(b"data") };
+    let replica =
+        |number| ReplicaKey { group: GroupId(number), replica: ReplicaId(u64::from(number)) };
+    let entry = |index| Entry {
+        index: LogIndex(index),
+        term: Term(1),
+        kind: EntryKind::Normal,
+        data: Bytes::from_static(b"data"),
+    };
     let disk = SimulatedDisk::new();
-    let (mut log, _) = RaftLog::open(disk.clone(), LogOptions { segment_bytes: 4096, ..LogOptions::default() }).expect("a new log");
+    let (mut log, _) =
+        RaftLog::open(disk.clone(), LogOptions { segment_bytes: 4096, ..LogOptions::default() })
+            .expect("a new log");
     let mut write = |records| {
         log.append(&LogBatch { records }).expect("there is space");
         log.sync().expect("the disk works");
         fuzzing::segment_of(&disk)
     };
-    let created = |number| LogRecord::Created { replica: replica(number), start: (LogIndex(0), Term(0)), state: Bytes::new() };
+    let created = |number| LogRecord::Created {
+        replica: replica(number),
+        start: (LogIndex(0), Term(0)),
+        state: Bytes::new(),
+    };
     let hard_state = HardState { term: Term(1), vote: None, commit: LogIndex(2) };
     vec![
         write(vec![LogRecord::Identity(Bytes::from_static(b"identity"))]),
-        write(vec![created(1), created(2), LogRecord::Entries { replica: replica(1), entries: (1..4).map(entry).collect() }]),
-        write(vec![LogRecord::HardState { replica: replica(1), hard_state }, LogRecord::Tombstone { replica: replica(2) }]),
+        write(vec![
+            created(1),
+            created(2),
+            LogRecord::Entries { replica: replica(1), entries: (1..4).map(entry).collect() },
+        ]),
+        write(vec![
+            LogRecord::HardState { replica: replica(1), hard_state },
+            LogRecord::Tombstone { replica: replica(2) },
+        ]),
         write(vec![LogRecord::Purge { replica: replica(1), through: LogIndex(2), term: Term(1) }]),
     ]
 }

@@ -9,9 +9,19 @@ use flotilla_sim::workload::Workload;
 use std::time::Duration;
 
 /// `survivors` and `counters` are the values after the last request.
-pub fn check(operations: &[Operation], survivors: &Survivors, counters: &Counters, late_max: Duration, report: &mut Report) {
+pub fn check(
+    operations: &[Operation],
+    survivors: &Survivors,
+    counters: &Counters,
+    late_max: Duration,
+    report: &mut Report,
+) {
     // Keys that neither expire nor count.
-    let lasting: Vec<Operation> = operations.iter().copied().filter(|operation| Workload::is_permanent(operation.key)).collect();
+    let lasting: Vec<Operation> = operations
+        .iter()
+        .copied()
+        .filter(|operation| Workload::is_permanent(operation.key))
+        .collect();
     let results = [
         exactly_once::check_answers(operations),
         exactly_once::check_totals(operations, counters),
@@ -23,8 +33,15 @@ pub fn check(operations: &[Operation], survivors: &Survivors, counters: &Counter
         durability::check(&lasting, survivors),
         linearizability::check(&lasting),
     ];
-    report.add_faults(results.into_iter().filter_map(Result::err).map(|violation| violation.to_string()).collect());
-    let is_found = with_stale_read(&lasting).is_some_and(|operations| linearizability::check(&operations).is_err());
+    report.add_faults(
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .map(|violation| violation.to_string())
+            .collect(),
+    );
+    let is_found = with_stale_read(&lasting)
+        .is_some_and(|operations| linearizability::check(&operations).is_err());
     report.require(is_found, "the linearizability checker did not find a planted stale read");
 }
 
@@ -39,7 +56,9 @@ fn with_stale_read(operations: &[Operation]) -> Option<Vec<Operation>> {
         let Some(newest) = version(read) else { continue };
         let same_key = || operations[..late].iter().filter(|operation| operation.key == read.key);
         // Another read returned the newest version before this one began, so the older version is certainly stale.
-        let is_known = same_key().any(|other| version(other) == Some(newest) && other.returned.is_some_and(|at| at < read.invoked));
+        let is_known = same_key().any(|other| {
+            version(other) == Some(newest) && other.returned.is_some_and(|at| at < read.invoked)
+        });
         let old = same_key().find(|old| version(old).is_some_and(|version| version < newest));
         if let Some(old) = old.filter(|_| is_known) {
             let mut changed = operations.to_vec();
@@ -74,7 +93,13 @@ mod tests {
         let mut report = Report::default();
         check(history.operations(), &survivors, &Counters::new(), Duration::ZERO, &mut report);
         assert!(report.is_fine(), "{}", report.text());
-        check(&with_stale_read(history.operations()).expect("a suitable read"), &survivors, &Counters::new(), Duration::ZERO, &mut report);
+        check(
+            &with_stale_read(history.operations()).expect("a suitable read"),
+            &survivors,
+            &Counters::new(),
+            Duration::ZERO,
+            &mut report,
+        );
         assert!(!report.is_fine());
     }
 }

@@ -23,11 +23,16 @@ pub struct MemoryWatch {
 impl MemoryWatch {
     /// Must be called inside a `LocalSet`.
     pub fn start(processes: Vec<u32>) -> MemoryWatch {
-        let (largest, stop) = (Rc::new(RefCell::new(resident_mib(&processes))), Rc::new(Cell::new(false)));
+        let (largest, stop) =
+            (Rc::new(RefCell::new(resident_mib(&processes))), Rc::new(Cell::new(false)));
         let (shared, stopped) = (largest.clone(), stop.clone());
         let task = tokio::task::spawn_local(async move {
             while !stopped.get() {
-                shared.borrow_mut().iter_mut().zip(resident_mib(&processes)).for_each(|(largest, now)| *largest = now.max(*largest));
+                shared
+                    .borrow_mut()
+                    .iter_mut()
+                    .zip(resident_mib(&processes))
+                    .for_each(|(largest, now)| *largest = now.max(*largest));
                 tokio::time::sleep(INTERVAL).await;
             }
         });

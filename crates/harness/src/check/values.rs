@@ -64,7 +64,11 @@ pub struct Verdict {
 impl Verdict {
     /// A check without reads proves nothing.
     pub fn is_fine(&self) -> bool {
-        self.reads > 0 && self.lost == 0 && self.wrong == 0 && self.divergent == 0 && self.failed == 0
+        self.reads > 0
+            && self.lost == 0
+            && self.wrong == 0
+            && self.divergent == 0
+            && self.failed == 0
     }
 
     pub fn add(&mut self, other: Verdict) {
@@ -78,7 +82,12 @@ impl Verdict {
 
     pub fn report(self, name: &str, report: &mut Report) {
         let Verdict { reads, lost, wrong, divergent, failed, .. } = self;
-        report.figure(name, format!("{reads} reads, {lost} lost, {wrong} wrong, {divergent} divergent, {failed} failed"));
+        report.figure(
+            name,
+            format!(
+                "{reads} reads, {lost} lost, {wrong} wrong, {divergent} divergent, {failed} failed"
+            ),
+        );
         report.require(self.is_fine(), format!("{name} differ from the acknowledged writes"));
         report.add_faults(self.faults);
     }
@@ -90,10 +99,21 @@ impl Verdict {
     }
 
     /// `first` is what another node returned.
-    fn judge(&mut self, node: SocketAddr, key: &[u8], expected: Expected, first: &FirstFound, found: Option<&[u8]>) {
+    fn judge(
+        &mut self,
+        node: SocketAddr,
+        key: &[u8],
+        expected: Expected,
+        first: &FirstFound,
+        found: Option<&[u8]>,
+    ) {
         let key = key.escape_ascii();
         if !expected.allows(found) {
-            let (count, fault) = if found.is_some() { (&mut self.wrong, "has a wrong value of") } else { (&mut self.lost, "has lost") };
+            let (count, fault) = if found.is_some() {
+                (&mut self.wrong, "has a wrong value of")
+            } else {
+                (&mut self.lost, "has lost")
+            };
             *count += 1;
             self.fault(format!("{node} {fault} {key}"));
         }
@@ -108,14 +128,24 @@ impl Verdict {
 type FirstFound = Cell<Option<Option<u64>>>;
 
 /// Reads every key from every node, first with linearizable reads, then from the node's own replicas.
-pub async fn verify_all(addresses: &[SocketAddr], token: Option<&Token>, expected: ExpectedKeys, report: &mut Report) {
+pub async fn verify_all(
+    addresses: &[SocketAddr],
+    token: Option<&Token>,
+    expected: ExpectedKeys,
+    report: &mut Report,
+) {
     let expected = Rc::new(expected);
     verify(addresses, token, &expected, false).await.report("newest values", report);
     verify(addresses, token, &expected, true).await.report("values of each replica", report);
 }
 
 /// Reads every key from every node. With `stale`, the node reads its own replica, which must have all acknowledged writes.
-pub async fn verify(addresses: &[SocketAddr], token: Option<&Token>, expected: &Rc<ExpectedKeys>, stale: bool) -> Verdict {
+pub async fn verify(
+    addresses: &[SocketAddr],
+    token: Option<&Token>,
+    expected: &Rc<ExpectedKeys>,
+    stale: bool,
+) -> Verdict {
     let verdict = Rc::new(RefCell::new(Verdict::default()));
     let first: Rc<Vec<FirstFound>> = Rc::new(vec![Cell::new(None); expected.len()]);
     let as_of = stale.then(Instant::now);
@@ -123,22 +153,30 @@ pub async fn verify(addresses: &[SocketAddr], token: Option<&Token>, expected: &
     for &address in addresses {
         let next = Rc::new(Cell::new(0));
         for _ in 0..READERS_PER_NODE {
-            let (expected, verdict, first, next) = (expected.clone(), verdict.clone(), first.clone(), next.clone());
-            let mut node = NodeClient::new(address, Duration::from_secs(5)).with_token(token.cloned());
+            let (expected, verdict, first, next) =
+                (expected.clone(), verdict.clone(), first.clone(), next.clone());
+            let mut node =
+                NodeClient::new(address, Duration::from_secs(5)).with_token(token.cloned());
             readers.spawn_local(async move {
                 while next.get() < expected.len() {
                     let index = next.replace(next.get() + 1);
                     let (key, expected) = &expected[index];
                     // Do not wait for each of thousands of keys.
-                    let attempts = if verdict.borrow().failed < FAULTS_MAX as u64 { ATTEMPTS_MAX } else { 1 };
+                    let attempts =
+                        if verdict.borrow().failed < FAULTS_MAX as u64 { ATTEMPTS_MAX } else { 1 };
                     let found = read(&mut node, key, as_of, attempts).await;
                     let mut verdict = verdict.borrow_mut();
                     verdict.reads += 1;
                     match found {
-                        Ok(found) => verdict.judge(address, key, *expected, &first[index], found.as_deref()),
+                        Ok(found) => {
+                            verdict.judge(address, key, *expected, &first[index], found.as_deref())
+                        }
                         Err(error) => {
                             verdict.failed += 1;
-                            verdict.fault(format!("{address} does not serve {}: {error}", key.escape_ascii()));
+                            verdict.fault(format!(
+                                "{address} does not serve {}: {error}",
+                                key.escape_ascii()
+                            ));
                         }
                     }
                 }
@@ -149,7 +187,12 @@ pub async fn verify(addresses: &[SocketAddr], token: Option<&Token>, expected: &
     verdict.take()
 }
 
-async fn read(node: &mut NodeClient, key: &[u8], as_of: Option<Instant>, attempts: u32) -> Result<Option<Vec<u8>>, String> {
+async fn read(
+    node: &mut NodeClient,
+    key: &[u8],
+    as_of: Option<Instant>,
+    attempts: u32,
+) -> Result<Option<Vec<u8>>, String> {
     let mut last = String::new();
     for attempt in 0..attempts {
         if attempt > 0 {
@@ -162,7 +205,9 @@ async fn read(node: &mut NodeClient, key: &[u8], as_of: Option<Instant>, attempt
         match found {
             Ok(found) => return Ok(found),
             // The process has ended.
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Err(error.to_string()),
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                return Err(error.to_string());
+            }
             Err(error) => last = error.to_string(),
         }
     }
@@ -176,7 +221,9 @@ mod tests {
     fn judge(expected: Expected, found: &[Option<&str>]) -> (u64, u64, u64) {
         let (mut verdict, first) = (Verdict::default(), Cell::new(None));
         let node = "127.0.0.1:1".parse().expect("an address");
-        found.iter().for_each(|found| verdict.judge(node, b"k", expected, &first, found.map(str::as_bytes)));
+        found.iter().for_each(|found| {
+            verdict.judge(node, b"k", expected, &first, found.map(str::as_bytes))
+        });
         (verdict.lost, verdict.wrong, verdict.divergent)
     }
 

@@ -87,7 +87,9 @@ async fn wait_for_wrong_clock(run: &mut FaultRun, node: usize) -> anyhow::Result
     let name = run.cluster.name(node);
     let is_reported = async || {
         let view = run.operator.view().await;
-        view.is_ok_and(|view| view.node(name).is_some_and(|node| node.unfit.as_deref() == Some("wrong-clock")))
+        view.is_ok_and(|view| {
+            view.node(name).is_some_and(|node| node.unfit.as_deref() == Some("wrong-clock"))
+        })
     };
     wait_for("a report of the wrong clock", START_TIME_MAX, is_reported).await
 }

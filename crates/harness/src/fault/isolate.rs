@@ -26,7 +26,10 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let since = Instant::now();
     check_refusals(run, address).await;
     tokio::time::sleep(run.options.pause).await;
-    run.report.require(run.writers.are_served_since(since), "some shards acknowledged no writes while a node was cut off");
+    run.report.require(
+        run.writers.are_served_since(since),
+        "some shards acknowledged no writes while a node was cut off",
+    );
     set_isolated(run, victim, false)?;
     recover(run, "recovery after a short cut, s").await?;
 
@@ -66,9 +69,15 @@ async fn check_refusals(run: &mut FaultRun, address: SocketAddr) {
     let mut requests = JoinSet::new();
     for number in 0..16 {
         requests.spawn_local(async move {
-            let (mut node, key, sent) = (NodeClient::new(address, REQUEST_TIMEOUT), format!("isolated-{number}"), Instant::now());
+            let (mut node, key, sent) = (
+                NodeClient::new(address, REQUEST_TIMEOUT),
+                format!("isolated-{number}"),
+                Instant::now(),
+            );
             let is_refused = if number % 2 == 0 {
-                node.get(key.as_bytes()).await.is_err_and(|error| !error.to_string().starts_with("status 4"))
+                node.get(key.as_bytes())
+                    .await
+                    .is_err_and(|error| !error.to_string().starts_with("status 4"))
             } else {
                 node.put(key.as_bytes(), b"1").await.is_err()
             };
@@ -76,8 +85,14 @@ async fn check_refusals(run: &mut FaultRun, address: SocketAddr) {
         });
     }
     let results = requests.join_all().await;
-    run.report.require(results.iter().all(|(is_refused, _)| *is_refused), "a node that is cut off served a request");
+    run.report.require(
+        results.iter().all(|(is_refused, _)| *is_refused),
+        "a node that is cut off served a request",
+    );
     let slowest = results.iter().map(|(_, time)| *time).max().unwrap_or_default();
     run.report.figure("slowest refusal, s", slowest.as_secs_f64());
-    run.report.require(slowest < REQUEST_TIMEOUT + RESPONSE_GRACE, "a refusal took longer than the timeout of its request");
+    run.report.require(
+        slowest < REQUEST_TIMEOUT + RESPONSE_GRACE,
+        "a refusal took longer than the timeout of its request",
+    );
 }

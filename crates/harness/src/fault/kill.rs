@@ -33,13 +33,19 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         run.writers.set_addresses(run.cluster.addresses_without(victim));
         let quiet = Instant::now();
         tokio::time::sleep(run.options.pause).await;
-        wait_for("writes of all shards", run.options.settle_time_max, async || run.writers.are_served_since(quiet)).await?;
+        wait_for("writes of all shards", run.options.settle_time_max, async || {
+            run.writers.are_served_since(quiet)
+        })
+        .await?;
 
         run.ensure_running(victim)?;
         let signalled = Instant::now();
         run.cluster.signal(victim, if is_kill { libc::SIGKILL } else { libc::SIGTERM });
         // Do not block: the clients run on this thread.
-        wait_for("the end of the node", run.options.settle_time_max, async || run.cluster.has_ended(victim)).await?;
+        wait_for("the end of the node", run.options.settle_time_max, async || {
+            run.cluster.has_ended(victim)
+        })
+        .await?;
         run.cluster.discard(victim);
         tokio::time::sleep(run.options.pause).await;
         let restarted = Instant::now();
@@ -48,19 +54,33 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
 
         let gaps = if is_kill { &mut killed } else { &mut stopped };
         let down = run.writers.gaps_ms(signalled, restarted);
-        log(format!("round {round}: {name} was down, longest gap {:.0} ms", Summary::of(down.iter().copied()).worst));
+        log(format!(
+            "round {round}: {name} was down, longest gap {:.0} ms",
+            Summary::of(down.iter().copied()).worst
+        ));
         let led = view.shards.iter().filter(|shard| shard.leader.as_ref() == Some(&name));
-        gaps.down_led.extend(led.flat_map(|shard| run.writers.clients_in(shard.slots)).map(|client| down[client]));
+        gaps.down_led.extend(
+            led.flat_map(|shard| run.writers.clients_in(shard.slots)).map(|client| down[client]),
+        );
         gaps.down.extend(down);
         gaps.before.extend(run.writers.gaps_ms(quiet, signalled));
         gaps.restart.extend(run.writers.gaps_ms(restarted, Instant::now()));
     }
     let report = &mut run.report;
     let down = stopped.report("stopped", report);
-    report.bar(down.worst < STOPPED_MS_MAX, format!("a stopped node causes gaps below {STOPPED_MS_MAX} ms"));
+    report.bar(
+        down.worst < STOPPED_MS_MAX,
+        format!("a stopped node causes gaps below {STOPPED_MS_MAX} ms"),
+    );
     let down = killed.report("killed", report);
-    report.bar(down.p99 <= KILLED_MS_P99, format!("99 % of the gaps after a kill are below {KILLED_MS_P99} ms"));
-    report.bar(down.worst <= KILLED_MS_MAX, format!("a killed node causes gaps below {KILLED_MS_MAX} ms"));
+    report.bar(
+        down.p99 <= KILLED_MS_P99,
+        format!("99 % of the gaps after a kill are below {KILLED_MS_P99} ms"),
+    );
+    report.bar(
+        down.worst <= KILLED_MS_MAX,
+        format!("a killed node causes gaps below {KILLED_MS_MAX} ms"),
+    );
     Ok(())
 }
 
@@ -69,9 +89,18 @@ impl Gaps {
         report.require(!self.down_led.is_empty(), format!("no node that led a shard was {signal}"));
         let down = Summary::of(self.down);
         report.figure(format!("gap of each shard, node {signal}, ms"), down);
-        report.figure(format!("gap of shards that the node led, node {signal}, ms"), Summary::of(self.down_led));
-        report.figure(format!("gap of each shard, node {signal} and restarted, ms"), Summary::of(self.restart));
-        report.figure(format!("gap of each shard, before a node is {signal}, ms"), Summary::of(self.before));
+        report.figure(
+            format!("gap of shards that the node led, node {signal}, ms"),
+            Summary::of(self.down_led),
+        );
+        report.figure(
+            format!("gap of each shard, node {signal} and restarted, ms"),
+            Summary::of(self.restart),
+        );
+        report.figure(
+            format!("gap of each shard, before a node is {signal}, ms"),
+            Summary::of(self.before),
+        );
         down
     }
 }

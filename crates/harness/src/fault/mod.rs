@@ -16,4 +16,5 @@ pub mod split_kill;
 use crate::fault_run::FaultRun;
 use std::pin::Pin;
 
-pub type Fault = for<'a> fn(&'a mut FaultRun) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;
+pub type Fault =
+    for<'a> fn(&'a mut FaultRun) -> Pin<Box<dyn Future<Output = anyhow::Result<()>> + 'a>>;

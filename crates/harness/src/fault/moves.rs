@@ -53,10 +53,15 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let time_max = run.options.settle_time_max;
     for round in 0..run.options.rounds {
         let (set, roles) = VICTIMS[round % VICTIMS.len()];
-        let step = Step { node: run.cluster.name(round / 2 % run.cluster.size()).to_owned(), is_drain: round % 2 == 0 };
+        let step = Step {
+            node: run.cluster.name(round / 2 % run.cluster.size()).to_owned(),
+            is_drain: round % 2 == 0,
+        };
         step.request(run).await?;
         let hit = choose_victims(run, PHASES[round % PHASES.len()], roles).await?;
-        let nodes: Vec<usize> = (0..run.cluster.size()).filter(|node| hit.victims.contains(run.cluster.name(*node))).collect();
+        let nodes: Vec<usize> = (0..run.cluster.size())
+            .filter(|node| hit.victims.contains(run.cluster.name(*node)))
+            .collect();
         run.cluster.kill(&nodes);
         for node in nodes {
             tokio::time::sleep(Duration::from_millis(run.rng.between(200, 1_500))).await;
@@ -65,20 +70,32 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
 
         let started = Instant::now();
         let balanced = run.operator.wait_until(time_max, |view| step.is_done(view)).await;
-        balanced.with_context(|| format!("round {round}, {}, killed {set}: {:?} {:?}", step.path(), hit.victims, hit.phases))?;
+        balanced.with_context(|| {
+            format!(
+                "round {round}, {}, killed {set}: {:?} {:?}",
+                step.path(),
+                hit.victims,
+                hit.phases
+            )
+        })?;
         let seconds = started.elapsed().as_secs_f64();
         log(format!("round {round}: killed {set}, balanced after {seconds:.1} s"));
         times.push(seconds);
         let kills = kills_by_set.entry(set).or_default();
         kills.rounds += 1;
         kills.balanced_s_worst = kills.balanced_s_worst.max(seconds);
-        hit.phases.into_iter().for_each(|(phase, count)| *kills.phases.entry(phase).or_default() += count);
+        hit.phases
+            .into_iter()
+            .for_each(|(phase, count)| *kills.phases.entry(phase).or_default() += count);
     }
     for node in 0..run.cluster.size() {
         Step { node: run.cluster.name(node).to_owned(), is_drain: false }.request(run).await?;
     }
     for (set, kills) in kills_by_set {
-        run.report.require(!kills.phases.is_empty(), format!("no move was in progress when its {set} was killed"));
+        run.report.require(
+            !kills.phases.is_empty(),
+            format!("no move was in progress when its {set} was killed"),
+        );
         run.report.figure(format!("killed {set}"), kills);
     }
     run.report.figure("time until balanced, s", Summary::of(times));
@@ -93,18 +110,26 @@ struct Step {
 
 impl Step {
     fn path(&self) -> String {
-        format!("/v1/cluster/nodes/{}/drain{}", self.node, if self.is_drain { "" } else { "?undo=true" })
+        format!(
+            "/v1/cluster/nodes/{}/drain{}",
+            self.node,
+            if self.is_drain { "" } else { "?undo=true" }
+        )
     }
 
     async fn request(&self, run: &mut FaultRun) -> anyhow::Result<()> {
-        run.operator.send_until("POST", &self.path(), &[200, 202], run.options.settle_time_max).await?;
+        run.operator
+            .send_until("POST", &self.path(), &[200, 202], run.options.settle_time_max)
+            .await?;
         Ok(())
     }
 
     fn is_done(&self, view: &ClusterStatus) -> bool {
         if !self.is_drain {
             // Leaders move more slowly. The end of the run waits for them.
-            return view.is_settled() && spread(view, |node| node.replicas).is_some_and(|(fewest, most)| most - fewest <= 1);
+            return view.is_settled()
+                && spread(view, |node| node.replicas)
+                    .is_some_and(|(fewest, most)| most - fewest <= 1);
         }
         let is_complete = |shard: &ShardStatus| {
             shard.leader.is_some()
@@ -113,7 +138,9 @@ impl Step {
         };
         view.moves.is_empty()
             && view.migrations.is_empty()
-            && view.node(&self.node).is_some_and(|node| node.state == "draining" && node.replicas == 0)
+            && view
+                .node(&self.node)
+                .is_some_and(|node| node.state == "draining" && node.replicas == 0)
             && view.members().all(|node| node.name == self.node || node.state == "up")
             && view.shards.len() == view.shards_total as usize
             && view.shards.iter().all(is_complete)
@@ -136,7 +163,8 @@ async fn choose_victims(run: &mut FaultRun, phase: &str, roles: &[Role]) -> anyh
             Target => one.to.is_some(),
             ControlLeader => true,
         };
-        let mut moves: Vec<&MoveStatus> = view.moves.iter().filter(|one| one.phase != "waiting").collect();
+        let mut moves: Vec<&MoveStatus> =
+            view.moves.iter().filter(|one| one.phase != "waiting").collect();
         moves.retain(|one| roles.iter().all(|role| has_role(one, role)));
         if began.elapsed() < PHASE_TIME_MAX {
             moves.retain(|one| one.phase == phase);
@@ -152,7 +180,12 @@ async fn choose_victims(run: &mut FaultRun, phase: &str, roles: &[Role]) -> anyh
     }
 }
 
-fn hit(moves: &[MoveStatus], control_leader: Option<&String>, chosen: &MoveStatus, roles: &[Role]) -> Hit {
+fn hit(
+    moves: &[MoveStatus],
+    control_leader: Option<&String>,
+    chosen: &MoveStatus,
+    roles: &[Role],
+) -> Hit {
     let name = |role: &Role| match role {
         Source => chosen.from.clone(),
         Target => chosen.to.clone(),
@@ -184,10 +217,18 @@ mod tests {
             bytes_total: 0,
             eta_ms: None,
         };
-        let moves = [one("n1", "n2", "switching"), one("n1", "n3", "waiting"), one("n4", "n2", "adding"), one("n4", "n5", "removing")];
+        let moves = [
+            one("n1", "n2", "switching"),
+            one("n1", "n3", "waiting"),
+            one("n4", "n2", "adding"),
+            one("n4", "n5", "removing"),
+        ];
         let hit = |roles: &[Role]| {
             let hit = hit(&moves, Some(&"n5".into()), &moves[0], roles);
-            (hit.victims.into_iter().collect::<Vec<_>>().join(" "), hit.phases.values().sum::<usize>())
+            (
+                hit.victims.into_iter().collect::<Vec<_>>().join(" "),
+                hit.phases.values().sum::<usize>(),
+            )
         };
         assert_eq!(hit(&[Source]), ("n1".into(), 1));
         assert_eq!(hit(&[Target]), ("n2".into(), 2));

@@ -28,14 +28,25 @@ int fsync(int fd) { return is_off() ? 0 : (int)syscall(SYS_fsync, fd); }
 "#;
 
 /// Gives each node its own disk.
-pub fn prepare(directory: &Path, specs: &mut [NodeSpec], no_sync: bool) -> anyhow::Result<Vec<LoopDisk>> {
+pub fn prepare(
+    directory: &Path,
+    specs: &mut [NodeSpec],
+    no_sync: bool,
+) -> anyhow::Result<Vec<LoopDisk>> {
     let mut disks = Vec::new();
     for spec in specs {
         let mount_point = directory.join(format!("{}.disk", spec.name));
-        disks.push(LoopDisk::create(&directory.join(format!("{}.img", spec.name)), &mount_point, DISK_BYTES)?);
+        disks.push(LoopDisk::create(
+            &directory.join(format!("{}.img", spec.name)),
+            &mount_point,
+            DISK_BYTES,
+        )?);
         spec.data_dir = mount_point.join("data");
         if no_sync {
-            spec.environment.push(("LD_PRELOAD".into(), compile_library(directory, "no_sync", NO_SYNC_SOURCE)?.into()));
+            spec.environment.push((
+                "LD_PRELOAD".into(),
+                compile_library(directory, "no_sync", NO_SYNC_SOURCE)?.into(),
+            ));
             spec.environment.push(("NO_SYNC_FLAG".into(), directory.join(NO_SYNC_FLAG).into()));
         }
     }
@@ -49,7 +60,8 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     }
     for round in 0..run.options.rounds {
         let count = run.cluster.size();
-        let victims: Vec<usize> = if round % 2 == 0 { (0..count).collect() } else { vec![round / 2 % count] };
+        let victims: Vec<usize> =
+            if round % 2 == 0 { (0..count).collect() } else { vec![round / 2 % count] };
         tokio::time::sleep(run.options.pause).await;
         for &victim in &victims {
             run.ensure_running(victim)?;

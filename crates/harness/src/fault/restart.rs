@@ -17,7 +17,11 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let started = Instant::now();
     all.iter().try_for_each(|node| run.cluster.launch(*node))?;
     let is_writable = async || run.writers.are_served_since(started);
-    wait_for("writes to all shards after a restart", run.options.settle_time_max, is_writable).await?;
-    run.report.figure("every shard writable after the start of all nodes, s", started.elapsed().as_secs_f64());
+    wait_for("writes to all shards after a restart", run.options.settle_time_max, is_writable)
+        .await?;
+    run.report.figure(
+        "every shard writable after the start of all nodes, s",
+        started.elapsed().as_secs_f64(),
+    );
     Ok(())
 }

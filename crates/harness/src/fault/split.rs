@@ -23,9 +23,13 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     let after = measure_quiet(run).await;
 
     let FaultRun { report, writers, .. } = run;
-    let mib = [&old, &new].map(|view| view.shards.iter().map(|shard| shard.bytes >> 20).collect::<Vec<_>>());
+    let mib = [&old, &new]
+        .map(|view| view.shards.iter().map(|shard| shard.bytes >> 20).collect::<Vec<_>>());
     report.figure("shards before and after, MiB", mib);
-    report.figure("time to copy and to clean up, s", [switched - began, ended - switched].map(|time| time.as_secs_f64()));
+    report.figure(
+        "time to copy and to clean up, s",
+        [switched - began, ended - switched].map(|time| time.as_secs_f64()),
+    );
     let during = writers.period(began, ended);
     report.figure("clients before", before);
     report.figure("clients during the split", during);
@@ -35,7 +39,13 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     report.require(writers.failures().is_empty(), "requests failed");
     // Disks also stall without a split. Both pauses together should be as long as the split.
     let delay_ms = during.write_ms.worst - before.write_ms.worst.max(after.write_ms.worst);
-    report.bar(delay_ms <= DELAY_MS_MAX, format!("the slowest put takes at most {DELAY_MS_MAX} ms longer"));
-    report.bar(during.writes_per_s >= RATE_SHARE_MIN * before.writes_per_s, format!("clients keep {RATE_SHARE_MIN} of their rate"));
+    report.bar(
+        delay_ms <= DELAY_MS_MAX,
+        format!("the slowest put takes at most {DELAY_MS_MAX} ms longer"),
+    );
+    report.bar(
+        during.writes_per_s >= RATE_SHARE_MIN * before.writes_per_s,
+        format!("clients keep {RATE_SHARE_MIN} of their rate"),
+    );
     Ok(())
 }

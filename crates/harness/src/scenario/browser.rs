@@ -30,8 +30,11 @@ pub struct Browser {
 
 pub fn find_chromium() -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut candidates = std::env::split_paths(&path).flat_map(|directory| PROGRAMS.map(|name| directory.join(name)));
-    candidates.find(|file| file.is_file()).context("Chromium is not installed: apt-get install chromium")
+    let mut candidates = std::env::split_paths(&path)
+        .flat_map(|directory| PROGRAMS.map(|name| directory.join(name)));
+    candidates
+        .find(|file| file.is_file())
+        .context("Chromium is not installed: apt-get install chromium")
 }
 
 impl Browser {
@@ -39,25 +42,44 @@ impl Browser {
     pub fn start(directory: &Path) -> anyhow::Result<Browser> {
         let mut command = Command::new("sh");
         // Chromium uses descriptors 3 and 4.
-        command.args(["-c", "exec \"$0\" \"$@\" 3<&0 4>&1 0</dev/null 1>/dev/null 2>/dev/null"]).arg(find_chromium()?);
-        command.args(["--headless=new", "--remote-debugging-pipe", "--no-first-run", "--disable-gpu", "--disable-lcd-text"]);
-        command.args(["--hide-scrollbars", "--force-color-profile=srgb", "--disable-background-networking"]);
+        command
+            .args(["-c", "exec \"$0\" \"$@\" 3<&0 4>&1 0</dev/null 1>/dev/null 2>/dev/null"])
+            .arg(find_chromium()?);
+        command.args([
+            "--headless=new",
+            "--remote-debugging-pipe",
+            "--no-first-run",
+            "--disable-gpu",
+            "--disable-lcd-text",
+        ]);
+        command.args([
+            "--hide-scrollbars",
+            "--force-color-profile=srgb",
+            "--disable-background-networking",
+        ]);
         command.arg(format!("--user-data-dir={}", directory.display())).arg("about:blank");
         if std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
             // The sandbox does not work for root.
             command.arg("--no-sandbox");
         }
-        let mut process = spawn_bound(command.stdin(Stdio::piped()).stdout(Stdio::piped())).context("starting Chromium")?;
+        let mut process = spawn_bound(command.stdin(Stdio::piped()).stdout(Stdio::piped()))
+            .context("starting Chromium")?;
         let commands = process.stdin.take().context("Chromium has no input")?;
         let output = process.stdout.take().context("Chromium has no output")?;
         let (sender, messages) = channel();
         std::thread::spawn(move || {
             let texts = BufReader::new(output).split(0).map_while(Result::ok);
-            texts.map_while(|text| serde_json::from_slice(&text).ok()).try_for_each(|message| sender.send(message))
+            texts
+                .map_while(|text| serde_json::from_slice(&text).ok())
+                .try_for_each(|message| sender.send(message))
         });
-        let mut browser = Browser { process, commands, messages, last_id: 0, session: None, faults: Vec::new() };
+        let mut browser =
+            Browser { process, commands, messages, last_id: 0, session: None, faults: Vec::new() };
         let page = browser.call("Target.createTarget", json!({"url": "about:blank"}))?;
-        let attached = browser.call("Target.attachToTarget", json!({"targetId": page["targetId"], "flatten": true}))?;
+        let attached = browser.call(
+            "Target.attachToTarget",
+            json!({"targetId": page["targetId"], "flatten": true}),
+        )?;
         browser.session = attached["sessionId"].as_str().map(str::to_owned);
         for domain in ["Page.enable", "Runtime.enable", "Log.enable"] {
             browser.call(domain, json!({}))?;
@@ -75,20 +97,34 @@ impl Browser {
     pub fn evaluate(&mut self, expression: &str) -> anyhow::Result<Value> {
         let params = json!({"expression": expression, "awaitPromise": true, "returnByValue": true, "userGesture": true});
         let mut result = self.call("Runtime.evaluate", params)?;
-        ensure!(result.get("exceptionDetails").is_none(), "{expression}: {}", result["exceptionDetails"]["exception"]["description"]);
+        ensure!(
+            result.get("exceptionDetails").is_none(),
+            "{expression}: {}",
+            result["exceptionDetails"]["exception"]["description"]
+        );
         Ok(result["result"]["value"].take())
     }
 
     /// Evaluates an expression to a text, without line breaks.
     pub fn text(&mut self, expression: &str) -> anyhow::Result<String> {
-        Ok(self.evaluate(expression)?.as_str().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" "))
+        Ok(self
+            .evaluate(expression)?
+            .as_str()
+            .unwrap_or_default()
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" "))
     }
 
     /// Waits until an expression is true in the page.
     pub fn wait_until(&mut self, expression: &str, time_max: Duration) -> anyhow::Result<()> {
         let began = Instant::now();
         while self.evaluate(expression)? != true {
-            ensure!(began.elapsed() < time_max, "not true after {} s: {expression}", time_max.as_secs());
+            ensure!(
+                began.elapsed() < time_max,
+                "not true after {} s: {expression}",
+                time_max.as_secs()
+            );
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
@@ -96,7 +132,10 @@ impl Browser {
 
     /// Replaces the text of an input element.
     pub fn type_into(&mut self, id: &str, text: &str) -> anyhow::Result<()> {
-        self.evaluate(&format!("{{ const field = document.getElementById({}); field.focus(); field.select(); }}", json!(id)))?;
+        self.evaluate(&format!(
+            "{{ const field = document.getElementById({}); field.focus(); field.select(); }}",
+            json!(id)
+        ))?;
         if text.is_empty() {
             self.evaluate("document.execCommand('delete')")?;
         } else {
@@ -120,17 +159,27 @@ impl Browser {
 
     /// `scheme` is `light` or `dark`.
     pub fn set_view(&mut self, scheme: &str, width: u32) -> anyhow::Result<()> {
-        let metrics = json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
+        let metrics =
+            json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
         self.call("Emulation.setDeviceMetricsOverride", metrics)?;
-        self.call("Emulation.setEmulatedMedia", json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]}))?;
+        self.call(
+            "Emulation.setEmulatedMedia",
+            json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]}),
+        )?;
         Ok(())
     }
 
     /// Returns a PNG of the page between two vertical positions in pixels.
     pub fn screenshot(&mut self, width: u32, top: f64, bottom: f64) -> anyhow::Result<Vec<u8>> {
         let clip = json!({"x": 0, "y": top, "width": width, "height": bottom - top, "scale": 1});
-        let result = self.call("Page.captureScreenshot", json!({"format": "png", "captureBeyondViewport": true, "clip": clip}))?;
-        result["data"].as_str().and_then(|data| BASE64_STANDARD.decode(data).ok()).context("the screenshot is not base64")
+        let result = self.call(
+            "Page.captureScreenshot",
+            json!({"format": "png", "captureBeyondViewport": true, "clip": clip}),
+        )?;
+        result["data"]
+            .as_str()
+            .and_then(|data| BASE64_STANDARD.decode(data).ok())
+            .context("the screenshot is not base64")
     }
 
     pub fn faults(&mut self) -> &[String] {
@@ -146,11 +195,16 @@ impl Browser {
         if let Some(session) = &self.session {
             command["sessionId"] = session.as_str().into();
         }
-        self.commands.write_all(format!("{command}\0").as_bytes()).with_context(|| format!("sending {method} to Chromium"))?;
+        self.commands
+            .write_all(format!("{command}\0").as_bytes())
+            .with_context(|| format!("sending {method} to Chromium"))?;
         let deadline = Instant::now() + COMMAND_TIME_MAX;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let mut message = self.messages.recv_timeout(left).with_context(|| format!("Chromium did not answer {method}"))?;
+            let mut message = self
+                .messages
+                .recv_timeout(left)
+                .with_context(|| format!("Chromium did not answer {method}"))?;
             if message["id"] == self.last_id {
                 if let Some(error) = message.get("error") {
                     bail!("{method}: {error}");
@@ -164,10 +218,17 @@ impl Browser {
     fn record_fault(&mut self, event: &Value) {
         let (params, entry) = (&event["params"], &event["params"]["entry"]);
         match event["method"].as_str() {
-            Some("Runtime.exceptionThrown") => self.faults.push(params["exceptionDetails"]["exception"]["description"].to_string()),
+            Some("Runtime.exceptionThrown") => {
+                self.faults.push(params["exceptionDetails"]["exception"]["description"].to_string())
+            }
             // Requests to a killed node fail. A node that starts refuses them without CORS headers.
             Some("Log.entryAdded") if entry["level"] == "error" && entry["source"] != "network" => {
-                self.faults.extend(entry["text"].as_str().filter(|text| !text.contains("blocked by CORS")).map(str::to_owned));
+                self.faults.extend(
+                    entry["text"]
+                        .as_str()
+                        .filter(|text| !text.contains("blocked by CORS"))
+                        .map(str::to_owned),
+                );
             }
             _ => {}
         }

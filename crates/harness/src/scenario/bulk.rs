@@ -39,36 +39,55 @@ enum Interruption {
 }
 
 /// The interruptions of a command, each after a part of its work.
-const INTERRUPTIONS: [(Interruption, f64); 3] = [(Interruption::CtrlC, 0.2), (Interruption::Kill, 0.4), (Interruption::NodeKilled, 0.6)];
+const INTERRUPTIONS: [(Interruption, f64); 3] =
+    [(Interruption::CtrlC, 0.2), (Interruption::Kill, 0.4), (Interruption::NodeKilled, 0.6)];
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
-    let source: Packages = packages()?.into_iter().take(context.options.packages.unwrap_or(usize::MAX)).collect();
-    let [imported, exported] = ["packages.ndjson", "export.ndjson"].map(|name| context.directory.join(name));
+    let source: Packages =
+        packages()?.into_iter().take(context.options.packages.unwrap_or(usize::MAX)).collect();
+    let [imported, exported] =
+        ["packages.ndjson", "export.ndjson"].map(|name| context.directory.join(name));
     let text = encode(&source);
     fs::write(&imported, &text).context("writing the file to import")?;
     report.figure("packages", source.len());
     report.figure("bytes of the imported file", text.len());
-    let mut cluster = Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
+    let mut cluster =
+        Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
 
     log("importing");
     let (began, address, endpoints) = (Instant::now(), cluster.addresses()[0], cluster.endpoints());
     // The import writes the keys in their order.
     let is_imported = async |part: f64| {
-        let key = source.keys().nth((part * source.len() as f64) as usize).expect("part of the packages");
-        NodeClient::new(address, Duration::from_secs(1)).get(key).await.is_ok_and(|value| value.is_some())
+        let key =
+            source.keys().nth((part * source.len() as f64) as usize).expect("part of the packages");
+        NodeClient::new(address, Duration::from_secs(1))
+            .get(key)
+            .await
+            .is_ok_and(|value| value.is_some())
     };
     let import = || {
         let mut command = flotilla_command(&context.binary);
-        command.arg("import").arg(&imported).args(["--json", "--jobs", "4", "--endpoint", &endpoints]);
+        command.arg("import").arg(&imported).args([
+            "--json",
+            "--jobs",
+            "4",
+            "--endpoint",
+            &endpoints,
+        ]);
         command
     };
     let output = run_with_interruptions(import, is_imported, &mut cluster).await?;
-    let summary: serde_json::Value = serde_json::from_str(&output).with_context(|| format!("parsing the output of import: {output:?}"))?;
+    let summary: serde_json::Value = serde_json::from_str(&output)
+        .with_context(|| format!("parsing the output of import: {output:?}"))?;
     report.require(summary["whole"] == true, format!("the import is not complete: {output}"));
-    report.require(!context.directory.join("packages.ndjson.import").exists(), "a complete import did not remove its state");
+    report.require(
+        !context.directory.join("packages.ndjson.import").exists(),
+        "a complete import did not remove its state",
+    );
     report.figure("time of the interrupted import, s", began.elapsed().as_secs_f64());
     cluster.launch_missing().await?;
-    let expected = source.iter().map(|(key, value)| (key.clone(), Expected::value(value))).collect();
+    let expected =
+        source.iter().map(|(key, value)| (key.clone(), Expected::value(value))).collect();
     verify_all(&cluster.addresses(), None, expected, report).await;
 
     log("scanning and exporting");
@@ -82,11 +101,16 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
                 items.push(item);
             }
         }
-        report.require(is_equal(&items, &source), "a scan does not have all imported keys in their order");
+        report.require(
+            is_equal(&items, &source),
+            "a scan does not have all imported keys in their order",
+        );
     }
     let began = Instant::now();
     let partial = context.directory.join("export.ndjson.partial");
-    let is_exported = async |part: f64| fs::metadata(&partial).is_ok_and(|file| file.len() as f64 >= part * text.len() as f64);
+    let is_exported = async |part: f64| {
+        fs::metadata(&partial).is_ok_and(|file| file.len() as f64 >= part * text.len() as f64)
+    };
     let export = || {
         let mut command = flotilla_command(&context.binary);
         command.arg("export").arg(&exported).args(["--start", "0", "--endpoint", &endpoints]);
@@ -98,22 +122,33 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     report.figure("writes of other clients", others);
     report.require(others > 0, "no other client wrote during the scans");
     let lines = fs::read(&exported).with_context(|| format!("reading {}", exported.display()))?;
-    let items = lines.split_inclusive(|&byte| byte == b'\n').map(|line| Item::parse(line.trim_ascii_end().to_vec()));
-    report.require(is_equal(&items.collect::<anyhow::Result<Vec<_>>>()?, &source), "the export differs from the imported data");
+    let items = lines
+        .split_inclusive(|&byte| byte == b'\n')
+        .map(|line| Item::parse(line.trim_ascii_end().to_vec()));
+    report.require(
+        is_equal(&items.collect::<anyhow::Result<Vec<_>>>()?, &source),
+        "the export differs from the imported data",
+    );
     cluster.launch_missing().await?;
     report.add_faults(cluster.stop());
     Ok(())
 }
 
 fn is_equal(items: &[Item], source: &Packages) -> bool {
-    items.iter().map(|item| (&item.key, item.value.as_ref())).eq(source.iter().map(|(key, value)| (key, Some(value))))
+    items
+        .iter()
+        .map(|item| (&item.key, item.value.as_ref()))
+        .eq(source.iter().map(|(key, value)| (key, Some(value))))
 }
 
 fn encode(source: &Packages) -> Vec<u8> {
     let mut text = Vec::new();
     for (key, value) in source {
         let key = Key::new(key.clone()).expect("a package has a name");
-        write_item(&mut text, &http::Item { key: &key, version: Version(1), value: Some(value), expires_at: None });
+        write_item(
+            &mut text,
+            &http::Item { key: &key, version: Version(1), value: Some(value), expires_at: None },
+        );
         text.push(b'\n');
     }
     text
@@ -128,11 +163,16 @@ async fn run_with_interruptions(
 ) -> anyhow::Result<String> {
     let mut output = String::new();
     for (interruption, part) in INTERRUPTIONS {
-        let mut child = spawn_bound(command().stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()))?;
+        let mut child = spawn_bound(
+            command().stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()),
+        )?;
         let began = Instant::now();
         let mut is_interrupted = false;
         while child.try_wait()?.is_none() {
-            ensure!(began.elapsed() < COMMAND_TIME_MAX, "a command takes longer than {COMMAND_TIME_MAX:?}");
+            ensure!(
+                began.elapsed() < COMMAND_TIME_MAX,
+                "a command takes longer than {COMMAND_TIME_MAX:?}"
+            );
             if !is_interrupted && is_done(part).await {
                 is_interrupted = true;
                 match interruption {
@@ -145,10 +185,17 @@ async fn run_with_interruptions(
         }
         let ended = child.wait_with_output()?;
         let error = String::from_utf8_lossy(&ended.stderr).trim().to_owned();
-        ensure!(is_interrupted, "a command ended ({}) before {interruption:?} at {part} of its work: {error}", ended.status);
+        ensure!(
+            is_interrupted,
+            "a command ended ({}) before {interruption:?} at {part} of its work: {error}",
+            ended.status
+        );
         let is_expected = match interruption {
             // It may have been complete when the signal arrived.
-            Interruption::CtrlC => ended.status.success() || (error.contains("interrupted") && error.lines().count() == 1),
+            Interruption::CtrlC => {
+                ended.status.success()
+                    || (error.contains("interrupted") && error.lines().count() == 1)
+            }
             Interruption::Kill => true,
             Interruption::NodeKilled => ended.status.success(),
         };

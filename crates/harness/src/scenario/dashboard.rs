@@ -43,25 +43,51 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let mut page = Page { browser: Browser::start(&context.directory.join("browser"))?, report };
     page.browser.set_view("light", WIDE)?;
     page.browser.open(&format!("http://{}/", cluster.addresses()[0]))?;
-    page.expect("three nodes are up", &format!("{NODES_UP} === 3 && {HEALTH}.includes('OK: ')"), HEALTH, UPDATE_TIME_MAX)?;
+    page.expect(
+        "three nodes are up",
+        &format!("{NODES_UP} === 3 && {HEALTH}.includes('OK: ')"),
+        HEALTH,
+        UPDATE_TIME_MAX,
+    )?;
     // A reload would remove this.
     page.browser.evaluate("window.isFirstLoad = true")?;
     let has_charts = "document.querySelectorAll('.traffic figure').length === 6";
-    page.expect("traffic of each node", has_charts, "document.querySelector('.traffic figcaption').innerText", UPDATE_TIME_MAX)?;
+    page.expect(
+        "traffic of each node",
+        has_charts,
+        "document.querySelector('.traffic figcaption').innerText",
+        UPDATE_TIME_MAX,
+    )?;
     let result = page.use_keyboard();
     page.report.case("arrow keys select a shard", result);
     page.use_keys(&cluster).await;
 
     // Killed at the end of this thread, or below.
     let mut bench = flotilla_command(&context.binary);
-    bench.args(["bench", "mixed", "-c", "6", "--rate", "300", "--keys", "500", "--duration", "10m", "--endpoints", &cluster.endpoints()]);
+    bench.args([
+        "bench",
+        "mixed",
+        "-c",
+        "6",
+        "--rate",
+        "300",
+        "--keys",
+        "500",
+        "--duration",
+        "10m",
+        "--endpoints",
+        &cluster.endpoints(),
+    ]);
     let mut bench =
-        spawn_bound(bench.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null())).context("starting flotilla bench")?;
+        spawn_bound(bench.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()))
+            .context("starting flotilla bench")?;
     let screenshots = context.options.screenshots.as_deref();
     std::thread::sleep(if screenshots.is_some() { SCREENSHOT_TRAFFIC_TIME } else { TRAFFIC_TIME });
     page.check_width("light", screenshots)?;
     cluster.kill(&[2]);
-    let is_shown = format!("{NODES_UP} === 2 && /n3 has been down for \\d+ s: [^]*2 of 3 replicas/.test({HEALTH})");
+    let is_shown = format!(
+        "{NODES_UP} === 2 && /n3 has been down for \\d+ s: [^]*2 of 3 replicas/.test({HEALTH})"
+    );
     page.expect("one node is killed", &is_shown, HEALTH, UPDATE_TIME_MAX)?;
     page.check_width("dark", screenshots)?;
     bench.kill()?;
@@ -72,15 +98,24 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     page.expect("the node has recovered", &is_well, HEALTH, RECOVERY_TIME_MAX)?;
     cluster.kill(&[1, 2]);
     let own_view = "document.getElementById('own-view')";
-    let is_shown = format!("{NODES_UP} === 1 && !{own_view}.hidden && {HEALTH}.includes('n1 has not reached n2')");
+    let is_shown = format!(
+        "{NODES_UP} === 1 && !{own_view}.hidden && {HEALTH}.includes('n1 has not reached n2')"
+    );
     page.expect("two nodes are killed", &is_shown, HEALTH, UPDATE_TIME_MAX)?;
     cluster.kill(&[0]);
-    let is_shown = format!("!{CONNECTION}.hidden && {CONNECTION}.innerText.includes('does not answer')");
-    page.expect("all nodes are killed", &is_shown, &format!("{CONNECTION}.innerText"), UPDATE_TIME_MAX)?;
+    let is_shown =
+        format!("!{CONNECTION}.hidden && {CONNECTION}.innerText.includes('does not answer')");
+    page.expect(
+        "all nodes are killed",
+        &is_shown,
+        &format!("{CONNECTION}.innerText"),
+        UPDATE_TIME_MAX,
+    )?;
     cluster.launch_missing().await?;
     page.expect("all nodes have recovered", &is_well, HEALTH, RECOVERY_TIME_MAX)?;
     let faults = page.browser.faults().to_vec();
-    page.report.require(page.browser.evaluate("window.isFirstLoad")? == true, "the page was reloaded");
+    page.report
+        .require(page.browser.evaluate("window.isFirstLoad")? == true, "the page was reloaded");
     page.report.add_faults(faults);
     page.report.add_faults(cluster.stop());
     Ok(())
@@ -93,10 +128,19 @@ struct Page<'a> {
 
 impl Page<'_> {
     /// Waits until a condition holds, and reports the shown text.
-    fn expect(&mut self, name: &str, condition: &str, text: &str, time_max: Duration) -> anyhow::Result<()> {
+    fn expect(
+        &mut self,
+        name: &str,
+        condition: &str,
+        text: &str,
+        time_max: Duration,
+    ) -> anyhow::Result<()> {
         let result = self.browser.wait_until(condition, time_max);
         let text = self.browser.text(text)?;
-        self.report.case(name, result.map(|()| text.clone()).with_context(|| format!("the page shows {text:?}")));
+        self.report.case(
+            name,
+            result.map(|()| text.clone()).with_context(|| format!("the page shows {text:?}")),
+        );
         Ok(())
     }
 
@@ -106,7 +150,9 @@ impl Page<'_> {
             self.browser.press(key)?;
         }
         let label = "document.activeElement.getAttribute('aria-label')";
-        let is_selected = format!("{label}.startsWith('shard 1,') && document.getElementById('shard-number').value === '1'");
+        let is_selected = format!(
+            "{label}.startsWith('shard 1,') && document.getElementById('shard-number').value === '1'"
+        );
         self.browser.wait_until(&is_selected, UPDATE_TIME_MAX)?;
         self.browser.text(label)
     }
@@ -131,9 +177,15 @@ impl Page<'_> {
     async fn watch(&mut self, other: &mut NodeClient) -> anyhow::Result<String> {
         self.browser.type_into("watch-prefix", "ship/")?;
         self.browser.click("#watch")?;
-        self.browser.wait_until("document.getElementById('watch-result').textContent.includes('watching')", UPDATE_TIME_MAX)?;
+        self.browser.wait_until(
+            "document.getElementById('watch-result').textContent.includes('watching')",
+            UPDATE_TIME_MAX,
+        )?;
         ensure!(other.put(b"ship/01", b"<b>sunk</b>").await.is_ok(), "a key was not written");
-        self.browser.wait_until("document.getElementById('change-rows').textContent.includes('<b>sunk</b>')", UPDATE_TIME_MAX)?;
+        self.browser.wait_until(
+            "document.getElementById('change-rows').textContent.includes('<b>sunk</b>')",
+            UPDATE_TIME_MAX,
+        )?;
         self.browser.click("#watch")?;
         Ok("a change appears as text".to_owned())
     }
@@ -146,7 +198,10 @@ impl Page<'_> {
         expect_value(other, key.as_bytes(), Some(value.as_bytes())).await?;
         self.browser.type_into("value", "")?;
         self.browser.click("#get")?;
-        self.browser.wait_until(&format!("document.getElementById('value').value === {}", json!(value)), UPDATE_TIME_MAX)?;
+        self.browser.wait_until(
+            &format!("document.getElementById('value').value === {}", json!(value)),
+            UPDATE_TIME_MAX,
+        )?;
         Ok(format!("{key:?} is {value:?}"))
     }
 
@@ -197,7 +252,10 @@ impl Page<'_> {
     async fn list(&mut self, other: &mut NodeClient) -> anyhow::Result<String> {
         for number in 1..=25 {
             let value = format!("crew of {}", 20 + number * 7 % 31);
-            ensure!(other.put(format!("ship/{number:02}").as_bytes(), value.as_bytes()).await.is_ok(), "a key was not written");
+            ensure!(
+                other.put(format!("ship/{number:02}").as_bytes(), value.as_bytes()).await.is_ok(),
+                "a key was not written"
+            );
         }
         self.list_prefix("ship/", 20)?;
         self.browser.click("#page-next")?;
@@ -213,7 +271,9 @@ impl Page<'_> {
     /// Clicks an element, and waits for a result that contains `text`.
     fn click(&mut self, selector: &str, text: &str) -> anyhow::Result<()> {
         self.browser.click(selector)?;
-        let result = self.browser.wait_until(&format!("{KEY_RESULT}.includes({})", json!(text)), UPDATE_TIME_MAX);
+        let result = self
+            .browser
+            .wait_until(&format!("{KEY_RESULT}.includes({})", json!(text)), UPDATE_TIME_MAX);
         let shown = self.browser.text(KEY_RESULT)?;
         result.with_context(|| format!("after a click on {selector}, the page shows {shown:?}"))
     }
@@ -231,7 +291,10 @@ impl Page<'_> {
     }
 
     fn wait_rows(&mut self, count: usize) -> anyhow::Result<()> {
-        self.browser.wait_until(&format!("document.querySelectorAll('#item-rows tr').length === {count}"), UPDATE_TIME_MAX)
+        self.browser.wait_until(
+            &format!("document.querySelectorAll('#item-rows tr').length === {count}"),
+            UPDATE_TIME_MAX,
+        )
     }
 
     /// The page must fit into wide and narrow windows. Saves screenshots of both.
@@ -242,7 +305,10 @@ impl Page<'_> {
             std::thread::sleep(Duration::from_secs(3));
             let content = self.browser.evaluate("document.documentElement.scrollWidth")?;
             let fits = content.as_u64().is_some_and(|content| content <= u64::from(width));
-            self.report.require(fits, format!("the page is {content} px wide in a {scheme} window of {width} px"));
+            self.report.require(
+                fits,
+                format!("the page is {content} px wide in a {scheme} window of {width} px"),
+            );
             if let Some(directory) = screenshots {
                 self.save_screenshots(directory, &format!("{name}-{scheme}"), width)?;
             }
@@ -251,20 +317,34 @@ impl Page<'_> {
     }
 
     fn save_screenshots(&mut self, directory: &Path, name: &str, width: u32) -> anyhow::Result<()> {
-        fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
-        let middle = "document.getElementById('moves-title').getBoundingClientRect().top + scrollY - 16";
+        fs::create_dir_all(directory)
+            .with_context(|| format!("creating {}", directory.display()))?;
+        let middle =
+            "document.getElementById('moves-title').getBoundingClientRect().top + scrollY - 16";
         let middle = self.browser.evaluate(middle)?.as_f64().context("the page has no moves")?;
-        let end = self.browser.evaluate("document.documentElement.scrollHeight")?.as_f64().context("the page has no height")?;
+        let end = self
+            .browser
+            .evaluate("document.documentElement.scrollHeight")?
+            .as_f64()
+            .context("the page has no height")?;
         for (part, top, bottom) in [("overview", 0.0, middle), ("shards", middle, end)] {
-            let (file, picture) = (format!("{part}-{name}.png"), self.browser.screenshot(width, top, bottom)?);
-            self.report.require(picture.len() <= SCREENSHOT_BYTES_MAX, format!("{file} has {} bytes", picture.len()));
+            let (file, picture) =
+                (format!("{part}-{name}.png"), self.browser.screenshot(width, top, bottom)?);
+            self.report.require(
+                picture.len() <= SCREENSHOT_BYTES_MAX,
+                format!("{file} has {} bytes", picture.len()),
+            );
             fs::write(directory.join(&file), picture).with_context(|| format!("writing {file}"))?;
         }
         Ok(())
     }
 }
 
-async fn expect_value(node: &mut NodeClient, key: &[u8], expected: Option<&[u8]>) -> anyhow::Result<()> {
+async fn expect_value(
+    node: &mut NodeClient,
+    key: &[u8],
+    expected: Option<&[u8]>,
+) -> anyhow::Result<()> {
     let value = node.get(key).await?;
     ensure!(value.as_deref() == expected, "another node has the value {value:?}");
     Ok(())

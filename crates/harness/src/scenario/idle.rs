@@ -20,8 +20,13 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let (before, began) = (processor_times(&ids), Instant::now());
     tokio::time::sleep(context.options.duration).await;
     let (after, seconds) = (processor_times(&ids), began.elapsed().as_secs_f64());
-    let percent = |(id, time): (&u32, &Duration)| (time.saturating_sub(before[id]).as_secs_f64() / seconds * 1e3).round() / 10.0;
-    report.figure("CPU time of each node, % of a core", after.iter().map(percent).collect::<Vec<_>>());
+    let percent = |(id, time): (&u32, &Duration)| {
+        (time.saturating_sub(before[id]).as_secs_f64() / seconds * 1e3).round() / 10.0
+    };
+    report.figure(
+        "CPU time of each node, % of a core",
+        after.iter().map(percent).collect::<Vec<_>>(),
+    );
     report.figure("resident memory of each node, MiB", resident_mib(&processes));
     report.add_faults(cluster.stop());
     Ok(())

@@ -21,22 +21,38 @@ const OTHER_ROWS_MAX: u64 = 1_000;
 /// `duration` is the time to live. It must be longer than the writes take.
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let (keys, ttl) = (context.options.keys, context.options.duration);
-    let mut cluster = Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
+    let mut cluster =
+        Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
     let before = cluster.count_rows().await?;
     let addresses = cluster.addresses();
     log("writing keys");
     let (next, mut writers) = (Rc::new(Cell::new(0u64)), JoinSet::new());
     for number in 0..WRITERS {
-        let (next, mut node) = (next.clone(), NodeClient::new(addresses[number % addresses.len()], TIMEOUT));
+        let (next, mut node) =
+            (next.clone(), NodeClient::new(addresses[number % addresses.len()], TIMEOUT));
         writers.spawn_local(async move {
             while next.get() < keys {
                 let first = next.replace(next.get() + BATCH);
-                let op = |key| format!("{{\"put\":{{\"key\":\"mass/{key}\",\"value\":\"x\",\"ttl_ms\":{}}}}}", ttl.as_millis());
+                let op = |key| {
+                    format!(
+                        "{{\"put\":{{\"key\":\"mass/{key}\",\"value\":\"x\",\"ttl_ms\":{}}}}}",
+                        ttl.as_millis()
+                    )
+                };
                 let ops: Vec<String> = (first..keys.min(first + BATCH)).map(op).collect();
-                let response =
-                    node.exchange("POST", "/v1/batch?timeout=60s", format!("{{\"ops\":[{}]}}", ops.join(",")).as_bytes()).await?;
+                let response = node
+                    .exchange(
+                        "POST",
+                        "/v1/batch?timeout=60s",
+                        format!("{{\"ops\":[{}]}}", ops.join(",")).as_bytes(),
+                    )
+                    .await?;
                 let text = String::from_utf8_lossy(&response.body);
-                ensure!(response.status == 200 && !text.contains("\"code\""), "a batch got status {}: {text:.300}", response.status);
+                ensure!(
+                    response.status == 200 && !text.contains("\"code\""),
+                    "a batch got status {}: {text:.300}",
+                    response.status
+                );
             }
             anyhow::Ok(())
         });
@@ -46,7 +62,11 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     }
     let mut node = NodeClient::new(addresses[0], TIMEOUT);
     let path = "/v1/kv?prefix=mass/&keys_only=true&limit=1&timeout=60s";
-    let mut is_empty = async || node.exchange("GET", path, b"").await.is_ok_and(|response| response.body.starts_with(b"{\"items\":[]"));
+    let mut is_empty = async || {
+        node.exchange("GET", path, b"")
+            .await
+            .is_ok_and(|response| response.body.starts_with(b"{\"items\":[]"))
+    };
     ensure!(!is_empty().await, "no key is visible before its deadline");
     tokio::time::sleep(ttl).await;
     let expired = Instant::now();
@@ -61,13 +81,20 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         if last.replace(applied) == Some(applied) {
             break;
         }
-        ensure!(expired.elapsed() < TIME_MAX, "keys are being deleted {TIME_MAX:?} after their deadline");
+        ensure!(
+            expired.elapsed() < TIME_MAX,
+            "keys are being deleted {TIME_MAX:?} after their deadline"
+        );
         tokio::time::sleep(Duration::from_secs(3)).await;
     }
     report.figure("keys deleted after their deadline, s", expired.elapsed().as_secs_f64());
     let after = cluster.count_rows().await?;
-    let is_deleted = before.iter().zip(&after).all(|(before, after)| *after <= before + OTHER_ROWS_MAX);
-    report.require(is_deleted, format!("the stores have {after:?} rows, and had {before:?} before the {keys} keys"));
+    let is_deleted =
+        before.iter().zip(&after).all(|(before, after)| *after <= before + OTHER_ROWS_MAX);
+    report.require(
+        is_deleted,
+        format!("the stores have {after:?} rows, and had {before:?} before the {keys} keys"),
+    );
     report.add_faults(cluster.stop());
     Ok(())
 }

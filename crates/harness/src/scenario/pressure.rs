@@ -60,7 +60,11 @@ struct Tally {
 
 impl Tally {
     fn add(&self, kind: &str, response: &RawResponse<'_>, is_write: bool) {
-        let code = if response.status < 400 { None } else { response.to_response().problem().map(|problem| problem.code) };
+        let code = if response.status < 400 {
+            None
+        } else {
+            response.to_response().problem().map(|problem| problem.code)
+        };
         let name = format!("{kind}: {} {}", response.status, code.unwrap_or_default());
         *self.responses.borrow_mut().entry(name.trim().to_owned()).or_default() += 1;
         if lacks_headers(response, is_write) {
@@ -69,7 +73,12 @@ impl Tally {
     }
 
     fn count(&self, prefix: &str) -> u64 {
-        self.responses.borrow().iter().filter(|(name, _)| name.starts_with(prefix)).map(|(_, count)| count).sum()
+        self.responses
+            .borrow()
+            .iter()
+            .filter(|(name, _)| name.starts_with(prefix))
+            .map(|(_, count)| count)
+            .sum()
     }
 }
 
@@ -98,9 +107,18 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let flooding = context.options.clients;
     // With few connections, only small limits are reached.
     let (request_mib, link_mib, large) = if flooding >= 1_000 { (256, 64, 24) } else { (32, 8, 3) };
-    let count = Connections { flooding, idle: 5 * flooding, slow: flooding / 4, large, unread: 300.max(900 - flooding / 3) };
+    let count = Connections {
+        flooding,
+        idle: 5 * flooding,
+        slow: flooding / 4,
+        large,
+        unread: 300.max(900 - flooding / 3),
+    };
     let mut specs = loopback_specs(&context.directory, 3)?;
-    let limits = [format!("--request-bytes-max={request_mib}MiB"), format!("--link-bytes-max={link_mib}MiB")];
+    let limits = [
+        format!("--request-bytes-max={request_mib}MiB"),
+        format!("--link-bytes-max={link_mib}MiB"),
+    ];
     specs.iter_mut().for_each(|spec| spec.flags = flags(&[&limits[0], &limits[1]]));
     let mut cluster = Cluster::start(&context.binary, specs).await?;
     let addresses = cluster.addresses();
@@ -109,7 +127,8 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     report.figure("capacity, small writes per second", capacity);
     ensure!(capacity > 0.0, "the cluster acknowledges no writes");
     for number in 0..count.large {
-        let status = Connection::open(addresses[0]).await?.exchange(&put_large(number)).await?.status;
+        let status =
+            Connection::open(addresses[0]).await?.exchange(&put_large(number)).await?.status;
         ensure!(status < 300, "writing a large value: status {status}");
     }
     let processes = cluster.process_ids();
@@ -128,14 +147,26 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         }
     }
     (0..count.slow).for_each(|number| _ = tasks.spawn_local(send_slowly(address(number))));
-    (0..count.large).for_each(|number| _ = tasks.spawn_local(exchange_large(address(number), number, tally.clone())));
-    (0..count.unread).for_each(|number| _ = tasks.spawn_local(request_without_reading(address(number), number % count.large)));
+    (0..count.large).for_each(|number| {
+        _ = tasks.spawn_local(exchange_large(address(number), number, tally.clone()))
+    });
+    (0..count.unread).for_each(|number| {
+        _ = tasks.spawn_local(request_without_reading(address(number), number % count.large))
+    });
     let interval = Duration::from_secs_f64((FLOOD_DEPTH * flooding) as f64 / (capacity * OVERLOAD));
-    (0..flooding).for_each(|number| _ = tasks.spawn_local(flood(address(number), number, interval, tally.clone())));
+    (0..flooding).for_each(|number| {
+        _ = tasks.spawn_local(flood(address(number), number, interval, tally.clone()))
+    });
     // Each client stays with its node, so a node that refuses everything is noticed.
     let ordinary = ORDINARY.into_iter().zip(&addresses).map(|(name, address)| {
         let load = Load { name: name.into(), ..Load::new(vec![*address]) };
-        Writers::start(Load { clients: 5, think_time: Duration::from_millis(50), timeout: ORDINARY_TIMEOUT, reads: true, ..load })
+        Writers::start(Load {
+            clients: 5,
+            think_time: Duration::from_millis(50),
+            timeout: ORDINARY_TIMEOUT,
+            reads: true,
+            ..load
+        })
     });
     let ordinary: Vec<Writers> = ordinary.collect();
     // Stalled requests of the second half end within it.
@@ -145,7 +176,10 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let ended = Instant::now();
     tasks.shutdown().await;
 
-    let refused = tally.count("small: 429") + tally.count("small: 503") + tally.count("large: 429") + tally.count("large: 503");
+    let refused = tally.count("small: 429")
+        + tally.count("small: 503")
+        + tally.count("large: 429")
+        + tally.count("large: 503");
     report.require(refused > 0, "no request was refused");
     report.require(tally.sent.get() > 2 * tally.count("small"), "the cluster was not overloaded");
     report.figure("small writes sent", tally.sent.get());
@@ -156,26 +190,41 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         let served = (period.read_ms.count + period.write_ms.count) as f64;
         let share = served / (served + period.failed as f64).max(1.0);
         report.figure(format!("ordinary clients of {address}"), period);
-        report.require(share >= SERVED_SHARE_MIN, format!("{address} served only {share:.2} of the ordinary requests"));
+        report.require(
+            share >= SERVED_SHARE_MIN,
+            format!("{address} served only {share:.2} of the ordinary requests"),
+        );
         let written = writers.stop().await;
-        report.figure(format!("failed requests of ordinary clients of {address}"), written.failures);
+        report
+            .figure(format!("failed requests of ordinary clients of {address}"), written.failures);
         report.add_faults(written.faults);
     }
     let connections = count.idle + count.flooding + count.slow + count.large + count.unread;
-    let (largest, limit) = (memory.stop().await, memory_max_mib(request_mib, link_mib, connections / addresses.len()));
-    report.require(largest.iter().all(|mib| *mib <= limit), format!("a node has more than {limit} MiB resident"));
+    let (largest, limit) =
+        (memory.stop().await, memory_max_mib(request_mib, link_mib, connections / addresses.len()));
+    report.require(
+        largest.iter().all(|mib| *mib <= limit),
+        format!("a node has more than {limit} MiB resident"),
+    );
     report.figure("largest resident memory, MiB", largest);
     report.figure("memory limit, MiB", limit);
     for address in addresses {
         let mut node = NodeClient::new(address, Duration::from_secs(30));
-        report.require(node.put(b"after", b"x").await.is_ok(), format!("{address} does not serve after the overload"));
+        report.require(
+            node.put(b"after", b"x").await.is_ok(),
+            format!("{address} does not serve after the overload"),
+        );
     }
     report.add_faults(cluster.stop());
     Ok(())
 }
 
 async fn measure_capacity(addresses: &[SocketAddr]) -> f64 {
-    let load = Load { name: "capacity".into(), think_time: Duration::ZERO, ..Load::new(addresses.to_vec()) };
+    let load = Load {
+        name: "capacity".into(),
+        think_time: Duration::ZERO,
+        ..Load::new(addresses.to_vec())
+    };
     let (writers, began) = (Writers::start(load), Instant::now());
     sleep(Duration::from_secs(3)).await;
     let period = writers.period(began, Instant::now());
@@ -184,7 +233,12 @@ async fn measure_capacity(addresses: &[SocketAddr]) -> f64 {
 }
 
 fn put_large(number: usize) -> Vec<u8> {
-    encode_request("PUT", &format!("/v1/kv/large/{number}?timeout=20s"), "", &vec![b'l'; LARGE_BYTES])
+    encode_request(
+        "PUT",
+        &format!("/v1/kv/large/{number}?timeout=20s"),
+        "",
+        &vec![b'l'; LARGE_BYTES],
+    )
 }
 
 fn get_large(number: usize) -> Vec<u8> {
@@ -250,7 +304,9 @@ async fn request_without_reading(address: SocketAddr, number: usize) {
 
 /// Sends small writes at a fixed rate.
 async fn flood(address: SocketAddr, number: usize, interval: Duration, tally: Rc<Tally>) {
-    let request = |key| encode_request("PUT", &format!("/v1/kv/small/{number}/{key}?timeout=2s"), "", &[b's'; 100]);
+    let request = |key| {
+        encode_request("PUT", &format!("/v1/kv/small/{number}/{key}?timeout=2s"), "", &[b's'; 100])
+    };
     let requests: Vec<u8> = (0..FLOOD_DEPTH).flat_map(request).collect();
     loop {
         if let Ok(stream) = connect_with_small_buffers(address).await {

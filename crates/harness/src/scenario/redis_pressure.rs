@@ -23,20 +23,33 @@ const SEND_TIME_MAX: Duration = Duration::from_secs(2);
 const PROBES_MIN: usize = 100;
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&context.binary, redis_specs(&context.directory, context.options.nodes)?).await?;
-    let (address, clients) = (cluster.spec(0).resp.context("no listener")?, context.options.clients);
+    let mut cluster =
+        Cluster::start(&context.binary, redis_specs(&context.directory, context.options.nodes)?)
+            .await?;
+    let (address, clients) =
+        (cluster.spec(0).resp.context("no listener")?, context.options.clients);
     let mut probe = Connection::open(address).await?;
     let large = "x".repeat(LARGE_BYTES);
     expect(&mut probe, &["set", "large", &large], "+OK").await?;
     let mut rng = Rng::new(context.options.seed);
-    let noise = (0..100_000).map(|_| *rng.pick(b"*$\r\n\r\n\"\\-0129 x").expect("not empty")).collect();
+    let noise =
+        (0..100_000).map(|_| *rng.pick(b"*$\r\n\r\n\"\\-0129 x").expect("not empty")).collect();
     let attacks: [(&str, usize, Vec<u8>); 8] = [
         ("idle connections", clients, "PING\r\n".into()),
         ("announced lengths", clients / 10, "*1048576\r\n$536870912\r\n".into()),
         ("nested arrays", GREEDY_CLIENTS, "*1\r\n".repeat(100_000).into()),
         ("noise", GREEDY_CLIENTS, noise),
-        ("half-sent values", GREEDY_CLIENTS, format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{}", 8 * LARGE_BYTES, large.repeat(7)).into()),
-        ("open transactions", GREEDY_CLIENTS, [b"MULTI\r\n".to_vec(), encode_command(&["set", "k", &large]).repeat(7)].concat()),
+        (
+            "half-sent values",
+            GREEDY_CLIENTS,
+            format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{}", 8 * LARGE_BYTES, large.repeat(7))
+                .into(),
+        ),
+        (
+            "open transactions",
+            GREEDY_CLIENTS,
+            [b"MULTI\r\n".to_vec(), encode_command(&["set", "k", &large]).repeat(7)].concat(),
+        ),
         ("a client that never reads", 1, "GET large\r\n".repeat(5_000).into()),
         ("clients that never read", GREEDY_CLIENTS, "GET large\r\n".repeat(1_000).into()),
     ];
@@ -46,7 +59,15 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         let ((connections, ()), times) = tokio::join!(send, measure(&mut probe, &is_sent));
         let mib = memory.stop().await.into_iter().max().unwrap_or_default();
         drop(connections?);
-        report.case(name, times.map(|ms| format!("{count}: {mib} MiB; another client waits {} ms, at most {} ms", ms.median, ms.worst)));
+        report.case(
+            name,
+            times.map(|ms| {
+                format!(
+                    "{count}: {mib} MiB; another client waits {} ms, at most {} ms",
+                    ms.median, ms.worst
+                )
+            }),
+        );
         report.require(mib <= MEMORY_MIB_MAX, format!("{name}: {mib} MiB"));
     }
     report.case("a pipeline before the first read", long_pipeline(&mut probe, 10 * clients).await);
@@ -54,7 +75,11 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     Ok(())
 }
 
-async fn attack(address: SocketAddr, count: usize, bytes: &[u8]) -> anyhow::Result<Vec<Connection>> {
+async fn attack(
+    address: SocketAddr,
+    count: usize,
+    bytes: &[u8],
+) -> anyhow::Result<Vec<Connection>> {
     let mut connections = Vec::new();
     for _ in 0..count {
         let mut connection = Connection::open(address).await?;
@@ -90,7 +115,10 @@ async fn long_pipeline(connection: &mut Connection, count: usize) -> anyhow::Res
     let began = Instant::now();
     connection.send(&b"INCR counter\r\n".repeat(count)).await?;
     for number in 1..=count {
-        ensure!(connection.read_redis_reply().await? == format!(":{number}\r\n").as_bytes(), "wrong reply {number}");
+        ensure!(
+            connection.read_redis_reply().await? == format!(":{number}\r\n").as_bytes(),
+            "wrong reply {number}"
+        );
     }
     Ok(format!("{count} replies in order, after {:.1} s", began.elapsed().as_secs_f64()))
 }

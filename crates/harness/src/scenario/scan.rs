@@ -23,7 +23,8 @@ const QUIET_TIME: Duration = Duration::from_secs(5);
 /// The client stops reading for `pause`.
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
     let (keys, stall) = (context.options.keys, context.options.pause);
-    let mut cluster = Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
+    let mut cluster =
+        Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
     let (processes, address) = (cluster.process_ids(), cluster.addresses()[0]);
     log("writing keys");
     ballast::write(&cluster, keys, context.options.value_bytes, report).await?;
@@ -39,7 +40,10 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     report.figure("bytes of the scan", scan.bytes);
     report.figure("largest resident memory during the scan, MiB", memory.stop().await);
     scan.check(keys, report);
-    report.require(scan.bytes >= READ_BEFORE_STALL + SOCKET_BUFFERS, "the scan is too short to stall");
+    report.require(
+        scan.bytes >= READ_BEFORE_STALL + SOCKET_BUFFERS,
+        "the scan is too short to stall",
+    );
 
     log("a client stops reading");
     let memory = MemoryWatch::start(processes);
@@ -51,20 +55,36 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         Ok(()) => stalled.check(keys, report),
         // The node closed the connection. The stream must not look complete.
         Err(_) if stall > SERVER_IDLE_TIMEOUT && stalled.keys < keys => {}
-        Err(error) => report.faults.push(format!("a stream failed after a stall of {stall:?}: {error:#}")),
+        Err(error) => {
+            report.faults.push(format!("a stream failed after a stall of {stall:?}: {error:#}"))
+        }
     }
     report.add_faults(cluster.stop());
     Ok(())
 }
 
 /// The cluster must serve other clients.
-async fn measure_others(cluster: &Cluster, name: &'static str, duration: Duration, report: &mut Report) {
-    let load = Load { name: name.into(), clients: 12, think_time: Duration::from_millis(5), reads: true, ..Load::new(cluster.addresses()) };
+async fn measure_others(
+    cluster: &Cluster,
+    name: &'static str,
+    duration: Duration,
+    report: &mut Report,
+) {
+    let load = Load {
+        name: name.into(),
+        clients: 12,
+        think_time: Duration::from_millis(5),
+        reads: true,
+        ..Load::new(cluster.addresses())
+    };
     let (writers, began) = (Writers::start(load), Instant::now());
     tokio::time::sleep(duration).await;
     report.figure(format!("other clients, {name}"), writers.period(began, Instant::now()));
     let written = writers.stop().await;
-    report.require(written.acknowledged > 0 && written.failures.is_empty(), format!("other clients, {name}: {:?}", written.failures));
+    report.require(
+        written.acknowledged > 0 && written.failures.is_empty(),
+        format!("other clients, {name}: {:?}", written.failures),
+    );
     report.add_faults(written.faults);
 }
 
@@ -80,9 +100,18 @@ struct Scan {
 
 impl Scan {
     async fn start(address: SocketAddr) -> anyhow::Result<Scan> {
-        let request = Request::new(Method::GET, "/v1/kv?prefix=key/&timeout=60s").header("accept", "application/x-ndjson");
-        let response = Client::new(vec![address.into()], Duration::from_secs(60)).stream(&request).await?;
-        Ok(Scan { response, line: Vec::new(), last_key: Vec::new(), keys: 0, bytes: 0, unordered: 0 })
+        let request = Request::new(Method::GET, "/v1/kv?prefix=key/&timeout=60s")
+            .header("accept", "application/x-ndjson");
+        let response =
+            Client::new(vec![address.into()], Duration::from_secs(60)).stream(&request).await?;
+        Ok(Scan {
+            response,
+            line: Vec::new(),
+            last_key: Vec::new(),
+            keys: 0,
+            bytes: 0,
+            unordered: 0,
+        })
     }
 
     /// Reads until the scan has this many bytes, or to its end.
@@ -108,6 +137,12 @@ impl Scan {
 
     fn check(&self, keys: u64, report: &mut Report) {
         let is_complete = self.keys == keys && self.unordered == 0;
-        report.require(is_complete, format!("a scan has {} of {keys} keys, {} of them not in order", self.keys, self.unordered));
+        report.require(
+            is_complete,
+            format!(
+                "a scan has {} of {keys} keys, {} of them not in order",
+                self.keys, self.unordered
+            ),
+        );
     }
 }

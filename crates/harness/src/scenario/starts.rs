@@ -30,14 +30,21 @@ const KEYS: u64 = 200;
 const VALUE: [u8; 100] = [b'v'; 100];
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
+    let mut cluster =
+        Cluster::start(&context.binary, loopback_specs(&context.directory, 3)?).await?;
     let member = cluster.addresses()[0];
     let mut trial = Trial { context, report };
 
     let locked = NodeSpec { data_dir: cluster.spec(0).data_dir.clone(), ..trial.spec("locked")? };
-    trial.expect_end("data directory in use", &locked, 1, &["lock", "in use", "another process"]).await;
+    trial
+        .expect_end("data directory in use", &locked, 1, &["lock", "in use", "another process"])
+        .await;
 
-    let taken = NodeSpec { data_dir: context.directory.join("taken"), join: vec![member], ..trial.spec("n2")? };
+    let taken = NodeSpec {
+        data_dir: context.directory.join("taken"),
+        join: vec![member],
+        ..trial.spec("n2")?
+    };
     trial.expect_end("name of a live node", &taken, 1, &["name", "taken", "already"]).await;
 
     let occupied = NodeSpec { http: member, ..trial.spec("occupied")? };
@@ -45,17 +52,36 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 
     let file = context.directory.join("a-file");
     fs::write(&file, "")?;
-    trial.expect_end("data directory is a file", &NodeSpec { data_dir: file, ..trial.spec("file")? }, 1, &["a-file"]).await;
+    trial
+        .expect_end(
+            "data directory is a file",
+            &NodeSpec { data_dir: file, ..trial.spec("file")? },
+            1,
+            &["a-file"],
+        )
+        .await;
 
     let foreign = trial.spec("foreign")?;
     trial.create_cluster(&foreign).await?;
     let confused = NodeSpec { join: vec![member], ..foreign.clone() };
-    trial.expect_end("data of another cluster", &confused, 1, &["another cluster", "other cluster", "belongs"]).await;
+    trial
+        .expect_end(
+            "data of another cluster",
+            &confused,
+            1,
+            &["another cluster", "other cluster", "belongs"],
+        )
+        .await;
     trial.expect_data(&foreign).await?;
 
     cluster.kill(&[2]);
-    let is_down = |view: &flotilla_node::status::ClusterStatus| view.node("n3").is_some_and(|node| node.state == "down");
-    Operator::new(cluster.addresses_without(2), None).wait_until(DOWN_TIME_MAX, is_down).await.context("n3 was killed")?;
+    let is_down = |view: &flotilla_node::status::ClusterStatus| {
+        view.node("n3").is_some_and(|node| node.state == "down")
+    };
+    Operator::new(cluster.addresses_without(2), None)
+        .wait_until(DOWN_TIME_MAX, is_down)
+        .await
+        .context("n3 was killed")?;
     let empty = NodeSpec { data_dir: context.directory.join("empty"), ..cluster.spec(2).clone() };
     trial.expect_end("empty node with an old name", &empty, 1, &["--replace"]).await;
     cluster.launch_missing().await?;
@@ -65,13 +91,22 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     fs::write(newer.data_dir.join("flotilla-data"), "flotilla data-dir, format 99\n")?;
     let data = contents(&newer.data_dir)?;
     trial.expect_end("newer format", &newer, 1, &["format", "newer", "version"]).await;
-    trial.report.require(contents(&newer.data_dir)? == data, "a node changed data of a newer format");
+    trial
+        .report
+        .require(contents(&newer.data_dir)? == data, "a node changed data of a newer format");
 
     if context.options.slow {
         let other = TcpListener::bind("127.0.0.1:0")?;
         let misled = NodeSpec { join: vec![other.local_addr()?], ..trial.spec("misled")? };
         std::thread::spawn(move || serve_hello(&other));
-        trial.expect_end("--join at another server", &misled, 1, &["join", "not a flotilla", "no flotilla"]).await;
+        trial
+            .expect_end(
+                "--join at another server",
+                &misled,
+                1,
+                &["join", "not a flotilla", "no flotilla"],
+            )
+            .await;
         let lonely = NodeSpec { join: free_addresses(1, None)?, ..trial.spec("lonely")? };
         trial.expect_end("--join without a server", &lonely, 1, &["join", "60"]).await;
     }
@@ -84,7 +119,11 @@ fn contents(directory: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
-        if path.is_dir() { files.extend(contents(&path)?) } else { _ = files.insert(path.clone(), fs::read(path)?) }
+        if path.is_dir() {
+            files.extend(contents(&path)?)
+        } else {
+            _ = files.insert(path.clone(), fs::read(path)?)
+        }
     }
     Ok(files)
 }
@@ -92,7 +131,8 @@ fn contents(directory: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
 fn serve_hello(listener: &TcpListener) {
     for mut stream in listener.incoming().flatten() {
         let _ = stream.read(&mut [0; 4096]);
-        let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\nconnection: close\r\n\r\nhello");
+        let _ = stream
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\nconnection: close\r\n\r\nhello");
     }
 }
 
@@ -111,7 +151,14 @@ pub async fn run_on_bad_disks(context: &RunContext, report: &mut Report) -> anyh
     fs::set_permissions(&mount_point, fs::Permissions::from_mode(0o555))?;
     programs::run("mount", &["-o", "remount,ro", &mount_point.to_string_lossy()])?;
     let spec = NodeSpec { data_dir: mount_point.join("data"), ..trial.spec("readonly")? };
-    trial.expect_end("read-only data directory", &spec, 1, &["read-only", "permission", "readonly.disk"]).await;
+    trial
+        .expect_end(
+            "read-only data directory",
+            &spec,
+            1,
+            &["read-only", "permission", "readonly.disk"],
+        )
+        .await;
     Ok(())
 }
 
@@ -123,7 +170,8 @@ struct Trial<'a> {
 impl Trial<'_> {
     fn spec(&self, name: &str) -> anyhow::Result<NodeSpec> {
         let addresses = free_addresses(2, None).context("finding free ports")?;
-        let spec = NodeSpec::new(name, &self.context.directory, addresses[0], addresses[1], Vec::new());
+        let spec =
+            NodeSpec::new(name, &self.context.directory, addresses[0], addresses[1], Vec::new());
         Ok(NodeSpec { flags: flags(&["--shards", "4"]), ..spec })
     }
 
@@ -145,7 +193,10 @@ impl Trial<'_> {
         let mut node = NodeClient::new(spec.http, Duration::from_secs(5));
         for number in 0..KEYS {
             let found = node.get(format!("key-{number}").as_bytes()).await?;
-            self.report.require(found.as_deref() == Some(&VALUE), format!("key {number} is lost after an invalid start"));
+            self.report.require(
+                found.as_deref() == Some(&VALUE),
+                format!("key {number} is lost after an invalid start"),
+            );
         }
         self.report.add_faults(cluster.stop());
         Ok(())
@@ -157,7 +208,12 @@ impl Trial<'_> {
         self.report.case(name, result);
     }
 
-    async fn start_and_wait(&self, spec: &NodeSpec, exit_code: i32, reasons: &[&str]) -> anyhow::Result<String> {
+    async fn start_and_wait(
+        &self,
+        spec: &NodeSpec,
+        exit_code: i32,
+        reasons: &[&str],
+    ) -> anyhow::Result<String> {
         let old = fs::read(&spec.output).map_or(0, |output| output.len());
         let (mut process, began) = (spec.start(&self.context.binary)?, Instant::now());
         let time_max = if reasons[0] == "join" { JOIN_TIME_MAX } else { END_TIME_MAX };
@@ -171,21 +227,26 @@ impl Trial<'_> {
         let output = String::from_utf8_lossy(&fs::read(&spec.output)?[old..]).trim().to_owned();
         ensure!(status.code() == Some(exit_code), "the node ended with {status}: {output}");
         ensure!(output.lines().count() == 1, "expected one line: {output}");
-        ensure!(reasons.iter().any(|reason| output.to_lowercase().contains(reason)), "expected one of {reasons:?}: {output}");
+        ensure!(
+            reasons.iter().any(|reason| output.to_lowercase().contains(reason)),
+            "expected one of {reasons:?}: {output}"
+        );
         Ok(output)
     }
 
     /// Fills the disk with values. When all are deleted, there is space for new ones.
     async fn free_space_by_deletes(&self) -> anyhow::Result<String> {
         let mount_point = self.context.directory.join("deletes.disk");
-        let _disk = LoopDisk::create(&self.context.directory.join("deletes.img"), &mount_point, 400 << 20)?;
+        let _disk =
+            LoopDisk::create(&self.context.directory.join("deletes.img"), &mount_point, 400 << 20)?;
         let spec = NodeSpec { data_dir: mount_point.join("data"), ..self.spec("deletes")? };
         let mut cluster = Cluster::start(&self.context.binary, vec![spec.clone()]).await?;
         let mut node = NodeClient::new(spec.http, Duration::from_secs(20));
         let mut rng = Rng::new(1);
         let mut written = 0;
         loop {
-            let value: Vec<u8> = (0..(1 << 17)).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+            let value: Vec<u8> =
+                (0..(1 << 17)).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
             match node.exchange("PUT", &format!("/v1/kv/large-{written}"), &value).await?.status {
                 201 if written < 400 => written += 1,
                 507 => break,
@@ -194,7 +255,11 @@ impl Trial<'_> {
         }
         let deleted = node.exchange("DELETE", "/v1/kv?prefix=large-", b"").await?;
         ensure!(deleted.status == 200, "deleting all keys: status {}", deleted.status);
-        let put = async || node.exchange("PUT", "/v1/kv/small", b"value").await.is_ok_and(|response| response.status < 300);
+        let put = async || {
+            node.exchange("PUT", "/v1/kv/small", b"value")
+                .await
+                .is_ok_and(|response| response.status < 300)
+        };
         wait_for("space for a write after all keys were deleted", DELETED_TIME_MAX, put).await?;
         let ends = cluster.stop();
         ensure!(ends.is_empty(), "{ends:?}");
@@ -204,16 +269,22 @@ impl Trial<'_> {
     /// Without space, writes get status 507, and everything else works, also after a restart. With space again, writes work.
     async fn fill_disk(&self) -> anyhow::Result<String> {
         let mount_point = self.context.directory.join("small.disk");
-        let _disk = LoopDisk::create(&self.context.directory.join("small.img"), &mount_point, 320 << 20)?;
+        let _disk =
+            LoopDisk::create(&self.context.directory.join("small.img"), &mount_point, 320 << 20)?;
         let spec = NodeSpec { data_dir: mount_point.join("data"), ..self.spec("full")? };
         let mut cluster = Cluster::start(&self.context.binary, vec![spec.clone()]).await?;
         let mut node = NodeClient::new(spec.http, Duration::from_secs(5));
         let mut status = async |method: &str, path: &str| {
             let body: &[u8] = if method == "PUT" { &[b'v'; 1000] } else { b"" };
-            node.exchange(method, &format!("/v1/kv/{path}"), body).await.map_or(0, |response| response.status)
+            node.exchange(method, &format!("/v1/kv/{path}"), body)
+                .await
+                .map_or(0, |response| response.status)
         };
         for key in 0..20 {
-            ensure!(status("PUT", &format!("key-{key}")).await == 201, "a write failed before the disk was full");
+            ensure!(
+                status("PUT", &format!("key-{key}")).await == 201,
+                "a write failed before the disk was full"
+            );
         }
         let ballast = mount_point.join("ballast");
         fill(&ballast)?;
@@ -229,20 +300,37 @@ impl Trial<'_> {
         for (method, path) in [("POST", "counter/incr"), ("GET", "key-1"), ("DELETE", "key-0")] {
             found.push((method, status(method, path).await));
         }
-        ensure!(found == [("PUT", 507), ("POST", 507), ("GET", 200), ("DELETE", 200)], "statuses on a full disk: {found:?}");
+        ensure!(
+            found == [("PUT", 507), ("POST", 507), ("GET", 200), ("DELETE", 200)],
+            "statuses on a full disk: {found:?}"
+        );
         cluster.kill(&[0]);
-        let spares: Vec<_> = (1_000..1_004).map(|number| spec.data_dir.join(format!("log/{number:016x}.spare"))).collect();
+        let spares: Vec<_> = (1_000..1_004)
+            .map(|number| spec.data_dir.join(format!("log/{number:016x}.spare")))
+            .collect();
         spares.iter().try_for_each(|spare| fs::File::create(spare)?.set_len(64 << 20))?;
         cluster.launch(0)?;
         cluster.wait_ready(0).await?;
-        ensure!(spares.iter().filter(|spare| spare.exists()).count() <= 2, "the log keeps more than two spare files on a full disk");
+        ensure!(
+            spares.iter().filter(|spare| spare.exists()).count() <= 2,
+            "the log keeps more than two spare files on a full disk"
+        );
         // The first request may fail because its connection was closed.
         status("GET", "key-1").await;
-        ensure!(status("GET", "key-1").await == 200, "a read failed after a restart on a full disk");
+        ensure!(
+            status("GET", "key-1").await == 200,
+            "a read failed after a restart on a full disk"
+        );
         fs::remove_file(&ballast)?;
-        wait_for("a write after space was freed", END_TIME_MAX, async || matches!(status("PUT", "key-0").await, 200 | 201)).await?;
+        wait_for("a write after space was freed", END_TIME_MAX, async || {
+            matches!(status("PUT", "key-0").await, 200 | 201)
+        })
+        .await?;
         for key in 0..written {
-            ensure!(status("GET", &format!("key-{key}")).await == 200, "key-{key} was acknowledged and is lost");
+            ensure!(
+                status("GET", &format!("key-{key}")).await == 200,
+                "key-{key} was acknowledged and is lost"
+            );
         }
         let ends = cluster.stop();
         ensure!(ends.is_empty(), "{ends:?}");

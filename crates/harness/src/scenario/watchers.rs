@@ -41,10 +41,20 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     report.figure("memory of a node, MiB", mib);
     let mut first_p99 = None;
     for (mut side, delay_ms_max) in [(few, 20.0), (many, 1_000.0)] {
-        let (count, delays, puts) = (side.watchers.len(), Summary::of(side.delays), Summary::of(side.puts));
-        report.bar(delays.worst <= delay_ms_max, format!("{count} watchers get each event within {delay_ms_max} ms"));
-        report.bar(puts.p99 <= 2.0 * *first_p99.get_or_insert(puts.p99), "the 99th percentile of other puts at most doubles");
-        report.figure(format!("{count} watchers: from the answer of a put until all have its event, ms"), delays);
+        let (count, delays, puts) =
+            (side.watchers.len(), Summary::of(side.delays), Summary::of(side.puts));
+        report.bar(
+            delays.worst <= delay_ms_max,
+            format!("{count} watchers get each event within {delay_ms_max} ms"),
+        );
+        report.bar(
+            puts.p99 <= 2.0 * *first_p99.get_or_insert(puts.p99),
+            "the 99th percentile of other puts at most doubles",
+        );
+        report.figure(
+            format!("{count} watchers: from the answer of a put until all have its event, ms"),
+            delays,
+        );
         report.figure(format!("{count} watchers: other puts, ms"), puts);
         report.add_faults(side.cluster.stop());
     }
@@ -52,12 +62,20 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
 }
 
 impl Side {
-    async fn start(context: &RunContext, name: &str, count: usize, deaf_count: usize) -> anyhow::Result<Side> {
+    async fn start(
+        context: &RunContext,
+        name: &str,
+        count: usize,
+        deaf_count: usize,
+    ) -> anyhow::Result<Side> {
         let directory = context.directory.join(name);
         std::fs::create_dir_all(&directory)?;
-        let cluster = Cluster::start(&context.binary, loopback_specs(&directory, context.options.nodes)?).await?;
+        let cluster =
+            Cluster::start(&context.binary, loopback_specs(&directory, context.options.nodes)?)
+                .await?;
         let addresses = cluster.addresses();
-        let (watchers, _deaf) = (open(&addresses, count, "key=watched")?, open(&addresses, deaf_count, "prefix=")?);
+        let (watchers, _deaf) =
+            (open(&addresses, count, "key=watched")?, open(&addresses, deaf_count, "prefix=")?);
         let mut client = NodeClient::new(addresses[0], TIMEOUT);
         for _ in 0..deaf_count {
             ensure!(client.put(b"large", &vec![b'x'; 1 << 20]).await.is_ok(), "a put failed");
@@ -67,14 +85,24 @@ impl Side {
 
     /// Changes the watched key, and writes other keys while the watchers read.
     async fn run_round(&mut self, round: usize) -> anyhow::Result<()> {
-        ensure!(self.client.put(b"watched", round.to_string().as_bytes()).await.is_ok(), "a put failed");
-        let (answered, event, mut watchers) = (Instant::now(), format!("\"value\":\"{round}\""), std::mem::take(&mut self.watchers));
+        ensure!(
+            self.client.put(b"watched", round.to_string().as_bytes()).await.is_ok(),
+            "a put failed"
+        );
+        let (answered, event, mut watchers) =
+            (Instant::now(), format!("\"value\":\"{round}\""), std::mem::take(&mut self.watchers));
         let reader = tokio::task::spawn_blocking(move || {
-            watchers.iter_mut().try_for_each(|watcher| read_until(watcher, &event)).map(|()| (watchers, answered.elapsed()))
+            watchers
+                .iter_mut()
+                .try_for_each(|watcher| read_until(watcher, &event))
+                .map(|()| (watchers, answered.elapsed()))
         });
         while answered.elapsed() < ROUND_TIME {
             let began = Instant::now();
-            ensure!(self.client.put(self.puts.len().to_string().as_bytes(), b"v").await.is_ok(), "a put failed");
+            ensure!(
+                self.client.put(self.puts.len().to_string().as_bytes(), b"v").await.is_ok(),
+                "a put failed"
+            );
             self.puts.push(began.elapsed().as_secs_f64() * 1e3);
             tokio::time::sleep(PUT_INTERVAL).await;
         }
@@ -101,5 +129,8 @@ fn read_until(watcher: &mut Watcher, text: &str) -> anyhow::Result<()> {
     std::thread::yield_now();
     let began = Instant::now();
     let mut lines = watcher.lines().map_while(Result::ok).take_while(|_| began.elapsed() < TIMEOUT);
-    lines.find(|line| line.contains(text)).map(drop).with_context(|| format!("a watcher did not get {text}"))
+    lines
+        .find(|line| line.contains(text))
+        .map(drop)
+        .with_context(|| format!("a watcher did not get {text}"))
 }

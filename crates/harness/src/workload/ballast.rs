@@ -23,13 +23,33 @@ fn value(number: u64, bytes: usize) -> Vec<u8> {
     value
 }
 
-pub async fn write(cluster: &Cluster, keys: u64, value_bytes: usize, report: &mut Report) -> anyhow::Result<()> {
+pub async fn write(
+    cluster: &Cluster,
+    keys: u64,
+    value_bytes: usize,
+    report: &mut Report,
+) -> anyhow::Result<()> {
     let began = Instant::now();
     let endpoints = (0..cluster.size()).map(|node| cluster.endpoint(node)).collect();
-    let mut import =
-        Import::new(ImportPlan { endpoints, authorities: None, timeout: TIMEOUT, lanes: 8, retry_for: TIMEOUT, only_absent: false }, 0);
+    let mut import = Import::new(
+        ImportPlan {
+            endpoints,
+            authorities: None,
+            timeout: TIMEOUT,
+            lanes: 8,
+            retry_for: TIMEOUT,
+            only_absent: false,
+        },
+        0,
+    );
     for number in 0..keys {
-        let put = Put { offset: number, line: number + 1, key: key(number), value: value(number, value_bytes), expires_at_ms: None };
+        let put = Put {
+            offset: number,
+            line: number + 1,
+            key: key(number),
+            value: value(number, value_bytes),
+            expires_at_ms: None,
+        };
         import.put(put, number + 1).await.context("writing the ballast")?;
     }
     import.finish().await.context("writing the ballast")?;
@@ -39,10 +59,18 @@ pub async fn write(cluster: &Cluster, keys: u64, value_bytes: usize, report: &mu
 
 /// Reads all keys with one scan.
 pub async fn verify(cluster: &Cluster, keys: u64, value_bytes: usize) -> anyhow::Result<String> {
-    let mut scan = Scan::new(cluster.client(), ScanRequest { prefix: PREFIX.into(), ..ScanRequest::default() }, TIMEOUT);
+    let mut scan = Scan::new(
+        cluster.client(),
+        ScanRequest { prefix: PREFIX.into(), ..ScanRequest::default() },
+        TIMEOUT,
+    );
     for number in 0..keys {
         let found = scan.next().await?.map(|item| (item.key, item.value));
-        ensure!(found == Some((key(number), Some(value(number, value_bytes)))), "{} is missing or wrong", key(number).escape_ascii());
+        ensure!(
+            found == Some((key(number), Some(value(number, value_bytes)))),
+            "{} is missing or wrong",
+            key(number).escape_ascii()
+        );
     }
     ensure!(scan.next().await?.is_none(), "the scan has more than {keys} keys");
     Ok(format!("all {keys} keys have their values"))

@@ -81,7 +81,8 @@ impl Recorders {
             longest_outage: Cell::default(),
         });
         let mut tasks = JoinSet::new();
-        (0..CLIENTS).for_each(|client| _ = tasks.spawn_local(Rc::clone(&shared).run(client, rng.fork())));
+        (0..CLIENTS)
+            .for_each(|client| _ = tasks.spawn_local(Rc::clone(&shared).run(client, rng.fork())));
         Recorders { shared, tasks }
     }
 
@@ -95,7 +96,8 @@ impl Recorders {
         self.shared.stop.set(true);
         self.tasks.join_all().await;
         let shared = &*self.shared;
-        let keys: BTreeSet<KeyNumber> = shared.history.borrow().operations().iter().map(|operation| operation.key).collect();
+        let keys: BTreeSet<KeyNumber> =
+            shared.history.borrow().operations().iter().map(|operation| operation.key).collect();
         let deadline = Instant::now() + RECOVERY_TIME_MAX;
         let (mut survivors, mut counters) = (Survivors::new(), Counters::new());
         for address in addresses {
@@ -104,11 +106,22 @@ impl Recorders {
                 match shared.read_final(&mut node, key, deadline).await {
                     Some(Final::Counter(value)) => {
                         let other = counters.insert(key, value).unwrap_or(value);
-                        report.require(value == other, format!("counter {} is {value} on {address}, and {other} on another node", key.0));
+                        report.require(
+                            value == other,
+                            format!(
+                                "counter {} is {value} on {address}, and {other} on another node",
+                                key.0
+                            ),
+                        );
                     }
-                    Some(Final::Answer(Answer::Value { version, value })) => _ = survivors.insert(key, (version, value)),
+                    Some(Final::Answer(Answer::Value { version, value })) => {
+                        _ = survivors.insert(key, (version, value))
+                    }
                     Some(Final::Answer(_)) => {}
-                    None => report.faults.push(format!("{address} does not serve key {}, or the key does not expire", key.0)),
+                    None => report.faults.push(format!(
+                        "{address} does not serve key {}, or the key does not expire",
+                        key.0
+                    )),
                 }
             }
         }
@@ -117,9 +130,18 @@ impl Recorders {
         check(operations, &survivors, &counters, late_max, report);
         report.figure("recorded requests", operations.len());
         report.figure("recorded requests that failed", shared.failures.counts());
-        report.figure("recorded writes with unknown outcome", operations.iter().filter(|one| one.answer == Answer::Unknown).count());
-        report.figure("longest time without a served request, s", shared.longest_outage.get().as_secs_f64());
-        report.require(operations.iter().any(|operation| workload.is_repeated(operation.call)), "no increment was sent twice");
+        report.figure(
+            "recorded writes with unknown outcome",
+            operations.iter().filter(|one| one.answer == Answer::Unknown).count(),
+        );
+        report.figure(
+            "longest time without a served request, s",
+            shared.longest_outage.get().as_secs_f64(),
+        );
+        report.require(
+            operations.iter().any(|operation| workload.is_repeated(operation.call)),
+            "no increment was sent twice",
+        );
         report.require(keys.iter().any(|key| workload.has_expired(*key)), "no key expired");
         report.add_faults(shared.faults.take());
     }
@@ -147,7 +169,10 @@ impl Shared {
                 continue;
             }
             let answer = self.send(&mut node, client, key, call).await;
-            if !is_served(answer) || rng.chance(1, 50) || !self.addresses.borrow().contains(&address) {
+            if !is_served(answer)
+                || rng.chance(1, 50)
+                || !self.addresses.borrow().contains(&address)
+            {
                 address = pick(&mut rng);
                 node.set_address(address);
             }
@@ -156,11 +181,17 @@ impl Shared {
     }
 
     /// Reads a key until the node serves it, and until an expiring key is absent.
-    async fn read_final(&self, node: &mut NodeClient, key: KeyNumber, deadline: Instant) -> Option<Final> {
+    async fn read_final(
+        &self,
+        node: &mut NodeClient,
+        key: KeyNumber,
+        deadline: Instant,
+    ) -> Option<Final> {
         loop {
             if Workload::is_counter(key) {
                 if let Ok(value) = node.get(Workload::key(key).as_bytes()).await {
-                    let count = value.map_or(Some(0), |value| std::str::from_utf8(&value).ok()?.parse().ok());
+                    let count = value
+                        .map_or(Some(0), |value| std::str::from_utf8(&value).ok()?.parse().ok());
                     return count.map(Final::Counter);
                 }
             } else {
@@ -181,20 +212,27 @@ impl Shared {
         let name = String::from_utf8_lossy(Workload::key(key).as_bytes()).into_owned();
         let (method, path, headers, value) = match call {
             Call::Get => ("GET", format!("{name}?"), String::new(), None),
-            Call::Put { value, guard } => ("PUT", format!("{name}?"), condition(guard), Some(value)),
-            Call::PutWithTtl { value, ttl_ms } => ("PUT", format!("{name}?ttl={ttl_ms}ms&"), String::new(), Some(value)),
+            Call::Put { value, guard } => {
+                ("PUT", format!("{name}?"), condition(guard), Some(value))
+            }
+            Call::PutWithTtl { value, ttl_ms } => {
+                ("PUT", format!("{name}?ttl={ttl_ms}ms&"), String::new(), Some(value))
+            }
             Call::Delete { guard } => ("DELETE", format!("{name}?"), condition(guard), None),
-            Call::Increment { id } => ("POST", format!("{name}/incr?"), format!("idempotency-key: {id}\r\n"), None),
+            Call::Increment { id } => {
+                ("POST", format!("{name}/incr?"), format!("idempotency-key: {id}\r\n"), None)
+            }
         };
         let path = format!("/v1/kv/{path}timeout={}ms", self.timeout.as_millis());
         let body = value.map(|value| self.workload.borrow().bytes(value)).unwrap_or_default();
         let operation = self.history.borrow_mut().invoke(client, key, call, now());
         let response = node.exchange_with(method, &path, &headers, &body).await;
         self.failures.add_if_failed(&response);
-        let answer = interpret(&mut self.workload.borrow_mut(), key, call, response).unwrap_or_else(|fault| {
-            self.faults.borrow_mut().push(format!("{method} {path}: {fault}"));
-            Answer::Unknown
-        });
+        let answer = interpret(&mut self.workload.borrow_mut(), key, call, response)
+            .unwrap_or_else(|fault| {
+                self.faults.borrow_mut().push(format!("{method} {path}: {fault}"));
+                Answer::Unknown
+            });
         self.history.borrow_mut().answer(operation, answer, now());
         if is_served(answer) {
             let outage = self.last_success.replace(Instant::now()).elapsed();
@@ -218,12 +256,19 @@ fn condition(guard: Guard) -> String {
 }
 
 /// Translates a response for the checkers. Returns an error if it does not fit the request.
-fn interpret(workload: &mut Workload, key: KeyNumber, call: Call, response: io::Result<Response>) -> Result<Answer, String> {
+fn interpret(
+    workload: &mut Workload,
+    key: KeyNumber,
+    call: Call,
+    response: io::Result<Response>,
+) -> Result<Answer, String> {
     let failed = if call == Call::Get { Answer::NotApplied } else { Answer::Unknown };
     let response = match response {
         Ok(response) => response,
         // Nothing was sent.
-        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(Answer::NotApplied),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            return Ok(Answer::NotApplied);
+        }
         Err(_) => return Ok(failed),
     };
     let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
@@ -231,17 +276,29 @@ fn interpret(workload: &mut Workload, key: KeyNumber, call: Call, response: io::
     let version = response.version().map(Version);
     let written = || version.filter(|version| body["version"] == version.0).ok_or_else(fault);
     let reply = match (call, response.status) {
-        (_, 408 | 503 | 504) if response.outcome() == Some(Outcome::NotApplied) => return Ok(Answer::NotApplied),
+        (_, 408 | 503 | 504) if response.outcome() == Some(Outcome::NotApplied) => {
+            return Ok(Answer::NotApplied);
+        }
         (_, 408 | 503 | 504) => return Ok(failed),
-        (Call::Get, 200) => Reply::Value { version: version.ok_or_else(fault)?, value: response.body.clone(), expires_at: None },
+        (Call::Get, 200) => Reply::Value {
+            version: version.ok_or_else(fault)?,
+            value: response.body.clone(),
+            expires_at: None,
+        },
         (Call::Get, 404) => Reply::Absent,
         (Call::Put { .. } | Call::PutWithTtl { .. }, 200 | 201) => {
-            Reply::Written(MutationResult::Put { version: written()?, created: response.status == 201 })
+            Reply::Written(MutationResult::Put {
+                version: written()?,
+                created: response.status == 201,
+            })
         }
-        (Call::Delete { .. }, 200) => Reply::Written(MutationResult::Deleted { deleted: body["deleted"].as_bool().ok_or_else(fault)? }),
-        (Call::Increment { .. }, 200) => {
-            Reply::Written(MutationResult::Incremented { value: body["value"].as_i64().ok_or_else(fault)?, version: written()? })
-        }
+        (Call::Delete { .. }, 200) => Reply::Written(MutationResult::Deleted {
+            deleted: body["deleted"].as_bool().ok_or_else(fault)?,
+        }),
+        (Call::Increment { .. }, 200) => Reply::Written(MutationResult::Incremented {
+            value: body["value"].as_i64().ok_or_else(fault)?,
+            version: written()?,
+        }),
         (_, 412) => Reply::Written(MutationResult::ConditionFailed { present: version }),
         _ => return Err(fault()),
     };

@@ -11,7 +11,8 @@ use flotilla_node::{Failure, FailureReason, Reply};
 use flotilla_sim::bank::Bank;
 use flotilla_sim::history::Moment;
 use flotilla_types::{
-    Change, Check, Expected, MutationResult, Operation, OperationResult, Outcome, Rng, Transaction, TransactionResult, Version,
+    Change, Check, Expected, MutationResult, Operation, OperationResult, Outcome, Rng, Transaction,
+    TransactionResult, Version,
 };
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
@@ -67,10 +68,15 @@ impl Tellers {
         if self.tasks.join_all().await.is_empty() {
             return;
         }
-        let (bank, mut node, mut values) = (self.shared.bank.take(), self.shared.client(address), BTreeMap::new());
+        let (bank, mut node, mut values) =
+            (self.shared.bank.take(), self.shared.client(address), BTreeMap::new());
         for key in bank.keys() {
-            let read =
-                async || node.get(key.as_bytes()).await.map(|value| values.insert(key.clone(), value.unwrap_or_default().into())).is_ok();
+            let read = async || {
+                node.get(key.as_bytes())
+                    .await
+                    .map(|value| values.insert(key.clone(), value.unwrap_or_default().into()))
+                    .is_ok()
+            };
             if let Err(error) = wait_for("an account", RECOVERY_TIME_MAX, read).await {
                 return report.faults.push(format!("{key}: {error}"));
             }
@@ -78,7 +84,8 @@ impl Tellers {
         report.figure("time of transactions, ms", Summary::of(self.shared.times_ms.take()));
         report.figure("transactions that failed", self.shared.failures.counts());
         let verdict = format!("{} wrote, strictly serializable", bank.committed());
-        report.case("transactions", bank.check(values).map(|()| verdict).map_err(anyhow::Error::msg));
+        report
+            .case("transactions", bank.check(values).map(|()| verdict).map_err(anyhow::Error::msg));
         report.require(bank.committed() > 0, "no transaction was committed");
         report.add_faults(self.shared.faults.take());
     }
@@ -93,18 +100,28 @@ impl Shared {
         let now = || Moment(began.elapsed().as_nanos() as u64);
         let pick = |rng: &mut Rng| *rng.pick(&self.addresses.borrow()).expect("there are nodes");
         let mut address = pick(&mut rng);
-        let (mut node, path) = (self.client(address), format!("/v1/txn?timeout={}ms", self.timeout.as_millis()));
+        let (mut node, path) =
+            (self.client(address), format!("/v1/txn?timeout={}ms", self.timeout.as_millis()));
         while !self.stop.get() {
-            let (order, sent) = (self.bank.borrow_mut().choose_transaction(true, now(), &mut rng), Instant::now());
+            let (order, sent) =
+                (self.bank.borrow_mut().choose_transaction(true, now(), &mut rng), Instant::now());
             let transaction = order.request.transaction().expect("it is one");
-            let headers = transaction.request_id.map_or_else(String::new, |id| format!("idempotency-key: {id}\r\n"));
-            let response = node.exchange_with("POST", &path, &headers, body_of(transaction).to_string().as_bytes()).await;
+            let headers = transaction
+                .request_id
+                .map_or_else(String::new, |id| format!("idempotency-key: {id}\r\n"));
+            let response = node
+                .exchange_with("POST", &path, &headers, body_of(transaction).to_string().as_bytes())
+                .await;
             self.failures.add_if_failed(&response);
             let reply = response.ok().map(|response| reply_of(&response));
             self.times_ms.borrow_mut().push(sent.elapsed().as_secs_f64() * 1e3);
-            self.faults
-                .borrow_mut()
-                .extend(self.bank.borrow_mut().answer(order, reply.as_ref(), 1, now()).err().map(|fault| fault.to_string()));
+            self.faults.borrow_mut().extend(
+                self.bank
+                    .borrow_mut()
+                    .answer(order, reply.as_ref(), 1, now())
+                    .err()
+                    .map(|fault| fault.to_string()),
+            );
             let has_failed = !matches!(reply, Some(Reply::Transaction(_)));
             if has_failed || rng.chance(1, 50) || !self.addresses.borrow().contains(&address) {
                 address = pick(&mut rng);
@@ -119,10 +136,17 @@ fn body_of(transaction: &Transaction) -> Value {
     let condition = |Check { key, expected }: &Check| match expected {
         Expected::Exists(exists) => json!({"key": key.to_string(), "exists": exists}),
         Expected::Version(version) => json!({"key": key.to_string(), "version": version.0}),
-        Expected::Value(value) => json!({"key": key.to_string(), "value": String::from_utf8_lossy(value)}),
+        Expected::Value(value) => {
+            json!({"key": key.to_string(), "value": String::from_utf8_lossy(value)})
+        }
     };
-    let operation = |operation: &Operation| match operation.mutation().map(|mutation| &mutation.change) {
-        Some(Change::Put { value, .. }) => json!({"put": {"key": operation.key().to_string(), "value": String::from_utf8_lossy(value)}}),
+    let operation = |operation: &Operation| match operation
+        .mutation()
+        .map(|mutation| &mutation.change)
+    {
+        Some(Change::Put { value, .. }) => {
+            json!({"put": {"key": operation.key().to_string(), "value": String::from_utf8_lossy(value)}})
+        }
         _ => json!({"get": {"key": operation.key().to_string()}}),
     };
     let branch = |succeeded| transaction.branch(succeeded).iter().map(operation).collect::<Value>();
@@ -131,15 +155,24 @@ fn body_of(transaction: &Transaction) -> Value {
 
 fn reply_of(response: &Response) -> Reply {
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    let result = |result: &Value| match (result["version"].as_u64().map(Version), result["value"].as_str()) {
-        (Some(version), Some(value)) => OperationResult::Value { version, value: value.to_owned().into(), expires_at: None },
-        (Some(version), None) => OperationResult::Written(MutationResult::Put { version, created: result["status"] == 201 }),
+    let result = |result: &Value| match (
+        result["version"].as_u64().map(Version),
+        result["value"].as_str(),
+    ) {
+        (Some(version), Some(value)) => {
+            OperationResult::Value { version, value: value.to_owned().into(), expires_at: None }
+        }
+        (Some(version), None) => OperationResult::Written(MutationResult::Put {
+            version,
+            created: result["status"] == 201,
+        }),
         (None, _) => OperationResult::Absent,
     };
     match body["results"].as_array() {
-        Some(results) => {
-            Reply::Transaction(TransactionResult { succeeded: body["succeeded"] == true, results: results.iter().map(result).collect() })
-        }
+        Some(results) => Reply::Transaction(TransactionResult {
+            succeeded: body["succeeded"] == true,
+            results: results.iter().map(result).collect(),
+        }),
         None => Reply::Failed(Failure {
             reason: FailureReason::Timeout,
             outcome: response.outcome().unwrap_or(Outcome::Unknown),

@@ -9,7 +9,9 @@ use crate::progress::wait_for;
 use anyhow::{Context, bail, ensure};
 use flotilla::local_cluster::{NodeSpec, spawn_bound};
 use flotilla_api::Token;
-use flotilla_client::{Authorities, Client, Connection, Endpoint, Method, Request, Response, encode_command};
+use flotilla_client::{
+    Authorities, Client, Connection, Endpoint, Method, Request, Response, encode_command,
+};
 use flotilla_types::Key;
 use serde_json::{Value, json};
 use std::cell::{Cell, OnceCell, RefCell};
@@ -35,7 +37,8 @@ const REPEAT_TIME_MAX: Duration = Duration::from_mins(10);
 /// Socket buffers can absorb a smaller backup, so it may finish before it is read.
 const BUFFERED_BYTES_MAX: u64 = 8 << 20;
 /// Replies after which a Redis client tries again.
-const TRANSIENT: [&str; 5] = ["-CLUSTERDOWN", "-LOADING", "-TRYAGAIN", "-MISCONF", "-ERR outcome unknown"];
+const TRANSIENT: [&str; 5] =
+    ["-CLUSTERDOWN", "-LOADING", "-TRYAGAIN", "-MISCONF", "-ERR outcome unknown"];
 
 pub struct Witness {
     binary: PathBuf,
@@ -77,7 +80,9 @@ pub fn counter_slot() -> u16 {
 }
 
 pub async fn create_user(cluster: &Cluster) -> anyhow::Result<Token> {
-    cluster.create_user(&json!({"name": "witness", "read": ["witness/"], "write": ["witness/"]})).await
+    cluster
+        .create_user(&json!({"name": "witness", "read": ["witness/"], "write": ["witness/"]}))
+        .await
 }
 
 impl Witness {
@@ -87,7 +92,8 @@ impl Witness {
             binary: cluster.binary().to_owned(),
             directory: cluster.directory().to_owned(),
             nodes: (0..cluster.size()).map(|node| cluster.spec(node).clone()).collect(),
-            authorities: Authorities::from_pem(&fs::read(cluster.directory().join("ca.pem"))?).map_err(anyhow::Error::msg)?,
+            authorities: Authorities::from_pem(&fs::read(cluster.directory().join("ca.pem"))?)
+                .map_err(anyhow::Error::msg)?,
             user,
             admin: cluster.token.clone(),
             repeats_writes,
@@ -102,29 +108,54 @@ impl Witness {
 
     /// Makes the first round, and starts the observers.
     pub async fn begin(&self) -> anyhow::Result<Observers> {
-        ensure!(self.redis(&[&["SET", LASTING, "", "PXAT", &self.deadline]]).await? == ["+OK"], "cannot set {LASTING}");
+        ensure!(
+            self.redis(&[&["SET", LASTING, "", "PXAT", &self.deadline]]).await? == ["+OK"],
+            "cannot set {LASTING}"
+        );
         self.round().await?;
         let spawn = |arguments: &[&str], token: Option<&Token>, output: Stdio| {
             let mut command = crate::programs::flotilla_command(&self.binary);
-            let urls: Vec<_> = self.nodes.iter().map(|node| format!("https://{}", node.http)).collect();
-            command.args(arguments).args(["--endpoint", &urls.join(",")]).env("FLOTILLA_CA", self.directory.join("ca.pem"));
+            let urls: Vec<_> =
+                self.nodes.iter().map(|node| format!("https://{}", node.http)).collect();
+            command
+                .args(arguments)
+                .args(["--endpoint", &urls.join(",")])
+                .env("FLOTILLA_CA", self.directory.join("ca.pem"));
             command.envs(token.map(|token| ("FLOTILLA_TOKEN", token.as_str())));
-            spawn_bound(command.stdout(output).stderr(File::create(self.directory.join(format!("{}.output", arguments[0])))?))
+            spawn_bound(
+                command
+                    .stdout(output)
+                    .stderr(File::create(self.directory.join(format!("{}.output", arguments[0])))?),
+            )
         };
         let events = File::create(self.directory.join("events"))?;
         let mut observers = Observers {
-            watch: spawn(&["watch", "--prefix=witness/", "--initial", "--json"], Some(&self.user), events.into())?,
+            watch: spawn(
+                &["watch", "--prefix=witness/", "--initial", "--json"],
+                Some(&self.user),
+                events.into(),
+            )?,
             backup: spawn(&["backup", "-"], self.admin.as_ref(), Stdio::piped())?,
         };
         // Nobody reads the rest until the end.
         let start = observers.backup.stdout.as_mut().expect("it is piped").take(1);
-        ensure!(io::copy(&mut { start }, &mut File::create(self.directory.join("witness.backup"))?)? == 1, self.output_of("backup"));
-        wait_for("the start of the watch", START_TIME_MAX, async || self.watched().is_ok_and(|(keys, _)| !keys.is_empty())).await?;
+        ensure!(
+            io::copy(&mut { start }, &mut File::create(self.directory.join("witness.backup"))?)?
+                == 1,
+            self.output_of("backup")
+        );
+        wait_for("the start of the watch", START_TIME_MAX, async || {
+            self.watched().is_ok_and(|(keys, _)| !keys.is_empty())
+        })
+        .await?;
         Ok(observers)
     }
 
     /// Makes rounds, from the first one until `work` is done.
-    pub async fn during<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    pub async fn during<T>(
+        &self,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
         let is_done = Cell::new(false);
         let rounds = async {
             while !is_done.get() {
@@ -151,9 +182,14 @@ impl Witness {
     }
 
     /// Returns when all replicas have the counters. No round begins until the guard is dropped.
-    pub async fn pause_when_replicated(&self, cluster: &Cluster) -> anyhow::Result<MutexGuard<'_, ()>> {
+    pub async fn pause_when_replicated(
+        &self,
+        cluster: &Cluster,
+    ) -> anyhow::Result<MutexGuard<'_, ()>> {
         let guard = self.in_round.lock().await;
-        for (node, key) in (0..cluster.size()).flat_map(|node| COUNTERS.map(|key| (cluster.spec(node), key))) {
+        for (node, key) in
+            (0..cluster.size()).flat_map(|node| COUNTERS.map(|key| (cluster.spec(node), key)))
+        {
             let (client, path) = (self.client(node)?, format!("/v1/kv/{key}?consistency=stale"));
             let has_it = async || match client.get(&path).await {
                 Ok(value) => value == self.count().to_string(),
@@ -165,27 +201,53 @@ impl Witness {
     }
 
     /// Checks what the watch has seen. Completes the backup, restores it on a new node, and checks it with the ballast.
-    pub async fn end(&self, mut observers: Observers, ballast_keys: u64, value_bytes: usize) -> anyhow::Result<String> {
+    pub async fn end(
+        &self,
+        mut observers: Observers,
+        ballast_keys: u64,
+        value_bytes: usize,
+    ) -> anyhow::Result<String> {
         let count = self.count().to_string();
-        let expected = BTreeMap::from([(COUNTERS[0], &*count), (COUNTERS[1], &count), (LASTING, "")].map(|(k, v)| (k.into(), v.into())));
+        let expected = BTreeMap::from(
+            [(COUNTERS[0], &*count), (COUNTERS[1], &count), (LASTING, "")]
+                .map(|(k, v)| (k.into(), v.into())),
+        );
         let has_all = async || self.watched().ok().is_none_or(|(keys, _)| keys == expected);
         let waited = wait_for("the last events", START_TIME_MAX, has_all).await;
         let (keys, resets) = self.watched()?;
-        waited.with_context(|| format!("the watch has {keys:?} after round {count}; {}", self.output_of("watch")))?;
+        waited.with_context(|| {
+            format!("the watch has {keys:?} after round {count}; {}", self.output_of("watch"))
+        })?;
 
         let file = self.directory.join("witness.backup");
-        io::copy(observers.backup.stdout.as_mut().expect("it is piped"), &mut File::options().append(true).open(&file)?)?;
+        io::copy(
+            observers.backup.stdout.as_mut().expect("it is piped"),
+            &mut File::options().append(true).open(&file)?,
+        )?;
         ensure!(observers.backup.wait()?.success(), self.output_of("backup"));
         fs::create_dir(self.directory.join("restored"))?;
-        let restored = Cluster::start(&self.binary, redis_specs(&self.directory.join("restored"), 1)?).await?;
-        let output: Value = serde_json::from_slice(&restored.run(&["restore", "--json", &file.to_string_lossy()]).await?)?;
-        let point = output["restore_point_ms"].as_u64().context("restore printed no restore point")?;
+        let restored =
+            Cluster::start(&self.binary, redis_specs(&self.directory.join("restored"), 1)?).await?;
+        let output: Value = serde_json::from_slice(
+            &restored.run(&["restore", "--json", &file.to_string_lossy()]).await?,
+        )?;
+        let point =
+            output["restore_point_ms"].as_u64().context("restore printed no restore point")?;
         let saved = self.rounds.borrow().partition_point(|end| *end < point).max(1) as u64;
-        let saved = if ballast_keys * value_bytes as u64 > BUFFERED_BYTES_MAX { self.count() } else { saved };
-        let replies = retry(async || exchange(restored.spec(0).resp, None, &self.reads()).await).await?;
+        let saved = if ballast_keys * value_bytes as u64 > BUFFERED_BYTES_MAX {
+            self.count()
+        } else {
+            saved
+        };
+        let replies =
+            retry(async || exchange(restored.spec(0).resp, None, &self.reads()).await).await?;
         let found = (saved..=self.count()).find(|count| self.check_reads(&replies, *count).is_ok());
-        let found = found.with_context(|| format!("the backup must have round {saved}, but its restore has {replies:?}"))?;
-        ballast::verify(&restored, ballast_keys, value_bytes).await.context("the restored backup")?;
+        let found = found.with_context(|| {
+            format!("the backup must have round {saved}, but its restore has {replies:?}")
+        })?;
+        ballast::verify(&restored, ballast_keys, value_bytes)
+            .await
+            .context("the restored backup")?;
         Ok(format!("{count} rounds, {resets} resets of the watch, a backup of round {found}"))
     }
 
@@ -200,17 +262,27 @@ impl Witness {
         // If a retry were applied again, its condition would be false.
         let response = self.count_up(count).await?;
         // Without a key, an earlier attempt may have succeeded. The reads below check that.
-        ensure!(response["succeeded"] == true || !self.repeats_writes, "the transaction failed: {response}");
+        ensure!(
+            response["succeeded"] == true || !self.repeats_writes,
+            "the transaction failed: {response}"
+        );
         let first = self.first_response.get_or_init(|| response);
         if self.repeats_writes && self.began.elapsed() < REPEAT_TIME_MAX {
             let again = self.count_up(1).await?;
-            ensure!(again == *first, "the first transaction returned {first}, and its retry {again}");
+            ensure!(
+                again == *first,
+                "the first transaction returned {first}, and its retry {again}"
+            );
         }
         let brief = format!("witness/brief/{count}");
-        let others: [&[&str]; 2] = [&["SET", &brief, "", "PX", "200"], &["PEXPIRE", FORBIDDEN, "1"]];
+        let others: [&[&str]; 2] =
+            [&["SET", &brief, "", "PX", "200"], &["PEXPIRE", FORBIDDEN, "1"]];
         let replies = self.redis(&[&self.reads()[..], &others].concat()).await?;
         self.check_reads(&replies, count)?;
-        ensure!(replies[2] == "+OK" && replies[3].starts_with("-NOPERM"), "{others:?}: {replies:?}");
+        ensure!(
+            replies[2] == "+OK" && replies[3].starts_with("-NOPERM"),
+            "{others:?}: {replies:?}"
+        );
         let response = self.send(&Request::new(Method::PUT, format!("/v1/kv/{FORBIDDEN}"))).await?;
         ensure!(response.status == 403, "a forbidden put got {}", response.status);
         self.rounds.borrow_mut().push(UNIX_EPOCH.elapsed()?.as_millis() as u64);
@@ -218,8 +290,13 @@ impl Witness {
     }
 
     async fn count_up(&self, count: u64) -> anyhow::Result<Value> {
-        let check =
-            |key| if count == 1 { json!({"key": key, "exists": false}) } else { json!({"key": key, "value": (count - 1).to_string()}) };
+        let check = |key| {
+            if count == 1 {
+                json!({"key": key, "exists": false})
+            } else {
+                json!({"key": key, "value": (count - 1).to_string()})
+            }
+        };
         let body = json!({"if": COUNTERS.map(check), "then": COUNTERS.map(|key| json!({"put": {"key": key, "value": count.to_string()}}))});
         let mut request = Request::new(Method::POST, "/v1/txn").body(body.to_string());
         if self.repeats_writes {
@@ -244,8 +321,10 @@ impl Witness {
     }
 
     fn client(&self, node: &NodeSpec) -> anyhow::Result<Client> {
-        let endpoint: Endpoint = format!("https://{}", node.http).parse().map_err(anyhow::Error::msg)?;
-        Ok(Client::new(vec![endpoint.with_token(Some(self.user.clone()))], TIMEOUT).with_authorities(Some(self.authorities.clone())))
+        let endpoint: Endpoint =
+            format!("https://{}", node.http).parse().map_err(anyhow::Error::msg)?;
+        Ok(Client::new(vec![endpoint.with_token(Some(self.user.clone()))], TIMEOUT)
+            .with_authorities(Some(self.authorities.clone())))
     }
 
     /// Repeats a request at one node after the other, until it has a final response.
@@ -262,7 +341,9 @@ impl Witness {
         retry(async || {
             let auth = ["AUTH", self.user.as_str()];
             let commands = [&[&auth[..]], commands].concat();
-            Ok(exchange(self.next_node().resp, Some(&self.authorities), &commands).await?.split_off(1))
+            Ok(exchange(self.next_node().resp, Some(&self.authorities), &commands)
+                .await?
+                .split_off(1))
         })
         .await
     }
@@ -270,15 +351,28 @@ impl Witness {
     /// The keys that the watch has seen so far, and how often it had to list them again. Fails if a counter skips or repeats a value.
     fn watched(&self) -> anyhow::Result<(BTreeMap<String, String>, usize)> {
         let (mut keys, mut lists) = (BTreeMap::<String, String>::new(), 0_usize);
-        for line in fs::read_to_string(self.directory.join("events"))?.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+        for line in fs::read_to_string(self.directory.join("events"))?
+            .split_inclusive('\n')
+            .filter(|line| line.ends_with('\n'))
+        {
             let event: Value = serde_json::from_str(line)?;
-            let [name, key, value] = ["event", "key", "value"].map(|field| event[field].as_str().unwrap_or_default());
+            let [name, key, value] =
+                ["event", "key", "value"].map(|field| event[field].as_str().unwrap_or_default());
             match name {
                 "reset" => (keys, lists) = (BTreeMap::new(), lists + 1),
-                "expire" => ensure!(keys.remove(key).is_some(), "the watch has an expiry without a put: {line}"),
+                "expire" => ensure!(
+                    keys.remove(key).is_some(),
+                    "the watch has an expiry without a put: {line}"
+                ),
                 "put" => {
-                    if let Some(old) = keys.insert(key.to_owned(), value.to_owned()).filter(|_| COUNTERS.contains(&key)) {
-                        ensure!(old.parse::<u64>()? + 1 == value.parse::<u64>()?, "the watch has {key} = {value} after {old}");
+                    if let Some(old) = keys
+                        .insert(key.to_owned(), value.to_owned())
+                        .filter(|_| COUNTERS.contains(&key))
+                    {
+                        ensure!(
+                            old.parse::<u64>()? + 1 == value.parse::<u64>()?,
+                            "the watch has {key} = {value} after {old}"
+                        );
                     }
                 }
                 _ => {}
@@ -288,7 +382,11 @@ impl Witness {
     }
 
     fn output_of(&self, command: &str) -> String {
-        format!("{command} printed: {}", fs::read_to_string(self.directory.join(format!("{command}.output"))).unwrap_or_default())
+        format!(
+            "{command} printed: {}",
+            fs::read_to_string(self.directory.join(format!("{command}.output")))
+                .unwrap_or_default()
+        )
     }
 }
 
@@ -303,15 +401,28 @@ async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Resul
 }
 
 /// Sends Redis commands on a new connection. Each reply is one line. Fails if one is transient.
-async fn exchange(address: Option<SocketAddr>, authorities: Option<&Authorities>, commands: &[&[&str]]) -> anyhow::Result<Vec<String>> {
+async fn exchange(
+    address: Option<SocketAddr>,
+    authorities: Option<&Authorities>,
+    commands: &[&[&str]],
+) -> anyhow::Result<Vec<String>> {
     let exchange = async {
-        let mut connection = Connection::open_with(address.context("the node has no Redis listener")?, authorities).await?;
+        let mut connection =
+            Connection::open_with(address.context("the node has no Redis listener")?, authorities)
+                .await?;
         let mut replies = Vec::new();
         for command in commands {
             connection.send(&encode_command(command)).await?;
-            replies.push(String::from_utf8_lossy(connection.read_redis_reply().await?).trim_end().replace("\r\n", " "));
+            replies.push(
+                String::from_utf8_lossy(connection.read_redis_reply().await?)
+                    .trim_end()
+                    .replace("\r\n", " "),
+            );
         }
-        ensure!(!replies.iter().any(|reply| TRANSIENT.iter().any(|error| reply.starts_with(error))), "{replies:?}");
+        ensure!(
+            !replies.iter().any(|reply| TRANSIENT.iter().any(|error| reply.starts_with(error))),
+            "{replies:?}"
+        );
         Ok(replies)
     };
     tokio::time::timeout(TIMEOUT, exchange).await?

@@ -118,9 +118,13 @@ impl Load {
     }
 
     fn value(&self, (client, number, attempt): KeyName, version: u64) -> Vec<u8> {
-        let mut value = format!("{}/{client}/{number}/{attempt}/{version};", self.name).into_bytes();
+        let mut value =
+            format!("{}/{client}/{number}/{attempt}/{version};", self.name).into_bytes();
         if !self.values.is_empty() {
-            value.extend(&self.values[(number as usize * self.clients + client as usize) % self.values.len()]);
+            value.extend(
+                &self.values
+                    [(number as usize * self.clients + client as usize) % self.values.len()],
+            );
         }
         // Random, so that the store cannot compress it.
         let mut rng = Rng::new((u64::from(client) << 40) ^ (number << 8) ^ version);
@@ -134,7 +138,9 @@ impl Load {
 
     fn slot(&self, client: usize) -> Option<u16> {
         match self.spread {
-            Spread::SlotPerClient => Some(((2 * client + 1) * SLOT_COUNT as usize / (2 * self.clients)) as u16),
+            Spread::SlotPerClient => {
+                Some(((2 * client + 1) * SLOT_COUNT as usize / (2 * self.clients)) as u16)
+            }
             Spread::AllSlots => None,
             Spread::OneSlot(slot) => Some(slot),
         }
@@ -142,7 +148,12 @@ impl Load {
 
     /// Writes at least this many keys in all slots, as fast as possible.
     pub async fn fill(self, keys: u64, time_max: Duration) -> anyhow::Result<Written> {
-        let writers = Writers::start(Load { spread: Spread::AllSlots, keys_per_client: 0, think_time: Duration::ZERO, ..self });
+        let writers = Writers::start(Load {
+            spread: Spread::AllSlots,
+            keys_per_client: 0,
+            think_time: Duration::ZERO,
+            ..self
+        });
         wait_for("enough written keys", time_max, async || writers.acknowledged() >= keys).await?;
         Ok(writers.stop().await)
     }
@@ -152,7 +163,9 @@ impl Writers {
     /// Must be called inside a `LocalSet`.
     pub fn start(load: Load) -> Writers {
         let shared = Rc::new(Shared {
-            tags: (0..load.clients).map(|client| load.slot(client).map(tag).unwrap_or_default()).collect(),
+            tags: (0..load.clients)
+                .map(|client| load.slot(client).map(tag).unwrap_or_default())
+                .collect(),
             addresses: RefCell::new(load.addresses.clone()),
             stop: Cell::default(),
             expected: RefCell::default(),
@@ -163,7 +176,8 @@ impl Writers {
             load,
         });
         let mut tasks = JoinSet::new();
-        (0..shared.load.clients as u32).for_each(|client| _ = tasks.spawn_local(run(Rc::clone(&shared), client)));
+        (0..shared.load.clients as u32)
+            .for_each(|client| _ = tasks.spawn_local(run(Rc::clone(&shared), client)));
         Writers { tasks, shared }
     }
 
@@ -192,7 +206,9 @@ impl Writers {
 
     /// The clients that write only to slots from the first to the last.
     pub fn clients_in(&self, [first, last]: [u16; 2]) -> impl Iterator<Item = usize> {
-        (0..self.load().clients).filter(move |client| self.load().slot(*client).is_some_and(|slot| (first..=last).contains(&slot)))
+        (0..self.load().clients).filter(move |client| {
+            self.load().slot(*client).is_some_and(|slot| (first..=last).contains(&slot))
+        })
     }
 
     /// Whether a write of each client was acknowledged since then.
@@ -203,16 +219,24 @@ impl Writers {
 
     pub fn period(&self, from: Instant, to: Instant) -> Period {
         let samples = self.shared.samples.borrow();
-        let within = &samples[samples.partition_point(|sample| sample.at < from)..samples.partition_point(|sample| sample.at <= to)];
+        let within = &samples[samples.partition_point(|sample| sample.at < from)
+            ..samples.partition_point(|sample| sample.at <= to)];
         let seconds = (to - from).as_secs_f64();
         let ms = |is_read| {
-            let served = within.iter().filter(move |sample| sample.is_served && sample.is_read == is_read);
+            let served =
+                within.iter().filter(move |sample| sample.is_served && sample.is_read == is_read);
             Summary::of(served.map(|sample| sample.time.as_secs_f64() * 1e3))
         };
         let (read_ms, write_ms) = (ms(true), ms(false));
         let rate = |summary: Summary| (summary.count as f64 / seconds).round();
         let failed = within.iter().filter(|sample| !sample.is_served).count();
-        Period { reads_per_s: rate(read_ms), writes_per_s: rate(write_ms), read_ms, write_ms, failed }
+        Period {
+            reads_per_s: rate(read_ms),
+            writes_per_s: rate(write_ms),
+            read_ms,
+            write_ms,
+            failed,
+        }
     }
 
     /// Waits for the requests in flight.
@@ -220,8 +244,18 @@ impl Writers {
         self.shared.stop.set(true);
         self.tasks.join_all().await;
         let shared = &*self.shared;
-        let expected = shared.expected.take().into_iter().map(|(name, expected)| (shared.key(name), expected)).collect();
-        Written { acknowledged: shared.acknowledged.get(), failures: shared.failures.counts(), expected, faults: shared.faults.take() }
+        let expected = shared
+            .expected
+            .take()
+            .into_iter()
+            .map(|(name, expected)| (shared.key(name), expected))
+            .collect();
+        Written {
+            acknowledged: shared.acknowledged.get(),
+            failures: shared.failures.counts(),
+            expected,
+            faults: shared.faults.take(),
+        }
     }
 }
 
@@ -238,13 +272,24 @@ impl Shared {
 
     fn record(&self, client: u32, is_read: bool, sent: Instant, failure: Option<String>) {
         let at = Instant::now();
-        self.samples.borrow_mut().push(Sample { at, time: at - sent, client, is_read, is_served: failure.is_none() });
+        self.samples.borrow_mut().push(Sample {
+            at,
+            time: at - sent,
+            client,
+            is_read,
+            is_served: failure.is_none(),
+        });
         if let Some(failure) = failure {
             self.failures.add(failure);
         }
     }
 
-    async fn write(&self, node: &mut NodeClient, name: KeyName, version: u64) -> Result<(), Outcome> {
+    async fn write(
+        &self,
+        node: &mut NodeClient,
+        name: KeyName,
+        version: u64,
+    ) -> Result<(), Outcome> {
         let (key, value, sent) = (self.key(name), self.load.value(name, version), Instant::now());
         let result = node.put(&key, &value).await;
         let before = self.expected.borrow().get(&name).copied().unwrap_or(Expected::ABSENT);
@@ -255,7 +300,10 @@ impl Shared {
         };
         self.expected.borrow_mut().insert(name, expected);
         self.acknowledged.set(self.acknowledged.get() + u64::from(result.is_ok()));
-        let failure = result.as_ref().err().map(|error| format!("write: {:?} ({})", error.outcome, error.reason));
+        let failure = result
+            .as_ref()
+            .err()
+            .map(|error| format!("write: {:?} ({})", error.outcome, error.reason));
         self.record(name.0, false, sent, failure);
         result.map_err(|error| error.outcome)
     }
@@ -267,7 +315,10 @@ impl Shared {
         if let Ok(found) = &found
             && !self.expected.borrow()[&name].allows(found.as_deref())
         {
-            self.faults.borrow_mut().push(format!("{} has another value than the acknowledged one", key.escape_ascii()));
+            self.faults.borrow_mut().push(format!(
+                "{} has another value than the acknowledged one",
+                key.escape_ascii()
+            ));
         }
         found.is_ok()
     }
@@ -305,25 +356,35 @@ async fn run(shared: Rc<Shared>, client: u32) {
         }
     }
     if node.incomplete_errors > 0 {
-        shared.faults.borrow_mut().push(format!("{} error responses lack headers", node.incomplete_errors));
+        shared
+            .faults
+            .borrow_mut()
+            .push(format!("{} error responses lack headers", node.incomplete_errors));
     }
 }
 
 fn tag(slot: u16) -> String {
     let mut tags = (0..u32::MAX).map(|number| format!("{{t{number}}}"));
-    tags.find(|tag| Key::new(tag.clone()).expect("a short key").slot().0 == slot).expect("each slot has a tag")
+    tags.find(|tag| Key::new(tag.clone()).expect("a short key").slot().0 == slot)
+        .expect("each slot has a tag")
 }
 
 fn gaps_ms(samples: &[Sample], clients: usize, from: Instant, to: Instant) -> Vec<f64> {
     let (mut last, mut longest) = (vec![from; clients], vec![Duration::ZERO; clients]);
-    let within = samples[samples.partition_point(|sample| sample.at < from)..].iter().take_while(|sample| sample.at <= to);
+    let within = samples[samples.partition_point(|sample| sample.at < from)..]
+        .iter()
+        .take_while(|sample| sample.at <= to);
     for write in within.filter(|sample| sample.is_served && !sample.is_read) {
         let client = write.client as usize;
         longest[client] = longest[client].max(write.at - last[client]);
         last[client] = write.at;
     }
     // The last gap of each client ends with the period.
-    longest.iter().zip(&last).map(|(longest, last)| (*longest).max(to - *last).as_secs_f64() * 1e3).collect()
+    longest
+        .iter()
+        .zip(&last)
+        .map(|(longest, last)| (*longest).max(to - *last).as_secs_f64() * 1e3)
+        .collect()
 }
 
 #[cfg(test)]
@@ -334,9 +395,23 @@ mod tests {
     fn gaps_extend_to_both_ends_of_the_period() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let ack = |client, ms| Sample { at: at(ms), time: Duration::ZERO, client, is_read: false, is_served: true };
+        let ack = |client, ms| Sample {
+            at: at(ms),
+            time: Duration::ZERO,
+            client,
+            is_read: false,
+            is_served: true,
+        };
         // Client 0 pauses, client 1 stops, client 2 is never served.
-        let acks = [ack(0, 50), ack(1, 90), ack(0, 110), ack(1, 120), ack(0, 400), ack(0, 450), ack(0, 900)];
+        let acks = [
+            ack(0, 50),
+            ack(1, 90),
+            ack(0, 110),
+            ack(1, 120),
+            ack(0, 400),
+            ack(0, 450),
+            ack(0, 900),
+        ];
         assert_eq!(gaps_ms(&acks, 3, at(100), at(500)), [290.0, 380.0, 400.0]);
     }
 
@@ -344,7 +419,8 @@ mod tests {
     fn each_shard_has_a_client() {
         let load = Load { clients: 12, ..Load::new(Vec::new()) };
         for client in 0..load.clients {
-            let key = Key::new(format!("w{}/7", tag(load.slot(client).expect("one slot")))).expect("a short key");
+            let key = Key::new(format!("w{}/7", tag(load.slot(client).expect("one slot"))))
+                .expect("a short key");
             assert_eq!(flotilla_node::keyspace::shard_of(&key, 12).0 as usize, client);
         }
     }

@@ -52,7 +52,8 @@ impl Identity {
             return Err(DecodeError::Invalid("identity format", u64::from(format)));
         }
         let node = NodeId(reader.u64("node id")?);
-        let name = String::from_utf8(reader.bytes("node name")?.to_vec()).map_err(|_| DecodeError::Invalid("node name", 0))?;
+        let name = String::from_utf8(reader.bytes("node name")?.to_vec())
+            .map_err(|_| DecodeError::Invalid("node name", 0))?;
         let has_cluster = reader.bool("cluster")?;
         let cluster = Some(ClusterId(reader.u128("cluster id")?)).filter(|_| has_cluster);
         let control = reader.bytes("control copy")?;
@@ -65,7 +66,11 @@ impl Identity {
     /// # Errors
     /// If it cannot be decoded.
     pub fn last_control(&self) -> Result<Option<ControlState>, DecodeError> {
-        if self.control.is_empty() { Ok(None) } else { ControlState::decode(self.control.clone()).map(Some) }
+        if self.control.is_empty() {
+            Ok(None)
+        } else {
+            ControlState::decode(self.control.clone()).map(Some)
+        }
     }
 
     fn record(&self) -> LogRecord {
@@ -79,7 +84,13 @@ pub fn new_identity(identity: &Identity) -> LogBatch {
 }
 
 /// Creates a cluster of one node: identity, control group and all shards in one synced log write.
-pub fn genesis(identity: Identity, cluster: ClusterId, profile: NodeProfile, shards: u32, replicas: u32) -> (Identity, LogBatch) {
+pub fn genesis(
+    identity: Identity,
+    cluster: ClusterId,
+    profile: NodeProfile,
+    shards: u32,
+    replicas: u32,
+) -> (Identity, LogBatch) {
     let control = ControlState::genesis(cluster, identity.node, profile, shards, replicas);
     let identity = Identity { cluster: Some(cluster), control: control.encode(), ..identity };
     let control = Arc::new(control);

@@ -43,7 +43,11 @@ impl Machine {
     }
 
     /// Starts, but ends after `steps_max` steps.
-    fn start(&mut self, options: BootOptions, steps_max: usize) -> Result<Option<NodeData>, BootError> {
+    fn start(
+        &mut self,
+        options: BootOptions,
+        steps_max: usize,
+    ) -> Result<Option<NodeData>, BootError> {
         let mut boot = Boot::new(options, self.open_log().1, self.has_store);
         self.steps.clear();
         while self.steps.len() < steps_max {
@@ -65,7 +69,11 @@ impl Machine {
                 BootStep::Join(_) => boot.join_accepted(control()),
                 BootStep::OpenStore | BootStep::OpenDamagedStore => {
                     self.has_store = true;
-                    match if self.stores.is_empty() { Ok(StoredStates::new()) } else { self.stores.remove(0) } {
+                    match if self.stores.is_empty() {
+                        Ok(StoredStates::new())
+                    } else {
+                        self.stores.remove(0)
+                    } {
                         Ok(states) => boot.store_opened(states),
                         Err(damage) => boot.store_damaged(damage),
                     }
@@ -92,19 +100,32 @@ fn replica(group: u32) -> ReplicaKey {
 
 /// The state of a replica with data and these voters.
 fn stored(nodes: &[u64]) -> ReplicaState {
-    let voters = nodes.iter().enumerate().map(|(index, node)| Member { replica: ReplicaId(index as u64 + 1), node: NodeId(*node) });
-    ReplicaState { applied: (LogIndex(50), Term(3)), ..ReplicaState::new(Membership::of_voters(voters)) }
+    let voters = nodes
+        .iter()
+        .enumerate()
+        .map(|(index, node)| Member { replica: ReplicaId(index as u64 + 1), node: NodeId(*node) });
+    ReplicaState {
+        applied: (LogIndex(50), Term(3)),
+        ..ReplicaState::new(Membership::of_voters(voters))
+    }
 }
 
 /// A member whose log was purged: only the store has the data of its one replica.
 fn purged(node: u64) -> Recovered {
     let identity = joined(Identity::new(NodeId(node), "n".to_owned()), &control()).0;
-    let replicas = [(replica(1), RecoveredReplica { start: (LogIndex(40), Term(2)), ..RecoveredReplica::default() })].into();
+    let replicas = [(
+        replica(1),
+        RecoveredReplica { start: (LogIndex(40), Term(2)), ..RecoveredReplica::default() },
+    )]
+    .into();
     Recovered { identity: Some(identity.encode()), replicas, ..Recovered::default() }
 }
 
 /// The steps after the store failed its verification.
-fn after_damage(recovered: Recovered, reopened: Result<StoredStates, String>) -> Result<BootStep, BootError> {
+fn after_damage(
+    recovered: Recovered,
+    reopened: Result<StoredStates, String>,
+) -> Result<BootStep, BootError> {
     let mut boot = Boot::new(options(0, JOIN), recovered, true);
     assert_eq!(boot.next_step(), Ok(BootStep::OpenStore));
     boot.store_damaged("a block".to_owned());
@@ -132,7 +153,10 @@ fn first_node_creates_cluster_and_restarts() {
     let mut machine = Machine::default();
     let data = machine.run(options(1, CREATE)).expect("it starts");
     assert_eq!(machine.steps, ["write log", "write log", "open store", "run"]);
-    assert_eq!((data.start, data.identity.node, data.recovered.replicas.len()), (StartKind::CreatedCluster, NodeId(1), 5));
+    assert_eq!(
+        (data.start, data.identity.node, data.recovered.replicas.len()),
+        (StartKind::CreatedCluster, NodeId(1), 5)
+    );
     let again = machine.run(options(2, CREATE)).expect("it starts");
     assert_eq!(machine.steps, ["open store", "run"]);
     assert_eq!((again.start, again.identity), (StartKind::Restarted, data.identity));
@@ -144,7 +168,10 @@ fn identity_has_a_batch_before_new_cluster() {
     let mut machine = Machine::default();
     machine.start(options(1, CREATE), 1).expect("no step fails");
     let recovered = machine.open_log().1;
-    assert_eq!(recovered.identity, Some(Identity::new(NodeId(1), "node-000001".to_owned()).encode()));
+    assert_eq!(
+        recovered.identity,
+        Some(Identity::new(NodeId(1), "node-000001".to_owned()).encode())
+    );
     assert!(recovered.replicas.is_empty());
     assert_eq!(machine.run(options(2, CREATE)).expect("it starts").identity.node, NodeId(1));
 }
@@ -158,9 +185,16 @@ fn interrupted_join_continues_with_same_id() {
         assert_eq!(machine.steps, expected[..steps_max]);
         let data = machine.run(options(3, JOIN)).expect("it starts");
         let id_is_known = steps_max > 0;
-        assert_eq!(data.identity.node, NodeId(if id_is_known { 2 } else { 3 }), "after {steps_max} steps");
+        assert_eq!(
+            data.identity.node,
+            NodeId(if id_is_known { 2 } else { 3 }),
+            "after {steps_max} steps"
+        );
         assert_eq!(data.identity.cluster, Some(CLUSTER));
-        assert_eq!(data.start, if steps_max < 3 { StartKind::JoinedCluster } else { StartKind::Restarted });
+        assert_eq!(
+            data.start,
+            if steps_max < 3 { StartKind::JoinedCluster } else { StartKind::Restarted }
+        );
     }
 }
 
@@ -171,7 +205,10 @@ fn name_can_change_only_before_join() {
     machine.start(named("a"), 2).expect("no step fails");
     assert_eq!(machine.run(named("b")).expect("it starts").identity.name, "b");
     assert_eq!(machine.steps, ["write log", "join", "write log", "open store", "run"]);
-    assert_eq!(machine.run(named("c")), Err(BootError::OtherName { recorded: "b".to_owned(), given: "c".to_owned() }));
+    assert_eq!(
+        machine.run(named("c")),
+        Err(BootError::OtherName { recorded: "b".to_owned(), given: "c".to_owned() })
+    );
     assert_eq!(machine.run(options(2, JOIN)).expect("it starts").identity.name, "b");
 }
 
@@ -181,12 +218,19 @@ fn damaged_store_is_discarded_if_log_or_other_nodes_have_its_data() {
     machine.run(options(1, CREATE)).expect("it starts");
     machine.stores = vec![Err("a block".to_owned()), Err("a list".to_owned())];
     machine.run(options(1, CREATE)).expect("the log can rebuild all replicas");
-    assert_eq!(machine.steps, ["open store", "open damaged store", "discard store", "open store", "run"]);
+    assert_eq!(
+        machine.steps,
+        ["open store", "open damaged store", "discard store", "open store", "run"]
+    );
 
     let discard = BootStep::DiscardStore { damage: "a block".to_owned() };
     let states = [(replica(1), Ok(stored(&[1, 2, 3])))].into();
     assert!(matches!(after_damage(purged(1), Ok(states)), Ok(BootStep::AskMembers(..))));
-    assert_eq!(after_damage(purged(2), Err("a list".to_owned())), Ok(discard), "node 1 has all voters");
+    assert_eq!(
+        after_damage(purged(2), Err("a list".to_owned())),
+        Ok(discard),
+        "node 1 has all voters"
+    );
 }
 
 #[test]
@@ -194,19 +238,28 @@ fn damaged_store_with_last_replica_stays_in_use_or_prevents_start() {
     // Node 2 is a desired voter but has no data yet.
     for voters in [&[1][..], &[1, 2]] {
         let states: StoredStates = [(replica(1), Ok(stored(voters)))].into();
-        let Ok(BootStep::Run(data)) = after_damage(purged(1), Ok(states.clone())) else { panic!("it runs") };
+        let Ok(BootStep::Run(data)) = after_damage(purged(1), Ok(states.clone())) else {
+            panic!("it runs")
+        };
         assert_eq!((data.stored, data.store_damage), (states, Some("a block".to_owned())));
     }
     let damage = "a block".to_owned();
-    assert_eq!(after_damage(purged(1), Err("a list".to_owned())), Err(BootError::LastReplicaDamaged { damage }));
+    assert_eq!(
+        after_damage(purged(1), Err("a list".to_owned())),
+        Err(BootError::LastReplicaDamaged { damage })
+    );
 }
 
 #[test]
 fn damaged_store_may_have_replicas_that_log_lost() {
-    let recovered = Recovered { replicas: Default::default(), may_hide_replicas: true, ..purged(1) };
+    let recovered =
+        Recovered { replicas: Default::default(), may_hide_replicas: true, ..purged(1) };
     let states: StoredStates = [(replica(1), Ok(stored(&[1])))].into();
     assert!(matches!(after_damage(recovered.clone(), Ok(states)), Ok(BootStep::Run(_))));
-    assert!(matches!(after_damage(recovered, Err("a list".to_owned())), Err(BootError::LastReplicaDamaged { .. })));
+    assert!(matches!(
+        after_damage(recovered, Err("a list".to_owned())),
+        Err(BootError::LastReplicaDamaged { .. })
+    ));
 }
 
 #[test]
@@ -217,8 +270,12 @@ fn hidden_cluster_is_read_from_store() {
     assert_eq!(machine.run(options(1, CREATE)), Err(BootError::UnknownCluster));
     assert_eq!(machine.steps, ["open store"]);
     let state = ReplicaState { control: Some(Arc::new(control())), ..stored(&[1]) };
-    machine.stores = vec![Ok([(ReplicaKey { group: GroupId::CONTROL, ..replica(0) }, Ok(state))].into())];
+    machine.stores =
+        vec![Ok([(ReplicaKey { group: GroupId::CONTROL, ..replica(0) }, Ok(state))].into())];
     let data = machine.run(options(1, CREATE)).expect("it starts");
     assert_eq!(machine.steps, ["open store", "write log", "run"]);
-    assert_eq!((data.start, data.identity.cluster, data.stored.len()), (StartKind::Restarted, Some(CLUSTER), 1));
+    assert_eq!(
+        (data.start, data.identity.cluster, data.stored.len()),
+        (StartKind::Restarted, Some(CLUSTER), 1)
+    );
 }

@@ -39,7 +39,12 @@ struct Claim {
 
 impl ControlCopy {
     pub(super) fn new() -> ControlCopy {
-        ControlCopy { confirmed: None, confirmed_by: None, leader_heard: Instant::ZERO, claims: BTreeMap::new() }
+        ControlCopy {
+            confirmed: None,
+            confirmed_by: None,
+            leader_heard: Instant::ZERO,
+            claims: BTreeMap::new(),
+        }
     }
 
     /// The control group's leader, if it has just confirmed the copy.
@@ -71,7 +76,8 @@ impl ControlCopy {
                 let is_unbroken = self.confirmed(cx.now.instant).is_some();
                 self.confirmed = Some(report_at);
                 let before = self.confirmed_by.filter(|(leader, _)| *leader == from && is_unbroken);
-                let (_, since) = *self.confirmed_by.insert(before.unwrap_or((from, cx.now.instant)));
+                let (_, since) =
+                    *self.confirmed_by.insert(before.unwrap_or((from, cx.now.instant)));
                 // A leader that was replaced while it was paused or cut off notices that sooner.
                 if cx.now.instant.saturating_since(since) >= CONFIRMED_FOR {
                     turn.follow_ups.push(FollowUp::ControlConfirmed);
@@ -81,7 +87,10 @@ impl ControlCopy {
                 self.confirmed = None;
                 // A voter gets no copies, but it may have lost its replica.
                 if control.membership.is_none() {
-                    turn.send(from, PeerMessage::ControlAsk { epoch: cx.control.epoch, orphan: None });
+                    turn.send(
+                        from,
+                        PeerMessage::ControlAsk { epoch: cx.control.epoch, orphan: None },
+                    );
                 }
             }
         }
@@ -110,21 +119,25 @@ impl ControlCopy {
                 return Some(copy);
             }
             Ok(_) => turn.notify(Notice::warning("ignored the control state of another cluster")),
-            Err(error) => turn.notify(Notice::warning(format!("cannot read a copy of the control state: {error}"))),
+            Err(error) => turn.notify(Notice::warning(format!(
+                "cannot read a copy of the control state: {error}"
+            ))),
         }
         None
     }
 
     /// Whether to follow a node that reports a recovery without this node or without its control group.
     pub(crate) fn believes(&mut self, node: NodeId, control: &ControlGroup, cx: &Context) -> bool {
-        let claim = *self.claims.entry(node).or_insert(Claim { since: cx.now.instant, is_refuted: false });
+        let claim =
+            *self.claims.entry(node).or_insert(Claim { since: cx.now.instant, is_refuted: false });
         !claim.is_refuted && self.misses_leader(control, cx)
     }
 
     /// Whether the control group's leader has not answered for so long that there is none, or none for this node.
     pub(crate) fn misses_leader(&self, control: &ControlGroup, cx: &Context) -> bool {
         // After a pause, there may be answers that are not read yet.
-        let is_silent = cx.now.instant.saturating_since(self.leader_heard.max(cx.awake_since)) >= CONFIRMED_FOR;
+        let is_silent =
+            cx.now.instant.saturating_since(self.leader_heard.max(cx.awake_since)) >= CONFIRMED_FOR;
         is_silent && !control.is_current
     }
 
@@ -152,7 +165,13 @@ fn is_after_recovery(epoch: u64, cx: &Context) -> bool {
 }
 
 /// Answers a node whose control state may be older, or whose replica may have been removed.
-pub(crate) fn handle_ask(from: NodeId, epoch: u64, orphan: Option<(GroupId, ReplicaId)>, cx: &Context, turn: &mut Turn) {
+pub(crate) fn handle_ask(
+    from: NodeId,
+    epoch: u64,
+    orphan: Option<(GroupId, ReplicaId)>,
+    cx: &Context,
+    turn: &mut Turn,
+) {
     // The copy goes first, because the other node believes a removal only by its own copy.
     if epoch < cx.control.epoch {
         turn.send(from, PeerMessage::ControlCopy(cx.control.encode()));

@@ -13,43 +13,78 @@ use flotilla_types::{LogIndex, Term};
 pub(super) struct Joins(Vec<(LogIndex, Term, Waiter)>);
 
 impl Joins {
-    pub(super) fn handle_proposed(&mut self, waiter: Waiter, at: Option<(LogIndex, Term)>, turn: &mut Turn) {
+    pub(super) fn handle_proposed(
+        &mut self,
+        waiter: Waiter,
+        at: Option<(LogIndex, Term)>,
+        turn: &mut Turn,
+    ) {
         match at {
             Some((index, term)) => self.0.push((index, term, waiter)),
-            None => turn.refuse(waiter.to, FailureReason::NoQuorum, "this node no longer leads the control group: try again"),
+            None => turn.refuse(
+                waiter.to,
+                FailureReason::NoQuorum,
+                "this node no longer leads the control group: try again",
+            ),
         }
     }
 
     /// The command was applied, and this node has the new control state.
-    pub(super) fn handle_answer(&mut self, at: (LogIndex, Term), answer: &ControlAnswer, cx: &Context, turn: &mut Turn) {
-        let Some(place) = self.0.iter().position(|(index, term, _)| (*index, *term) == at) else { return };
+    pub(super) fn handle_answer(
+        &mut self,
+        at: (LogIndex, Term),
+        answer: &ControlAnswer,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(place) = self.0.iter().position(|(index, term, _)| (*index, *term) == at) else {
+            return;
+        };
         let (_, _, waiter) = self.0.swap_remove(place);
         match answer {
             ControlAnswer::Refused(Refusal::NameTaken { holder, .. }) => {
                 turn.answer(waiter.to, Reply::NameTaken { holder: *holder, alive: true });
             }
-            ControlAnswer::Refused(refusal) => turn.refuse(waiter.to, FailureReason::Forbidden, format!("the node cannot join: {refusal}")),
+            ControlAnswer::Refused(refusal) => turn.refuse(
+                waiter.to,
+                FailureReason::Forbidden,
+                format!("the node cannot join: {refusal}"),
+            ),
             _ => turn.answer(waiter.to, Reply::Joined { state: cx.control.encode() }),
         }
     }
 
     pub(super) fn expire(&mut self, cx: &Context, turn: &mut Turn) {
-        for (_, _, waiter) in self.0.extract_if(.., |(_, _, waiter)| waiter.expires <= cx.now.instant) {
-            let failure = Failure::unknown(FailureReason::Timeout, "the join was not committed in time: try again");
+        for (_, _, waiter) in
+            self.0.extract_if(.., |(_, _, waiter)| waiter.expires <= cx.now.instant)
+        {
+            let failure = Failure::unknown(
+                FailureReason::Timeout,
+                "the join was not committed in time: try again",
+            );
             turn.answer(waiter.to, Reply::Failed(failure));
         }
     }
 }
 
 /// Checks a join on the control group's leader, and proposes it.
-pub(super) fn handle_join(waiter: Waiter, join: JoinRequest, reports: &Reports, cx: &Context, turn: &mut Turn) {
+pub(super) fn handle_join(
+    waiter: Waiter,
+    join: JoinRequest,
+    reports: &Reports,
+    cx: &Context,
+    turn: &mut Turn,
+) {
     let is_secure = cx.control.members().all(|(_, record)| !record.profile.security.accepts_plain);
-    if is_secure && join.profile.security.accepts_plain && !cx.control.nodes.contains_key(&join.id) {
+    if is_secure && join.profile.security.accepts_plain && !cx.control.nodes.contains_key(&join.id)
+    {
         let detail = "all members require TLS: start the node without --insecure, or on loopback with --require-credentials";
         return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
     }
     let named = cx.control.node_by_name(&join.profile.name);
-    let replaces = named.filter(|(id, record)| *id != join.id && record.state != NodeState::Removed).map(|(id, _)| id);
+    let replaces = named
+        .filter(|(id, record)| *id != join.id && record.state != NodeState::Removed)
+        .map(|(id, _)| id);
     if let Some(holder) = replaces {
         let is_up = reports.observed(cx).is_up(holder);
         let alive = is_up || !reports.has_waited_for(holder, cx);
@@ -57,7 +92,11 @@ pub(super) fn handle_join(waiter: Waiter, join: JoinRequest, reports: &Reports, 
             return turn.answer(waiter.to, Reply::NameTaken { holder, alive });
         }
         if let Err(refused) = Review::new(reports, cx).can_lose(holder, &join.profile.name) {
-            return turn.refuse(waiter.to, FailureReason::NoQuorum, String::from_utf8_lossy(&refused.body));
+            return turn.refuse(
+                waiter.to,
+                FailureReason::NoQuorum,
+                String::from_utf8_lossy(&refused.body),
+            );
         }
     }
     let command = ControlCommand::AddNode { node: join.id, profile: join.profile, replaces };

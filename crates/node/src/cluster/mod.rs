@@ -17,7 +17,9 @@ mod reports;
 #[cfg(test)]
 mod tests;
 
-use crate::control::{ControlAnswer, Inventory, Observed, PlanLimits, Resharder, plan, replace_damaged};
+use crate::control::{
+    ControlAnswer, Inventory, Observed, PlanLimits, Resharder, plan, replace_damaged,
+};
 use crate::effect::{Notice, Waiter};
 use crate::peers::SILENCE_MAX;
 use crate::protocol::message::PeerMessage;
@@ -79,16 +81,28 @@ impl Cluster {
         self.reports.add(cx.me, report, cx.now.instant);
     }
 
-    pub(crate) fn handle_report(&mut self, from: NodeId, bytes: Bytes, control: &ControlGroup, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_report(
+        &mut self,
+        from: NodeId,
+        bytes: Bytes,
+        control: &ControlGroup,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let Ok(report) = Report::decode(bytes) else {
-            return turn.notify(Notice::warning("its report could not be read").of_peer(cx.control.name_of(from)));
+            return turn.notify(
+                Notice::warning("its report could not be read").of_peer(cx.control.name_of(from)),
+            );
         };
         // Followers answer too: a node that was away may not know any present voter.
         if report.epoch < cx.control.epoch && !control.has_replica_on(from) {
             turn.send(from, PeerMessage::ControlCopy(cx.control.encode()));
         }
         if control.is_current {
-            turn.send(from, PeerMessage::ControlEpoch { epoch: cx.control.epoch, report_at: report.at });
+            turn.send(
+                from,
+                PeerMessage::ControlEpoch { epoch: cx.control.epoch, report_at: report.at },
+            );
         }
         if self.reports.add(from, report, cx.now.instant) && control.leads {
             turn.follow_ups.push(FollowUp::ReportSoon);
@@ -109,15 +123,31 @@ impl Cluster {
         if commands.is_empty() {
             commands = plan(&cx.control, &observed, &plan_limits(&observed, cx));
         }
-        commands.extend(self.resharder.plan(&cx.control, &observed, cx.config.shard_rules, cx.now.instant));
+        commands.extend(self.resharder.plan(
+            &cx.control,
+            &observed,
+            cx.config.shard_rules,
+            cx.now.instant,
+        ));
         commands.extend(cx.control.next_upgrade_step(cx.time()));
-        turn.follow_ups.extend(commands.into_iter().map(|command| FollowUp::Propose { command, proposer: Proposer::Planner }));
+        turn.follow_ups.extend(
+            commands
+                .into_iter()
+                .map(|command| FollowUp::Propose { command, proposer: Proposer::Planner }),
+        );
     }
 
     // ---- requests ----
 
     /// Handles a request for the control group's leader.
-    pub(crate) fn handle_request(&mut self, waiter: Waiter, request: Request, control: &ControlGroup, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_request(
+        &mut self,
+        waiter: Waiter,
+        request: Request,
+        control: &ControlGroup,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         // The node that received the request may not know yet that its token was revoked.
         let is_allowed = match &request {
             Request::Join(join) => cx.control.may_join(join, cx.time()),
@@ -125,18 +155,29 @@ impl Cluster {
             _ => true,
         };
         if !is_allowed {
-            return turn.refuse(waiter.to, FailureReason::Forbidden, "the token has expired or was revoked");
+            return turn.refuse(
+                waiter.to,
+                FailureReason::Forbidden,
+                "the token has expired or was revoked",
+            );
         }
         match request {
             Request::Join(join) => join::handle_join(waiter, join, &self.reports, cx, turn),
-            Request::Admin(request) => self.operator_requests.add(waiter, request, control, &self.reports, cx, turn),
+            Request::Admin(request) => {
+                self.operator_requests.add(waiter, request, control, &self.reports, cx, turn)
+            }
             Request::ClusterStatus => self.add_status_request(waiter, cx, turn),
             other => unreachable!("the control group does not serve {other:?}"),
         }
     }
 
     /// The control group's leader has proposed a command at this position of its log. `None`: this node does not lead the group.
-    pub(crate) fn handle_proposed(&mut self, proposer: Proposer, at: Option<(LogIndex, Term)>, turn: &mut Turn) {
+    pub(crate) fn handle_proposed(
+        &mut self,
+        proposer: Proposer,
+        at: Option<(LogIndex, Term)>,
+        turn: &mut Turn,
+    ) {
         match proposer {
             Proposer::Join(waiter) => self.joins.handle_proposed(waiter, at, turn),
             Proposer::Operator => self.operator_requests.handle_proposed(at, turn),
@@ -161,7 +202,9 @@ impl Cluster {
     /// The status must show what nodes report after the request, so all of them are asked.
     fn add_status_request(&mut self, waiter: Waiter, cx: &Context, turn: &mut Turn) {
         self.status_requests.push((cx.now.instant, waiter));
-        for (node, _) in cx.control.members().filter(|(node, _)| *node != cx.me && cx.is_reachable(*node)) {
+        for (node, _) in
+            cx.control.members().filter(|(node, _)| *node != cx.me && cx.is_reachable(*node))
+        {
             turn.send(node, PeerMessage::ReportAsk);
         }
     }
@@ -171,10 +214,16 @@ impl Cluster {
         if self.status_requests.is_empty() {
             return Vec::new();
         }
-        let others = cx.control.members().map(|(node, _)| node).filter(|node| *node != cx.me && cx.is_reachable(*node));
-        let reported = others.map(|node| self.reports.last(node).map_or(Instant::ZERO, |(at, _)| at)).min();
+        let others = cx
+            .control
+            .members()
+            .map(|(node, _)| node)
+            .filter(|node| *node != cx.me && cx.is_reachable(*node));
+        let reported =
+            others.map(|node| self.reports.last(node).map_or(Instant::ZERO, |(at, _)| at)).min();
         let is_due = |(asked, waiter): &mut (Instant, Waiter)| {
-            let is_late = cx.now.instant.saturating_since(*asked) >= SILENCE_MAX || waiter.expires <= cx.now.instant;
+            let is_late = cx.now.instant.saturating_since(*asked) >= SILENCE_MAX
+                || waiter.expires <= cx.now.instant;
             is_late || reported.is_none_or(|at| at >= *asked)
         };
         self.status_requests.extract_if(.., is_due).map(|(_, waiter)| waiter).collect()
@@ -218,7 +267,13 @@ impl Cluster {
 fn plan_limits(observed: &Observed, cx: &Context) -> PlanLimits {
     let (replace_after, splits_first) = (cx.config.replace_after, cx.config.shard_rules.is_some());
     match observed.groups.values().all(|report| report.bytes <= SMALL_GROUP_BYTES) {
-        true => PlanLimits { motions_max: 128, motions_per_node_max: 128, commands_max: 256, replace_after, splits_first },
+        true => PlanLimits {
+            motions_max: 128,
+            motions_per_node_max: 128,
+            commands_max: 256,
+            replace_after,
+            splits_first,
+        },
         false => PlanLimits { replace_after, splits_first, ..PlanLimits::default() },
     }
 }

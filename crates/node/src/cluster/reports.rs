@@ -50,7 +50,9 @@ impl Reports {
             report
                 .groups
                 .iter()
-                .map(|(group, led)| (*group, led.membership.clone(), led.record_epoch, led.slots.finished))
+                .map(|(group, led)| {
+                    (*group, led.membership.clone(), led.record_epoch, led.slots.finished)
+                })
                 .collect::<Vec<_>>()
         };
         for (group, led) in &report.groups {
@@ -78,12 +80,15 @@ impl Reports {
 
     /// The last report of a node, if it still shows the present state.
     pub(crate) fn fresh(&self, node: NodeId, now: Instant) -> Option<&Report> {
-        self.last(node).filter(|(at, _)| now.saturating_since(*at) < FRESH_TIME).map(|(_, report)| report)
+        self.last(node)
+            .filter(|(at, _)| now.saturating_since(*at) < FRESH_TIME)
+            .map(|(_, report)| report)
     }
 
     /// Whether a node has reported to this process, or had enough time to do so.
     pub(super) fn has_waited_for(&self, node: NodeId, cx: &Context) -> bool {
-        self.latest.contains_key(&node) || cx.now.instant.saturating_since(cx.started) >= REPORT_TIMEOUT
+        self.latest.contains_key(&node)
+            || cx.now.instant.saturating_since(cx.started) >= REPORT_TIMEOUT
     }
 
     /// Combines the reports for the planner.
@@ -97,18 +102,31 @@ impl Reports {
             let health = match heard {
                 _ if *node == cx.me => NodeHealth::Up,
                 Some(at) if cx.now.instant.saturating_since(at) < REPORT_TIMEOUT => NodeHealth::Up,
-                _ => NodeHealth::Down { for_time: cx.now.instant.saturating_since(silent_since.max(self.watching_since)) },
+                _ => NodeHealth::Down {
+                    for_time: cx
+                        .now
+                        .instant
+                        .saturating_since(silent_since.max(self.watching_since)),
+                },
             };
             if let Some((_, report)) = self.last(*node).filter(|_| health == NodeHealth::Up) {
                 observed.epoch_min = observed.epoch_min.min(report.epoch);
-                observed.free_bytes.extend(report.figures.disk_free_bytes.map(|bytes| (*node, bytes)));
+                observed
+                    .free_bytes
+                    .extend(report.figures.disk_free_bytes.map(|bytes| (*node, bytes)));
             }
-            if matches!(cx.peers.degraded(*node, cx.now.instant), Some(DegradedReason::DiskFull | DegradedReason::StuckStore)) {
+            if matches!(
+                cx.peers.degraded(*node, cx.now.instant),
+                Some(DegradedReason::DiskFull | DegradedReason::StuckStore)
+            ) {
                 observed.full.insert(*node);
             }
             observed.nodes.insert(*node, health);
         }
-        for (group, led) in reports().flat_map(|report| &report.groups).filter(|(group, _)| !cx.control.is_dropped(**group)) {
+        for (group, led) in reports()
+            .flat_map(|report| &report.groups)
+            .filter(|(group, _)| !cx.control.is_dropped(**group))
+        {
             if observed.groups.get(group).is_none_or(|known| known.term < led.term) {
                 observed.groups.insert(*group, led.clone());
             }
@@ -128,8 +146,13 @@ impl Reports {
         };
         own.groups.iter().for_each(|(group, report)| add(group, report, None));
         for (node, (at, report)) in &self.latest {
-            let answers = *node != cx.me && self.fresh(*node, cx.now.instant).is_some() && cx.is_reachable(*node);
-            report.groups.iter().for_each(|(group, led)| add(group, led, (!answers).then_some(*at)));
+            let answers = *node != cx.me
+                && self.fresh(*node, cx.now.instant).is_some()
+                && cx.is_reachable(*node);
+            report
+                .groups
+                .iter()
+                .for_each(|(group, led)| add(group, led, (!answers).then_some(*at)));
         }
         self.led_before.iter().for_each(|(group, (at, report))| add(group, report, Some(*at)));
         led
@@ -144,8 +167,12 @@ impl Reports {
     pub(super) fn watch(&mut self, cx: &Context) {
         let now = cx.now.instant;
         self.led_before.retain(|group, _| !cx.control.is_dropped(*group));
-        let was_paused = now.saturating_since(std::mem::replace(&mut self.last_watch, now)) > REPORT_TIMEOUT;
-        let is_heard = |node: NodeId| node == cx.me || self.last(node).is_some_and(|(at, _)| now.saturating_since(at) < REPORT_TIMEOUT);
+        let was_paused =
+            now.saturating_since(std::mem::replace(&mut self.last_watch, now)) > REPORT_TIMEOUT;
+        let is_heard = |node: NodeId| {
+            node == cx.me
+                || self.last(node).is_some_and(|(at, _)| now.saturating_since(at) < REPORT_TIMEOUT)
+        };
         let heard = cx.control.members().filter(|(node, _)| is_heard(*node)).count();
         if was_paused || heard * 2 <= cx.control.members().count() {
             self.watching_since = now;

@@ -15,10 +15,20 @@ struct TestCluster {
     cluster: Cluster,
 }
 
-const FOLLOWER: ControlGroup<'static> =
-    ControlGroup { leader: Some(NodeId(2)), leads: false, is_current: false, term: Term(1), membership: None };
-const LEADER: ControlGroup<'static> =
-    ControlGroup { leader: Some(NodeId(1)), leads: true, is_current: true, term: Term(1), membership: None };
+const FOLLOWER: ControlGroup<'static> = ControlGroup {
+    leader: Some(NodeId(2)),
+    leads: false,
+    is_current: false,
+    term: Term(1),
+    membership: None,
+};
+const LEADER: ControlGroup<'static> = ControlGroup {
+    leader: Some(NodeId(1)),
+    leads: true,
+    is_current: true,
+    term: Term(1),
+    membership: None,
+};
 
 impl TestCluster {
     fn new() -> TestCluster {
@@ -36,12 +46,24 @@ impl TestCluster {
     /// The control group's leader answers a report of this moment, with an epoch this much later than that here.
     fn confirm(&mut self, epochs_later: u64) {
         let epoch = self.cx.control.epoch + epochs_later;
-        self.cluster.control_copy.handle_epoch(NodeId(2), (epoch, self.cx.now.instant), &FOLLOWER, &self.cx, &mut self.turn);
+        self.cluster.control_copy.handle_epoch(
+            NodeId(2),
+            (epoch, self.cx.now.instant),
+            &FOLLOWER,
+            &self.cx,
+            &mut self.turn,
+        );
     }
 
     /// Node 3 sends its control state. Returns whether this node adopts it.
     fn receive_copy(&mut self, control: &ControlState) -> bool {
-        let adopted = self.cluster.control_copy.handle_copy(NodeId(3), control.encode(), &FOLLOWER, &self.cx, &mut self.turn);
+        let adopted = self.cluster.control_copy.handle_copy(
+            NodeId(3),
+            control.encode(),
+            &FOLLOWER,
+            &self.cx,
+            &mut self.turn,
+        );
         if let Some(control) = &adopted {
             self.cx.control = control.clone();
         }
@@ -65,7 +87,10 @@ impl TestCluster {
 
     /// Works regularly from one second to another. Returns the effects of the last time.
     fn watch_until(&mut self, from: u64, to: u64) -> Effects {
-        (from..=to).map(|seconds| self.at(seconds).watch(&FOLLOWER)).last().expect("a range of seconds")
+        (from..=to)
+            .map(|seconds| self.at(seconds).watch(&FOLLOWER))
+            .last()
+            .expect("a range of seconds")
     }
 }
 
@@ -88,7 +113,10 @@ fn leader_that_was_removed_during_a_pause_does_not_blame_others() {
         let mut test = TestCluster::new();
         test.at(6).is_removed();
         test.at(7).cluster.control_copy.note_quorum(at(confirmed).instant);
-        assert_eq!((!blames_other_node(&test.watch(&LEADER)), test.at(20).is_removed()), (is_removed, is_removed));
+        assert_eq!(
+            (!blames_other_node(&test.watch(&LEADER)), test.at(20).is_removed()),
+            (is_removed, is_removed)
+        );
     }
 }
 
@@ -133,7 +161,9 @@ fn recovery_is_followed_once_the_control_group_stays_silent() {
         test.at(seconds).confirm(1 << 20);
         let effects = test.at(seconds).watch(&FOLLOWER);
         assert!(!blames_other_node(&effects), "node 3 has the only recovered control state");
-        asks |= effects.messages.iter().any(|(to, message)| *to == NodeId(3) && matches!(message, PeerMessage::ControlAsk { .. }));
+        asks |= effects.messages.iter().any(|(to, message)| {
+            *to == NodeId(3) && matches!(message, PeerMessage::ControlAsk { .. })
+        });
     }
     assert!(asks && test.receive_copy(&recovered));
 }
@@ -161,7 +191,10 @@ fn confirmation_counts_for_hidden_replicas_after_three_seconds() {
     let mut test = TestCluster::new();
     let is_confirmed = [0, 2, 3].map(|seconds| {
         test.at(seconds).confirm(0);
-        test.turn.follow_ups.drain(..).any(|follow_up| matches!(follow_up, FollowUp::ControlConfirmed))
+        test.turn
+            .follow_ups
+            .drain(..)
+            .any(|follow_up| matches!(follow_up, FollowUp::ControlConfirmed))
     });
     assert_eq!(is_confirmed, [false, false, true]);
 }
@@ -207,7 +240,9 @@ fn removals_are_decided_one_at_a_time() {
     };
     let proposals = |test: &mut TestCluster| {
         let follow_ups = test.turn.follow_ups.drain(..);
-        let commands = follow_ups.filter_map(|f| if let FollowUp::Propose { command, .. } = f { Some(command) } else { None });
+        let commands = follow_ups.filter_map(|f| {
+            if let FollowUp::Propose { command, .. } = f { Some(command) } else { None }
+        });
         commands.collect::<Vec<ControlCommand>>()
     };
     hear_all(test.at(1));
@@ -218,7 +253,11 @@ fn removals_are_decided_one_at_a_time() {
         test.cluster.handle_request(waiter, request, &LEADER, &test.cx, &mut test.turn);
         let proposed = proposals(&mut test);
         if !proposed.is_empty() {
-            test.cluster.handle_proposed(Proposer::Operator, Some((LogIndex(3), Term(1))), &mut test.turn);
+            test.cluster.handle_proposed(
+                Proposer::Operator,
+                Some((LogIndex(3), Term(1))),
+                &mut test.turn,
+            );
         }
         proposed.len()
     };

@@ -58,13 +58,18 @@ impl Evidence {
 
     /// Whether two nodes reach each other, as both report.
     pub(super) fn is_connected(&self, a: NodeId, b: NodeId) -> bool {
-        let reaches = |from: NodeId, to: NodeId| self.nodes.get(&from).is_some_and(|node| node.links.get(&to) == Some(&None));
+        let reaches = |from: NodeId, to: NodeId| {
+            self.nodes.get(&from).is_some_and(|node| node.links.get(&to) == Some(&None))
+        };
         reaches(a, b) && reaches(b, a)
     }
 
     /// Whether another member that answers reaches this one.
     pub(super) fn is_reached_by_others(&self, node: NodeId) -> bool {
-        let mut others = self.nodes.iter().filter(|(id, other)| **id != self.seen_by && other.unreachable_for.is_none());
+        let mut others = self
+            .nodes
+            .iter()
+            .filter(|(id, other)| **id != self.seen_by && other.unreachable_for.is_none());
         others.any(|(_, other)| other.links.get(&node) == Some(&None))
     }
 
@@ -76,12 +81,15 @@ impl Evidence {
 impl NodeEvidence {
     pub(super) fn is_available(&self) -> bool {
         use DegradedReason::{DiskFull, ShuttingDown, StuckStore};
-        self.unreachable_for.is_none() && !matches!(self.unfit, Some(ShuttingDown | DiskFull | StuckStore))
+        self.unreachable_for.is_none()
+            && !matches!(self.unfit, Some(ShuttingDown | DiskFull | StuckStore))
     }
 
     /// Whether it is a new member that gets its first replicas.
     pub(crate) fn is_joining(&self) -> bool {
-        self.takes_replicas && !self.has_replicas && self.unreachable_for.is_none_or(|time| time < JOIN_TIME)
+        self.takes_replicas
+            && !self.has_replicas
+            && self.unreachable_for.is_none_or(|time| time < JOIN_TIME)
     }
 
     /// `up`, `suspect`, `down` or `joining`.

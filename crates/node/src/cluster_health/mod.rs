@@ -97,22 +97,35 @@ pub fn assess(evidence: &Evidence) -> Health {
     let mut can_lose_nodes = evidence.nodes.len();
     let mut shards = Shards::default();
     let mut control_is_down = !evidence.control_has_leader;
-    let slow: BTreeSet<&NodeId> =
-        evidence.nodes.iter().filter(|(_, node)| node.unfit == Some(DegradedReason::SlowDisk)).map(|(id, _)| id).collect();
+    let slow: BTreeSet<&NodeId> = evidence
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.unfit == Some(DegradedReason::SlowDisk))
+        .map(|(id, _)| id)
+        .collect();
     for (group, state) in &evidence.groups {
         let tolerated = |counts: &dyn Fn(ReplicaId, NodeId) -> bool| {
-            let is_there = |replica: ReplicaId, node: NodeId| evidence.is_available(node) && counts(replica, node);
-            tolerated_losses(state.membership.as_ref()?, can_lose_nodes, is_there, |a, b| evidence.is_connected(a, b))
+            let is_there = |replica: ReplicaId, node: NodeId| {
+                evidence.is_available(node) && counts(replica, node)
+            };
+            tolerated_losses(state.membership.as_ref()?, can_lose_nodes, is_there, |a, b| {
+                evidence.is_connected(a, b)
+            })
         };
         let losses = tolerated(&|replica, _| !state.lagging.contains(&replica));
         // A new leader reports all others as lagging until it hears them.
-        let is_transition = || state.lagging_for < TRANSITION_TIME && tolerated(&|_, _| true).is_some();
+        let is_transition =
+            || state.lagging_for < TRANSITION_TIME && tolerated(&|_, _| true).is_some();
         let has_leader = state.leaderless_for.is_none_or(|time| time < TRANSITION_TIME);
         // Without a report, the membership is unknown.
-        let serves = has_leader && (state.membership.is_none() || losses.is_some() || is_transition());
+        let serves =
+            has_leader && (state.membership.is_none() || losses.is_some() || is_transition());
         // A slow disk may be one that hangs.
-        let losses =
-            if slow.is_empty() { losses } else { tolerated(&|replica, node| !state.lagging.contains(&replica) && !slow.contains(&node)) };
+        let losses = if slow.is_empty() {
+            losses
+        } else {
+            tolerated(&|replica, node| !state.lagging.contains(&replica) && !slow.contains(&node))
+        };
         can_lose_nodes = losses.filter(|_| serves && !state.is_undecided).unwrap_or(0);
         if *group == GroupId::CONTROL {
             control_is_down |= !serves;
@@ -126,7 +139,9 @@ pub fn assess(evidence: &Evidence) -> Health {
         shards.restoring += usize::from(state.is_restoring);
         match &state.membership {
             Some(membership) => {
-                if let Some(left) = shards.count_replicas(evidence, state, membership).filter(|_| serves) {
+                if let Some(left) =
+                    shards.count_replicas(evidence, state, membership).filter(|_| serves)
+                {
                     *shards.reduced.entry(left).or_default() += 1;
                 }
             }
@@ -144,30 +159,56 @@ pub fn assess(evidence: &Evidence) -> Health {
             "the control group has no leader that {name} reaches: nodes cannot join and replicas do not move; start the nodes that are down"
         ));
     }
-    let level = match (shards.down.len() + shards.undecided.len() + shards.restoring, problems.is_empty()) {
+    let level = match (
+        shards.down.len() + shards.undecided.len() + shards.restoring,
+        problems.is_empty(),
+    ) {
         (0, true) => HealthLevel::Ok,
         (0, false) => HealthLevel::Degraded,
         _ => HealthLevel::Down,
     };
     let summary = summary(evidence, &shards, level, can_lose_nodes);
-    Health { level, can_lose_nodes, summary, problems, unreachable, shards_incomplete: shards.incomplete + shards.unknown }
+    Health {
+        level,
+        can_lose_nodes,
+        summary,
+        problems,
+        unreachable,
+        shards_incomplete: shards.incomplete + shards.unknown,
+    }
 }
 
 impl Shards {
     /// How many replicas of how many are left, if the shard lost some.
-    fn count_replicas(&mut self, evidence: &Evidence, state: &GroupEvidence, membership: &Membership) -> Option<(usize, usize)> {
+    fn count_replicas(
+        &mut self,
+        evidence: &Evidence,
+        state: &GroupEvidence,
+        membership: &Membership,
+    ) -> Option<(usize, usize)> {
         let nodes = evidence.nodes.values().filter(|node| node.takes_replicas).count();
         let desired = evidence.replicas_desired.min(nodes).max(1);
         // An even number of voters survives no more failures than one less: the last replica is a learner.
         let voters_desired = if desired.is_multiple_of(2) { desired - 1 } else { desired };
-        let is_settled = |replica: ReplicaId| !state.lagging.contains(&replica) || state.lagging_for < TRANSITION_TIME;
-        let is_there = |replica: ReplicaId, node: NodeId| evidence.is_available(node) && is_settled(replica);
-        let there = membership.members().into_iter().filter(|(replica, node)| is_there(*replica, *node)).count();
+        let is_settled = |replica: ReplicaId| {
+            !state.lagging.contains(&replica) || state.lagging_for < TRANSITION_TIME
+        };
+        let is_there =
+            |replica: ReplicaId, node: NodeId| evidence.is_available(node) && is_settled(replica);
+        let there = membership
+            .members()
+            .into_iter()
+            .filter(|(replica, node)| is_there(*replica, *node))
+            .count();
         let mut voters = membership.voters.iter().chain(&membership.outgoing);
         // While a cluster grows, all voters are there and odd in number.
         let has_lost_voter = voters.any(|(replica, node)| !is_there(*replica, *node));
         let is_even = !membership.is_joint() && membership.voters.len().is_multiple_of(2);
-        if has_lost_voter || membership.is_joint() || there < desired || membership.voters.len() < voters_desired {
+        if has_lost_voter
+            || membership.is_joint()
+            || there < desired
+            || membership.voters.len() < voters_desired
+        {
             self.incomplete += 1;
         }
         let desired = desired.max(membership.voters.len().min(evidence.replicas_desired));
@@ -195,15 +236,20 @@ impl Shards {
                 names(&self.undecided)
             ));
         }
-        let reduced = self.reduced.iter().map(|((there, desired), count)| match (there < desired, count) {
-            (true, 1) => format!("1 shard has {there} of {desired} replicas"),
-            (true, _) => format!("{count} shards have {there} of {desired} replicas"),
-            (false, 1) => "1 shard is replacing a lost replica".to_owned(),
-            (false, _) => format!("{count} shards are replacing a lost replica"),
-        });
+        let reduced =
+            self.reduced.iter().map(|((there, desired), count)| match (there < desired, count) {
+                (true, 1) => format!("1 shard has {there} of {desired} replicas"),
+                (true, _) => format!("{count} shards have {there} of {desired} replicas"),
+                (false, 1) => "1 shard is replacing a lost replica".to_owned(),
+                (false, _) => format!("{count} shards are replacing a lost replica"),
+            });
         let reduced: Vec<String> = reduced.collect();
         if !reduced.is_empty() {
-            let nodes = evidence.nodes.values().filter(|node| node.takes_replicas && node.is_available()).count();
+            let nodes = evidence
+                .nodes
+                .values()
+                .filter(|node| node.takes_replicas && node.is_available())
+                .count();
             let next = match nodes >= evidence.replicas_desired {
                 true => "the missing replicas catch up, or are replaced automatically",
                 false if evidence.nodes.values().any(|node| !node.is_available()) => {
@@ -237,22 +283,32 @@ fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
             Some(_) if evidence.is_reached_by_others(*id) => {}
             Some(time) => {
                 let removal = if can_remove {
-                    format!(", or remove it with `flotilla cluster remove {name} --force` if it is lost")
+                    format!(
+                        ", or remove it with `flotilla cluster remove {name} --force` if it is lost"
+                    )
                 } else {
                     String::new()
                 };
-                problems.push(format!("{name} has been down for {}: start it again{removal}", time_in_words(time)));
+                problems.push(format!(
+                    "{name} has been down for {}: start it again{removal}",
+                    time_in_words(time)
+                ));
             }
-            None if let Some(damage @ (DegradedReason::DamagedStore | DegradedReason::StuckStore)) = node.unfit => {
+            None if let Some(
+                damage @ (DegradedReason::DamagedStore | DegradedReason::StuckStore),
+            ) = node.unfit =>
+            {
                 let next = match evidence.nodes.len() {
                     1 => "restore a backup into a new cluster",
-                    _ => "restart it when all shards serve without it, so that it copies its data from the other nodes",
+                    _ => {
+                        "restart it when all shards serve without it, so that it copies its data from the other nodes"
+                    }
                 };
                 problems.push(format!("{name} {}: {next}", damage.in_words()));
             }
-            None => {
-                problems.extend(node.unfit.map(|unfit| format!("{name} {}: other nodes lead its shards if they can", unfit.in_words())))
-            }
+            None => problems.extend(node.unfit.map(|unfit| {
+                format!("{name} {}: other nodes lead its shards if they can", unfit.in_words())
+            })),
         }
     }
     problems
@@ -273,9 +329,16 @@ fn broken_links(evidence: &Evidence) -> Vec<[String; 2]> {
     let mut pairs = Vec::new();
     for (a, node) in &evidence.nodes {
         for (b, other) in evidence.nodes.range(*a..).skip(1) {
-            let runs = |id: NodeId, node: &NodeEvidence| node.unreachable_for.is_none() || evidence.is_reached_by_others(id);
-            let grace = if node.has_replicas && other.has_replicas { TRANSITION_TIME } else { JOIN_TIME };
-            let is_broken = [node.links.get(b), other.links.get(a)].into_iter().flatten().flatten().any(|time| *time >= grace);
+            let runs = |id: NodeId, node: &NodeEvidence| {
+                node.unreachable_for.is_none() || evidence.is_reached_by_others(id)
+            };
+            let grace =
+                if node.has_replicas && other.has_replicas { TRANSITION_TIME } else { JOIN_TIME };
+            let is_broken = [node.links.get(b), other.links.get(a)]
+                .into_iter()
+                .flatten()
+                .flatten()
+                .any(|time| *time >= grace);
             if is_broken && runs(*a, node) && runs(*b, other) {
                 pairs.push([node.name.clone(), other.name.clone()]);
             }
@@ -285,8 +348,13 @@ fn broken_links(evidence: &Evidence) -> Vec<[String; 2]> {
 }
 
 fn link_problem(pairs: &[[String; 2]]) -> Option<String> {
-    let shown: Vec<String> = pairs.iter().take(NAMES_MAX).map(|[a, b]| format!("{a} and {b}")).collect();
-    let more = if pairs.len() > NAMES_MAX { format!(", and {} more pairs", pairs.len() - NAMES_MAX) } else { String::new() };
+    let shown: Vec<String> =
+        pairs.iter().take(NAMES_MAX).map(|[a, b]| format!("{a} and {b}")).collect();
+    let more = if pairs.len() > NAMES_MAX {
+        format!(", and {} more pairs", pairs.len() - NAMES_MAX)
+    } else {
+        String::new()
+    };
     (!pairs.is_empty()).then(|| {
         format!(
             "{}{more} cannot reach each other: check the firewall, and that --advertise-peer of both is an address that all nodes reach",
@@ -295,14 +363,22 @@ fn link_problem(pairs: &[[String; 2]]) -> Option<String> {
     })
 }
 
-fn summary(evidence: &Evidence, shards: &Shards, level: HealthLevel, can_lose_nodes: usize) -> String {
+fn summary(
+    evidence: &Evidence,
+    shards: &Shards,
+    level: HealthLevel,
+    can_lose_nodes: usize,
+) -> String {
     let nodes = evidence.nodes.len();
     let total = evidence.groups.keys().filter(|group| **group != GroupId::CONTROL).count();
     let down = shards.down.len();
     let losses = match can_lose_nodes {
         // The others may have a quorum without this node.
         _ if down > 0 && !evidence.control_has_leader => {
-            format!("{} does not reach a quorum, so {down} of {total} shards do not serve here", evidence.name(evidence.seen_by))
+            format!(
+                "{} does not reach a quorum, so {down} of {total} shards do not serve here",
+                evidence.name(evidence.seen_by)
+            )
         }
         _ if down > 0 => format!("{down} of {total} shards do not serve"),
         _ if shards.restoring > 0 => "a restore is incomplete".to_owned(),
@@ -310,20 +386,31 @@ fn summary(evidence: &Evidence, shards: &Shards, level: HealthLevel, can_lose_no
         0 if nodes == 1 && level != HealthLevel::Ok => "this is the only node".to_owned(),
         0 if level != HealthLevel::Ok => "cannot lose another node".to_owned(),
         0 if nodes == 1 => "cannot lose it; start two more with --join for failover".to_owned(),
-        0 if nodes == 2 => "cannot lose a node; start a third one with --join for failover".to_owned(),
+        0 if nodes == 2 => {
+            "cannot lose a node; start a third one with --join for failover".to_owned()
+        }
         0 if shards.incomplete > 0 => "cannot lose a node until all replicas are copied".to_owned(),
         0 => "cannot lose a node at this moment".to_owned(),
         1 => "can lose any 1 node".to_owned(),
         losses => format!("can lose any {losses} nodes"),
     };
-    let mut joining: Vec<&str> = evidence.nodes.values().filter(|node| node.is_joining()).map(|node| node.name.as_str()).collect();
+    let mut joining: Vec<&str> = evidence
+        .nodes
+        .values()
+        .filter(|node| node.is_joining())
+        .map(|node| node.name.as_str())
+        .collect();
     joining.sort_unstable();
     let joining = match joining.len() {
         0 => String::new(),
         1 => format!("; {} is joining", joining[0]),
         _ => format!("; {} are joining", joining.join(", ")),
     };
-    format!("{nodes} node{}, {}: {losses}{joining}", if nodes == 1 { "" } else { "s" }, shards_in_words(total))
+    format!(
+        "{nodes} node{}, {}: {losses}{joining}",
+        if nodes == 1 { "" } else { "s" },
+        shards_in_words(total)
+    )
 }
 
 /// Such as `s1, s2, ...`.

@@ -17,7 +17,8 @@ fn members(nodes: &[u64]) -> BTreeMap<ReplicaId, NodeId> {
 }
 
 fn voters(nodes: &[u64]) -> GroupEvidence {
-    let members = nodes.iter().map(|node| Member { replica: ReplicaId(*node), node: NodeId(*node) });
+    let members =
+        nodes.iter().map(|node| Member { replica: ReplicaId(*node), node: NodeId(*node) });
     GroupEvidence { membership: Some(Membership::of_voters(members)), ..GroupEvidence::default() }
 }
 
@@ -30,7 +31,10 @@ fn cluster(count: u64, groups: &[&[u64]]) -> Evidence {
             unfit: None,
             takes_replicas: true,
             has_replicas: groups.iter().any(|group| group.contains(&id)),
-            links: (1..=count).filter(|other| *other != id).map(|other| (NodeId(other), None)).collect(),
+            links: (1..=count)
+                .filter(|other| *other != id)
+                .map(|other| (NodeId(other), None))
+                .collect(),
         };
         (NodeId(id), node)
     };
@@ -69,7 +73,12 @@ fn cut(evidence: &mut Evidence, a: u64, b: u64, time: Duration) {
 fn expect(evidence: &Evidence, level: HealthLevel, can_lose_nodes: usize, texts: &[&str]) {
     let health = assess(evidence);
     assert_eq!((health.level, health.can_lose_nodes), (level, can_lose_nodes), "{health:#?}");
-    let said = [&health.summary].into_iter().chain(&health.problems).map(String::as_str).collect::<Vec<_>>().join("\n");
+    let said = [&health.summary]
+        .into_iter()
+        .chain(&health.problems)
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join("\n");
     for text in texts {
         assert!(said.contains(text), "no {text:?} in {health:#?}");
     }
@@ -80,8 +89,14 @@ const THREE: &[&[u64]] = &[&[1, 2, 3], &[1, 2, 3]];
 #[test]
 fn healthy_clusters_have_no_problems() {
     expect(&cluster(3, THREE), HealthLevel::Ok, 1, &["3 nodes, 1 shard: can lose any 1 node"]);
-    expect(&cluster(1, &[&[1], &[1]]), HealthLevel::Ok, 0, &["1 node, 1 shard: cannot lose it; start two more with --join"]);
-    let five = Evidence { replicas_desired: 5, ..cluster(5, &[&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]]) };
+    expect(
+        &cluster(1, &[&[1], &[1]]),
+        HealthLevel::Ok,
+        0,
+        &["1 node, 1 shard: cannot lose it; start two more with --join"],
+    );
+    let five =
+        Evidence { replicas_desired: 5, ..cluster(5, &[&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]]) };
     expect(&five, HealthLevel::Ok, 2, &["can lose any 2 nodes"]);
 }
 
@@ -89,7 +104,12 @@ fn healthy_clusters_have_no_problems() {
 fn lost_node_counts_at_once() {
     let mut evidence = cluster(3, THREE);
     lose(&mut evidence, 3, Duration::from_millis(10));
-    expect(&evidence, HealthLevel::Degraded, 0, &["cannot lose another node", "n3 does not answer", "1 shard has 2 of 3 replicas"]);
+    expect(
+        &evidence,
+        HealthLevel::Degraded,
+        0,
+        &["cannot lose another node", "n3 does not answer", "1 shard has 2 of 3 replicas"],
+    );
     lose(&mut evidence, 3, LONG);
     expect(&evidence, HealthLevel::Degraded, 0, &["n3 has been down for 40 s: start it again"]);
 }
@@ -99,8 +119,16 @@ fn two_frozen_nodes_of_three_are_no_quorum() {
     let mut evidence = cluster(3, THREE);
     lose(&mut evidence, 2, seconds(1));
     lose(&mut evidence, 3, seconds(1));
-    expect(&evidence, HealthLevel::Down, 0, &["1 of 1 shards do not serve", "1 shard (s0) does not serve"]);
-    assert!(!assess(&evidence).problems.iter().any(|problem| problem.contains("of 3 replicas")), "it is enough to say that it is down");
+    expect(
+        &evidence,
+        HealthLevel::Down,
+        0,
+        &["1 of 1 shards do not serve", "1 shard (s0) does not serve"],
+    );
+    assert!(
+        !assess(&evidence).problems.iter().any(|problem| problem.contains("of 3 replicas")),
+        "it is enough to say that it is down"
+    );
 }
 
 #[test]
@@ -130,7 +158,8 @@ fn growing_is_no_problem() {
     let mut evidence = cluster(3, &[&[1, 2, 3], &[1, 2, 3], &[1]]);
     group(&mut evidence, 2).membership.as_mut().expect("known").learners = members(&[2, 3]);
     expect(&evidence, HealthLevel::Ok, 0, &["cannot lose a node until all replicas are copied"]);
-    let membership = Membership { outgoing: members(&[1]), ..voters(&[1, 2, 3]).membership.expect("known") };
+    let membership =
+        Membership { outgoing: members(&[1]), ..voters(&[1, 2, 3]).membership.expect("known") };
     group(&mut evidence, 2).membership = Some(membership);
     expect(&evidence, HealthLevel::Ok, 0, &[]);
     assert_eq!(assess(&evidence).shards_incomplete, 1);
@@ -140,7 +169,12 @@ fn growing_is_no_problem() {
 fn cluster_that_lost_nodes_is_degraded() {
     let mut evidence = cluster(1, &[&[1], &[1]]);
     evidence.has_shrunk = true;
-    expect(&evidence, HealthLevel::Degraded, 0, &["each shard needs 3 nodes, and the cluster has 1: start 2 more with --join"]);
+    expect(
+        &evidence,
+        HealthLevel::Degraded,
+        0,
+        &["each shard needs 3 nodes, and the cluster has 1: start 2 more with --join"],
+    );
     let replaced = Evidence { has_shrunk: true, ..cluster(3, THREE) };
     expect(&replaced, HealthLevel::Ok, 1, &[]);
 }
@@ -152,7 +186,12 @@ fn broken_link_is_named_with_the_next_step() {
     // Without node 1 the other two are no quorum. But the link may be back in a moment.
     expect(&evidence, HealthLevel::Ok, 0, &["cannot lose a node at this moment"]);
     cut(&mut evidence, 2, 3, LONG);
-    expect(&evidence, HealthLevel::Degraded, 0, &["n2 and n3 cannot reach each other: check the firewall, and that --advertise-peer"]);
+    expect(
+        &evidence,
+        HealthLevel::Degraded,
+        0,
+        &["n2 and n3 cannot reach each other: check the firewall, and that --advertise-peer"],
+    );
     assert_eq!(assess(&evidence).unreachable, [["n2".to_owned(), "n3".to_owned()]]);
     // The judging node itself does not reach node 3, which runs.
     let mut evidence = cluster(3, THREE);
@@ -199,12 +238,22 @@ fn unknown_counts_as_failed() {
     group(&mut evidence, 1).membership = None;
     expect(&evidence, HealthLevel::Ok, 0, &["the state of some shards is not known yet"]);
     evidence.control_has_leader = false;
-    expect(&evidence, HealthLevel::Degraded, 0, &["the control group has no leader that n1 reaches"]);
+    expect(
+        &evidence,
+        HealthLevel::Degraded,
+        0,
+        &["the control group has no leader that n1 reaches"],
+    );
 }
 
 #[test]
 fn node_that_leaves_or_cannot_write_does_not_count() {
-    for unfit in [DegradedReason::ShuttingDown, DegradedReason::DiskFull, DegradedReason::SlowDisk, DegradedReason::StuckStore] {
+    for unfit in [
+        DegradedReason::ShuttingDown,
+        DegradedReason::DiskFull,
+        DegradedReason::SlowDisk,
+        DegradedReason::StuckStore,
+    ] {
         let mut evidence = cluster(3, THREE);
         node(&mut evidence, 2).unfit = Some(unfit);
         expect(&evidence, HealthLevel::Degraded, 0, &[&format!("n2 {}", unfit.in_words())]);
@@ -225,18 +274,27 @@ fn model(evidence: &Evidence) -> usize {
                     && evidence.nodes.get(node).is_some_and(|n| n.unreachable_for.is_none())
             };
             let halves = [&membership.voters, &membership.outgoing];
-            let mut candidates = halves.into_iter().flatten().filter(|(replica, node)| works(replica, node));
+            let mut candidates =
+                halves.into_iter().flatten().filter(|(replica, node)| works(replica, node));
             candidates.any(|(_, leader)| {
-                let linked = |node: &NodeId| node == leader || evidence.nodes[leader].links[node].is_none();
-                halves
-                    .into_iter()
-                    .filter(|half| !half.is_empty())
-                    .all(|half| 2 * half.iter().filter(|(replica, node)| works(replica, node) && linked(node)).count() > half.len())
+                let linked =
+                    |node: &NodeId| node == leader || evidence.nodes[leader].links[node].is_none();
+                halves.into_iter().filter(|half| !half.is_empty()).all(|half| {
+                    2 * half
+                        .iter()
+                        .filter(|(replica, node)| works(replica, node) && linked(node))
+                        .count()
+                        > half.len()
+                })
             })
         })
     };
-    let sets = (0..1_u32 << ids.len())
-        .map(|bits| (0..ids.len()).filter(|bit| bits & (1 << bit) != 0).map(|bit| ids[bit]).collect::<BTreeSet<_>>());
+    let sets = (0..1_u32 << ids.len()).map(|bits| {
+        (0..ids.len())
+            .filter(|bit| bits & (1 << bit) != 0)
+            .map(|bit| ids[bit])
+            .collect::<BTreeSet<_>>()
+    });
     let fatal = sets.filter(|removed| !serves_without(removed)).map(|removed| removed.len()).min();
     fatal.map_or(ids.len(), |count| count.saturating_sub(1))
 }
@@ -265,7 +323,8 @@ prop_compose! {
 }
 
 fn any_members() -> impl Strategy<Value = BTreeMap<ReplicaId, NodeId>> {
-    prop::collection::btree_set(1..=5_u64, 1..=5).prop_map(|nodes| members(&nodes.into_iter().collect::<Vec<_>>()))
+    prop::collection::btree_set(1..=5_u64, 1..=5)
+        .prop_map(|nodes| members(&nodes.into_iter().collect::<Vec<_>>()))
 }
 
 proptest! {

@@ -17,14 +17,21 @@ pub(super) fn tolerated_losses(
     is_connected: impl Fn(NodeId, NodeId) -> bool,
 ) -> Option<usize> {
     let voters = membership.voters.iter().chain(&membership.outgoing);
-    let nodes: BTreeSet<NodeId> = voters.filter(|(replica, node)| is_available(**replica, **node)).map(|(_, node)| *node).collect();
+    let nodes: BTreeSet<NodeId> = voters
+        .filter(|(replica, node)| is_available(**replica, **node))
+        .map(|(_, node)| *node)
+        .collect();
     let nodes: Vec<NodeId> = nodes.into_iter().take(NODES_MAX).collect();
     // Sets of nodes are bits, in the order of `nodes`.
     let serves_without = |lost: u32| {
-        let is_present = |node: NodeId| nodes.iter().position(|other| *other == node).is_some_and(|bit| lost & (1 << bit) == 0);
+        let is_present = |node: NodeId| {
+            nodes.iter().position(|other| *other == node).is_some_and(|bit| lost & (1 << bit) == 0)
+        };
         let can_lead = |leader: NodeId| {
             let follows = |node| is_present(node) && (node == leader || is_connected(leader, node));
-            is_present(leader) && membership.is_quorum(|replica, node| follows(node) && is_available(replica, node))
+            is_present(leader)
+                && membership
+                    .is_quorum(|replica, node| follows(node) && is_available(replica, node))
         };
         nodes.iter().any(|leader| can_lead(*leader))
     };

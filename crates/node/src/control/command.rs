@@ -166,7 +166,11 @@ pub enum Refusal {
 impl ControlCommand {
     /// For the planted bug `OpenWithFewerVoters`.
     pub(crate) fn plant_single_voter(&mut self) {
-        if let ControlCommand::StartMigration(MigrationPlan { target: Target::New { voters, leader, .. }, .. }) = self {
+        if let ControlCommand::StartMigration(MigrationPlan {
+            target: Target::New { voters, leader, .. },
+            ..
+        }) = self
+        {
             *voters = vec![*leader];
         }
     }

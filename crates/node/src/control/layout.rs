@@ -96,25 +96,36 @@ impl Layout {
     }
 
     pub fn migration_of(&self, shard: ShardId) -> Option<&MigrationRecord> {
-        self.migrations.iter().find(|record| record.migration.source == shard || record.migration.target == shard)
+        self.migrations
+            .iter()
+            .find(|record| record.migration.source == shard || record.migration.target == shard)
     }
 
     /// The slots after all migrations in progress.
     pub fn planned_slots(&self) -> SlotMap {
         let mut slots = self.slots.clone();
-        self.migrations.iter().for_each(|record| slots.assign(record.migration.slots, record.migration.target));
+        self.migrations
+            .iter()
+            .for_each(|record| slots.assign(record.migration.slots, record.migration.target));
         slots
     }
 
     /// All groups except the shards that have merged into others.
     pub fn groups_in_use(&self) -> BTreeSet<GroupId> {
         let targets = self.migrations.iter().map(|record| record.migration.target);
-        self.slots.iter().map(|(shard, _)| shard).chain(targets).map(ShardId::group).chain([GroupId::CONTROL]).collect()
+        self.slots
+            .iter()
+            .map(|(shard, _)| shard)
+            .chain(targets)
+            .map(ShardId::group)
+            .chain([GroupId::CONTROL])
+            .collect()
     }
 
     /// The first configuration of a new shard, if the replica is in it.
     pub(crate) fn founders_with(&self, key: ReplicaKey) -> Option<&Membership> {
-        Some(&self.migration_of(key.group.shard()?)?.founders).filter(|founders| founders.contains(key.replica))
+        Some(&self.migration_of(key.group.shard()?)?.founders)
+            .filter(|founders| founders.contains(key.replica))
     }
 }
 
@@ -126,37 +137,64 @@ impl ControlState {
 
     pub(crate) fn assignment(&self, group: GroupId) -> Option<Assignment> {
         let shard = group.shard().filter(|_| self.layout.next_shard > self.shards_min)?;
-        let migration = self.layout.migration_of(shard).filter(|record| record.stage != Stage::Cleaning).map(|record| record.migration);
-        Some(Assignment { slots: self.layout.slots.slots_of(shard).unwrap_or_default(), epoch: self.epoch, migration })
+        let migration = self
+            .layout
+            .migration_of(shard)
+            .filter(|record| record.stage != Stage::Cleaning)
+            .map(|record| record.migration);
+        Some(Assignment {
+            slots: self.layout.slots.slots_of(shard).unwrap_or_default(),
+            epoch: self.epoch,
+            migration,
+        })
     }
 
     /// The slots of a shard that is neither in a migration nor in a recovery.
     pub(super) fn slots_if_idle(&self, shard: ShardId) -> Option<Slots> {
-        self.layout.slots.slots_of(shard).filter(|_| self.layout.migration_of(shard).is_none() && self.recovery_of(shard.group()).is_none())
+        self.layout.slots.slots_of(shard).filter(|_| {
+            self.layout.migration_of(shard).is_none() && self.recovery_of(shard.group()).is_none()
+        })
     }
 
     /// A plan that no longer fits has no effect.
-    pub(super) fn apply_start_migration(&mut self, plan: &MigrationPlan, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
+    pub(super) fn apply_start_migration(
+        &mut self,
+        plan: &MigrationPlan,
+        rows: &mut Vec<RowKey>,
+    ) -> Result<ControlAnswer, Refusal> {
         let MigrationPlan { source, slots, rule, .. } = *plan;
-        let Some(owned) = self.slots_if_idle(source).filter(|owned| owned.end == slots.end && !slots.is_empty()) else {
+        let Some(owned) =
+            self.slots_if_idle(source).filter(|owned| owned.end == slots.end && !slots.is_empty())
+        else {
             return Ok(ControlAnswer::Unchanged);
         };
-        let may_merge = owned == slots && self.layout.planned_slots().shard_count() > self.shards_min;
+        let may_merge =
+            owned == slots && self.layout.planned_slots().shard_count() > self.shards_min;
         let (target, founders) = match &plan.target {
-            Target::Neighbor(target) if may_merge && self.slots_if_idle(*target).is_some_and(|other| other.adjoins(slots)) => {
+            Target::Neighbor(target)
+                if may_merge
+                    && self.slots_if_idle(*target).is_some_and(|other| other.adjoins(slots)) =>
+            {
                 (*target, Membership::default())
             }
             Target::New { voters, learners, leader } if owned.start < slots.start => {
-                let (shard, group) = (ShardId(self.layout.next_shard), ShardId(self.layout.next_shard).group());
+                let (shard, group) =
+                    (ShardId(self.layout.next_shard), ShardId(self.layout.next_shard).group());
                 self.groups.insert(group, GroupRecord::default());
-                self.apply_set_group(group, 0, voters, learners, Some(*leader), rows).inspect_err(|_| _ = self.groups.remove(&group))?;
+                self.apply_set_group(group, 0, voters, learners, Some(*leader), rows)
+                    .inspect_err(|_| _ = self.groups.remove(&group))?;
                 self.layout.next_shard += 1;
                 (shard, Membership::of_voters(self.groups[&group].voters.iter().copied()))
             }
             _ => return Ok(ControlAnswer::Unchanged),
         };
         let migration = Migration { number: self.epoch + 1, source, target, slots };
-        self.layout.migrations.push(MigrationRecord { migration, rule, stage: Stage::Planned, founders });
+        self.layout.migrations.push(MigrationRecord {
+            migration,
+            rule,
+            stage: Stage::Planned,
+            founders,
+        });
         rows.push(RowKey::Header);
         Ok(ControlAnswer::Accepted)
     }
@@ -166,21 +204,38 @@ impl ControlState {
     }
 
     fn find_migration(&self, number: u64, stage: Stage, epochs: [u64; 2]) -> Option<usize> {
-        let fits =
-            |record: &MigrationRecord| (record.migration.number, record.stage, self.epochs_of(record.migration)) == (number, stage, epochs);
+        let fits = |record: &MigrationRecord| {
+            (record.migration.number, record.stage, self.epochs_of(record.migration))
+                == (number, stage, epochs)
+        };
         self.layout.migrations.iter().position(fits)
     }
 
-    pub(super) fn apply_restart_migration(&mut self, number: u64, epochs: [u64; 2], rows: &mut Vec<RowKey>) -> ControlAnswer {
-        let Some(at) = self.find_migration(number, Stage::Copying, epochs) else { return ControlAnswer::Unchanged };
+    pub(super) fn apply_restart_migration(
+        &mut self,
+        number: u64,
+        epochs: [u64; 2],
+        rows: &mut Vec<RowKey>,
+    ) -> ControlAnswer {
+        let Some(at) = self.find_migration(number, Stage::Copying, epochs) else {
+            return ControlAnswer::Unchanged;
+        };
         let record = &mut self.layout.migrations[at];
         (record.migration.number, record.stage) = (self.epoch + 1, Stage::Planned);
         rows.push(RowKey::Header);
         ControlAnswer::Accepted
     }
 
-    pub(super) fn apply_advance_migration(&mut self, number: u64, from: Stage, epochs: [u64; 2], rows: &mut Vec<RowKey>) -> ControlAnswer {
-        let Some(at) = self.find_migration(number, from, epochs) else { return ControlAnswer::Unchanged };
+    pub(super) fn apply_advance_migration(
+        &mut self,
+        number: u64,
+        from: Stage,
+        epochs: [u64; 2],
+        rows: &mut Vec<RowKey>,
+    ) -> ControlAnswer {
+        let Some(at) = self.find_migration(number, from, epochs) else {
+            return ControlAnswer::Unchanged;
+        };
         let Layout { slots, migrations, ended, merged, .. } = &mut self.layout;
         let Migration { source, target, slots: moved, .. } = migrations[at].migration;
         match from {
@@ -196,9 +251,14 @@ impl ControlState {
         ControlAnswer::Accepted
     }
 
-    pub(super) fn apply_drop_shard(&mut self, shard: ShardId, rows: &mut Vec<RowKey>) -> ControlAnswer {
-        let is_unused =
-            shard.0 < self.layout.next_shard && self.layout.slots.slots_of(shard).is_none() && self.layout.migration_of(shard).is_none();
+    pub(super) fn apply_drop_shard(
+        &mut self,
+        shard: ShardId,
+        rows: &mut Vec<RowKey>,
+    ) -> ControlAnswer {
+        let is_unused = shard.0 < self.layout.next_shard
+            && self.layout.slots.slots_of(shard).is_none()
+            && self.layout.migration_of(shard).is_none();
         if !is_unused || self.groups.remove(&shard.group()).is_none() {
             return ControlAnswer::Unchanged;
         }

@@ -33,6 +33,8 @@ pub use recovery::{RecoveredGroup, Recovery};
 pub use replacement::replace_damaged;
 pub use resharding::{Resharder, Resharding, ShardRules};
 pub use row::RowKey;
-pub use state::{Applied, ControlState, MOVE_BYTES_PER_SECOND, NodeRecord, NodeState, Rebalancing, Removal};
+pub use state::{
+    Applied, ControlState, MOVE_BYTES_PER_SECOND, NodeRecord, NodeState, Rebalancing, Removal,
+};
 pub use upgrade::{Upgrade, UpgradeStatus};
 pub use user::{JoinToken, User};

@@ -50,9 +50,14 @@ pub fn moves(state: &ControlState, observed: &Observed) -> Vec<Move> {
     let mut all = Vec::new();
     for (group, record) in &state.groups {
         let report = observed.groups.get(group).map(|r| &r.membership);
-        let coming: BTreeSet<NodeId> = report.map(|actual| joining(record, actual).collect()).unwrap_or_default();
+        let coming: BTreeSet<NodeId> =
+            report.map(|actual| joining(record, actual).collect()).unwrap_or_default();
         // A replica that is replaced on its own node does not move.
-        let going: BTreeSet<NodeId> = record.going().map(|m| m.node).filter(|node| record.wanted_on(*node).is_none()).collect();
+        let going: BTreeSet<NodeId> = record
+            .going()
+            .map(|m| m.node)
+            .filter(|node| record.wanted_on(*node).is_none())
+            .collect();
         let mut to = coming.into_iter();
         let mut from = going.into_iter();
         loop {
@@ -67,7 +72,12 @@ pub fn moves(state: &ControlState, observed: &Observed) -> Vec<Move> {
     all
 }
 
-fn phase(record: &GroupRecord, actual: &Membership, to: Option<NodeId>, observed: &Observed) -> Phase {
+fn phase(
+    record: &GroupRecord,
+    actual: &Membership,
+    to: Option<NodeId>,
+    observed: &Observed,
+) -> Phase {
     let is_down = |node: NodeId| !observed.is_up(node);
     if actual.voters.is_empty() || to.is_some_and(is_down) {
         Phase::Waiting

@@ -132,8 +132,10 @@ pub fn preview(state: &ControlState, observed: &Observed, limits: &PlanLimits) -
     let change = |(group, nodes): (GroupId, Vec<NodeId>)| {
         let record = &state.groups[&group];
         let (voters, _) = choose_roles(record, &nodes);
-        let gains: Vec<NodeId> = nodes.iter().copied().filter(|node| record.wanted_on(*node).is_none()).collect();
-        let loses: Vec<NodeId> = record.wanted().map(|m| m.node).filter(|node| !nodes.contains(node)).collect();
+        let gains: Vec<NodeId> =
+            nodes.iter().copied().filter(|node| record.wanted_on(*node).is_none()).collect();
+        let loses: Vec<NodeId> =
+            record.wanted().map(|m| m.node).filter(|node| !nodes.contains(node)).collect();
         let weakens = planner.weakens(record, voters.len());
         (!gains.is_empty() || !loses.is_empty()).then_some(Change { group, gains, loses, weakens })
     };
@@ -142,7 +144,9 @@ pub fn preview(state: &ControlState, observed: &Observed, limits: &PlanLimits) -
 
 fn group_of(command: &ControlCommand) -> Option<GroupId> {
     match command {
-        ControlCommand::SetGroup { group, .. } | ControlCommand::ConfirmLeft { group, .. } => Some(*group),
+        ControlCommand::SetGroup { group, .. } | ControlCommand::ConfirmLeft { group, .. } => {
+            Some(*group)
+        }
         _ => None,
     }
 }
@@ -161,7 +165,14 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn new(state: &'a ControlState, observed: &'a Observed, limits: &'a PlanLimits) -> Planner<'a> {
-        let mut planner = Planner { state, observed, limits, settled: BTreeSet::new(), moving: 0, moving_on: BTreeMap::new() };
+        let mut planner = Planner {
+            state,
+            observed,
+            limits,
+            settled: BTreeSet::new(),
+            moving: 0,
+            moving_on: BTreeMap::new(),
+        };
         for (group, record) in &state.groups {
             let Some(report) = observed.groups.get(group) else { continue };
             if record.going().next().is_none() && is_settled(record, &report.membership) {
@@ -170,7 +181,9 @@ impl<'a> Planner<'a> {
                 && !planner.is_damaged(*group, report)
                 && joining(record, &report.membership).all(|n| observed.can_join(*group, n))
             {
-                let affected: BTreeSet<NodeId> = joining(record, &report.membership).chain(record.going().map(|m| m.node)).collect();
+                let affected: BTreeSet<NodeId> = joining(record, &report.membership)
+                    .chain(record.going().map(|m| m.node))
+                    .collect();
                 planner.count(affected);
             }
         }
@@ -192,7 +205,8 @@ impl<'a> Planner<'a> {
 
     /// Whether the node should have replicas.
     fn is_active(&self, node: NodeId) -> bool {
-        self.state.nodes.get(&node).is_some_and(|r| r.state == NodeState::Active) && !self.is_abandoned(node)
+        self.state.nodes.get(&node).is_some_and(|r| r.state == NodeState::Active)
+            && !self.is_abandoned(node)
     }
 
     /// Whether the node is down for so long that its replicas are replaced.
@@ -203,23 +217,48 @@ impl<'a> Planner<'a> {
 
     fn remove_emptied(&self) -> Vec<ControlCommand> {
         let emptied = |node: &NodeId| self.state.replicas_on(*node).next().is_none();
-        let leaving = self.state.nodes.iter().filter(|(_, record)| record.state.is_leaving()).map(|(node, _)| *node);
-        leaving.filter(emptied).map(|node| ControlCommand::RemoveNode { node, removal: Removal::Drained }).collect()
+        let leaving = self
+            .state
+            .nodes
+            .iter()
+            .filter(|(_, record)| record.state.is_leaving())
+            .map(|(node, _)| *node);
+        leaving
+            .filter(emptied)
+            .map(|node| ControlCommand::RemoveNode { node, removal: Removal::Drained })
+            .collect()
     }
 
     /// Uses only reports of leaders that know the current record and have no change in progress. Other leaders might
     /// still add the replica.
     fn confirm_left(&self) -> Vec<ControlCommand> {
         let mut commands = Vec::new();
-        for (group, record) in self.state.groups.iter().filter(|(_, r)| r.going().next().is_some() || r.recovery.is_some()) {
+        for (group, record) in self
+            .state
+            .groups
+            .iter()
+            .filter(|(_, r)| r.going().next().is_some() || r.recovery.is_some())
+        {
             let Some(report) = self.observed.groups.get(group) else { continue };
-            if report.record_epoch != record.epoch || report.change_pending || report.membership.is_joint() {
+            if report.record_epoch != record.epoch
+                || report.change_pending
+                || report.membership.is_joint()
+            {
                 continue;
             }
-            let replicas: Vec<ReplicaId> = record.going().map(|m| m.replica).filter(|r| !report.membership.contains(*r)).collect();
-            let is_restarted = record.recovery.is_some_and(|recovery| report.membership.contains(recovery.voter));
+            let replicas: Vec<ReplicaId> = record
+                .going()
+                .map(|m| m.replica)
+                .filter(|r| !report.membership.contains(*r))
+                .collect();
+            let is_restarted =
+                record.recovery.is_some_and(|recovery| report.membership.contains(recovery.voter));
             if !replicas.is_empty() || is_restarted {
-                commands.push(ControlCommand::ConfirmLeft { group: *group, expected_epoch: record.epoch, replicas });
+                commands.push(ControlCommand::ConfirmLeft {
+                    group: *group,
+                    expected_epoch: record.epoch,
+                    replicas,
+                });
             }
         }
         commands
@@ -235,8 +274,10 @@ impl<'a> Planner<'a> {
             let record = &self.state.groups[&group];
             let (voters, learners) = choose_roles(record, &nodes);
             let awaits_space = self.full_joiners(group).iter().any(|node| !nodes.contains(node));
-            let may_change = || self.settled.contains(&group) || self.is_stuck(record) || awaits_space;
-            if same_nodes(record, &voters, &learners) || untouched.contains(&group) || !may_change() {
+            let may_change =
+                || self.settled.contains(&group) || self.is_stuck(record) || awaits_space;
+            if same_nodes(record, &voters, &learners) || untouched.contains(&group) || !may_change()
+            {
                 continue;
             }
             if self.is_urgent(record, nodes.len()) || awaits_space {
@@ -247,23 +288,42 @@ impl<'a> Planner<'a> {
         }
         // Groups with the fewest voters survive the fewest failures.
         urgent.sort_by_key(|(group, _, _)| (self.state.groups[group].voters.len(), *group));
-        if self.state.rebalancing == Rebalancing::Paused || (!for_balance.is_empty() && self.awaits_splits()) {
+        if self.state.rebalancing == Rebalancing::Paused
+            || (!for_balance.is_empty() && self.awaits_splits())
+        {
             for_balance.clear();
         }
-        for_balance.retain(|(group, ..)| group.shard().is_none_or(|shard| self.state.layout.migration_of(shard).is_none()));
-        let mut budget = Planner { settled: BTreeSet::new(), moving_on: self.moving_on.clone(), ..*self };
+        for_balance.retain(|(group, ..)| {
+            group.shard().is_none_or(|shard| self.state.layout.migration_of(shard).is_none())
+        });
+        let mut budget =
+            Planner { settled: BTreeSet::new(), moving_on: self.moving_on.clone(), ..*self };
         let mut commands = Vec::new();
         for (group, voters, learners) in urgent.into_iter().chain(for_balance) {
-            if budget.moving >= self.limits.motions_max || commands.len() >= self.limits.commands_max {
+            if budget.moving >= self.limits.motions_max
+                || commands.len() >= self.limits.commands_max
+            {
                 break;
             }
             let record = &self.state.groups[&group];
             let affected = affected(record, &voters, &learners);
-            let full = |n: &NodeId| budget.moving_on.get(n).is_some_and(|count| *count >= self.limits.motions_per_node_max);
+            let full = |n: &NodeId| {
+                budget
+                    .moving_on
+                    .get(n)
+                    .is_some_and(|count| *count >= self.limits.motions_per_node_max)
+            };
             if self.may_start(group, record, &voters, &learners) && !affected.iter().any(full) {
                 budget.count(affected);
-                let preferred_leader = record.preferred_leader.filter(|leader| voters.contains(leader));
-                commands.push(ControlCommand::SetGroup { group, expected_epoch: record.epoch, voters, learners, preferred_leader });
+                let preferred_leader =
+                    record.preferred_leader.filter(|leader| voters.contains(leader));
+                commands.push(ControlCommand::SetGroup {
+                    group,
+                    expected_epoch: record.epoch,
+                    voters,
+                    learners,
+                    preferred_leader,
+                });
             }
         }
         commands
@@ -271,26 +331,43 @@ impl<'a> Planner<'a> {
 
     fn awaits_splits(&self) -> bool {
         let view = Resharding::new(self.state, self.observed);
-        let can_split =
-            |(shard, slots)| self.state.layout.migration_of(shard).is_some() || view.plan_split(shard, slots, Rule::Nodes).is_ok();
-        let is_splitting = self.state.layout.migrations.iter().any(|record| record.rule == Rule::Nodes);
+        let can_split = |(shard, slots)| {
+            self.state.layout.migration_of(shard).is_some()
+                || view.plan_split(shard, slots, Rule::Nodes).is_ok()
+        };
+        let is_splitting =
+            self.state.layout.migrations.iter().any(|record| record.rule == Rule::Nodes);
         self.limits.splits_first && (is_splitting || view.wide_shards().into_iter().any(can_split))
     }
 
     /// The nodes that should have the replicas of each group.
     fn desired(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
-        let has_replicas = |node: NodeId| self.state.groups.values().any(|record| record.wanted_on(node).is_some());
+        let has_replicas = |node: NodeId| {
+            self.state.groups.values().any(|record| record.wanted_on(node).is_some())
+        };
         // A node that went down before it got replicas does not count, so that the others are balanced.
-        let takes_part = |node: NodeId| self.is_active(node) && (self.observed.is_up(node) || has_replicas(node));
+        let takes_part = |node: NodeId| {
+            self.is_active(node) && (self.observed.is_up(node) || has_replicas(node))
+        };
         let members = self.state.members().filter(|(node, _)| takes_part(*node));
-        let nodes: BTreeMap<NodeId, NodeWeight> =
-            members.map(|(node, r)| (node, NodeWeight { zone: r.profile.zone.clone(), weight: r.profile.weight })).collect();
+        let nodes: BTreeMap<NodeId, NodeWeight> = members
+            .map(|(node, r)| {
+                (node, NodeWeight { zone: r.profile.zone.clone(), weight: r.profile.weight })
+            })
+            .collect();
         let usable = nodes.values().filter(|n| n.weight > 0).count();
-        let present = |group: &GroupId| (*group, self.state.groups[group].wanted().map(|m| m.node).collect::<Vec<_>>());
+        let present = |group: &GroupId| {
+            (*group, self.state.groups[group].wanted().map(|m| m.node).collect::<Vec<_>>())
+        };
         // Shards without slots must not take the place of others.
         let in_use = self.state.layout.groups_in_use();
-        let (shards, unused): (Vec<_>, Vec<_>) =
-            self.state.groups.keys().filter(|g| **g != GroupId::CONTROL).map(present).partition(|(group, _)| in_use.contains(group));
+        let (shards, unused): (Vec<_>, Vec<_>) = self
+            .state
+            .groups
+            .keys()
+            .filter(|g| **g != GroupId::CONTROL)
+            .map(present)
+            .partition(|(group, _)| in_use.contains(group));
         let mut desired = assign(&nodes, shards, self.state.replicas_wanted as usize);
         if !unused.is_empty() {
             desired.extend(assign(&nodes, unused, self.state.replicas_wanted as usize));
@@ -309,22 +386,38 @@ impl<'a> Planner<'a> {
     }
 
     /// Chooses other nodes for new replicas that a repair or a move in progress would wait for.
-    fn avoid_full_nodes(&self, nodes: &BTreeMap<NodeId, NodeWeight>, desired: &mut BTreeMap<GroupId, Vec<NodeId>>) {
+    fn avoid_full_nodes(
+        &self,
+        nodes: &BTreeMap<NodeId, NodeWeight>,
+        desired: &mut BTreeMap<GroupId, Vec<NodeId>>,
+    ) {
         let mut counts = BTreeMap::<NodeId, u64>::new();
         desired.values().flatten().for_each(|node| *counts.entry(*node).or_default() += 1);
         for (group, members) in desired {
             let (record, joiners) = (&self.state.groups[group], self.full_joiners(*group));
             let is_urgent = self.is_urgent(record, members.len()) || !joiners.is_empty();
-            let lacks_space =
-                |node: &NodeId| joiners.contains(node) || (self.observed.full.contains(node) && record.wanted_on(*node).is_none());
+            let lacks_space = |node: &NodeId| {
+                joiners.contains(node)
+                    || (self.observed.full.contains(node) && record.wanted_on(*node).is_none())
+            };
             while let Some(at) = members.iter().position(|node| is_urgent && lacks_space(node)) {
                 let rank = |(node, NodeWeight { zone, weight }): &(&NodeId, &NodeWeight)| {
                     let has_data = record.all().any(|member| member.node == **node);
-                    let in_zone = members.iter().filter(|other| !lacks_space(other) && nodes[other].zone == *zone).count();
-                    (!has_data, in_zone, 1_000 * counts.get(node).unwrap_or(&0) / u64::from(*weight))
+                    let in_zone = members
+                        .iter()
+                        .filter(|other| !lacks_space(other) && nodes[other].zone == *zone)
+                        .count();
+                    (
+                        !has_data,
+                        in_zone,
+                        1_000 * counts.get(node).unwrap_or(&0) / u64::from(*weight),
+                    )
                 };
-                let free =
-                    nodes.iter().filter(|(node, n)| n.weight > 0 && self.observed.can_join(*group, **node) && !members.contains(node));
+                let free = nodes.iter().filter(|(node, n)| {
+                    n.weight > 0
+                        && self.observed.can_join(*group, **node)
+                        && !members.contains(node)
+                });
                 let Some((other, _)) = free.min_by_key(rank) else { break };
                 members[at] = *other;
                 *counts.entry(*other).or_default() += 1;
@@ -336,15 +429,23 @@ impl<'a> Planner<'a> {
     fn full_joiners(&self, group: GroupId) -> Vec<NodeId> {
         let record = &self.state.groups[&group];
         // An older report lacks the only voter of a recovery.
-        let report = self.observed.live_report(group).filter(|report| report.record_epoch == record.epoch && group != GroupId::CONTROL);
-        let joiners = report.filter(|_| record.recovery.is_none()).into_iter().flat_map(|report| joining(record, &report.membership));
+        let report = self
+            .observed
+            .live_report(group)
+            .filter(|report| report.record_epoch == record.epoch && group != GroupId::CONTROL);
+        let joiners = report
+            .filter(|_| record.recovery.is_none())
+            .into_iter()
+            .flat_map(|report| joining(record, &report.membership));
         joiners.filter(|node| self.observed.full.contains(node)).collect()
     }
 
     /// Whether the move in progress can never end, because one of its nodes was removed or abandoned. Then the group may
     /// change before it is settled.
     fn is_stuck(&self, record: &GroupRecord) -> bool {
-        let removed = |node: NodeId| self.state.nodes.get(&node).is_none_or(|r| r.state == NodeState::Removed);
+        let removed = |node: NodeId| {
+            self.state.nodes.get(&node).is_none_or(|r| r.state == NodeState::Removed)
+        };
         record.wanted().any(|m| removed(m.node) || self.is_abandoned(m.node))
     }
 
@@ -353,11 +454,22 @@ impl<'a> Planner<'a> {
         record.wanted().count() < replicas || record.wanted().any(|m| !self.is_active(m.node))
     }
 
-    fn may_start(&self, group: GroupId, record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> bool {
+    fn may_start(
+        &self,
+        group: GroupId,
+        record: &GroupRecord,
+        voters: &[NodeId],
+        learners: &[NodeId],
+    ) -> bool {
         let stays = |node: NodeId| voters.contains(&node) || learners.contains(&node);
-        let joining_up = voters.iter().chain(learners).all(|n| record.wanted_on(*n).is_some() || self.observed.can_join(group, *n));
+        let joining_up = voters
+            .iter()
+            .chain(learners)
+            .all(|n| record.wanted_on(*n).is_some() || self.observed.can_join(group, *n));
         // An active node that is down keeps its replicas.
-        let members_up = record.wanted().all(|m| self.observed.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
+        let members_up = record
+            .wanted()
+            .all(|m| self.observed.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
         joining_up && members_up && (!self.weakens(record, voters.len()) || self.may_weaken(record))
     }
 
@@ -371,36 +483,58 @@ impl<'a> Planner<'a> {
 
     /// Whether an operator accepted that the group loses its failover.
     fn may_weaken(&self, record: &GroupRecord) -> bool {
-        let accepts = |node: NodeId| self.state.nodes.get(&node).is_some_and(|r| r.state == NodeState::LeavingDegraded);
+        let accepts = |node: NodeId| {
+            self.state.nodes.get(&node).is_some_and(|r| r.state == NodeState::LeavingDegraded)
+        };
         record.wanted().any(|m| accepts(m.node))
     }
 
     /// The load of each shard; `None` if a leader has not moved yet, a load is unknown, or the total is low.
     fn loads(&self, shards: &BTreeMap<GroupId, Electorate>) -> Option<BTreeMap<GroupId, u64>> {
         let of = |(group, electorate): (&GroupId, &Electorate)| {
-            let report = self.observed.groups.get(group).filter(|report| Some(report.leader) == electorate.present)?;
+            let report = self
+                .observed
+                .groups
+                .get(group)
+                .filter(|report| Some(report.leader) == electorate.present)?;
             Some((*group, report.load?))
         };
         let loads: BTreeMap<GroupId, u64> = shards.iter().map(of).collect::<Option<_>>()?;
-        (shards.len() == self.state.layout.slots.shard_count() as usize && loads.values().sum::<u64>() >= LOAD_MIN).then_some(loads)
+        (shards.len() == self.state.layout.slots.shard_count() as usize
+            && loads.values().sum::<u64>() >= LOAD_MIN)
+            .then_some(loads)
     }
 
     fn lead(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
         // A node that is down cannot lead. If it were preferred, its groups would have arbitrary leaders.
         let may_lead = |node: NodeId| self.is_active(node) && self.observed.is_up(node);
-        let nodes: BTreeMap<NodeId, u32> =
-            self.state.members().filter(|(node, _)| may_lead(*node)).map(|(node, r)| (node, r.profile.weight.max(1))).collect();
+        let nodes: BTreeMap<NodeId, u32> = self
+            .state
+            .members()
+            .filter(|(node, _)| may_lead(*node))
+            .map(|(node, r)| (node, r.profile.weight.max(1)))
+            .collect();
         let electorate = |group: GroupId, record: &GroupRecord| {
-            let is_intact = |member: &&Member| !self.observed.damaged.contains(&ReplicaKey { group, replica: member.replica });
-            let intact: Vec<NodeId> = record.voters.iter().filter(is_intact).map(|m| m.node).collect();
-            let voters = if intact.is_empty() { record.voters.iter().map(|m| m.node).collect() } else { intact };
+            let is_intact = |member: &&Member| {
+                !self.observed.damaged.contains(&ReplicaKey { group, replica: member.replica })
+            };
+            let intact: Vec<NodeId> =
+                record.voters.iter().filter(is_intact).map(|m| m.node).collect();
+            let voters = if intact.is_empty() {
+                record.voters.iter().map(|m| m.node).collect()
+            } else {
+                intact
+            };
             Electorate { voters, present: record.preferred_leader }
         };
         // Groups whose preferred leader is down return to it later. Apply the assignment completely: the next plan would
         // undo half of an exchange.
-        let waits = |record: &GroupRecord| record.preferred_leader.is_some_and(|n| self.is_active(n) && !self.observed.is_up(n));
-        let open =
-            |(group, record): &(&GroupId, &GroupRecord)| self.settled.contains(group) && !untouched.contains(group) && !waits(record);
+        let waits = |record: &GroupRecord| {
+            record.preferred_leader.is_some_and(|n| self.is_active(n) && !self.observed.is_up(n))
+        };
+        let open = |(group, record): &(&GroupId, &GroupRecord)| {
+            self.settled.contains(group) && !untouched.contains(group) && !waits(record)
+        };
         // The control group and shards without slots are assigned separately, because they cause almost no load.
         let in_use = self.state.layout.groups_in_use();
         let (control, shards): (BTreeMap<_, _>, BTreeMap<_, _>) = self
@@ -412,7 +546,8 @@ impl<'a> Planner<'a> {
             .partition(|(g, _)| *g == GroupId::CONTROL || !in_use.contains(g));
         let mut leaders = assign_leaders(&nodes, &shards);
         if leaders.iter().all(|(group, node)| shards[group].present == Some(*node))
-            && let Some(exchange) = self.loads(&shards).and_then(|loads| exchange_for_load(&nodes, &shards, &loads))
+            && let Some(exchange) =
+                self.loads(&shards).and_then(|loads| exchange_for_load(&nodes, &shards, &loads))
         {
             leaders.extend(exchange);
         }
@@ -432,7 +567,10 @@ impl<'a> Planner<'a> {
 }
 
 /// The nodes that do not have their desired role yet.
-pub(super) fn joining<'a>(record: &'a GroupRecord, actual: &'a Membership) -> impl Iterator<Item = NodeId> + 'a {
+pub(super) fn joining<'a>(
+    record: &'a GroupRecord,
+    actual: &'a Membership,
+) -> impl Iterator<Item = NodeId> + 'a {
     let voters = record.voters.iter().filter(|m| !actual.voters.contains_key(&m.replica));
     let learners = record.learners.iter().filter(|m| !actual.contains(m.replica));
     voters.chain(learners).map(|m| m.node)
@@ -446,20 +584,23 @@ pub(super) fn choose_roles(record: &GroupRecord, nodes: &[NodeId]) -> (Vec<NodeI
         (!voter, record.wanted_on(node).is_none(), Some(node) != record.preferred_leader, node)
     };
     order.sort_by_key(|n| rank(*n));
-    let mut learners = order.split_off(if nodes.len().is_multiple_of(2) { nodes.len() - 1 } else { nodes.len() });
+    let mut learners =
+        order.split_off(if nodes.len().is_multiple_of(2) { nodes.len() - 1 } else { nodes.len() });
     order.sort_unstable();
     learners.sort_unstable();
     (order, learners)
 }
 
 fn same_nodes(record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> bool {
-    record.voters.iter().map(|m| m.node).eq(voters.iter().copied()) && record.learners.iter().map(|m| m.node).eq(learners.iter().copied())
+    record.voters.iter().map(|m| m.node).eq(voters.iter().copied())
+        && record.learners.iter().map(|m| m.node).eq(learners.iter().copied())
 }
 
 /// The nodes that gain or lose a replica or a vote.
 fn affected(record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> BTreeSet<NodeId> {
     let gains = voters.iter().filter(|n| !record.voters.iter().any(|m| m.node == **n));
     let new_learners = learners.iter().filter(|n| record.wanted_on(**n).is_none());
-    let loses = record.wanted().map(|m| m.node).filter(|n| !voters.contains(n) && !learners.contains(n));
+    let loses =
+        record.wanted().map(|m| m.node).filter(|n| !voters.contains(n) && !learners.contains(n));
     gains.chain(new_learners).copied().chain(loses).collect()
 }

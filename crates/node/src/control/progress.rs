@@ -5,13 +5,19 @@ use crate::protocol::admin::MigrationStatus;
 use crate::protocol::migration::Migration;
 
 impl MigrationStatus {
-    pub(crate) fn of(record: &MigrationRecord, control: &ControlState, observed: &Observed) -> MigrationStatus {
+    pub(crate) fn of(
+        record: &MigrationRecord,
+        control: &ControlState,
+        observed: &Observed,
+    ) -> MigrationStatus {
         let Migration { number, source, target, slots } = record.migration;
         let [from, to] = [source, target].map(|shard| observed.live_report(shard.group()));
         let is_released = from.is_some_and(|report| report.slots.released == number);
-        let (holder, report) = if record.stage == Stage::Cleaning { (target, to) } else { (source, from) };
+        let (holder, report) =
+            if record.stage == Stage::Cleaning { (target, to) } else { (source, from) };
         let width = control.layout.slots.slots_of(holder).unwrap_or(slots).width();
-        let estimate = report.map_or(0, |report| report.bytes * u64::from(slots.width()) / u64::from(width.max(1)));
+        let estimate = report
+            .map_or(0, |report| report.bytes * u64::from(slots.width()) / u64::from(width.max(1)));
         let (phase, bytes_done) = match record.stage {
             Stage::Planned => ("planned", 0),
             Stage::Copying if is_released => ("switching", estimate),
@@ -22,13 +28,20 @@ impl MigrationStatus {
             (None, _) => Some(format!("a leader of shard {}", source.0)),
             _ if record.stage == Stage::Cleaning => None,
             (_, None) => Some(format!("a leader of shard {}", target.0)),
-            (Some(from), Some(to)) if from.is_restoring || to.is_restoring => Some("the end of a restore".to_owned()),
+            (Some(from), Some(to)) if from.is_restoring || to.is_restoring => {
+                Some("the end of a restore".to_owned())
+            }
             (Some(from), Some(to)) if to.membership.voters.len() < from.membership.voters.len() => {
                 Some(format!("more voters of shard {}", target.0))
             }
-            (_, Some(to)) => to.slots.is_disk_full.then(|| format!("disk space on {}", control.name_of(to.leader))),
+            (_, Some(to)) => to
+                .slots
+                .is_disk_full
+                .then(|| format!("disk space on {}", control.name_of(to.leader))),
         };
-        let eta_ms = to.and_then(|report| (1_000 * estimate.saturating_sub(bytes_done)).checked_div(report.slots.bytes_per_second));
+        let eta_ms = to.and_then(|report| {
+            (1_000 * estimate.saturating_sub(bytes_done)).checked_div(report.slots.bytes_per_second)
+        });
         MigrationStatus {
             source,
             target,

@@ -49,19 +49,37 @@ pub fn next_step(
     }
     let steps = steps_to(wanted, actual);
     if steps.is_empty() {
-        let preferred = wanted.voters.iter().find(|m| Some(m.node) == wanted.preferred_leader)?.replica;
-        return (preferred != leader && caught_up(preferred)).then_some(Step::TransferLeadership(preferred));
+        let preferred =
+            wanted.voters.iter().find(|m| Some(m.node) == wanted.preferred_leader)?.replica;
+        return (preferred != leader && caught_up(preferred))
+            .then_some(Step::TransferLeadership(preferred));
     }
-    let new_voters_wait = wanted.voters.iter().any(|m| !actual.voters.contains_key(&m.replica) && !keeps_up(m.replica));
-    let majority_keeps_up = wanted.voters.iter().filter(|m| keeps_up(m.replica)).count() > wanted.voters.len() / 2;
+    let new_voters_wait = wanted
+        .voters
+        .iter()
+        .any(|m| !actual.voters.contains_key(&m.replica) && !keeps_up(m.replica));
+    let majority_keeps_up =
+        wanted.voters.iter().filter(|m| keeps_up(m.replica)).count() > wanted.voters.len() / 2;
     if new_voters_wait || !majority_keeps_up {
         return None;
     }
     if wanted.role_of(leader) != Some(Role::Voter) {
         // In a joint configuration, a healthy new voter can take over instead of a degraded one.
-        let has_healthy_heir = steps.len() > 1 && wanted.voters.iter().any(|m| !actual.voters.contains_key(&m.replica) && can_lead(m.node));
-        let stays = |m: &&Member| actual.voters.contains_key(&m.replica) && caught_up(m.replica) && (can_lead(m.node) || !has_healthy_heir);
-        if let Some(successor) = successor(wanted, wanted.voters.iter().filter(stays).map(|m| (m.replica, m.node)), &can_lead) {
+        let has_healthy_heir = steps.len() > 1
+            && wanted
+                .voters
+                .iter()
+                .any(|m| !actual.voters.contains_key(&m.replica) && can_lead(m.node));
+        let stays = |m: &&Member| {
+            actual.voters.contains_key(&m.replica)
+                && caught_up(m.replica)
+                && (can_lead(m.node) || !has_healthy_heir)
+        };
+        if let Some(successor) = successor(
+            wanted,
+            wanted.voters.iter().filter(stays).map(|m| (m.replica, m.node)),
+            &can_lead,
+        ) {
             return Some(Step::TransferLeadership(successor));
         }
         if steps.len() == 1 {
@@ -94,15 +112,32 @@ fn successor(
     can_lead: impl Fn(NodeId) -> bool,
 ) -> Option<ReplicaId> {
     let rank = |(replica, node): &(ReplicaId, NodeId)| {
-        (!can_lead(*node), Some(*node) != wanted.preferred_leader, wanted.role_of(*replica) != Some(Role::Voter), *replica)
+        (
+            !can_lead(*node),
+            Some(*node) != wanted.preferred_leader,
+            wanted.role_of(*replica) != Some(Role::Voter),
+            *replica,
+        )
     };
     candidates.min_by_key(rank).map(|(replica, _)| replica)
 }
 
 fn steps_to(wanted: &GroupRecord, actual: &Membership) -> Vec<MemberStep> {
-    let promoted = wanted.voters.iter().filter(|m| !actual.voters.contains_key(&m.replica)).map(|m| MemberStep::AddVoter(*m));
-    let demoted = wanted.learners.iter().filter(|m| !actual.learners.contains_key(&m.replica)).map(|m| MemberStep::AddLearner(*m));
-    let removed = actual.voters.keys().filter(|r| wanted.role_of(**r).is_none()).map(|r| MemberStep::Remove(*r));
+    let promoted = wanted
+        .voters
+        .iter()
+        .filter(|m| !actual.voters.contains_key(&m.replica))
+        .map(|m| MemberStep::AddVoter(*m));
+    let demoted = wanted
+        .learners
+        .iter()
+        .filter(|m| !actual.learners.contains_key(&m.replica))
+        .map(|m| MemberStep::AddLearner(*m));
+    let removed = actual
+        .voters
+        .keys()
+        .filter(|r| wanted.role_of(**r).is_none())
+        .map(|r| MemberStep::Remove(*r));
     promoted.chain(demoted).chain(removed).collect()
 }
 
@@ -115,5 +150,7 @@ pub fn is_settled(wanted: &GroupRecord, actual: &Membership) -> bool {
     let same = |wanted: &[Member], actual: &BTreeMap<ReplicaId, NodeId>| {
         wanted.len() == actual.len() && wanted.iter().all(|m| actual.contains_key(&m.replica))
     };
-    !actual.is_joint() && same(&wanted.voters, &actual.voters) && same(&wanted.learners, &actual.learners)
+    !actual.is_joint()
+        && same(&wanted.voters, &actual.voters)
+        && same(&wanted.learners, &actual.learners)
 }

@@ -42,7 +42,11 @@ pub struct RecoveredGroup {
 }
 
 impl ControlState {
-    pub(super) fn apply_recovery(&mut self, recovery: &Recovery, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
+    pub(super) fn apply_recovery(
+        &mut self,
+        recovery: &Recovery,
+        rows: &mut Vec<RowKey>,
+    ) -> Result<ControlAnswer, Refusal> {
         // The last entries of a recovered control group may have dropped shards that the plan still has.
         let mut recovery = recovery.clone();
         recovery.known.retain(|(group, _)| !self.is_dropped(*group));
@@ -69,7 +73,10 @@ impl ControlState {
                 voters: vec![voter],
                 learners: Vec::new(),
                 // The node still needs these rows for the new replica.
-                leaving: from.map(|replica| Member { replica, node: voter.node }).into_iter().collect(),
+                leaving: from
+                    .map(|replica| Member { replica, node: voter.node })
+                    .into_iter()
+                    .collect(),
                 lost: Vec::new(),
                 preferred_leader: Some(voter.node),
                 recovery: Some(GroupRecovery { voter: voter.replica, from }),
@@ -94,15 +101,20 @@ impl ControlState {
         if let Some(node) = recovery.removed.iter().find(|node| !self.nodes.contains_key(node)) {
             return Err(Refusal::UnknownNode { node: *node });
         }
-        if let Some((group, _)) = recovery.known.iter().find(|(group, _)| !self.groups.contains_key(group)) {
+        if let Some((group, _)) =
+            recovery.known.iter().find(|(group, _)| !self.groups.contains_key(group))
+        {
             return Err(Refusal::UnknownGroup { group: *group });
         }
-        for RecoveredGroup { group, voter, from: _, expected_epoch } in recovery.groups.iter().copied() {
+        for RecoveredGroup { group, voter, from: _, expected_epoch } in
+            recovery.groups.iter().copied()
+        {
             let record = self.groups.get(&group).ok_or(Refusal::UnknownGroup { group })?;
             if expected_epoch != 0 && expected_epoch != record.epoch {
                 return Err(Refusal::StaleEpoch { group, epoch: record.epoch });
             }
-            let node = self.nodes.get(&voter.node).ok_or(Refusal::UnknownNode { node: voter.node })?;
+            let node =
+                self.nodes.get(&voter.node).ok_or(Refusal::UnknownNode { node: voter.node })?;
             if node.state == NodeState::Removed || recovery.removed.contains(&voter.node) {
                 return Err(Refusal::NodeRemoved { node: voter.node });
             }

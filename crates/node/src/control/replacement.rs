@@ -5,15 +5,25 @@ use flotilla_types::{Membership, ReplicaKey, Role};
 
 /// The commands that replace reported damaged replicas, if their groups continue without them.
 pub fn replace_damaged(control: &ControlState, observed: &Observed) -> Vec<ControlCommand> {
-    let is_due = |key: &&ReplicaKey| control.is_wanted(**key) && is_replaceable(**key, control, observed);
-    observed.damaged.iter().filter(is_due).map(|key| ControlCommand::ReseedReplica { group: key.group, replica: key.replica }).collect()
+    let is_due =
+        |key: &&ReplicaKey| control.is_wanted(**key) && is_replaceable(**key, control, observed);
+    observed
+        .damaged
+        .iter()
+        .filter(is_due)
+        .map(|key| ControlCommand::ReseedReplica { group: key.group, replica: key.replica })
+        .collect()
 }
 
 /// Whether a damaged replica can be replaced: its group continues with voters that have the data. These are applied voters on
 /// nodes that are up, neither lagging nor damaged nor replaced themselves. They must be a quorum of the applied configuration. If the
 /// damaged replica is a voter or can become one soon, they must also be a quorum of the desired voters.
 fn is_replaceable(key: ReplicaKey, control: &ControlState, observed: &Observed) -> bool {
-    let Some((record, report)) = control.groups.get(&key.group).zip(observed.groups.get(&key.group)) else { return false };
+    let Some((record, report)) =
+        control.groups.get(&key.group).zip(observed.groups.get(&key.group))
+    else {
+        return false;
+    };
     let has_data = |replica, node| {
         let other = ReplicaKey { replica, ..key };
         replica != key.replica
@@ -24,7 +34,8 @@ fn is_replaceable(key: ReplicaKey, control: &ControlState, observed: &Observed) 
             && !control.is_replaced(other)
     };
     let leader = report.membership.replica_on(report.leader);
-    let may_vote = report.membership.role_of(key.replica) == Some(Role::Voter) || !report.lagging.contains(&key.replica);
+    let may_vote = report.membership.role_of(key.replica) == Some(Role::Voter)
+        || !report.lagging.contains(&key.replica);
     report.record_epoch == record.epoch
         && leader.is_some_and(|leader| has_data(leader, report.leader))
         && report.membership.is_quorum(has_data)
@@ -50,8 +61,16 @@ mod tests {
         replaceable_of(1, 2, applied, up, damaged, replaced)
     }
 
-    fn replaceable_of(replica: u64, leader: u64, applied: Membership, up: &[u64], damaged: &[u64], replaced: &[u64]) -> bool {
-        let mut control = ControlState::genesis(ClusterId(1), NodeId(1), NodeProfile::new("n", "", "h:1"), 1, 3);
+    fn replaceable_of(
+        replica: u64,
+        leader: u64,
+        applied: Membership,
+        up: &[u64],
+        damaged: &[u64],
+        replaced: &[u64],
+    ) -> bool {
+        let mut control =
+            ControlState::genesis(ClusterId(1), NodeId(1), NodeProfile::new("n", "", "h:1"), 1, 3);
         let record = control.groups.get_mut(&SHARD).expect("genesis creates it");
         record.voters = voters(&[1, 2, 3]);
         record.lost = voters(replaced);
@@ -71,8 +90,12 @@ mod tests {
         };
         let nodes = up.iter().map(|node| (NodeId(*node), crate::control::NodeHealth::Up)).collect();
         let key = |id: &u64| ReplicaKey { group: SHARD, replica: ReplicaId(*id) };
-        let observed =
-            Observed { nodes, groups: [(SHARD, report)].into(), damaged: damaged.iter().map(key).collect(), ..Observed::default() };
+        let observed = Observed {
+            nodes,
+            groups: [(SHARD, report)].into(),
+            damaged: damaged.iter().map(key).collect(),
+            ..Observed::default()
+        };
         is_replaceable(key(&replica), &control, &observed)
     }
 
@@ -82,11 +105,20 @@ mod tests {
         assert!(replaceable(three(), &[1, 2, 3], &[1], &[]));
         assert!(!replaceable(three(), &[1, 2], &[1], &[]), "node 3 is down");
         assert!(!replaceable(three(), &[1, 2, 3], &[1, 3], &[]), "two of three are damaged");
-        assert!(!replaceable(three(), &[1, 2, 3], &[1], &[3]), "the replacement of 3 still copies the data");
+        assert!(
+            !replaceable(three(), &[1, 2, 3], &[1], &[3]),
+            "the replacement of 3 still copies the data"
+        );
         let learners = [(ReplicaId(2), NodeId(2)), (ReplicaId(3), NodeId(3))].into();
         let growing = Membership { learners, ..Membership::of_voters(voters(&[1])) };
-        assert!(!replaceable(growing.clone(), &[1, 2, 3], &[1], &[]), "learners still copy the data");
-        assert!(replaceable_of(2, 1, growing, &[1, 2, 3], &[2], &[]), "a learner that does not answer is not needed");
+        assert!(
+            !replaceable(growing.clone(), &[1, 2, 3], &[1], &[]),
+            "learners still copy the data"
+        );
+        assert!(
+            replaceable_of(2, 1, growing, &[1, 2, 3], &[2], &[]),
+            "a learner that does not answer is not needed"
+        );
         let joint = Membership { outgoing: [(ReplicaId(1), NodeId(1))].into(), ..three() };
         assert!(!replaceable(joint, &[1, 2, 3], &[1], &[]), "the outgoing half needs it");
     }

@@ -23,9 +23,15 @@ pub enum RowKey {
 const FORMAT: u8 = 4;
 
 /// Earlier builds wrote the state without its last fields.
-pub(super) fn read_if_present<T: BorshDeserialize + Default>(reader: &mut impl Read) -> io::Result<T> {
+pub(super) fn read_if_present<T: BorshDeserialize + Default>(
+    reader: &mut impl Read,
+) -> io::Result<T> {
     let mut first = [0];
-    if reader.read(&mut first)? == 0 { Ok(T::default()) } else { T::deserialize_reader(&mut Read::chain(&first[..], reader)) }
+    if reader.read(&mut first)? == 0 {
+        Ok(T::default())
+    } else {
+        T::deserialize_reader(&mut Read::chain(&first[..], reader))
+    }
 }
 
 impl RowKey {
@@ -50,8 +56,12 @@ impl RowKey {
     pub fn decode(bytes: &[u8]) -> Result<RowKey, DecodeError> {
         match bytes {
             [0] => Ok(RowKey::Header),
-            [1, id @ ..] => Ok(RowKey::Node(NodeId(u64::from_be_bytes(id.try_into().map_err(|_| DecodeError::Short("node row key"))?)))),
-            [2, id @ ..] => Ok(RowKey::Group(GroupId(u32::from_be_bytes(id.try_into().map_err(|_| DecodeError::Short("group row key"))?)))),
+            [1, id @ ..] => Ok(RowKey::Node(NodeId(u64::from_be_bytes(
+                id.try_into().map_err(|_| DecodeError::Short("node row key"))?,
+            )))),
+            [2, id @ ..] => Ok(RowKey::Group(GroupId(u32::from_be_bytes(
+                id.try_into().map_err(|_| DecodeError::Short("group row key"))?,
+            )))),
             [3] => Ok(RowKey::Users),
             [kind, ..] => Err(DecodeError::Invalid("control row kind", u64::from(*kind))),
             [] => Err(DecodeError::Short("control row key")),
@@ -65,10 +75,19 @@ impl ControlState {
         Some(match key {
             RowKey::Header => {
                 let (nodes, groups, users) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-                let (authorities, join_tokens) = (self.authorities.clone(), self.join_tokens.clone());
+                let (authorities, join_tokens) =
+                    (self.authorities.clone(), self.join_tokens.clone());
                 encode_with_format(
                     FORMAT,
-                    &ControlState { nodes, groups, users, authorities, join_tokens, layout: self.layout.clone(), ..*self },
+                    &ControlState {
+                        nodes,
+                        groups,
+                        users,
+                        authorities,
+                        join_tokens,
+                        layout: self.layout.clone(),
+                        ..*self
+                    },
                 )
             }
             RowKey::Node(node) => encode_with_format(FORMAT, self.nodes.get(&node)?),
@@ -85,13 +104,22 @@ impl ControlState {
     }
 
     /// Builds the state from its rows, in any order. Fails if the header or a group is missing.
-    pub fn from_rows(rows: impl IntoIterator<Item = (RowKey, Bytes)>) -> Result<ControlState, DecodeError> {
-        let (mut header, mut nodes, mut groups, mut users) = (None, BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    pub fn from_rows(
+        rows: impl IntoIterator<Item = (RowKey, Bytes)>,
+    ) -> Result<ControlState, DecodeError> {
+        let (mut header, mut nodes, mut groups, mut users) =
+            (None, BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for (key, value) in rows {
             match key {
-                RowKey::Header => header = Some(decode_with_format(FORMAT, "control header", value)?),
-                RowKey::Node(node) => drop(nodes.insert(node, decode_with_format(FORMAT, "node record", value)?)),
-                RowKey::Group(group) => drop(groups.insert(group, decode_with_format(FORMAT, "group record", value)?)),
+                RowKey::Header => {
+                    header = Some(decode_with_format(FORMAT, "control header", value)?)
+                }
+                RowKey::Node(node) => {
+                    drop(nodes.insert(node, decode_with_format(FORMAT, "node record", value)?))
+                }
+                RowKey::Group(group) => {
+                    drop(groups.insert(group, decode_with_format(FORMAT, "group record", value)?))
+                }
                 RowKey::Users => users = decode_with_format(FORMAT, "users", value)?,
             }
         }
@@ -114,7 +142,12 @@ impl ControlState {
             self.layout = Layout::even(self.shards_min);
         }
         let sources = self.layout.migrations.iter().map(|record| record.migration.source.group());
-        let has_groups = self.layout.groups_in_use().into_iter().chain(sources).all(|group| self.groups.contains_key(&group));
+        let has_groups = self
+            .layout
+            .groups_in_use()
+            .into_iter()
+            .chain(sources)
+            .all(|group| self.groups.contains_key(&group));
         if !has_minimum || !has_groups || !self.layout.slots.is_complete() {
             return Err(DecodeError::Short("control groups"));
         }

@@ -118,7 +118,13 @@ pub struct Applied {
 impl ControlState {
     /// The first state of a cluster: one node with the only voter of every group. Replica ids start at 1, in the order
     /// of the groups.
-    pub fn genesis(cluster: ClusterId, node: NodeId, profile: NodeProfile, shards: u32, replicas: u32) -> ControlState {
+    pub fn genesis(
+        cluster: ClusterId,
+        node: NodeId,
+        profile: NodeProfile,
+        shards: u32,
+        replicas: u32,
+    ) -> ControlState {
         assert!(shards > 0 && replicas > 0, "a cluster needs shards and replicas");
         let format_level = profile.formats.max;
         let epoch = 1;
@@ -146,7 +152,10 @@ impl ControlState {
             rebalancing: Rebalancing::On,
             move_bytes_per_second: MOVE_BYTES_PER_SECOND,
             last_backup: Timestamp(0),
-            nodes: BTreeMap::from([(node, NodeRecord { epoch, profile, state: NodeState::Active })]),
+            nodes: BTreeMap::from([(
+                node,
+                NodeRecord { epoch, profile, state: NodeState::Active },
+            )]),
             groups: (0..=shards).map(group).collect(),
             next_replica: u64::from(shards) + 2,
             users: BTreeMap::new(),
@@ -159,28 +168,59 @@ impl ControlState {
     pub fn apply(&mut self, command: &ControlCommand) -> Applied {
         let mut rows = Vec::new();
         let result = match command {
-            ControlCommand::AddNode { node, profile, replaces } => self.apply_add_node(*node, profile, *replaces, &mut rows),
-            ControlCommand::DrainNode { node } => self.apply_node_state(*node, NodeState::Draining, &mut rows),
-            ControlCommand::ActivateNode { node } => self.apply_node_state(*node, NodeState::Active, &mut rows),
-            ControlCommand::LeaveNode { node } => self.apply_node_state(*node, NodeState::Leaving, &mut rows),
-            ControlCommand::LeaveNodeDegraded { node } => self.apply_node_state(*node, NodeState::LeavingDegraded, &mut rows),
-            ControlCommand::RemoveNode { node, removal } => self.apply_remove_node(*node, *removal, &mut rows),
-            ControlCommand::SetGroup { group, expected_epoch, voters, learners, preferred_leader } => {
-                self.apply_set_group(*group, *expected_epoch, voters, learners, *preferred_leader, &mut rows)
+            ControlCommand::AddNode { node, profile, replaces } => {
+                self.apply_add_node(*node, profile, *replaces, &mut rows)
             }
-            ControlCommand::ReseedReplica { group, replica } => self.apply_reseed(*group, *replica, &mut rows),
+            ControlCommand::DrainNode { node } => {
+                self.apply_node_state(*node, NodeState::Draining, &mut rows)
+            }
+            ControlCommand::ActivateNode { node } => {
+                self.apply_node_state(*node, NodeState::Active, &mut rows)
+            }
+            ControlCommand::LeaveNode { node } => {
+                self.apply_node_state(*node, NodeState::Leaving, &mut rows)
+            }
+            ControlCommand::LeaveNodeDegraded { node } => {
+                self.apply_node_state(*node, NodeState::LeavingDegraded, &mut rows)
+            }
+            ControlCommand::RemoveNode { node, removal } => {
+                self.apply_remove_node(*node, *removal, &mut rows)
+            }
+            ControlCommand::SetGroup {
+                group,
+                expected_epoch,
+                voters,
+                learners,
+                preferred_leader,
+            } => self.apply_set_group(
+                *group,
+                *expected_epoch,
+                voters,
+                learners,
+                *preferred_leader,
+                &mut rows,
+            ),
+            ControlCommand::ReseedReplica { group, replica } => {
+                self.apply_reseed(*group, *replica, &mut rows)
+            }
             ControlCommand::ConfirmLeft { group, expected_epoch, replicas } => {
                 self.apply_confirm_left(*group, *expected_epoch, replicas, &mut rows)
             }
-            ControlCommand::SetUpgrade { expected, upgrade } => Ok(self.apply_set_upgrade(*expected, *upgrade, &mut rows)),
+            ControlCommand::SetUpgrade { expected, upgrade } => {
+                Ok(self.apply_set_upgrade(*expected, *upgrade, &mut rows))
+            }
             ControlCommand::RaiseFormat { level } => self.apply_raise_format(*level, &mut rows),
-            ControlCommand::SetRebalancing { rebalancing } => Ok(self.apply_rebalancing(*rebalancing, &mut rows)),
+            ControlCommand::SetRebalancing { rebalancing } => {
+                Ok(self.apply_rebalancing(*rebalancing, &mut rows))
+            }
             ControlCommand::NoteBackup { point } => {
                 self.last_backup = *point;
                 rows.push(RowKey::Header);
                 Ok(ControlAnswer::Accepted)
             }
-            ControlCommand::SetMoveRate { bytes_per_second } => Ok(self.apply_move_rate(*bytes_per_second, &mut rows)),
+            ControlCommand::SetMoveRate { bytes_per_second } => {
+                Ok(self.apply_move_rate(*bytes_per_second, &mut rows))
+            }
             ControlCommand::StartMigration(plan) => self.apply_start_migration(plan, &mut rows),
             ControlCommand::AdvanceMigration { number, from, expected_epochs } => {
                 Ok(self.apply_advance_migration(*number, *from, *expected_epochs, &mut rows))
@@ -195,10 +235,16 @@ impl ControlState {
                 Ok(ControlAnswer::Accepted)
             }
             ControlCommand::Recover(recovery) => self.apply_recovery(recovery, &mut rows),
-            ControlCommand::AddAuthority { authority, is_successor } => Ok(self.apply_add_authority(authority, *is_successor, &mut rows)),
+            ControlCommand::AddAuthority { authority, is_successor } => {
+                Ok(self.apply_add_authority(authority, *is_successor, &mut rows))
+            }
             ControlCommand::RetireAuthority => Ok(self.apply_retire_authority(&mut rows)),
-            ControlCommand::AddJoinToken { token, revokes_earlier } => Ok(self.apply_join_token(*token, *revokes_earlier, &mut rows)),
-            ControlCommand::SetUser { name, user } => self.apply_set_user(name, user.as_ref(), &mut rows),
+            ControlCommand::AddJoinToken { token, revokes_earlier } => {
+                Ok(self.apply_join_token(*token, *revokes_earlier, &mut rows))
+            }
+            ControlCommand::SetUser { name, user } => {
+                self.apply_set_user(name, user.as_ref(), &mut rows)
+            }
         };
         let answer = result.unwrap_or_else(ControlAnswer::Refused);
         if !rows.is_empty() {
@@ -220,8 +266,12 @@ impl ControlState {
     fn stamp(&mut self, row: RowKey) {
         match row {
             RowKey::Header | RowKey::Users => {}
-            RowKey::Node(node) => self.nodes.get_mut(&node).expect("a changed node exists").epoch = self.epoch,
-            RowKey::Group(group) => _ = self.groups.entry(group).and_modify(|record| record.epoch = self.epoch),
+            RowKey::Node(node) => {
+                self.nodes.get_mut(&node).expect("a changed node exists").epoch = self.epoch
+            }
+            RowKey::Group(group) => {
+                _ = self.groups.entry(group).and_modify(|record| record.epoch = self.epoch)
+            }
         }
     }
 
@@ -251,7 +301,10 @@ impl ControlState {
             record.state = NodeState::Removed;
             rows.push(RowKey::Node(dead));
         }
-        self.nodes.insert(node, NodeRecord { epoch: 0, profile: profile.clone(), state: NodeState::Active });
+        self.nodes.insert(
+            node,
+            NodeRecord { epoch: 0, profile: profile.clone(), state: NodeState::Active },
+        );
         rows.push(RowKey::Node(node));
         Ok(ControlAnswer::Accepted)
     }
@@ -262,7 +315,12 @@ impl ControlState {
     }
 
     /// Checks whether a node may be a member with this profile.
-    fn check_profile(&self, node: NodeId, profile: &NodeProfile, replaces: Option<NodeId>) -> Result<(), Refusal> {
+    fn check_profile(
+        &self,
+        node: NodeId,
+        profile: &NodeProfile,
+        replaces: Option<NodeId>,
+    ) -> Result<(), Refusal> {
         if let Some((holder, record)) = self.node_by_name(&profile.name)
             && holder != node
             && replaces != Some(holder)
@@ -270,7 +328,8 @@ impl ControlState {
             return Err(Refusal::NameTaken { holder, holder_state: record.state });
         }
         if let Some(replaced) = replaces {
-            let record = self.nodes.get(&replaced).ok_or(Refusal::UnknownNode { node: replaced })?;
+            let record =
+                self.nodes.get(&replaced).ok_or(Refusal::UnknownNode { node: replaced })?;
             if record.profile.name != profile.name {
                 return Err(Refusal::NotTheHolder { node: replaced });
             }
@@ -281,7 +340,12 @@ impl ControlState {
         Ok(())
     }
 
-    fn apply_node_state(&mut self, node: NodeId, state: NodeState, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
+    fn apply_node_state(
+        &mut self,
+        node: NodeId,
+        state: NodeState,
+        rows: &mut Vec<RowKey>,
+    ) -> Result<ControlAnswer, Refusal> {
         if self.member(node)?.state == state {
             return Ok(ControlAnswer::Unchanged);
         }
@@ -290,7 +354,12 @@ impl ControlState {
         Ok(ControlAnswer::Accepted)
     }
 
-    fn apply_remove_node(&mut self, node: NodeId, removal: Removal, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
+    fn apply_remove_node(
+        &mut self,
+        node: NodeId,
+        removal: Removal,
+        rows: &mut Vec<RowKey>,
+    ) -> Result<ControlAnswer, Refusal> {
         let record = self.nodes.get(&node).ok_or(Refusal::UnknownNode { node })?;
         if record.state == NodeState::Removed {
             return Ok(ControlAnswer::Unchanged);
@@ -324,7 +393,10 @@ impl ControlState {
             return Err(Refusal::StaleEpoch { group, epoch: record.epoch });
         }
         let nodes: BTreeSet<NodeId> = voters.iter().chain(learners).copied().collect();
-        if voters.is_empty() || nodes.len() != voters.len() + learners.len() || preferred_leader.is_some_and(|l| !voters.contains(&l)) {
+        if voters.is_empty()
+            || nodes.len() != voters.len() + learners.len()
+            || preferred_leader.is_some_and(|l| !voters.contains(&l))
+        {
             return Err(Refusal::BadMembers { group });
         }
         for node in &nodes {
@@ -336,7 +408,10 @@ impl ControlState {
         }
         let mut next_replica = self.next_replica;
         let mut member_on = |node: NodeId| {
-            let kept = record.wanted_on(node).map(|(m, _)| m).or_else(|| record.leaving.iter().find(|m| m.node == node).copied());
+            let kept = record
+                .wanted_on(node)
+                .map(|(m, _)| m)
+                .or_else(|| record.leaving.iter().find(|m| m.node == node).copied());
             kept.unwrap_or_else(|| {
                 next_replica += 1;
                 Member { replica: ReplicaId(next_replica - 1), node }
@@ -348,7 +423,12 @@ impl ControlState {
         };
         let (voters, learners) = (wanted(voters), wanted(learners));
         let kept: BTreeSet<ReplicaId> = voters.iter().chain(&learners).map(|m| m.replica).collect();
-        let leaving = record.wanted().chain(&record.leaving).filter(|m| !kept.contains(&m.replica)).copied().collect();
+        let leaving = record
+            .wanted()
+            .chain(&record.leaving)
+            .filter(|m| !kept.contains(&m.replica))
+            .copied()
+            .collect();
         let changed = GroupRecord {
             epoch: record.epoch,
             voters,
@@ -367,10 +447,17 @@ impl ControlState {
         Ok(ControlAnswer::Accepted)
     }
 
-    fn apply_reseed(&mut self, group: GroupId, replica: ReplicaId, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
+    fn apply_reseed(
+        &mut self,
+        group: GroupId,
+        replica: ReplicaId,
+        rows: &mut Vec<RowKey>,
+    ) -> Result<ControlAnswer, Refusal> {
         let next = ReplicaId(self.next_replica);
         let record = self.groups.get_mut(&group).ok_or(Refusal::UnknownGroup { group })?;
-        let Some(member) = record.voters.iter_mut().chain(&mut record.learners).find(|m| m.replica == replica) else {
+        let Some(member) =
+            record.voters.iter_mut().chain(&mut record.learners).find(|m| m.replica == replica)
+        else {
             return Ok(ControlAnswer::Unchanged);
         };
         let damaged = *member;
@@ -403,7 +490,11 @@ impl ControlState {
         Ok(ControlAnswer::Accepted)
     }
 
-    fn apply_rebalancing(&mut self, rebalancing: Rebalancing, rows: &mut Vec<RowKey>) -> ControlAnswer {
+    fn apply_rebalancing(
+        &mut self,
+        rebalancing: Rebalancing,
+        rows: &mut Vec<RowKey>,
+    ) -> ControlAnswer {
         if self.rebalancing == rebalancing {
             return ControlAnswer::Unchanged;
         }
@@ -424,7 +515,9 @@ impl ControlState {
     fn member(&self, node: NodeId) -> Result<&NodeRecord, Refusal> {
         match self.nodes.get(&node) {
             None => Err(Refusal::UnknownNode { node }),
-            Some(record) if record.state == NodeState::Removed => Err(Refusal::NodeRemoved { node }),
+            Some(record) if record.state == NodeState::Removed => {
+                Err(Refusal::NodeRemoved { node })
+            }
             Some(record) => Ok(record),
         }
     }
@@ -451,14 +544,22 @@ impl ControlState {
     /// The nodes that may lead the control group. A leaving voter can lead until the new voters have caught up.
     pub fn planners(&self) -> BTreeSet<NodeId> {
         let record = self.groups.get(&GroupId::CONTROL);
-        record.map(|record| record.voters.iter().chain(record.going()).map(|member| member.node).collect()).unwrap_or_default()
+        record
+            .map(|record| {
+                record.voters.iter().chain(record.going()).map(|member| member.node).collect()
+            })
+            .unwrap_or_default()
     }
 
     pub fn standing(&self, key: ReplicaKey) -> Standing {
         let record = self.groups.get(&key.group);
         match record.and_then(|record| record.role_of(key.replica)) {
             Some(role) => Standing::Wanted(role),
-            None if record.is_some_and(|record| record.going().any(|m| m.replica == key.replica)) => Standing::Leaving,
+            None if record
+                .is_some_and(|record| record.going().any(|m| m.replica == key.replica)) =>
+            {
+                Standing::Leaving
+            }
             None if key.replica.0 < self.next_replica => Standing::Removed,
             None => Standing::Unknown,
         }
@@ -470,7 +571,8 @@ impl ControlState {
 
     /// Whether the group has another replica in place of this one, or runs without it.
     pub fn is_replaced(&self, key: ReplicaKey) -> bool {
-        let is_lost = |record: &GroupRecord| record.lost.iter().any(|member| member.replica == key.replica);
+        let is_lost =
+            |record: &GroupRecord| record.lost.iter().any(|member| member.replica == key.replica);
         self.standing(key) == Standing::Removed || self.groups.get(&key.group).is_some_and(is_lost)
     }
 
@@ -489,7 +591,8 @@ impl ControlState {
         self.groups.iter().flat_map(move |(group, record)| {
             let here = record.all().filter(move |m| m.node == node);
             here.map(|m| {
-                let standing = record.role_of(m.replica).map_or(Standing::Leaving, Standing::Wanted);
+                let standing =
+                    record.role_of(m.replica).map_or(Standing::Leaving, Standing::Wanted);
                 (ReplicaKey { group: *group, replica: m.replica }, standing)
             })
         })

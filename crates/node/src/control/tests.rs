@@ -5,7 +5,9 @@ use crate::fixtures::report_of;
 use crate::protocol::report::GroupReport;
 use crate::protocol::request::{Formats, NodeProfile};
 use bytes::Bytes;
-use flotilla_types::{ClusterId, GroupId, Membership, NodeId, ReplicaId, ReplicaKey, Role, ShardId, Slots, Term};
+use flotilla_types::{
+    ClusterId, GroupId, Membership, NodeId, ReplicaId, ReplicaKey, Role, ShardId, Slots, Term,
+};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,19 +40,38 @@ fn key(group: u32, replica: u64) -> ReplicaKey {
 /// Of a group that has its desired voters.
 fn report(state: &ControlState, group: u32) -> GroupReport {
     let record = &state.groups[&GroupId(group)];
-    GroupReport { record_epoch: record.epoch, ..report_of(NodeId(1), Term(2), Membership::of_voters(record.voters.iter().copied())) }
+    GroupReport {
+        record_epoch: record.epoch,
+        ..report_of(NodeId(1), Term(2), Membership::of_voters(record.voters.iter().copied()))
+    }
 }
 
 #[test]
 fn migration_starts_only_if_all_copies_fit_on_the_disk() {
     let (mut state, node) = (new_cluster(), NodeId(1));
-    let groups = (1..=4).map(|group| (GroupId(group), GroupReport { bytes: 1 << 30, ..report(&state, group) })).collect();
-    let observed = Observed { groups, nodes: [(node, NodeHealth::Up)].into(), free_bytes: [(node, 3 << 30)].into(), ..Observed::default() };
-    let split = |state: &ControlState, shard, start, end| {
-        Resharding::new(state, &observed).plan_split(ShardId(shard), Slots { start, end }, Rule::Operator)
+    let groups = (1..=4)
+        .map(|group| (GroupId(group), GroupReport { bytes: 1 << 30, ..report(&state, group) }))
+        .collect();
+    let observed = Observed {
+        groups,
+        nodes: [(node, NodeHealth::Up)].into(),
+        free_bytes: [(node, 3 << 30)].into(),
+        ..Observed::default()
     };
-    state.apply(&ControlCommand::StartMigration(split(&state, 0, 2048, 4096).expect("one copy fits")));
-    assert!(split(&state, 1, 6144, 8192).is_err_and(|reason| reason.starts_with("a lacks the disk space")));
+    let split = |state: &ControlState, shard, start, end| {
+        Resharding::new(state, &observed).plan_split(
+            ShardId(shard),
+            Slots { start, end },
+            Rule::Operator,
+        )
+    };
+    state.apply(&ControlCommand::StartMigration(
+        split(&state, 0, 2048, 4096).expect("one copy fits"),
+    ));
+    assert!(
+        split(&state, 1, 6144, 8192)
+            .is_err_and(|reason| reason.starts_with("a lacks the disk space"))
+    );
 }
 
 #[test]
@@ -106,7 +127,13 @@ fn full_node_does_not_block_moves_to_others() {
         ControlCommand::SetGroup { group, voters, .. } if group != GroupId::CONTROL => voters,
         _ => Vec::new(),
     };
-    assert_eq!(plan(&state, &observed, &PlanLimits::default()).into_iter().flat_map(target).collect::<BTreeSet<_>>(), [NodeId(3)].into());
+    assert_eq!(
+        plan(&state, &observed, &PlanLimits::default())
+            .into_iter()
+            .flat_map(target)
+            .collect::<BTreeSet<_>>(),
+        [NodeId(3)].into()
+    );
 }
 
 /// Plans for a shard with these voters, which moves to `desired`. Node 4 is full, and node 3 is draining if `drains`.
@@ -114,7 +141,10 @@ fn plan_beside_full_node(nodes: u64, desired: &[u64], drains: bool) -> Option<Ve
     let mut state = ControlState::genesis(ClusterId(1), NodeId(1), profile("n1"), 1, 3);
     for node in 2..=nodes {
         // The placement prefers the full node.
-        let profile = NodeProfile { weight: if node == 4 { 1_000 } else { 100 }, ..profile(&format!("n{node}")) };
+        let profile = NodeProfile {
+            weight: if node == 4 { 1_000 } else { 100 },
+            ..profile(&format!("n{node}"))
+        };
         state.apply(&ControlCommand::AddNode { node: NodeId(node), profile, replaces: None });
     }
     state.apply(&set(&state, 1, &[1, 2, 3], &[]));
@@ -135,8 +165,16 @@ fn plan_beside_full_node(nodes: u64, desired: &[u64], drains: bool) -> Option<Ve
 #[test]
 fn repairs_and_moves_do_not_wait_for_a_full_node() {
     assert_eq!(plan_beside_full_node(5, &[1, 2, 3], true), Some(vec![1, 2, 5]), "a repair");
-    assert_eq!(plan_beside_full_node(5, &[1, 2, 4], true), Some(vec![1, 2, 5]), "a repair in progress");
-    assert_eq!(plan_beside_full_node(5, &[1, 2, 4], false), Some(vec![1, 2, 3]), "a move for balance is reversed");
+    assert_eq!(
+        plan_beside_full_node(5, &[1, 2, 4], true),
+        Some(vec![1, 2, 5]),
+        "a repair in progress"
+    );
+    assert_eq!(
+        plan_beside_full_node(5, &[1, 2, 4], false),
+        Some(vec![1, 2, 3]),
+        "a move for balance is reversed"
+    );
     assert_eq!(plan_beside_full_node(4, &[1, 2, 4], true), None, "no other node is left");
 }
 
@@ -148,12 +186,22 @@ fn recovery_stays_on_a_full_node() {
     let groups = [(GroupId(1), report(&state, 1))].into();
     let voter = flotilla_types::Member { replica: ReplicaId(90), node: NodeId(2) };
     let recovered = RecoveredGroup { group: GroupId(1), voter, from: None, expected_epoch: 0 };
-    let recovery = Recovery { removed: vec![NodeId(1)], groups: vec![recovered], next_replica: 99, ..Recovery::default() };
+    let recovery = Recovery {
+        removed: vec![NodeId(1)],
+        groups: vec![recovered],
+        next_replica: 99,
+        ..Recovery::default()
+    };
     assert_eq!(state.apply(&ControlCommand::Recover(recovery)).answer, ControlAnswer::Accepted);
     let nodes = [2, 3].map(|node| (NodeId(node), NodeHealth::Up)).into();
     let observed = Observed { groups, nodes, full: [NodeId(2)].into(), ..Observed::default() };
     let commands = plan(&state, &observed, &PlanLimits::default());
-    assert!(!commands.iter().any(|command| matches!(command, ControlCommand::SetGroup { group: GroupId(1), .. })), "{commands:?}");
+    assert!(
+        !commands
+            .iter()
+            .any(|command| matches!(command, ControlCommand::SetGroup { group: GroupId(1), .. })),
+        "{commands:?}"
+    );
 }
 
 /// Grows a cluster from one node, whose replicas of the first `damaged` shards cannot send snapshots. Returns the number of
@@ -164,20 +212,32 @@ fn grow(nodes: u64, damaged: u32) -> (usize, usize) {
         state.apply(&add(node, &format!("n{node}"), None));
     }
     let of_voters = |record: &GroupRecord| Membership::of_voters(record.voters.iter().copied());
-    let mut actual: BTreeMap<GroupId, Membership> = state.groups.iter().map(|(group, record)| (*group, of_voters(record))).collect();
-    let damaged_replicas = (1..=damaged).map(|shard| key(shard, state.groups[&GroupId(shard)].voters[0].replica.0)).collect();
+    let mut actual: BTreeMap<GroupId, Membership> =
+        state.groups.iter().map(|(group, record)| (*group, of_voters(record))).collect();
+    let damaged_replicas = (1..=damaged)
+        .map(|shard| key(shard, state.groups[&GroupId(shard)].voters[0].replica.0))
+        .collect();
     let mut observed = Observed { damaged: damaged_replicas, ..Observed::default() };
     observed.nodes.extend((1..=nodes).map(|node| (NodeId(node), NodeHealth::Up)));
     for _ in 0..200 {
-        let report = |group: &GroupId| GroupReport { membership: actual[group].clone(), ..report(&state, group.0) };
+        let report = |group: &GroupId| GroupReport {
+            membership: actual[group].clone(),
+            ..report(&state, group.0)
+        };
         observed.groups = state.groups.keys().map(|group| (*group, report(group))).collect();
-        plan(&state, &observed, &PlanLimits::default()).iter().for_each(|command| drop(state.apply(command)));
-        for (group, record) in state.groups.iter().filter(|(group, _)| !(1..=damaged).contains(&group.0)) {
-            let learners = record.learners.iter().map(|member| (member.replica, member.node)).collect();
+        plan(&state, &observed, &PlanLimits::default())
+            .iter()
+            .for_each(|command| drop(state.apply(command)));
+        for (group, record) in
+            state.groups.iter().filter(|(group, _)| !(1..=damaged).contains(&group.0))
+        {
+            let learners =
+                record.learners.iter().map(|member| (member.replica, member.node)).collect();
             actual.insert(*group, Membership { learners, ..of_voters(record) });
         }
     }
-    let copied = actual.values().filter(|membership| membership.members().len() as u64 == nodes).count();
+    let copied =
+        actual.values().filter(|membership| membership.members().len() as u64 == nodes).count();
     let shards = state.groups.iter().filter(|(group, _)| **group != GroupId::CONTROL);
     (copied, shards.filter(|(_, record)| record.preferred_leader == Some(NodeId(1))).count())
 }
@@ -201,17 +261,27 @@ fn leaving_leader_transfers_leadership_to_healthy_voter() {
     let present = Membership::of_voters(state.groups[&GroupId(1)].voters.iter().copied());
     state.apply(&set(&state.clone(), 1, &[2, 3, 4], &[]));
     let record = &state.groups[&GroupId(1)];
-    let replica_on = |node: u64| record.wanted_on(NodeId(node)).map(|(member, _)| member.replica).expect("it is desired");
+    let replica_on = |node: u64| {
+        record.wanted_on(NodeId(node)).map(|(member, _)| member.replica).expect("it is desired")
+    };
     let learners = [(replica_on(4), NodeId(4))].into();
     let present = Membership { learners, ..present };
     let leader = present.replica_on(NodeId(1)).expect("it leads");
-    let next = |degraded: u64| next_step(record, &present, leader, |_| true, |node| node != NodeId(degraded), false);
+    let next = |degraded: u64| {
+        next_step(record, &present, leader, |_| true, |node| node != NodeId(degraded), false)
+    };
     assert_eq!(next(0), Some(Step::TransferLeadership(replica_on(2))));
     assert_eq!(next(2), Some(Step::TransferLeadership(replica_on(3))));
     let step = next_step(record, &present, leader, |_| true, |node| node == NodeId(4), false);
-    assert!(matches!(step, Some(Step::Propose(_))), "the new voter must be able to take over: {step:?}");
+    assert!(
+        matches!(step, Some(Step::Propose(_))),
+        "the new voter must be able to take over: {step:?}"
+    );
     let step = next_step(record, &present, leader, |_| true, |_| false, false);
-    assert!(matches!(step, Some(Step::TransferLeadership(_))), "a joint configuration could not end: {step:?}");
+    assert!(
+        matches!(step, Some(Step::TransferLeadership(_))),
+        "a joint configuration could not end: {step:?}"
+    );
 }
 
 /// Otherwise the leader on the old node gets no reports and considers all nodes dead.
@@ -221,8 +291,13 @@ fn nodes_report_to_old_and_new_voters_while_control_group_moves() {
     state.apply(&add(2, "b", None));
     state.apply(&set(&state.clone(), 0, &[2], &[]));
     assert_eq!(state.planners(), [NodeId(1), NodeId(2)].into());
-    let (expected_epoch, left) = (state.groups[&GroupId::CONTROL].epoch, state.groups[&GroupId::CONTROL].leaving[0].replica);
-    state.apply(&ControlCommand::ConfirmLeft { group: GroupId::CONTROL, expected_epoch, replicas: vec![left] });
+    let (expected_epoch, left) =
+        (state.groups[&GroupId::CONTROL].epoch, state.groups[&GroupId::CONTROL].leaving[0].replica);
+    state.apply(&ControlCommand::ConfirmLeft {
+        group: GroupId::CONTROL,
+        expected_epoch,
+        replicas: vec![left],
+    });
     assert_eq!(state.planners(), [NodeId(2)].into());
 }
 
@@ -230,11 +305,21 @@ fn nodes_report_to_old_and_new_voters_while_control_group_moves() {
 fn replaced_node_is_removed_permanently_and_frees_its_name() {
     let mut state = new_cluster();
     state.apply(&add(2, "b", None));
-    assert_eq!(state.apply(&add(3, "c", Some(NodeId(2)))).answer, ControlAnswer::Refused(Refusal::NotTheHolder { node: NodeId(2) }));
+    assert_eq!(
+        state.apply(&add(3, "c", Some(NodeId(2)))).answer,
+        ControlAnswer::Refused(Refusal::NotTheHolder { node: NodeId(2) })
+    );
     assert_eq!(state.apply(&add(3, "b", Some(NodeId(2)))).answer, ControlAnswer::Accepted);
-    assert_eq!(state.apply(&add(3, "b", Some(NodeId(2)))).answer, ControlAnswer::Accepted, "repeated");
+    assert_eq!(
+        state.apply(&add(3, "b", Some(NodeId(2)))).answer,
+        ControlAnswer::Accepted,
+        "repeated"
+    );
     assert_eq!(state.nodes[&NodeId(2)].state, NodeState::Removed);
-    assert_eq!(state.apply(&add(2, "x", None)).answer, ControlAnswer::Refused(Refusal::NodeRemoved { node: NodeId(2) }));
+    assert_eq!(
+        state.apply(&add(2, "x", None)).answer,
+        ControlAnswer::Refused(Refusal::NodeRemoved { node: NodeId(2) })
+    );
 }
 
 #[test]
@@ -251,10 +336,17 @@ fn replica_keeps_id_until_removal_is_confirmed() {
     assert_eq!(state.standing(key(1, 6)), Standing::Wanted(Role::Learner));
     state.apply(&set(&state.clone(), 1, &[1], &[]));
     let expected_epoch = state.groups[&GroupId(1)].epoch;
-    state.apply(&ControlCommand::ConfirmLeft { group: GroupId(1), expected_epoch, replicas: vec![ReplicaId(6)] });
+    state.apply(&ControlCommand::ConfirmLeft {
+        group: GroupId(1),
+        expected_epoch,
+        replicas: vec![ReplicaId(6)],
+    });
     assert_eq!(state.standing(key(1, 6)), Standing::Removed);
     state.apply(&set(&state.clone(), 1, &[1, 2], &[]));
-    assert_eq!(state.groups[&GroupId(1)].wanted_on(NodeId(2)).map(|(m, _)| m.replica), Some(ReplicaId(7)));
+    assert_eq!(
+        state.groups[&GroupId(1)].wanted_on(NodeId(2)).map(|(m, _)| m.replica),
+        Some(ReplicaId(7))
+    );
 }
 
 #[test]
@@ -263,10 +355,17 @@ fn damaged_replica_gets_new_id_on_same_node() {
     state.apply(&add(2, "b", None));
     state.apply(&set(&state.clone(), 1, &[1, 2], &[]));
     state.apply(&ControlCommand::ReseedReplica { group: GroupId(1), replica: ReplicaId(6) });
-    assert_eq!((state.standing(key(1, 6)), state.standing(key(1, 7))), (Standing::Leaving, Standing::Wanted(Role::Voter)));
+    assert_eq!(
+        (state.standing(key(1, 6)), state.standing(key(1, 7))),
+        (Standing::Leaving, Standing::Wanted(Role::Voter))
+    );
     state.apply(&set(&state.clone(), 1, &[1], &[]));
     let expected_epoch = state.groups[&GroupId(1)].epoch;
-    state.apply(&ControlCommand::ConfirmLeft { group: GroupId(1), expected_epoch, replicas: vec![ReplicaId(7)] });
+    state.apply(&ControlCommand::ConfirmLeft {
+        group: GroupId(1),
+        expected_epoch,
+        replicas: vec![ReplicaId(7)],
+    });
     state.apply(&set(&state.clone(), 1, &[1, 2], &[]));
     assert_eq!(state.standing(key(1, 6)), Standing::Leaving);
     assert_eq!(state.standing(key(1, 8)), Standing::Wanted(Role::Voter));
@@ -304,12 +403,22 @@ fn refused_command_changes_nothing() {
 
 #[test]
 fn row_keys_round_trip_and_keep_their_order() {
-    let keys = [RowKey::Header, RowKey::Node(NodeId(1)), RowKey::Node(NodeId(256)), RowKey::Group(GroupId(0)), RowKey::Group(GroupId(256))];
+    let keys = [
+        RowKey::Header,
+        RowKey::Node(NodeId(1)),
+        RowKey::Node(NodeId(256)),
+        RowKey::Group(GroupId(0)),
+        RowKey::Group(GroupId(256)),
+    ];
     assert!(keys.is_sorted() && keys.iter().map(|k| k.encode()).is_sorted());
     for key in keys {
         assert_eq!(RowKey::decode(&key.encode()), Ok(key));
     }
-    assert!(RowKey::decode(&[1, 2]).is_err() && RowKey::decode(&[]).is_err() && RowKey::decode(&[9]).is_err());
+    assert!(
+        RowKey::decode(&[1, 2]).is_err()
+            && RowKey::decode(&[]).is_err()
+            && RowKey::decode(&[9]).is_err()
+    );
 }
 
 /// After an intended change, raise the format of the type and correct the hash.
@@ -327,13 +436,15 @@ fn changed_encoding_needs_new_format() {
 }
 
 fn some_profile() -> impl Strategy<Value = NodeProfile> {
-    (0..4u8, any::<bool>(), 0..3u8, 0..3u32).prop_map(|(name, addresses, zone, weight)| NodeProfile {
-        http: if addresses { "h:1".to_owned() } else { String::new() },
-        resp: (!addresses).then(|| "r:1".to_owned()),
-        zone: format!("z{zone}"),
-        weight,
-        formats: Formats { min: 1, max: 1 + u32::from(zone) },
-        ..profile(&format!("n{name}"))
+    (0..4u8, any::<bool>(), 0..3u8, 0..3u32).prop_map(|(name, addresses, zone, weight)| {
+        NodeProfile {
+            http: if addresses { "h:1".to_owned() } else { String::new() },
+            resp: (!addresses).then(|| "r:1".to_owned()),
+            zone: format!("z{zone}"),
+            weight,
+            formats: Formats { min: 1, max: 1 + u32::from(zone) },
+            ..profile(&format!("n{name}"))
+        }
     })
 }
 

@@ -41,8 +41,15 @@ pub struct UpgradeStatus {
 impl UpgradeStatus {
     pub(crate) fn of(control: &ControlState, now: Timestamp) -> Option<UpgradeStatus> {
         (control.newest_level() > control.format_level).then(|| UpgradeStatus {
-            earlier_release_until_ms: control.upgrade.map(|upgrade| upgrade.at).filter(|at| *at != Upgrade::HELD).map(|at| at.0),
-            waits_for: control.blocks_upgrade(now).map(|record| record.profile.name.clone()).collect(),
+            earlier_release_until_ms: control
+                .upgrade
+                .map(|upgrade| upgrade.at)
+                .filter(|at| *at != Upgrade::HELD)
+                .map(|at| at.0),
+            waits_for: control
+                .blocks_upgrade(now)
+                .map(|record| record.profile.name.clone())
+                .collect(),
         })
     }
 }
@@ -50,20 +57,27 @@ impl UpgradeStatus {
 impl ControlState {
     /// The level that the data directory of each node must be marked with.
     pub fn data_format(&self, now: Timestamp) -> u32 {
-        self.upgrade.filter(|upgrade| upgrade.at <= now).map_or(self.format_level, |upgrade| upgrade.level)
+        self.upgrade
+            .filter(|upgrade| upgrade.at <= now)
+            .map_or(self.format_level, |upgrade| upgrade.level)
     }
 
     /// The members that the upgrade waits for: those with an earlier release, and later those that have not marked their data directory.
     pub fn blocks_upgrade(&self, now: Timestamp) -> impl Iterator<Item = &NodeRecord> {
         let newest = self.newest_level();
         let marked = self.data_format(now);
-        let blocks = move |record: &&NodeRecord| record.profile.formats.max < newest || record.profile.data_format < marked;
+        let blocks = move |record: &&NodeRecord| {
+            record.profile.formats.max < newest || record.profile.data_format < marked
+        };
         self.members().map(|(_, record)| record).filter(blocks)
     }
 
     /// The highest level that any member supports.
     pub fn newest_level(&self) -> u32 {
-        self.members().map(|(_, record)| record.profile.formats.max).max().unwrap_or(self.format_level)
+        self.members()
+            .map(|(_, record)| record.profile.formats.max)
+            .max()
+            .unwrap_or(self.format_level)
     }
 
     /// The next step, for the control leader. `now` is 0 while the time is not known.
@@ -72,7 +86,8 @@ impl ControlState {
         let set = |upgrade| Some(ControlCommand::SetUpgrade { expected: self.upgrade, upgrade });
         match self.upgrade {
             Some(Upgrade { level, at }) if level == common => {
-                let is_marked = self.members().all(|(_, record)| record.profile.data_format >= level);
+                let is_marked =
+                    self.members().all(|(_, record)| record.profile.data_format >= level);
                 (is_marked && at <= now).then_some(ControlCommand::RaiseFormat { level })
             }
             // A hold lasts while some nodes return to the earlier release.
@@ -100,11 +115,17 @@ impl ControlState {
         ControlAnswer::Accepted
     }
 
-    pub(super) fn apply_raise_format(&mut self, level: u32, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
+    pub(super) fn apply_raise_format(
+        &mut self,
+        level: u32,
+        rows: &mut Vec<RowKey>,
+    ) -> Result<ControlAnswer, Refusal> {
         if level <= self.format_level {
             return Ok(ControlAnswer::Unchanged);
         }
-        if let Some((node, _)) = self.members().find(|(_, record)| record.profile.data_format < level) {
+        if let Some((node, _)) =
+            self.members().find(|(_, record)| record.profile.data_format < level)
+        {
             return Err(Refusal::FormatNotSupported { node, level });
         }
         (self.format_level, self.upgrade) = (level, None);
@@ -122,11 +143,19 @@ mod tests {
     const DAY: u64 = 86_400_000;
 
     fn profile(node: u64, max: u32, data_format: u32) -> NodeProfile {
-        NodeProfile { formats: Formats { min: 1, max }, data_format, ..NodeProfile::new(&format!("n{node}"), "h:1", "h:2") }
+        NodeProfile {
+            formats: Formats { min: 1, max },
+            data_format,
+            ..NodeProfile::new(&format!("n{node}"), "h:1", "h:2")
+        }
     }
 
     fn set_node(control: &mut ControlState, node: u64, max: u32, data_format: u32) {
-        control.apply(&ControlCommand::AddNode { node: NodeId(node), profile: profile(node, max, data_format), replaces: None });
+        control.apply(&ControlCommand::AddNode {
+            node: NodeId(node),
+            profile: profile(node, max, data_format),
+            replaces: None,
+        });
     }
 
     /// Applies the next step, if there is one.
@@ -155,10 +184,16 @@ mod tests {
         assert_eq!((control.data_format(Timestamp(due)), step(&mut control, due)), (2, None));
         set_node(&mut control, 1, 2, 2);
         assert_eq!((step(&mut control, due), waits_for(&control, due)), (None, vec!["n2"]));
-        assert!(matches!(control.apply(&ControlCommand::RaiseFormat { level: 2 }).answer, ControlAnswer::Refused(_)));
+        assert!(matches!(
+            control.apply(&ControlCommand::RaiseFormat { level: 2 }).answer,
+            ControlAnswer::Refused(_)
+        ));
         set_node(&mut control, 2, 2, 2);
         assert_eq!(step(&mut control, due), Some(ControlAnswer::Accepted));
-        assert_eq!((control.format_level, control.upgrade, step(&mut control, due)), (2, None, None));
+        assert_eq!(
+            (control.format_level, control.upgrade, step(&mut control, due)),
+            (2, None, None)
+        );
     }
 
     #[test]
@@ -177,7 +212,10 @@ mod tests {
         set_node(&mut control, 1, 2, 1);
         step(&mut control, 5);
         set_node(&mut control, 1, 1, 1);
-        assert_eq!((step(&mut control, DAY), control.upgrade), (Some(ControlAnswer::Accepted), None));
+        assert_eq!(
+            (step(&mut control, DAY), control.upgrade),
+            (Some(ControlAnswer::Accepted), None)
+        );
         set_node(&mut control, 1, 2, 1);
         step(&mut control, DAY);
         assert_eq!(control.upgrade.map(|upgrade| upgrade.at), Some(Timestamp(2 * DAY)));

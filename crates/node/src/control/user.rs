@@ -36,19 +36,28 @@ impl User {
     /// `now` is 0 while the time is not known.
     pub fn accepts(&self, token: TokenHash, now: Timestamp) -> bool {
         let is_valid = |until: Timestamp| now != Timestamp(0) && now < until;
-        self.token == token || self.previous_tokens.iter().any(|(previous, until)| *previous == token && is_valid(*until))
+        self.token == token
+            || self
+                .previous_tokens
+                .iter()
+                .any(|(previous, until)| *previous == token && is_valid(*until))
     }
 }
 
 impl ControlState {
     /// The user with this token, and its name.
     pub fn user_of(&self, token: TokenHash, now: Timestamp) -> Option<(&str, &User)> {
-        self.users.iter().find(|(_, user)| user.accepts(token, now)).map(|(name, user)| (name.as_str(), user))
+        self.users
+            .iter()
+            .find(|(_, user)| user.accepts(token, now))
+            .map(|(name, user)| (name.as_str(), user))
     }
 
     /// Whether a request to change the cluster is allowed. Without a token, it comes from a node that requires none.
     pub fn is_admin(&self, token: Option<TokenHash>, now: Timestamp) -> bool {
-        token.is_none_or(|token| self.user_of(token, now).is_some_and(|(_, user)| user.rights.is_admin))
+        token.is_none_or(|token| {
+            self.user_of(token, now).is_some_and(|(_, user)| user.rights.is_admin)
+        })
     }
 
     /// Whether a join token is still valid; `None` if the cluster does not list it. `now` is 0 while the time is not known.
@@ -59,10 +68,16 @@ impl ControlState {
 
     /// Whether a node may join, or report its new addresses. A member that proved its key has no token.
     pub fn may_join(&self, join: &JoinRequest, now: Timestamp) -> bool {
-        self.is_admin(join.token, now) || join.token.is_some_and(|token| self.accepts_join_token(token, now) == Some(true))
+        self.is_admin(join.token, now)
+            || join.token.is_some_and(|token| self.accepts_join_token(token, now) == Some(true))
     }
 
-    pub(super) fn apply_join_token(&mut self, token: JoinToken, revokes_earlier: bool, rows: &mut Vec<RowKey>) -> ControlAnswer {
+    pub(super) fn apply_join_token(
+        &mut self,
+        token: JoinToken,
+        revokes_earlier: bool,
+        rows: &mut Vec<RowKey>,
+    ) -> ControlAnswer {
         if self.join_tokens.contains(&token) {
             return ControlAnswer::Unchanged;
         }
@@ -76,12 +91,19 @@ impl ControlState {
         ControlAnswer::Accepted
     }
 
-    pub(super) fn apply_set_user(&mut self, name: &str, user: Option<&User>, rows: &mut Vec<RowKey>) -> Result<ControlAnswer, Refusal> {
+    pub(super) fn apply_set_user(
+        &mut self,
+        name: &str,
+        user: Option<&User>,
+        rows: &mut Vec<RowKey>,
+    ) -> Result<ControlAnswer, Refusal> {
         if self.users.get(name) == user {
             return Ok(ControlAnswer::Unchanged);
         }
         match user {
-            Some(_) if self.users.len() >= USERS_MAX && !self.users.contains_key(name) => return Err(Refusal::TooManyUsers),
+            Some(_) if self.users.len() >= USERS_MAX && !self.users.contains_key(name) => {
+                return Err(Refusal::TooManyUsers);
+            }
             Some(user) => _ = self.users.insert(name.to_owned(), user.clone()),
             None => _ = self.users.remove(name),
         }
@@ -90,7 +112,12 @@ impl ControlState {
     }
 
     /// Several nodes may create an authority at the same time. The first one stays.
-    pub(super) fn apply_add_authority(&mut self, authority: &Authority, is_successor: bool, rows: &mut Vec<RowKey>) -> ControlAnswer {
+    pub(super) fn apply_add_authority(
+        &mut self,
+        authority: &Authority,
+        is_successor: bool,
+        rows: &mut Vec<RowKey>,
+    ) -> ControlAnswer {
         if self.authorities.len() != usize::from(is_successor) {
             return ControlAnswer::Unchanged;
         }
@@ -125,11 +152,22 @@ mod tests {
         };
         let mut control = ControlState::genesis(ClusterId(1), NodeId(1), profile("k1"), 1, 1);
         let [hash, other] = [1, 2].map(|byte| TokenHash([byte; 32]));
-        control.apply_join_token(JoinToken { hash, expires_at: Some(Timestamp(10)) }, false, &mut Vec::new());
+        control.apply_join_token(
+            JoinToken { hash, expires_at: Some(Timestamp(10)) },
+            false,
+            &mut Vec::new(),
+        );
         let may_join = |node, key, token, now| {
-            control.may_join(&JoinRequest { id: NodeId(node), profile: profile(key), replace: false, token }, Timestamp(now))
+            control.may_join(
+                &JoinRequest { id: NodeId(node), profile: profile(key), replace: false, token },
+                Timestamp(now),
+            )
         };
-        assert!(may_join(2, "k2", Some(hash), 9) && !may_join(2, "k2", Some(hash), 10) && !may_join(2, "k2", Some(other), 9));
+        assert!(
+            may_join(2, "k2", Some(hash), 9)
+                && !may_join(2, "k2", Some(hash), 10)
+                && !may_join(2, "k2", Some(other), 9)
+        );
         assert!(!may_join(1, "k1", Some(hash), 10), "anyone can know the public key of a member");
         assert!(!may_join(2, "k2", Some(hash), 0), "the time is not known");
     }
@@ -137,7 +175,12 @@ mod tests {
     #[test]
     fn previous_token_is_valid_until_its_time() {
         let [new, old, other] = [1, 2, 3].map(|byte| TokenHash([byte; 32]));
-        let user = User { rights: Rights::default(), token: new, previous_tokens: vec![(old, Timestamp(10))], has_certificate: false };
+        let user = User {
+            rights: Rights::default(),
+            token: new,
+            previous_tokens: vec![(old, Timestamp(10))],
+            has_certificate: false,
+        };
         let accepted = |token, now| user.accepts(token, Timestamp(now));
         assert!(accepted(new, 99) && accepted(old, 9) && !accepted(old, 10) && !accepted(other, 5));
         assert!(accepted(new, 0) && !accepted(old, 0), "the time is not known");

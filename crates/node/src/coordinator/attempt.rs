@@ -53,29 +53,66 @@ enum Contact {
 pub(super) type Aborted = (Client, Option<Reply>);
 
 impl Attempt {
-    pub(super) fn new(id: TransactionId, groups: Vec<GroupId>, client: Option<Client>, now: Instant) -> Attempt {
-        let (contact, deadline) = client.as_ref().map_or((Contact::Idle, now), |client| (Contact::Unsent, client.waiter.expires));
-        let participant = |group| Participant { group, contact, answer: Answer::Silent, vote: Vote::default(), recorded: None };
+    pub(super) fn new(
+        id: TransactionId,
+        groups: Vec<GroupId>,
+        client: Option<Client>,
+        now: Instant,
+    ) -> Attempt {
+        let (contact, deadline) = client
+            .as_ref()
+            .map_or((Contact::Idle, now), |client| (Contact::Unsent, client.waiter.expires));
+        let participant = |group| Participant {
+            group,
+            contact,
+            answer: Answer::Silent,
+            vote: Vote::default(),
+            recorded: None,
+        };
         let participants = groups.into_iter().map(participant).collect();
-        Attempt { id, expires: deadline + FINISH_TIME_MAX, participants, decision: None, client, refusal: None }
+        Attempt {
+            id,
+            expires: deadline + FINISH_TIME_MAX,
+            participants,
+            decision: None,
+            client,
+            refusal: None,
+        }
     }
 
     pub(super) fn handle_reply(&mut self, at: usize, reply: Reply, cx: &Context) {
         let participant = &mut self.participants[at];
-        let was_preparing = std::mem::replace(&mut participant.contact, Contact::Idle) == Contact::Preparing;
+        let was_preparing =
+            std::mem::replace(&mut participant.contact, Contact::Idle) == Contact::Preparing;
         let is_silence = matches!(reply, Reply::Failed(Failure { outcome: Outcome::Unknown, .. }));
         match reply {
             Reply::Shard(ShardReply::Prepared(vote)) => {
                 participant.answer = Answer::Prepared { holds: vote.holds };
                 participant.vote = if self.client.is_some() { vote } else { Vote::default() };
             }
-            Reply::Shard(ShardReply::Committed { succeeded }) => participant.answer = Answer::Committed { succeeded },
+            Reply::Shard(ShardReply::Committed { succeeded }) => {
+                participant.answer = Answer::Committed { succeeded }
+            }
             Reply::Shard(ShardReply::Absent { .. }) => participant.answer = Answer::Absent,
-            Reply::Transaction(recorded) => (participant.answer, participant.recorded) = (Answer::Absent, Some(recorded)),
+            Reply::Transaction(recorded) => {
+                (participant.answer, participant.recorded) = (Answer::Absent, Some(recorded))
+            }
             // A shard stays until it has forgotten all transactions.
-            _ if !was_preparing && cx.control.is_dropped(participant.group) => participant.answer = Answer::Absent,
-            _ if is_silence && was_preparing && cx.config.has_fault(PlantedFault::AbortOnSilence) => participant.answer = Answer::Absent,
-            _ if is_silence && was_preparing && cx.config.has_fault(PlantedFault::ResendPrepare) => participant.contact = Contact::Unsent,
+            _ if !was_preparing && cx.control.is_dropped(participant.group) => {
+                participant.answer = Answer::Absent
+            }
+            _ if is_silence
+                && was_preparing
+                && cx.config.has_fault(PlantedFault::AbortOnSilence) =>
+            {
+                participant.answer = Answer::Absent
+            }
+            _ if is_silence
+                && was_preparing
+                && cx.config.has_fault(PlantedFault::ResendPrepare) =>
+            {
+                participant.contact = Contact::Unsent
+            }
             _ if is_silence || !was_preparing => participant.contact = Contact::Paused,
             refusal => {
                 participant.answer = Answer::Absent;
@@ -86,9 +123,17 @@ impl Attempt {
 
     /// Answers the client if its time has run out, and lets failed requests be repeated.
     pub(super) fn tick(&mut self, cx: &Context, turn: &mut Turn) {
-        self.participants.iter_mut().filter(|one| one.contact == Contact::Paused).for_each(|one| one.contact = Contact::Idle);
-        if let Some(client) = self.client.take_if(|client| client.waiter.expires <= cx.now.instant) {
-            let silent = self.participants.iter().find(|one| one.answer == Answer::Silent).unwrap_or(&self.participants[0]);
+        self.participants
+            .iter_mut()
+            .filter(|one| one.contact == Contact::Paused)
+            .for_each(|one| one.contact = Contact::Idle);
+        if let Some(client) = self.client.take_if(|client| client.waiter.expires <= cx.now.instant)
+        {
+            let silent = self
+                .participants
+                .iter()
+                .find(|one| one.answer == Answer::Silent)
+                .unwrap_or(&self.participants[0]);
             let detail = format!("the leader of {} did not answer in time", silent.group);
             let can_commit = self.participants.iter().all(|one| one.contact != Contact::Unsent);
             let outcome = if can_commit { Outcome::Unknown } else { Outcome::NotApplied };
@@ -101,7 +146,8 @@ impl Attempt {
         self.decide();
         let aborted = self.answer_client(turn);
         if self.client.is_none() {
-            for unsent in self.participants.iter_mut().filter(|one| one.contact == Contact::Unsent) {
+            for unsent in self.participants.iter_mut().filter(|one| one.contact == Contact::Unsent)
+            {
                 (unsent.contact, unsent.answer) = (Contact::Idle, Answer::Absent);
             }
             self.decide();
@@ -110,41 +156,73 @@ impl Attempt {
         // A transaction that waits has locks only in lower shards, so there is no deadlock.
         let mut may_prepare = true;
         for (at, participant) in self.participants.iter_mut().enumerate() {
-            let needs_resolve = !participant.has_ended() && (participant.answer == Answer::Silent || self.decision.is_some());
+            let needs_resolve = !participant.has_ended()
+                && (participant.answer == Answer::Silent || self.decision.is_some());
             let (group, now) = (participant.group, cx.now.instant);
             match (participant.contact, &self.client) {
                 (Contact::Unsent, Some(client)) if may_prepare || !client.is_contended => {
                     participant.contact = Contact::Preparing;
                     let (participants, part) = (client.groups.clone(), client.parts[at].clone());
-                    let step = Step::Prepare(Prepare { id: self.id, participants, part, may_wait: client.is_contended });
+                    let step = Step::Prepare(Prepare {
+                        id: self.id,
+                        participants,
+                        part,
+                        may_wait: client.is_contended,
+                    });
                     // The rest of the time is for a query.
-                    send(task, at, Request::Step(group, Arc::new(step)), now + (client.waiter.expires - now) * 9 / 10, turn);
+                    send(
+                        task,
+                        at,
+                        Request::Step(group, Arc::new(step)),
+                        now + (client.waiter.expires - now) * 9 / 10,
+                        turn,
+                    );
                 }
                 (Contact::Idle, _) if needs_resolve => {
                     participant.contact = Contact::Resolving;
-                    send(task, at, Request::Step(group, Arc::new(Step::Resolve(self.id, self.decision))), now + RESOLVE_TIMEOUT, turn);
+                    send(
+                        task,
+                        at,
+                        Request::Step(group, Arc::new(Step::Resolve(self.id, self.decision))),
+                        now + RESOLVE_TIMEOUT,
+                        turn,
+                    );
                 }
                 _ => {}
             }
-            may_prepare &= participant.answer != Answer::Silent || cx.config.has_fault(PlantedFault::UnorderedWaits);
+            may_prepare &= participant.answer != Answer::Silent
+                || cx.config.has_fault(PlantedFault::UnorderedWaits);
         }
         aborted
     }
 
     fn decide(&mut self) {
-        self.decision = self.decision.or_else(|| decide(self.participants.iter().map(|one| one.answer)));
+        self.decision =
+            self.decision.or_else(|| decide(self.participants.iter().map(|one| one.answer)));
     }
 
     fn answer_client(&mut self, turn: &mut Turn) -> Option<Aborted> {
-        let recorded = self.participants.iter().find_map(|one| one.recorded.as_ref()).map(|result| result.succeeded);
+        let recorded = self
+            .participants
+            .iter()
+            .find_map(|one| one.recorded.as_ref())
+            .map(|result| result.succeeded);
         self.client.as_mut()?.may_be_repeated |= recorded.is_some();
         let has_silent = self.participants.iter().any(|one| one.answer == Answer::Silent);
-        let has_refusal = self.participants.iter().any(|one| one.answer == Answer::Absent && one.recorded.is_none());
-        let has_lost_record = self.participants.iter().any(|one| matches!(one.answer, Answer::Prepared { .. }));
+        let has_refusal = self
+            .participants
+            .iter()
+            .any(|one| one.answer == Answer::Absent && one.recorded.is_none());
+        let has_lost_record =
+            self.participants.iter().any(|one| matches!(one.answer, Answer::Prepared { .. }));
         let participants = self.participants.iter_mut();
         match (self.decision?, recorded) {
             (Decision::Commit { succeeded }, _) => {
-                self.client.take()?.succeed(succeeded, participants.map(|one| std::mem::take(&mut one.vote).into_branch(succeeded)), turn);
+                self.client.take()?.succeed(
+                    succeeded,
+                    participants.map(|one| std::mem::take(&mut one.vote).into_branch(succeeded)),
+                    turn,
+                );
             }
             (Decision::Abort, Some(_)) if has_lost_record => {
                 let detail = "an earlier request had this Idempotency-Key, but only some shards still have its results";
@@ -152,7 +230,11 @@ impl Attempt {
             }
             (Decision::Abort, Some(_)) if !has_refusal && has_silent => {}
             (Decision::Abort, Some(succeeded)) if !has_refusal => {
-                self.client.take()?.succeed(succeeded, participants.filter_map(|one| Some(one.recorded.take()?.results)), turn);
+                self.client.take()?.succeed(
+                    succeeded,
+                    participants.filter_map(|one| Some(one.recorded.take()?.results)),
+                    turn,
+                );
             }
             (Decision::Abort, _) => return Some((self.client.take()?, self.refusal.take())),
         }
@@ -165,7 +247,10 @@ impl Attempt {
     }
 
     pub(super) fn committed(&self) -> impl Iterator<Item = GroupId> {
-        self.participants.iter().filter(|one| matches!(one.answer, Answer::Committed { .. })).map(|one| one.group)
+        self.participants
+            .iter()
+            .filter(|one| matches!(one.answer, Answer::Committed { .. }))
+            .map(|one| one.group)
     }
 }
 

@@ -5,7 +5,9 @@ use crate::effect::Waiter;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::transaction::Part;
 use crate::turn::{Context, Turn};
-use flotilla_types::{GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult};
+use flotilla_types::{
+    GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult,
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// The space for the values of a branch in the first try: for each get, and at least.
@@ -39,7 +41,10 @@ pub(super) struct Client {
 
 /// The number of branches that return values.
 fn readers(part: &Part) -> usize {
-    [false, true].into_iter().filter(|succeeded| part.transaction.branch(*succeeded).iter().any(Operation::is_get)).count()
+    [false, true]
+        .into_iter()
+        .filter(|succeeded| part.transaction.branch(*succeeded).iter().any(Operation::is_get))
+        .count()
 }
 
 fn space_of(parts: &[Part]) -> usize {
@@ -52,22 +57,35 @@ impl Client {
         groups.sort_unstable();
         groups.dedup();
         let is_read_only = transaction.is_read_only();
-        let fingerprint = transaction.request_id.map_or(0, |_| xxh3_128(&borsh::to_vec(&transaction).expect("lengths are below 4 GiB")));
+        let fingerprint = transaction.request_id.map_or(0, |_| {
+            xxh3_128(&borsh::to_vec(&transaction).expect("lengths are below 4 GiB"))
+        });
         let Transaction { checks, then, otherwise, request_id } = transaction;
 
         let mut parts = vec![Transaction { request_id, ..Transaction::default() }; groups.len()];
-        let place = |key: &_| groups.binary_search(&cx.group_of(key)).expect("each key has a participant");
-        let order = [&otherwise, &then].map(|branch| branch.iter().map(|operation| place(operation.key())).collect::<Vec<_>>());
+        let place =
+            |key: &_| groups.binary_search(&cx.group_of(key)).expect("each key has a participant");
+        let order = [&otherwise, &then].map(|branch| {
+            branch.iter().map(|operation| place(operation.key())).collect::<Vec<_>>()
+        });
         checks.into_iter().for_each(|check| parts[place(&check.key)].checks.push(check));
-        otherwise.into_iter().zip(&order[0]).for_each(|(operation, at)| parts[*at].otherwise.push(operation));
+        otherwise
+            .into_iter()
+            .zip(&order[0])
+            .for_each(|(operation, at)| parts[*at].otherwise.push(operation));
         then.into_iter().zip(&order[1]).for_each(|(operation, at)| parts[*at].then.push(operation));
 
         let part = |transaction: Transaction| {
             let gets = transaction.operations().filter(|operation| operation.is_get()).count();
-            Part { transaction, fingerprint, value_bytes_max: (gets * FIRST_GET_BYTES).max(FIRST_BYTES_MIN) as u32 }
+            Part {
+                transaction,
+                fingerprint,
+                value_bytes_max: (gets * FIRST_GET_BYTES).max(FIRST_BYTES_MIN) as u32,
+            }
         };
         let parts: Vec<Part> = parts.into_iter().map(part).collect();
-        let (space, start_by) = (space_of(&parts), cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4);
+        let (space, start_by) =
+            (space_of(&parts), cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4);
         let (is_contended, may_be_repeated, pauses, has_grown, reservation) = Default::default();
         Client {
             waiter,
@@ -87,44 +105,91 @@ impl Client {
 
     /// Divides the transaction again if keys have moved to other shards.
     pub(super) fn regroup(mut self, cx: &Context) -> Client {
-        if self.groups.iter().zip(&self.parts).all(|(group, part)| part.transaction.keys().all(|key| cx.group_of(key) == *group)) {
+        if self
+            .groups
+            .iter()
+            .zip(&self.parts)
+            .all(|(group, part)| part.transaction.keys().all(|key| cx.group_of(key) == *group))
+        {
             return self;
         }
         let [otherwise, then] = [false, true].map(|succeeded| {
-            let mut branches: Vec<_> = self.parts.iter().map(|part| part.transaction.branch(succeeded).iter()).collect();
-            self.order[usize::from(succeeded)].iter().filter_map(|at| branches[*at].next().cloned()).collect()
+            let mut branches: Vec<_> =
+                self.parts.iter().map(|part| part.transaction.branch(succeeded).iter()).collect();
+            self.order[usize::from(succeeded)]
+                .iter()
+                .filter_map(|at| branches[*at].next().cloned())
+                .collect()
         });
-        let checks = self.parts.iter_mut().flat_map(|part| std::mem::take(&mut part.transaction.checks)).collect();
-        let mut client =
-            Client::new(self.waiter, Transaction { checks, then, otherwise, request_id: self.parts[0].transaction.request_id }, cx);
+        let checks = self
+            .parts
+            .iter_mut()
+            .flat_map(|part| std::mem::take(&mut part.transaction.checks))
+            .collect();
+        let mut client = Client::new(
+            self.waiter,
+            Transaction {
+                checks,
+                then,
+                otherwise,
+                request_id: self.parts[0].transaction.request_id,
+            },
+            cx,
+        );
         // The order of the checks has changed.
         client.parts.iter_mut().for_each(|part| part.fingerprint = self.parts[0].fingerprint);
-        Client { is_contended: self.is_contended, may_be_repeated: self.may_be_repeated, pauses: self.pauses, ..client }
+        Client {
+            is_contended: self.is_contended,
+            may_be_repeated: self.may_be_repeated,
+            pauses: self.pauses,
+            ..client
+        }
     }
 
     /// Gives each part more space than one of them needed, so that few tries are enough.
     pub(super) fn grow(&mut self, needed: usize) -> Result<(), Failure> {
-        let share = (Transaction::RESULT_BYTES_MAX / self.parts.iter().map(readers).sum::<usize>().max(1)).max(SHARE_BYTES_MIN);
+        let share = (Transaction::RESULT_BYTES_MAX
+            / self.parts.iter().map(readers).sum::<usize>().max(1))
+        .max(SHARE_BYTES_MIN);
         if needed > share {
-            let detail = format!("the values from one shard have {needed} bytes, but the limit is {share}: read fewer at once");
+            let detail = format!(
+                "the values from one shard have {needed} bytes, but the limit is {share}: read fewer at once"
+            );
             return Err(Failure::not_applied(FailureReason::TooLarge, detail));
         }
-        self.parts.iter_mut().for_each(|part| part.value_bytes_max = part.value_bytes_max.max(share.min(2 * needed) as u32));
+        self.parts.iter_mut().for_each(|part| {
+            part.value_bytes_max = part.value_bytes_max.max(share.min(2 * needed) as u32)
+        });
         (self.space, self.has_grown, self.reservation) = (space_of(&self.parts), true, None);
         Ok(())
     }
 
     /// Answers with the results of each participant.
-    pub(super) fn succeed(self, succeeded: bool, results: impl Iterator<Item = Vec<OperationResult>>, turn: &mut Turn) {
+    pub(super) fn succeed(
+        self,
+        succeeded: bool,
+        results: impl Iterator<Item = Vec<OperationResult>>,
+        turn: &mut Turn,
+    ) {
         let mut results: Vec<_> = results.map(Vec::into_iter).collect();
         match self.order[usize::from(succeeded)].iter().map(|at| results[*at].next()).collect() {
-            Some(results) => self.answer(Reply::Transaction(TransactionResult { succeeded, results }), turn),
-            None => self.fail(Failure::unknown(FailureReason::Timeout, "the transaction has ended, but its results were lost"), turn),
+            Some(results) => {
+                self.answer(Reply::Transaction(TransactionResult { succeeded, results }), turn)
+            }
+            None => self.fail(
+                Failure::unknown(
+                    FailureReason::Timeout,
+                    "the transaction has ended, but its results were lost",
+                ),
+                turn,
+            ),
         }
     }
 
     pub(super) fn answer(self, mut reply: Reply, turn: &mut Turn) {
-        if let (Some(reservation), Reply::Transaction(result), true) = (self.reservation, &mut reply, self.has_grown) {
+        if let (Some(reservation), Reply::Transaction(result), true) =
+            (self.reservation, &mut reply, self.has_grown)
+        {
             reservation.pass_to(&mut result.results);
         }
         turn.answer(self.waiter.to, reply);
@@ -132,7 +197,8 @@ impl Client {
 
     pub(super) fn fail(self, mut failure: Failure, turn: &mut Turn) {
         // The lock may belong to the first request with this id.
-        let waits_for_itself = failure.reason == FailureReason::Locked && self.parts[0].transaction.request_id.is_some();
+        let waits_for_itself = failure.reason == FailureReason::Locked
+            && self.parts[0].transaction.request_id.is_some();
         if self.is_read_only {
             failure.outcome = Outcome::NotApplied;
         } else if self.may_be_repeated || waits_for_itself {

@@ -27,5 +27,9 @@ pub(super) fn decide(answers: impl IntoIterator<Item = Answer>) -> Option<Decisi
             Answer::Prepared { holds } => succeeded &= holds,
         }
     }
-    if is_refused { Some(Decision::Abort) } else { is_complete.then_some(Decision::Commit { succeeded }) }
+    if is_refused {
+        Some(Decision::Abort)
+    } else {
+        is_complete.then_some(Decision::Commit { succeeded })
+    }
 }

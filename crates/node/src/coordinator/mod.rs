@@ -61,7 +61,10 @@ struct Parked {
 }
 
 fn send(task: u64, participant: usize, request: Request, expires: Instant, turn: &mut Turn) {
-    turn.follow_ups.push(FollowUp::Send { waiter: Waiter { to: ReplyTo::Task { task, participant }, expires }, request });
+    turn.follow_ups.push(FollowUp::Send {
+        waiter: Waiter { to: ReplyTo::Task { task, participant }, expires },
+        request,
+    });
 }
 
 impl Coordinator {
@@ -70,7 +73,14 @@ impl Coordinator {
         Coordinator { run, ..Coordinator::default() }
     }
 
-    pub(crate) fn begin(&mut self, waiter: Waiter, transaction: Transaction, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn begin(
+        &mut self,
+        waiter: Waiter,
+        transaction: Transaction,
+        has_route: HasRoute,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         turn.stats.transactions += 1;
         let mut client = Client::new(waiter, transaction, cx);
         match client.groups[..] {
@@ -83,9 +93,19 @@ impl Coordinator {
         }
     }
 
-    fn start_or_park(&mut self, client: Client, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
+    fn start_or_park(
+        &mut self,
+        client: Client,
+        has_route: HasRoute,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         match client.groups.iter().find(|group| !has_route(**group)) {
-            Some(group) => self.parked.push(Parked { failure: Failure::no_leader(*group), client, not_before: cx.now.instant }),
+            Some(group) => self.parked.push(Parked {
+                failure: Failure::no_leader(*group),
+                client,
+                not_before: cx.now.instant,
+            }),
             None => self.start(client, cx, turn),
         }
     }
@@ -98,7 +118,13 @@ impl Coordinator {
             && !client.is_read_only
         {
             let task = turn.next_number();
-            send(task, 0, Request::Step(group, Arc::new(Step::Run(client.parts[0].clone()))), client.waiter.expires, turn);
+            send(
+                task,
+                0,
+                Request::Step(group, Arc::new(Step::Run(client.parts[0].clone()))),
+                client.waiter.expires,
+                turn,
+            );
             self.runs.insert(task, client);
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
@@ -106,7 +132,11 @@ impl Coordinator {
         } else {
             self.last_number += 1;
             let id = TransactionId { coordinator: cx.me, run: self.run, number: self.last_number };
-            self.add_attempt(Attempt::new(id, client.groups.clone(), Some(client), cx.now.instant), cx, turn);
+            self.add_attempt(
+                Attempt::new(id, client.groups.clone(), Some(client), cx.now.instant),
+                cx,
+                turn,
+            );
         }
     }
 
@@ -117,7 +147,13 @@ impl Coordinator {
     }
 
     /// Finishes a transaction, unless this node is already doing so.
-    pub(crate) fn finish(&mut self, id: TransactionId, participants: Vec<GroupId>, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn finish(
+        &mut self,
+        id: TransactionId,
+        participants: Vec<GroupId>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         self.add_attempt(Attempt::new(id, participants, None, cx.now.instant), cx, turn);
     }
 
@@ -127,7 +163,14 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn handle_reply(&mut self, task: u64, participant: usize, reply: Reply, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_reply(
+        &mut self,
+        task: u64,
+        participant: usize,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         if let Some(mut attempt) = self.attempts.remove(&task) {
             // An earlier run of this node may have used higher numbers.
             if let Reply::Shard(ShardReply::Absent { floor }) = reply {
@@ -137,7 +180,8 @@ impl Coordinator {
             self.advance(task, attempt, cx, turn);
         } else if let Some(client) = self.runs.remove(&task) {
             match reply {
-                Reply::Shard(ShardReply::NeedsSpace(_)) | Reply::Failed(Failure { reason: FailureReason::Moved(_), .. }) => {
+                Reply::Shard(ShardReply::NeedsSpace(_))
+                | Reply::Failed(Failure { reason: FailureReason::Moved(_), .. }) => {
                     self.retry_or_fail(client, Some(reply), cx, turn)
                 }
                 Reply::Failed(failure) if client.may_be_repeated => client.fail(failure, turn),
@@ -162,7 +206,9 @@ impl Coordinator {
     fn advance(&mut self, task: u64, mut attempt: Box<Attempt>, cx: &Context, turn: &mut Turn) {
         let (id, aborted) = (attempt.id, attempt.advance(task, cx, turn));
         // A forgotten transaction looks like an aborted one. Only its coordinator knows that no client waits for it.
-        let may_forget = id.coordinator == cx.me || cx.is_removed(id.coordinator) || cx.config.has_fault(PlantedFault::DeleteBeforeAnswer);
+        let may_forget = id.coordinator == cx.me
+            || cx.is_removed(id.coordinator)
+            || cx.config.has_fault(PlantedFault::DeleteBeforeAnswer);
         if may_forget && (attempt.has_ended() || cx.config.has_fault(PlantedFault::DeleteEarly)) {
             attempt.committed().for_each(|group| self.to_forget.entry(group).or_default().push(id));
         }
@@ -177,17 +223,31 @@ impl Coordinator {
     }
 
     /// Nothing of the client's last attempt takes effect.
-    fn retry_or_fail(&mut self, mut client: Client, refusal: Option<Reply>, cx: &Context, turn: &mut Turn) {
+    fn retry_or_fail(
+        &mut self,
+        mut client: Client,
+        refusal: Option<Reply>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         match refusal {
             // Less time would only turn a certain outcome into an unknown one.
             None if client.waiter.expires <= cx.now.instant + RETRY_PAUSE => {
-                return client.fail(Failure::not_applied(FailureReason::Timeout, "the transaction did not get its locks in time"), turn);
+                return client.fail(
+                    Failure::not_applied(
+                        FailureReason::Timeout,
+                        "the transaction did not get its locks in time",
+                    ),
+                    turn,
+                );
             }
             None => self.start(client, cx, turn),
-            Some(Reply::Shard(ShardReply::NeedsSpace(bytes))) => match client.grow(bytes as usize) {
-                Ok(()) => self.start(client, cx, turn),
-                Err(failure) => return client.fail(failure, turn),
-            },
+            Some(Reply::Shard(ShardReply::NeedsSpace(bytes))) => {
+                match client.grow(bytes as usize) {
+                    Ok(()) => self.start(client, cx, turn),
+                    Err(failure) => return client.fail(failure, turn),
+                }
+            }
             Some(Reply::Failed(failure)) => match failure.reason {
                 FailureReason::Locked if !client.is_contended && !client.is_read_only => {
                     client.is_contended = true;
@@ -213,32 +273,55 @@ impl Coordinator {
         let now = cx.now.instant;
         for parked in std::mem::take(&mut self.parked) {
             match parked {
-                Parked { client, failure, .. } if client.waiter.expires <= now + RETRY_PAUSE => client.fail(failure, turn),
-                Parked { client, not_before, .. } if not_before <= now => self.start_or_park(client.regroup(cx), has_route, cx, turn),
+                Parked { client, failure, .. } if client.waiter.expires <= now + RETRY_PAUSE => {
+                    client.fail(failure, turn)
+                }
+                Parked { client, not_before, .. } if not_before <= now => {
+                    self.start_or_park(client.regroup(cx), has_route, cx, turn)
+                }
                 parked => self.parked.push(parked),
             }
         }
         for (_, read) in self.reads.extract_if(.., |_, read| read.client.waiter.expires <= now) {
-            read.client.fail(Failure::not_applied(FailureReason::Timeout, "a shard did not answer in time"), turn);
+            read.client.fail(
+                Failure::not_applied(FailureReason::Timeout, "a shard did not answer in time"),
+                turn,
+            );
         }
         for (task, mut attempt) in std::mem::take(&mut self.attempts) {
             attempt.tick(cx, turn);
             self.advance(task, attempt, cx, turn);
         }
         // The router's own answer at the deadline is more exact.
-        for (_, client) in self.runs.extract_if(.., |_, client| client.waiter.expires + RETRY_PAUSE <= now) {
-            client.fail(Failure::unknown(FailureReason::Timeout, "the shard did not answer in time"), turn);
+        for (_, client) in
+            self.runs.extract_if(.., |_, client| client.waiter.expires + RETRY_PAUSE <= now)
+        {
+            client.fail(
+                Failure::unknown(FailureReason::Timeout, "the shard did not answer in time"),
+                turn,
+            );
         }
         for client in self.space.take_late(now) {
-            client
-                .fail(Failure::not_applied(FailureReason::Overloaded, "too many transactions read large values: try again shortly"), turn);
+            client.fail(
+                Failure::not_applied(
+                    FailureReason::Overloaded,
+                    "too many transactions read large values: try again shortly",
+                ),
+                turn,
+            );
         }
         self.start_waiting(cx, turn);
         if now >= self.next_forget {
             self.next_forget = now + FORGET_INTERVAL;
             for (group, ids) in std::mem::take(&mut self.to_forget) {
                 // No task gets the reply. If the rows stay, their leader asks again.
-                send(turn.next_number(), 0, Request::Step(group, Arc::new(Step::Forget(ids))), now + RESOLVE_TIMEOUT, turn);
+                send(
+                    turn.next_number(),
+                    0,
+                    Request::Step(group, Arc::new(Step::Forget(ids))),
+                    now + RESOLVE_TIMEOUT,
+                    turn,
+                );
             }
         }
     }

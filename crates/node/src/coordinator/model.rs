@@ -43,8 +43,12 @@ impl State {
                 shard.applied.map(|succeeded| Answer::Committed { succeeded }),
                 shard.has_refused.then_some(Answer::Absent),
             ];
-            combinations =
-                combinations.iter().flat_map(|known| answers.iter().flatten().map(|answer| [&known[..], &[*answer]].concat())).collect();
+            combinations = combinations
+                .iter()
+                .flat_map(|known| {
+                    answers.iter().flatten().map(|answer| [&known[..], &[*answer]].concat())
+                })
+                .collect();
         }
         combinations.into_iter().filter_map(decide).collect()
     }
@@ -66,15 +70,24 @@ impl State {
         if !has_row && shard.is_in_flight {
             next.push(Shard { has_refused: true, ..lost });
             if !shard.has_floor || bug == Some(PlantedFault::LatePrepare) {
-                next.extend([true, false].map(|holds| Shard { is_prepared: true, holds: Some(holds), ..lost }));
+                next.extend([true, false].map(|holds| Shard {
+                    is_prepared: true,
+                    holds: Some(holds),
+                    ..lost
+                }));
             }
         }
         let resolved = Shard { is_prepared: false, ..shard };
-        next.extend(self.decisions.iter().filter(|_| shard.is_prepared).map(|decision| match *decision {
-            Decision::Commit { succeeded } => {
-                Shard { is_committed: true, applied: Some(succeeded), has_applied_twice: shard.applied.is_some(), ..resolved }
+        next.extend(self.decisions.iter().filter(|_| shard.is_prepared).map(|decision| {
+            match *decision {
+                Decision::Commit { succeeded } => Shard {
+                    is_committed: true,
+                    applied: Some(succeeded),
+                    has_applied_twice: shard.applied.is_some(),
+                    ..resolved
+                },
+                Decision::Abort => resolved,
             }
-            Decision::Abort => resolved,
         }));
         next.extend(self.may_forget.then_some(Shard { is_committed: false, ..shard }));
         next
@@ -90,25 +103,41 @@ impl State {
             next.push(state);
         };
         for (at, &shard) in self.shards.iter().enumerate() {
-            self.next_of_shard(shard, bug).into_iter().for_each(|after| step(&|state| state.shards[at] = after));
-            for is_prepared in [false, shard.holds.is_some()].into_iter().filter(|_| self.may_recover) {
+            self.next_of_shard(shard, bug)
+                .into_iter()
+                .for_each(|after| step(&|state| state.shards[at] = after));
+            for is_prepared in
+                [false, shard.holds.is_some()].into_iter().filter(|_| self.may_recover)
+            {
                 step(&|state| {
-                    (state.may_recover, state.shards[at]) = (false, Shard { is_prepared, is_committed: false, has_floor: false, ..shard })
+                    (state.may_recover, state.shards[at]) = (
+                        false,
+                        Shard { is_prepared, is_committed: false, has_floor: false, ..shard },
+                    )
                 });
             }
         }
         let mut decisions = self.possible_decisions();
         decisions.iter().for_each(|decision| step(&|state| _ = state.decisions.insert(*decision)));
         if self.is_waiting() {
-            if self.shards.iter().any(|shard| !shard.was_sent) || bug == Some(PlantedFault::AbortOnSilence) {
+            if self.shards.iter().any(|shard| !shard.was_sent)
+                || bug == Some(PlantedFault::AbortOnSilence)
+            {
                 decisions.insert(Decision::Abort);
             }
-            decisions.iter().for_each(|decision| step(&|state| (state.answer, _) = (Some(*decision), state.decisions.insert(*decision))));
+            decisions.iter().for_each(|decision| {
+                step(&|state| {
+                    (state.answer, _) = (Some(*decision), state.decisions.insert(*decision))
+                })
+            });
             step(&|state| state.has_stopped = true);
         }
-        let ended = self.shards.iter().filter(|shard| shard.applied.is_some() || shard.has_refused).count();
+        let ended =
+            self.shards.iter().filter(|shard| shard.applied.is_some() || shard.has_refused).count();
         let required = if bug == Some(PlantedFault::DeleteEarly) { 1 } else { self.shards.len() };
-        if ended >= required && (!self.is_waiting() || bug == Some(PlantedFault::DeleteBeforeAnswer)) {
+        if ended >= required
+            && (!self.is_waiting() || bug == Some(PlantedFault::DeleteBeforeAnswer))
+        {
             step(&|state| state.may_forget = true);
         }
         next
@@ -116,17 +145,25 @@ impl State {
 
     /// There is one outcome, applied at most once. If it is visible anywhere, each shard shows it or makes readers wait.
     fn is_safe(&self) -> bool {
-        let applied = self.shards.iter().filter_map(|shard| shard.applied).map(|succeeded| Decision::Commit { succeeded });
+        let applied = self
+            .shards
+            .iter()
+            .filter_map(|shard| shard.applied)
+            .map(|succeeded| Decision::Commit { succeeded });
         let outcomes: BTreeSet<Decision> = applied.chain(self.answer).collect();
         let is_visible = outcomes.iter().any(|outcome| *outcome != Decision::Abort);
         outcomes.len() <= 1
-            && self.shards.iter().all(|shard| !shard.has_applied_twice && (!is_visible || shard.applied.is_some() || shard.is_prepared))
+            && self.shards.iter().all(|shard| {
+                !shard.has_applied_twice
+                    && (!is_visible || shard.applied.is_some() || shard.is_prepared)
+            })
     }
 }
 
 /// Returns a state that is not safe, or from which some rows stay permanently. A recovery may lose data, so only the latter counts then.
 fn find_violation(shards: usize, may_recover: bool, bug: Option<PlantedFault>) -> Option<State> {
-    let mut states = vec![State { shards: vec![Shard::default(); shards], may_recover, ..State::default() }];
+    let mut states =
+        vec![State { shards: vec![Shard::default(); shards], may_recover, ..State::default() }];
     let mut predecessors = BTreeMap::from([(states[0].clone(), Vec::new())]);
     for at in 0.. {
         let Some(state) = states.get(at) else { break };
@@ -140,8 +177,10 @@ fn find_violation(shards: usize, may_recover: bool, bug: Option<PlantedFault>) -
             predecessors.entry(after).or_default().push(at);
         }
     }
-    let mut can_end: Vec<&State> =
-        states.iter().filter(|state| state.shards.iter().all(|shard| !shard.is_prepared && !shard.is_committed)).collect();
+    let mut can_end: Vec<&State> = states
+        .iter()
+        .filter(|state| state.shards.iter().all(|shard| !shard.is_prepared && !shard.is_committed))
+        .collect();
     while let Some(state) = can_end.pop() {
         can_end.extend(predecessors.remove(state).into_iter().flatten().map(|at| &states[at]));
     }

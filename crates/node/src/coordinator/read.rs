@@ -29,7 +29,13 @@ pub(super) enum Progress {
 
 impl Read {
     pub(super) fn begin(task: u64, client: Client, turn: &mut Turn) -> Read {
-        let mut read = Read { seen: vec![Default::default(); client.parts.len()], client, rounds: 0, missing: 0, has_changed: false };
+        let mut read = Read {
+            seen: vec![Default::default(); client.parts.len()],
+            client,
+            rounds: 0,
+            missing: 0,
+            has_changed: false,
+        };
         read.begin_round(task, turn);
         read
     }
@@ -38,11 +44,24 @@ impl Read {
         (self.rounds, self.missing, self.has_changed) = (self.rounds + 1, self.seen.len(), false);
         for (at, part) in self.client.parts.iter().enumerate() {
             let read = ShardRead::Part { part: part.clone(), known: self.seen[at].0 };
-            send(task, at, Request::ReadShard(self.client.groups[at], Arc::new(read)), self.client.waiter.expires, turn);
+            send(
+                task,
+                at,
+                Request::ReadShard(self.client.groups[at], Arc::new(read)),
+                self.client.waiter.expires,
+                turn,
+            );
         }
     }
 
-    pub(super) fn handle_reply(&mut self, task: u64, participant: usize, stamp: u128, vote: Option<Vote>, turn: &mut Turn) -> Progress {
+    pub(super) fn handle_reply(
+        &mut self,
+        task: u64,
+        participant: usize,
+        stamp: u128,
+        vote: Option<Vote>,
+        turn: &mut Turn,
+    ) -> Progress {
         if let Some(vote) = vote {
             self.seen[participant] = (Some(stamp), vote);
             self.has_changed = true;
@@ -59,6 +78,10 @@ impl Read {
 
     pub(super) fn answer(self, turn: &mut Turn) {
         let succeeded = self.seen.iter().all(|(_, vote)| vote.holds);
-        self.client.succeed(succeeded, self.seen.into_iter().map(|(_, vote)| vote.into_branch(succeeded)), turn);
+        self.client.succeed(
+            succeeded,
+            self.seen.into_iter().map(|(_, vote)| vote.into_branch(succeeded)),
+            turn,
+        );
     }
 }

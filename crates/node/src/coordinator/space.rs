@@ -49,7 +49,9 @@ impl Space {
                 return None;
             }
             let reserved = pool.counts.reserved.load(Relaxed);
-            let mut client = pool.waiting.pop_front_if(|client| reserved == 0 || reserved + client.space <= limit)?;
+            let mut client = pool
+                .waiting
+                .pop_front_if(|client| reserved == 0 || reserved + client.space <= limit)?;
             pool.counts.reserved.fetch_add(client.space, Relaxed);
             client.reservation = Some(Reservation(Arc::clone(&pool.counts), client.space));
             Some(client)
@@ -61,7 +63,11 @@ impl Space {
         let mut late = VecDeque::new();
         for pool in &mut self.0 {
             for client in std::mem::take(&mut pool.waiting) {
-                if client.start_by <= now { late.push_back(client) } else { pool.waiting.push_back(client) }
+                if client.start_by <= now {
+                    late.push_back(client)
+                } else {
+                    pool.waiting.push_back(client)
+                }
             }
         }
         late
@@ -108,15 +114,24 @@ mod tests {
 
     #[test]
     fn large_values_wait_until_earlier_ones_are_dropped() {
-        let (mut space, mut turn, value) = (Space::default(), Turn::default(), Bytes::from(vec![0; 8 << 20]));
+        let (mut space, mut turn, value) =
+            (Space::default(), Turn::default(), Bytes::from(vec![0; 8 << 20]));
         for ticket in 0..20 {
             let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(10).instant };
-            let mut client = Client::new(waiter, Transaction::of(vec![Operation::Get(Key::new("k").expect("short"))]), &context());
+            let mut client = Client::new(
+                waiter,
+                Transaction::of(vec![Operation::Get(Key::new("k").expect("short"))]),
+                &context(),
+            );
             client.grow(value.len()).expect("it fits");
             space.push(client);
         }
         while let Some(client) = space.pop() {
-            let result = OperationResult::Value { version: Version(1), value: value.clone(), expires_at: None };
+            let result = OperationResult::Value {
+                version: Version(1),
+                value: value.clone(),
+                expires_at: None,
+            };
             client.succeed(true, [vec![result]].into_iter(), &mut turn);
         }
         assert_eq!(turn.effects.replies.len(), RETURNED_BYTES_MAX / value.len() + 1);

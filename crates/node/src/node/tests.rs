@@ -18,11 +18,23 @@ use flotilla_types::{Key, KeyRange, Membership, Mutation, MutationResult, Replic
 
 /// A node with a replica of the shard, in a control state.
 fn start(control: &ControlState, membership: Membership) -> Node {
-    let identity = Identity { cluster: Some(control.cluster), control: control.encode(), ..Identity::new(NodeId(1), "n1".to_owned()) };
+    let identity = Identity {
+        cluster: Some(control.cluster),
+        control: control.encode(),
+        ..Identity::new(NodeId(1), "n1".to_owned())
+    };
     let log = RecoveredReplica { start: START, ..RecoveredReplica::default() };
     let state = ReplicaState { applied: START, ..ReplicaState::new(membership) };
     let recovered = Recovered { replicas: [(SHARD, log)].into(), ..Recovered::default() };
-    Node::start(NodeConfig::default(), identity, recovered, [(SHARD, Ok(state))].into(), Rng::new(1), at(0)).expect("it starts")
+    Node::start(
+        NodeConfig::default(),
+        identity,
+        recovered,
+        [(SHARD, Ok(state))].into(),
+        Rng::new(1),
+        at(0),
+    )
+    .expect("it starts")
 }
 
 /// The other voters of the shard are on nodes 2 and 3.
@@ -58,13 +70,23 @@ impl Alone {
                 control: (*group == GroupId::CONTROL).then(|| control.clone().into()),
                 ..ReplicaState::new(Membership::of_voters(record.voters.iter().copied()))
             };
-            let log = RecoveredReplica { start: GENESIS_START, first_state: state.encode_with_control(), ..RecoveredReplica::default() };
+            let log = RecoveredReplica {
+                start: GENESIS_START,
+                first_state: state.encode_with_control(),
+                ..RecoveredReplica::default()
+            };
             (ReplicaKey { group: *group, replica: record.voters[0].replica }, log)
         });
         let recovered = Recovered { replicas: replicas.collect(), ..Recovered::default() };
         let (worker, stored) = StoreWorker::open(SimulatedStore::new(), None).expect("it opens");
-        let identity = Identity { cluster: Some(control.cluster), control: control.encode(), ..Identity::new(NodeId(1), "n1".to_owned()) };
-        let node = Node::start(NodeConfig::default(), identity, recovered, stored, Rng::new(1), at(0)).expect("it starts");
+        let identity = Identity {
+            cluster: Some(control.cluster),
+            control: control.encode(),
+            ..Identity::new(NodeId(1), "n1".to_owned())
+        };
+        let node =
+            Node::start(NodeConfig::default(), identity, recovered, stored, Rng::new(1), at(0))
+                .expect("it starts");
         let mut alone = Alone { node, worker, now: at(0) };
         (0..400).for_each(|_| drop(alone.tick()));
         assert!(alone.node.shards.control_group().is_current && alone.node.view().is_ready());
@@ -83,10 +105,13 @@ impl Alone {
                 match read.to {
                     ReplyTo::Local(ticket) => replies.push((ticket, reply)),
                     ReplyTo::Task { .. } => unreachable!("it sends no gets"),
-                    ReplyTo::Peer { id, .. } => messages.push(PeerMessage::Reply { id, reply, leader: None }),
+                    ReplyTo::Peer { id, .. } => {
+                        messages.push(PeerMessage::Reply { id, reply, leader: None })
+                    }
                 }
             }
-            let done: Vec<_> = effects.store.into_iter().filter_map(|job| self.worker.run(job)).collect();
+            let done: Vec<_> =
+                effects.store.into_iter().filter_map(|job| self.worker.run(job)).collect();
             if done.is_empty() && effects.log.is_none() {
                 return (replies, messages);
             }
@@ -104,7 +129,10 @@ impl Alone {
     }
 
     fn ask(&mut self, request: Request) -> Reply {
-        self.node.handle(Event::Request { ticket: Ticket(1), request, expires: at(60).instant }, self.now);
+        self.node.handle(
+            Event::Request { ticket: Ticket(1), request, expires: at(60).instant },
+            self.now,
+        );
         let (mut replies, _) = self.run();
         assert_eq!(replies.len(), 1, "{replies:?}");
         replies.remove(0).1
@@ -112,7 +140,11 @@ impl Alone {
 }
 
 fn drain(name: &str) -> Request {
-    Request::Admin(AdminRequest { action: AdminAction::Drain { node: name.to_owned() }, dry_run: false, token: None })
+    Request::Admin(AdminRequest {
+        action: AdminAction::Drain { node: name.to_owned() },
+        dry_run: false,
+        token: None,
+    })
 }
 
 #[test]
@@ -121,7 +153,10 @@ fn acknowledged_write_is_read() {
     let key = Key::new("k").expect("short");
     assert!(matches!(alone.ask(get()), Reply::Absent));
     let written = alone.ask(Request::Write(Mutation::put(key, "v")));
-    assert!(matches!(written, Reply::Written(MutationResult::Put { created: true, .. })), "{written:?}");
+    assert!(
+        matches!(written, Reply::Written(MutationResult::Put { created: true, .. })),
+        "{written:?}"
+    );
     let read = alone.ask(get());
     assert!(matches!(&read, Reply::Value { value, .. } if value == "v"), "{read:?}");
 }
@@ -130,10 +165,23 @@ fn acknowledged_write_is_read() {
 #[test]
 fn each_forwarded_request_is_answered() {
     let key = Key::new("k").expect("short");
-    let page =
-        ScanRequest { range: KeyRange::default(), reverse: false, keys_only: true, items_max: 1, bytes_max: 1, fill: PageFill::Whole };
+    let page = ScanRequest {
+        range: KeyRange::default(),
+        reverse: false,
+        keys_only: true,
+        items_max: 1,
+        bytes_max: 1,
+        fill: PageFill::Whole,
+    };
     let write = Request::Write(Mutation::put(key.clone(), "v"));
-    for request in [get(), Request::GetStale { key }, write, Request::Scan(page), Request::ClusterStatus, drain("unknown")] {
+    for request in [
+        get(),
+        Request::GetStale { key },
+        write,
+        Request::Scan(page),
+        Request::ClusterStatus,
+        drain("unknown"),
+    ] {
         let mut alone = Alone::start();
         let forward = Forward {
             group: flotilla_types::GroupId(1),
@@ -143,9 +191,13 @@ fn each_forwarded_request_is_answered() {
             may_relay: false,
             request: request.clone(),
         };
-        alone.node.handle(Event::Messages { from: NodeId(2), messages: vec![PeerMessage::Forward(forward)] }, alone.now);
+        alone.node.handle(
+            Event::Messages { from: NodeId(2), messages: vec![PeerMessage::Forward(forward)] },
+            alone.now,
+        );
         let answers = [alone.run().1, alone.tick().1].concat();
-        let is_answer = |message: &&PeerMessage| matches!(message, PeerMessage::Reply { id: 7, .. });
+        let is_answer =
+            |message: &&PeerMessage| matches!(message, PeerMessage::Reply { id: 7, .. });
         assert_eq!(answers.iter().filter(is_answer).count(), 1, "{request:?}: {answers:?}");
     }
 }
@@ -170,12 +222,26 @@ fn operator_request_is_proposed_once() {
 #[test]
 fn removed_node_gets_no_requests() {
     let mut control = three_nodes();
-    control.groups.get_mut(&SHARD.group).expect("genesis creates it").voters = members()[1..].to_vec();
-    let identity = Identity { cluster: Some(control.cluster), control: control.encode(), ..Identity::new(NodeId(1), "n1".to_owned()) };
-    let mut node = Node::start(NodeConfig::default(), identity, Recovered::default(), [].into(), Rng::new(1), at(0)).expect("it starts");
+    control.groups.get_mut(&SHARD.group).expect("genesis creates it").voters =
+        members()[1..].to_vec();
+    let identity = Identity {
+        cluster: Some(control.cluster),
+        control: control.encode(),
+        ..Identity::new(NodeId(1), "n1".to_owned())
+    };
+    let mut node = Node::start(
+        NodeConfig::default(),
+        identity,
+        Recovered::default(),
+        [].into(),
+        Rng::new(1),
+        at(0),
+    )
+    .expect("it starts");
     node.handle(Event::LinkUp { peer: NodeId(2) }, at(0));
     node.handle(Event::LinkUp { peer: NodeId(3) }, at(0));
-    control.nodes.get_mut(&NodeId(2)).expect("just added").state = crate::control::NodeState::Removed;
+    control.nodes.get_mut(&NodeId(2)).expect("just added").state =
+        crate::control::NodeState::Removed;
     control.epoch += 1;
     node.adopt_control(&control);
     // This event waited while the node was removed.
@@ -183,7 +249,8 @@ fn removed_node_gets_no_requests() {
     node.flush(at(0));
     node.handle(request(1, get()), at(0));
     let messages = node.flush(at(0)).messages;
-    let forwarded = messages.iter().filter(|(_, message)| matches!(message, PeerMessage::Forward(_)));
+    let forwarded =
+        messages.iter().filter(|(_, message)| matches!(message, PeerMessage::Forward(_)));
     assert_eq!(forwarded.map(|(to, _)| *to).collect::<Vec<_>>(), [NodeId(3)]);
 }
 
@@ -195,10 +262,22 @@ fn node_that_shuts_down_notifies_others_before_it_hands_over() {
     node.flush(at(0));
     node.handle(Event::ShutDown, at(5));
     let messages = node.flush(at(5)).messages;
-    assert!(matches!(messages.first(), Some((_, PeerMessage::Degraded { reason: DegradedReason::ShuttingDown }))), "{messages:?}");
+    assert!(
+        matches!(
+            messages.first(),
+            Some((_, PeerMessage::Degraded { reason: DegradedReason::ShuttingDown }))
+        ),
+        "{messages:?}"
+    );
     node.handle(request(1, get()), at(5));
     let replies = node.flush(at(5)).replies;
-    assert!(matches!(&replies[..], [(_, Reply::Failed(Failure { reason: FailureReason::ShuttingDown, .. }))]), "{replies:?}");
+    assert!(
+        matches!(
+            &replies[..],
+            [(_, Reply::Failed(Failure { reason: FailureReason::ShuttingDown, .. }))]
+        ),
+        "{replies:?}"
+    );
 }
 
 /// After a restart, the node must know whether the others have the data.
@@ -256,7 +335,13 @@ fn join_token_expires_although_the_own_clock_is_slow() {
     let mut node = with_join_token(token);
     for (wall, is_valid) in [(4_000, true), (6_000, false)] {
         for from in [NodeId(2), NodeId(3)] {
-            node.handle(Event::Messages { from, messages: vec![PeerMessage::Clock { wall: Timestamp(wall) }] }, at(0));
+            node.handle(
+                Event::Messages {
+                    from,
+                    messages: vec![PeerMessage::Clock { wall: Timestamp(wall) }],
+                },
+                at(0),
+            );
         }
         assert_eq!(node.view().accepts_join_token(token), Some(is_valid));
     }

@@ -20,7 +20,8 @@ impl Node {
             return;
         }
         // Only ticks of a planned sleep count. After a pause, the waiting events come first, and missed ticks are dropped.
-        let missed = (now.saturating_since(self.next_tick).as_nanos() / TICK.as_nanos()).min(self.idle_ticks.into()) as u32;
+        let missed = (now.saturating_since(self.next_tick).as_nanos() / TICK.as_nanos())
+            .min(self.idle_ticks.into()) as u32;
         self.next_tick = (self.next_tick + TICK * (missed + 1)).max(now + TICK / 2);
         self.watch_own_health();
         if std::mem::take(&mut self.report_is_due) {
@@ -32,7 +33,11 @@ impl Node {
         shards.tick(missed as usize, cx, turn);
         self.idle_ticks = if now > self.busy_until { shards.idle_ticks(cx) as u32 } else { 0 };
         router.tick(&|group| shards.local(group), cx, turn);
-        self.coordinator.tick(&|group| router.route_of(group, &|group| shards.local(group), cx).is_some(), cx, turn);
+        self.coordinator.tick(
+            &|group| router.route_of(group, &|group| shards.local(group), cx).is_some(),
+            cx,
+            turn,
+        );
         cx.peers.advance_time(&cx.control, cx.now);
         if shards.is_heartbeat_tick(cx) {
             cx.peers.send_clock(&cx.control, &mut turn.effects, cx.now);

@@ -49,8 +49,10 @@ impl Clock {
 
     /// This node's clock and those of its peers, from the earliest to the latest.
     fn clocks(&self, now: Now) -> Vec<u64> {
-        let fresh = self.peers.values().filter(|(_, at)| now.instant.saturating_since(*at) <= FRESH_TIME);
-        let mut clocks: Vec<u64> = fresh.map(|known| continued(*known, now)).chain([now.wall.0]).collect();
+        let fresh =
+            self.peers.values().filter(|(_, at)| now.instant.saturating_since(*at) <= FRESH_TIME);
+        let mut clocks: Vec<u64> =
+            fresh.map(|known| continued(*known, now)).chain([now.wall.0]).collect();
         clocks.sort_unstable();
         clocks
     }
@@ -59,14 +61,16 @@ impl Clock {
     /// The node with the median clock is never off, so a cluster always has a node that may lead.
     pub(super) fn offset_ms(&self, now: Now) -> Option<i64> {
         let clocks = self.clocks(now);
-        (clocks.len() >= JUDGES_MIN).then(|| now.wall.0.wrapping_sub(clocks[(clocks.len() - 1) / 2]) as i64)
+        (clocks.len() >= JUDGES_MIN)
+            .then(|| now.wall.0.wrapping_sub(clocks[(clocks.len() - 1) / 2]) as i64)
     }
 
     /// What this many clocks have reached, unless it falls back. At a start, only the median can show that a clock is slow.
     fn reached(&self, now: Now, count: impl Fn(usize) -> usize) -> Option<u64> {
         let clocks = self.clocks(now);
         let time = clocks[clocks.len().checked_sub(count(clocks.len()))?];
-        let expected = self.last.map_or(clocks[(clocks.len() - 1) / 2], |last| continued(last, now));
+        let expected =
+            self.last.map_or(clocks[(clocks.len() - 1) / 2], |last| continued(last, now));
         (time >= expected.saturating_sub(FALL_BACK_MS_MAX)).then_some(time)
     }
 
@@ -97,7 +101,11 @@ mod tests {
 
     fn clocks(reported: &[u64]) -> Clock {
         let at = Instant::ZERO + Duration::from_secs(9);
-        let peers = reported.iter().enumerate().map(|(n, wall)| (NodeId(n as u64), (Timestamp(*wall), at))).collect();
+        let peers = reported
+            .iter()
+            .enumerate()
+            .map(|(n, wall)| (NodeId(n as u64), (Timestamp(*wall), at)))
+            .collect();
         Clock { peers, last: None }
     }
 
@@ -109,7 +117,11 @@ mod tests {
     #[test]
     fn median_ignores_one_wrong_clock_and_prefers_the_earlier_of_two() {
         // One second after the messages of the peers.
-        let time = |reported: &[u64], wall| clocks(reported).time(at(10, wall), both(reported.len().div_ceil(2) + 1)).map(|time| time.0);
+        let time = |reported: &[u64], wall| {
+            clocks(reported)
+                .time(at(10, wall), both(reported.len().div_ceil(2) + 1))
+                .map(|time| time.0)
+        };
         assert_eq!(time(&[], 5_000), Some(5_000));
         assert_eq!(time(&[4_000, 4_100], 5_050), Some(5_050));
         assert_eq!(time(&[4_000, 4_100], 9_000_000), Some(5_100));
@@ -126,7 +138,11 @@ mod tests {
         assert_eq!(offset(&[4_000, 4_100], 9_000_000), Some(8_994_900));
         assert_eq!(offset(&[4_000, 4_100], 3_000), Some(-2_000));
         assert_eq!(offset(&[4_000, 9_000_000], 5_200), Some(0), "another clock is wrong");
-        assert_eq!(clocks(&[4_000, 4_100]).offset_ms(at(20, 9_000_000)), None, "the others are silent");
+        assert_eq!(
+            clocks(&[4_000, 4_100]).offset_ms(at(20, 9_000_000)),
+            None,
+            "the others are silent"
+        );
     }
 
     fn both(count: usize) -> Needed {
@@ -140,9 +156,16 @@ mod tests {
 
     #[test]
     fn fast_minority_does_not_set_the_time_while_others_are_silent() {
-        let mut known = Clock { last: Some((Timestamp(4_000), at(9, 0).instant)), ..clocks(&[9_000_000, 9_000_000]) };
+        let mut known = Clock {
+            last: Some((Timestamp(4_000), at(9, 0).instant)),
+            ..clocks(&[9_000_000, 9_000_000])
+        };
         assert_eq!(advance(&mut known, at(10, 5_000), 3), Some(Timestamp(5_000)));
-        assert_eq!(advance(&mut clocks(&[9_000_000, 9_000_000]), at(10, 5_000), 3), None, "or this node's clock is slow");
+        assert_eq!(
+            advance(&mut clocks(&[9_000_000, 9_000_000]), at(10, 5_000), 3),
+            None,
+            "or this node's clock is slow"
+        );
     }
 
     #[test]
@@ -182,7 +205,11 @@ mod tests {
         let mut clocks = clocks(&[]);
         assert_eq!(advance(&mut clocks, at(10, 9_000_000), 1), Some(Timestamp(9_000_000)));
         assert_eq!(advance(&mut clocks, at(12, 5_000), 1), Some(Timestamp(9_002_000)));
-        assert_eq!(advance(&mut clocks, at(13, 9_002_100), 1), Some(Timestamp(9_002_100)), "clocks are adjusted and run unevenly");
+        assert_eq!(
+            advance(&mut clocks, at(13, 9_002_100), 1),
+            Some(Timestamp(9_002_100)),
+            "clocks are adjusted and run unevenly"
+        );
         assert_eq!(advance(&mut clocks, at(14, 9_500_000), 1), Some(Timestamp(9_500_000)));
     }
 }

@@ -83,7 +83,10 @@ impl LeaderEligibility {
 
     /// Why a peer should not lead, as it last reported.
     pub(super) fn peer(&self, peer: NodeId, now: Instant) -> Option<DegradedReason> {
-        self.peers.get(&peer).filter(|(_, at)| now.saturating_since(*at) <= FRESH_TIME).map(|(reason, _)| *reason)
+        self.peers
+            .get(&peer)
+            .filter(|(_, at)| now.saturating_since(*at) <= FRESH_TIME)
+            .map(|(reason, _)| *reason)
     }
 
     pub(super) fn note_peer(&mut self, peer: NodeId, reason: DegradedReason, now: Instant) {
@@ -96,11 +99,18 @@ impl LeaderEligibility {
 
     /// Whether the only problem is a disk that is slow, but makes progress.
     pub(super) fn has_busy_disk(&self) -> bool {
-        self.own == Some(DegradedReason::SlowDisk) && !lasts(self.oldest_job, HANG_TICKS) && !lasts(self.oldest_apply, 3 * HANG_TICKS)
+        self.own == Some(DegradedReason::SlowDisk)
+            && !lasts(self.oldest_job, HANG_TICKS)
+            && !lasts(self.oldest_apply, 3 * HANG_TICKS)
     }
 
     /// Checks the signs. Returns why this node should not lead before, and whether the peers must be notified of the present reason.
-    pub(super) fn watch(&mut self, signs: Signs, offset_ms: Option<i64>, now: Instant) -> (Option<DegradedReason>, bool) {
+    pub(super) fn watch(
+        &mut self,
+        signs: Signs,
+        offset_ms: Option<i64>,
+        now: Instant,
+    ) -> (Option<DegradedReason>, bool) {
         self.last_timer = self.last_timer + signs.planned_sleep;
         self.oldest_apply = aged(self.oldest_apply, signs.oldest_apply_job);
         self.note(signs.oldest_log_job, now);
@@ -138,7 +148,8 @@ impl LeaderEligibility {
     /// The clock is `offset_ms` ahead of the median, if that is known.
     fn note_clock(&mut self, offset_ms: Option<i64>, now: Instant) {
         // A clock near the limit must not move leaders back and forth.
-        let offset_ms_max = if self.wrong_clock.is_some() { CLOCK_OFFSET_MS_MAX / 2 } else { CLOCK_OFFSET_MS_MAX };
+        let offset_ms_max =
+            if self.wrong_clock.is_some() { CLOCK_OFFSET_MS_MAX / 2 } else { CLOCK_OFFSET_MS_MAX };
         let is_off = offset_ms.is_some_and(|offset| offset.unsigned_abs() > offset_ms_max);
         self.clock_off = is_off.then(|| self.clock_off.unwrap_or(now));
         if self.clock_off.is_some_and(|since| now.saturating_since(since) >= CLOCK_OFF_TIME) {
@@ -150,7 +161,8 @@ impl LeaderEligibility {
 
 /// The oldest job and its age, one tick later.
 fn aged(before: Option<(u64, u32)>, oldest: Option<u64>) -> Option<(u64, u32)> {
-    oldest.map(|job| (job, before.filter(|(same, _)| *same == job).map_or(0, |(_, ticks)| ticks + 1)))
+    oldest
+        .map(|job| (job, before.filter(|(same, _)| *same == job).map_or(0, |(_, ticks)| ticks + 1)))
 }
 
 fn lasts(job: Option<(u64, u32)>, ticks_min: u32) -> bool {
@@ -212,6 +224,9 @@ mod tests {
         run(&mut eligibility, 5_000, 5_100, Some(1));
         assert_eq!(eligibility.slow, None);
         run(&mut eligibility, 6_000, 6_100, None);
-        assert!(matches!(eligibility.slow, Some((DegradedReason::StandsStill, _))), "{eligibility:?}");
+        assert!(
+            matches!(eligibility.slow, Some((DegradedReason::StandsStill, _))),
+            "{eligibility:?}"
+        );
     }
 }

@@ -76,12 +76,16 @@ impl Peers {
 
     /// Returns whether the link was up.
     pub(crate) fn handle_link_down(&mut self, peer: NodeId, now: Instant) -> bool {
-        self.links.insert(peer, Link { is_up: false, since: now, clock: None }).is_some_and(|link| link.is_up)
+        self.links
+            .insert(peer, Link { is_up: false, since: now, clock: None })
+            .is_some_and(|link| link.is_up)
     }
 
     /// Forgets the links of removed nodes, which get no more events, and returns these nodes.
     pub(crate) fn drop_removed(&mut self, control: &ControlState) -> Vec<NodeId> {
-        let is_removed = |node: &NodeId, _: &mut Link| control.nodes.get(node).is_some_and(|record| record.state == NodeState::Removed);
+        let is_removed = |node: &NodeId, _: &mut Link| {
+            control.nodes.get(node).is_some_and(|record| record.state == NodeState::Removed)
+        };
         self.links.extract_if(.., is_removed).map(|(node, _)| node).collect()
     }
 
@@ -91,7 +95,9 @@ impl Peers {
 
     /// Whether the link to a node has been up for this long.
     pub(crate) fn is_linked_for(&self, node: NodeId, time: Duration, now: Instant) -> bool {
-        self.links.get(&node).is_some_and(|link| link.is_up && now.saturating_since(link.since) >= time)
+        self.links
+            .get(&node)
+            .is_some_and(|link| link.is_up && now.saturating_since(link.since) >= time)
     }
 
     pub(crate) fn linked(&self) -> Vec<NodeId> {
@@ -119,13 +125,28 @@ impl Peers {
         };
         PeerList {
             linked: others.map(|(node, record)| (node, address(node, &record.profile))).collect(),
-            removed: control.nodes.iter().filter(|(_, r)| r.state == NodeState::Removed).map(|(node, _)| *node).collect(),
+            removed: control
+                .nodes
+                .iter()
+                .filter(|(_, r)| r.state == NodeState::Removed)
+                .map(|(node, _)| *node)
+                .collect(),
         }
     }
 
     /// Records a reported address of a member, and passes it on.
-    pub(crate) fn note_address(&mut self, node: NodeId, address: String, control: &ControlState, effects: &mut Effects) {
-        let Some((_, record)) = control.members().find(|(member, _)| *member == node && node != self.me) else { return };
+    pub(crate) fn note_address(
+        &mut self,
+        node: NodeId,
+        address: String,
+        control: &ControlState,
+        effects: &mut Effects,
+    ) {
+        let Some((_, record)) =
+            control.members().find(|(member, _)| *member == node && node != self.me)
+        else {
+            return;
+        };
         if *self.addresses.get(&node).unwrap_or(&record.profile.peer) == address {
             return;
         }
@@ -139,14 +160,20 @@ impl Peers {
     /// Sends a peer the addresses of others that it may not find.
     pub(crate) fn send_addresses(&self, peer: NodeId, effects: &mut Effects) {
         let others = self.addresses.iter().filter(|(node, _)| **node != peer);
-        let others: Vec<(NodeId, String)> = others.map(|(node, address)| (*node, address.clone())).collect();
+        let others: Vec<(NodeId, String)> =
+            others.map(|(node, address)| (*node, address.clone())).collect();
         if !others.is_empty() {
             effects.messages.push((peer, PeerMessage::Addresses(others)));
         }
     }
 
     /// The addresses that a peer reports count for nodes that are not reached.
-    pub(crate) fn handle_addresses(&mut self, addresses: Vec<(NodeId, String)>, control: &ControlState, effects: &mut Effects) {
+    pub(crate) fn handle_addresses(
+        &mut self,
+        addresses: Vec<(NodeId, String)>,
+        control: &ControlState,
+        effects: &mut Effects,
+    ) {
         for (node, address) in addresses {
             if !self.is_linked(node) {
                 self.note_address(node, address, control, effects);
@@ -156,7 +183,9 @@ impl Peers {
 
     /// Forgets addresses that the control group knows by now.
     pub(crate) fn drop_agreed_addresses(&mut self, control: &ControlState) {
-        let is_agreed = |node: &NodeId, address: &String| control.nodes.get(node).is_some_and(|record| record.profile.peer == *address);
+        let is_agreed = |node: &NodeId, address: &String| {
+            control.nodes.get(node).is_some_and(|record| record.profile.peer == *address)
+        };
         self.addresses.retain(|node, address| !is_agreed(node, address));
     }
 
@@ -183,7 +212,13 @@ impl Peers {
     }
 
     /// A peer answered with its monotonic clock.
-    pub(crate) fn handle_monotonic_clock(&mut self, from: NodeId, asked: Instant, clock: Instant, now: Instant) {
+    pub(crate) fn handle_monotonic_clock(
+        &mut self,
+        from: NodeId,
+        asked: Instant,
+        clock: Instant,
+        now: Instant,
+    ) {
         if let Some(link) = self.links.get_mut(&from) {
             link.clock = Some(PeerClock { clock, received: now, asked });
         }
@@ -218,7 +253,11 @@ impl Peers {
 
     /// Why a node should not lead. For this node: as of the last tick.
     pub(crate) fn degraded(&self, node: NodeId, now: Instant) -> Option<DegradedReason> {
-        if node == self.me { self.leader_eligibility.own() } else { self.leader_eligibility.peer(node, now) }
+        if node == self.me {
+            self.leader_eligibility.own()
+        } else {
+            self.leader_eligibility.peer(node, now)
+        }
     }
 
     pub(crate) fn handle_degraded(&mut self, from: NodeId, reason: DegradedReason, now: Instant) {
@@ -235,11 +274,16 @@ impl Peers {
             (_, Some(reason)) if before != Some(reason) => {
                 let detail = match offset_ms {
                     Some(offset) if reason == DegradedReason::WrongClock => {
-                        format!(" ({offset:+} ms from the median of all nodes): check its NTP service")
+                        format!(
+                            " ({offset:+} ms from the median of all nodes): check its NTP service"
+                        )
                     }
                     _ => String::new(),
                 };
-                let line = format!("this node hands its leaderships over to other nodes: it {}{detail}", reason.in_words());
+                let line = format!(
+                    "this node hands its leaderships over to other nodes: it {}{detail}",
+                    reason.in_words()
+                );
                 effects.notices.push(Notice::warning(line));
             }
             (Some(_), None) => effects.notices.push(Notice::info("this node can lead again")),

@@ -24,7 +24,11 @@ pub(super) struct Contact {
 
 impl Peers {
     pub(crate) fn note_heard(&mut self, peer: NodeId, now: Instant) {
-        let contact = self.members.entry(peer).or_insert(Contact { heard: now, is_known: true, is_lost: false });
+        let contact = self.members.entry(peer).or_insert(Contact {
+            heard: now,
+            is_known: true,
+            is_lost: false,
+        });
         (contact.heard, contact.is_known) = (now, true);
     }
 
@@ -48,17 +52,31 @@ impl Peers {
     }
 
     /// Logs each member that is lost or back.
-    pub(crate) fn watch(&mut self, control: &ControlState, is_quiet: bool, effects: &mut Effects, now: Instant) {
-        let members: BTreeSet<NodeId> = control.members().map(|(node, _)| node).filter(|node| *node != self.me).collect();
+    pub(crate) fn watch(
+        &mut self,
+        control: &ControlState,
+        is_quiet: bool,
+        effects: &mut Effects,
+        now: Instant,
+    ) {
+        let members: BTreeSet<NodeId> =
+            control.members().map(|(node, _)| node).filter(|node| *node != self.me).collect();
         self.members.retain(|node, _| members.contains(node));
         for node in members {
             let is_unreachable = self.unreachable_since(node, now).is_some();
             let is_linked = self.is_linked(node);
-            let contact = self.members.entry(node).or_insert(Contact { heard: now, is_known: false, is_lost: false });
+            let contact = self.members.entry(node).or_insert(Contact {
+                heard: now,
+                is_known: false,
+                is_lost: false,
+            });
             let silence = now.saturating_since(contact.heard);
             let line = if contact.is_lost && !is_unreachable {
                 "is reachable again".to_owned()
-            } else if !contact.is_lost && is_unreachable && silence >= if contact.is_known { SILENCE_MAX } else { JOIN_TIME } {
+            } else if !contact.is_lost
+                && is_unreachable
+                && silence >= if contact.is_known { SILENCE_MAX } else { JOIN_TIME }
+            {
                 let why = if is_linked { "it sends nothing" } else { "no connection" };
                 format!("has been unreachable for {}: {why}", time_in_words(silence))
             } else {

@@ -16,9 +16,14 @@ pub struct Electorate {
 }
 
 /// Chooses a leader for each group that has a voter on one of `nodes`, which are given with their weights.
-pub fn assign_leaders(nodes: &BTreeMap<NodeId, u32>, groups: &BTreeMap<GroupId, Electorate>) -> BTreeMap<GroupId, NodeId> {
-    let weights: BTreeMap<NodeId, u64> = nodes.iter().filter(|(_, w)| **w > 0).map(|(n, w)| (*n, u64::from(*w))).collect();
-    let mut leading = Leading { led: weights.keys().map(|n| (*n, BTreeSet::new())).collect(), weights, groups };
+pub fn assign_leaders(
+    nodes: &BTreeMap<NodeId, u32>,
+    groups: &BTreeMap<GroupId, Electorate>,
+) -> BTreeMap<GroupId, NodeId> {
+    let weights: BTreeMap<NodeId, u64> =
+        nodes.iter().filter(|(_, w)| **w > 0).map(|(n, w)| (*n, u64::from(*w))).collect();
+    let mut leading =
+        Leading { led: weights.keys().map(|n| (*n, BTreeSet::new())).collect(), weights, groups };
     let mut open = Vec::new();
     for (group, Electorate { voters, present }) in groups {
         match present.filter(|node| voters.contains(node) && leading.weights.contains_key(node)) {
@@ -56,17 +61,27 @@ pub fn exchange_for_load(
         *sums.get_mut(&electorate.present?)? += load(group);
     }
     let busy = |node: &NodeId, sum: u64| sum.saturating_mul(1_000) / weight(node);
-    let mean = sums.values().sum::<u64>().saturating_mul(1_000) / nodes.keys().map(weight).sum::<u64>().max(1);
-    let (hot, hot_sum) = sums.iter().map(|(node, sum)| (*node, *sum)).max_by_key(|(node, sum)| (busy(node, *sum), *node))?;
+    let mean = sums.values().sum::<u64>().saturating_mul(1_000)
+        / nodes.keys().map(weight).sum::<u64>().max(1);
+    let (hot, hot_sum) = sums
+        .iter()
+        .map(|(node, sum)| (*node, *sum))
+        .max_by_key(|(node, sum)| (busy(node, *sum), *node))?;
     if busy(&hot, hot_sum) * 100 <= mean * BUSY_PERCENT {
         return None;
     }
-    let led_by = |node: NodeId| groups.iter().filter(move |(_, electorate)| electorate.present == Some(node));
+    let led_by = |node: NodeId| {
+        groups.iter().filter(move |(_, electorate)| electorate.present == Some(node))
+    };
     let mut best: Option<(u64, [(GroupId, NodeId); 2])> = None;
     for (heavy, theirs) in led_by(hot) {
         for (light, ours) in groups.iter().filter(|(light, _)| load(light) < load(heavy)) {
             let cold = ours.present?;
-            if cold == hot || !theirs.voters.contains(&cold) || !ours.voters.contains(&hot) || !nodes.contains_key(&cold) {
+            if cold == hot
+                || !theirs.voters.contains(&cold)
+                || !ours.voters.contains(&hot)
+                || !nodes.contains_key(&cold)
+            {
                 continue;
             }
             let shift = load(heavy) - load(light);
@@ -76,7 +91,8 @@ pub fn exchange_for_load(
             }
         }
     }
-    best.filter(|(after, _)| after * 100 <= busy(&hot, hot_sum) * (100 - GAIN_PERCENT)).map(|(_, exchange)| exchange)
+    best.filter(|(after, _)| after * 100 <= busy(&hot, hot_sum) * (100 - GAIN_PERCENT))
+        .map(|(_, exchange)| exchange)
 }
 
 struct Leading<'a> {

@@ -23,7 +23,9 @@ impl Ring {
     /// Skips nodes of weight 0.
     pub fn new(nodes: impl IntoIterator<Item = (NodeId, u32)>) -> Ring {
         let mut points = Vec::new();
-        for (position, (node, weight)) in nodes.into_iter().enumerate().filter(|(_, (_, weight))| *weight > 0) {
+        for (position, (node, weight)) in
+            nodes.into_iter().enumerate().filter(|(_, (_, weight))| *weight > 0)
+        {
             for number in 0..weight.clamp(POINTS_MIN, POINTS_MAX) {
                 points.push((hash(NODE_SEED, node.0, number), node, position as u32));
             }
@@ -55,7 +57,8 @@ mod tests {
     #[test]
     fn ring_never_changes() {
         let ring = Ring::new((1..=5).map(|n| (NodeId(n), 100)));
-        let first: Vec<usize> = (0..16).map(|g| ring.walk(GroupId(g)).next().expect("nodes") + 1).collect();
+        let first: Vec<usize> =
+            (0..16).map(|g| ring.walk(GroupId(g)).next().expect("nodes") + 1).collect();
         assert_eq!(first, [5, 5, 5, 1, 1, 1, 5, 1, 1, 4, 5, 4, 3, 3, 4, 3]);
     }
 

@@ -29,7 +29,8 @@ pub fn assign(
     groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
     replicas: usize,
 ) -> BTreeMap<GroupId, Vec<NodeId>> {
-    let nodes: BTreeMap<NodeId, &NodeWeight> = nodes.iter().filter(|(_, n)| n.weight > 0).map(|(id, n)| (*id, n)).collect();
+    let nodes: BTreeMap<NodeId, &NodeWeight> =
+        nodes.iter().filter(|(_, n)| n.weight > 0).map(|(id, n)| (*id, n)).collect();
     let present: BTreeMap<GroupId, Vec<NodeId>> = groups.into_iter().collect();
     let replicas = replicas.min(nodes.len());
     if replicas == 0 {
@@ -67,13 +68,21 @@ struct Spread {
 }
 
 impl Spread {
-    fn new(nodes: &BTreeMap<NodeId, &NodeWeight>, present: &BTreeMap<GroupId, Vec<NodeId>>, replicas: usize) -> Spread {
+    fn new(
+        nodes: &BTreeMap<NodeId, &NodeWeight>,
+        present: &BTreeMap<GroupId, Vec<NodeId>>,
+        replicas: usize,
+    ) -> Spread {
         let ids: Vec<NodeId> = nodes.keys().copied().collect();
         let names: BTreeSet<&str> = nodes.values().map(|n| n.zone.as_str()).collect();
-        let zone_index: BTreeMap<&str, usize> = names.into_iter().enumerate().map(|(i, z)| (z, i)).collect();
+        let zone_index: BTreeMap<&str, usize> =
+            names.into_iter().enumerate().map(|(i, z)| (z, i)).collect();
         let zone_of: Vec<usize> = nodes.values().map(|n| zone_index[n.zone.as_str()]).collect();
         let zones = Zones::new(&zone_of, replicas);
-        let mut members: Vec<Vec<usize>> = present.values().map(|m| m.iter().filter_map(|n| ids.binary_search(n).ok()).collect()).collect();
+        let mut members: Vec<Vec<usize>> = present
+            .values()
+            .map(|m| m.iter().filter_map(|n| ids.binary_search(n).ok()).collect())
+            .collect();
         let mut held = vec![Vec::new(); ids.len()];
         for (group, members) in members.iter_mut().enumerate() {
             members.sort_unstable();
@@ -105,7 +114,11 @@ impl Spread {
             nodes.sort_unstable();
             nodes
         };
-        self.groups.iter().zip(&self.members).map(|(group, members)| (*group, nodes_of(members))).collect()
+        self.groups
+            .iter()
+            .zip(&self.members)
+            .map(|(group, members)| (*group, nodes_of(members)))
+            .collect()
     }
 
     fn in_zone(&self, group: usize, zone: usize) -> usize {
@@ -131,8 +144,15 @@ impl Spread {
                 if !short && !self.members[group].iter().any(|node| crowded(self.zone_of[*node])) {
                     break;
                 }
-                let fullest = self.members[group].iter().copied().filter(may_go).max_by_key(|n| self.surplus(*n));
-                self.drop_from(group, fullest.expect("a zone has too many replicas, so one of its nodes has one"));
+                let fullest = self.members[group]
+                    .iter()
+                    .copied()
+                    .filter(may_go)
+                    .max_by_key(|n| self.surplus(*n));
+                self.drop_from(
+                    group,
+                    fullest.expect("a zone has too many replicas, so one of its nodes has one"),
+                );
             }
         }
     }
@@ -185,7 +205,9 @@ impl Spread {
             return false;
         }
         let (source, goal) = (self.zone_of[from], self.zone_of[to]);
-        source == goal || (self.in_zone(group, source) > self.zones.min(source) && self.in_zone(group, goal) < self.zones.max(goal))
+        source == goal
+            || (self.in_zone(group, source) > self.zones.min(source)
+                && self.in_zone(group, goal) < self.zones.max(goal))
     }
 
     fn level(&mut self) {
@@ -196,7 +218,10 @@ impl Spread {
                     || self.hand_along_chain(from, Which::New)
                     || self.hand_over(from, Which::All)
                     || self.hand_along_chain(from, Which::All);
-                assert!(handed, "a chain exists, because the targets can be reached (see the module documentation)");
+                assert!(
+                    handed,
+                    "a chain exists, because the targets can be reached (see the module documentation)"
+                );
             }
         }
     }
@@ -215,7 +240,9 @@ impl Spread {
         let steps_max = 8 * self.ids.len() / below.len().max(1) + 8;
         let found = self.movable(from, which).find_map(|group| {
             let walk = self.ring.walk(self.groups[group]).take(steps_max);
-            let to = walk.chain(below.iter().copied()).find(|to| self.surplus(*to) < 0 && self.may_move(group, from, *to))?;
+            let to = walk
+                .chain(below.iter().copied())
+                .find(|to| self.surplus(*to) < 0 && self.may_move(group, from, *to))?;
             Some((group, to))
         });
         if let Some((group, to)) = found {
@@ -252,7 +279,10 @@ impl Spread {
         // have moved directly.
         let mut to = end;
         while let Some((node, group)) = came_by.get(&to).copied() {
-            assert!(self.may_move(group, node, to), "no step of a shortest chain prevents another one");
+            assert!(
+                self.may_move(group, node, to),
+                "no step of a shortest chain prevents another one"
+            );
             self.drop_from(group, node);
             self.put_on(group, to);
             to = node;

@@ -15,9 +15,13 @@ pub(super) struct Zones {
 impl Zones {
     pub(super) fn new(zone_of: &[usize], replicas: usize) -> Zones {
         let count = zone_of.iter().max().map_or(0, |z| z + 1);
-        let sizes: Vec<usize> = (0..count).map(|zone| zone_of.iter().filter(|z| **z == zone).count()).collect();
-        let at = |level: usize| -> Vec<usize> { sizes.iter().map(|size| *size.min(&level)).collect() };
-        let level = (0..=replicas).rfind(|level| at(*level).iter().sum::<usize>() <= replicas).expect("level 0 needs no replicas");
+        let sizes: Vec<usize> =
+            (0..count).map(|zone| zone_of.iter().filter(|z| **z == zone).count()).collect();
+        let at =
+            |level: usize| -> Vec<usize> { sizes.iter().map(|size| *size.min(&level)).collect() };
+        let level = (0..=replicas)
+            .rfind(|level| at(*level).iter().sum::<usize>() <= replicas)
+            .expect("level 0 needs no replicas");
         Zones { min: at(level), max: at(level + 1) }
     }
 
@@ -35,7 +39,14 @@ impl Zones {
 }
 
 /// The number of replicas for each node. Their sum is `groups * replicas`.
-pub(super) fn targets(zones: &Zones, zone_of: &[usize], weights: &[u32], load: &[usize], groups: usize, replicas: usize) -> Vec<usize> {
+pub(super) fn targets(
+    zones: &Zones,
+    zone_of: &[usize],
+    weights: &[u32],
+    load: &[usize],
+    groups: usize,
+    replicas: usize,
+) -> Vec<usize> {
     let zone_sum = |values: &dyn Fn(usize) -> usize| -> Vec<usize> {
         let mut sums = vec![0; zones.len()];
         for (node, zone) in zone_of.iter().enumerate() {
@@ -43,8 +54,11 @@ pub(super) fn targets(zones: &Zones, zone_of: &[usize], weights: &[u32], load: &
         }
         sums
     };
-    let zone_weights: Vec<f64> = zone_sum(&|node| weights[node] as usize).into_iter().map(|w| w as f64).collect();
-    let bounds: Vec<(f64, f64)> = (0..zones.len()).map(|z| ((groups * zones.min(z)) as f64, (groups * zones.max(z)) as f64)).collect();
+    let zone_weights: Vec<f64> =
+        zone_sum(&|node| weights[node] as usize).into_iter().map(|w| w as f64).collect();
+    let bounds: Vec<(f64, f64)> = (0..zones.len())
+        .map(|z| ((groups * zones.min(z)) as f64, (groups * zones.max(z)) as f64))
+        .collect();
     let zone_ideals = share(groups * replicas, &zone_weights, &bounds);
     let zone_targets = round(groups * replicas, &zone_ideals, &zone_sum(&|node| load[node]));
 
@@ -64,7 +78,9 @@ pub(super) fn targets(zones: &Zones, zone_of: &[usize], weights: &[u32], load: &
 /// Divides `total` by weight. Each part is `level * weight`, limited to its bounds; the search finds the level at which
 /// the parts add up to `total`.
 fn share(total: usize, weights: &[f64], bounds: &[(f64, f64)]) -> Vec<f64> {
-    let at = |level: f64| weights.iter().zip(bounds).map(move |(w, (min, max))| (level * w).clamp(*min, *max));
+    let at = |level: f64| {
+        weights.iter().zip(bounds).map(move |(w, (min, max))| (level * w).clamp(*min, *max))
+    };
     let total = total as f64;
     let (mut low, mut high) = (0.0, total + 1.0);
     // An f64 has 53 significant bits, so 128 steps are always enough.
@@ -79,9 +95,12 @@ fn share(total: usize, weights: &[f64], bounds: &[(f64, f64)]) -> Vec<f64> {
 /// Rounds up as many ideals as necessary to reach `total`, starting with the most loaded nodes.
 fn round(total: usize, ideals: &[f64], load: &[usize]) -> Vec<usize> {
     let mut counts: Vec<usize> = ideals.iter().map(|x| x.floor() as usize).collect();
-    let mut order: Vec<usize> = (0..ideals.len()).filter(|i| ideals[*i] > ideals[*i].floor()).collect();
+    let mut order: Vec<usize> =
+        (0..ideals.len()).filter(|i| ideals[*i] > ideals[*i].floor()).collect();
     order.sort_by_key(|i| (Reverse(load[*i] as i64 - counts[*i] as i64), *i));
-    let missing = total.checked_sub(counts.iter().sum()).expect("ideals that are rounded down do not exceed the total");
+    let missing = total
+        .checked_sub(counts.iter().sum())
+        .expect("ideals that are rounded down do not exceed the total");
     assert!(missing <= order.len(), "ideals that are rounded up reach the total");
     for i in order.into_iter().take(missing) {
         counts[i] += 1;

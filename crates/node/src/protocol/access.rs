@@ -68,14 +68,17 @@ impl Rights {
     pub fn allows_transaction(&self, transaction: &Transaction) -> bool {
         let allows_check = |Check { key, expected }: &Check| {
             let allows = |access| self.allows_key(access, key.as_bytes());
-            allows(KeyAccess::Read) || (allows(KeyAccess::Write) && !matches!(expected, Expected::Value(_)))
+            allows(KeyAccess::Read)
+                || (allows(KeyAccess::Write) && !matches!(expected, Expected::Value(_)))
         };
-        transaction.checks.iter().all(allows_check) && transaction.operations().all(|operation| self.allows_operation(operation))
+        transaction.checks.iter().all(allows_check)
+            && transaction.operations().all(|operation| self.allows_operation(operation))
     }
 
     /// Whether one prefix covers the whole range. Otherwise, a result could show that there are other keys.
     pub fn allows_range(&self, access: KeyAccess, range: &KeyRange) -> bool {
-        self.is_admin || self.prefixes(access).iter().any(|prefix| KeyRange::of_prefix(prefix).covers(range))
+        self.is_admin
+            || self.prefixes(access).iter().any(|prefix| KeyRange::of_prefix(prefix).covers(range))
     }
 
     fn prefixes(&self, access: KeyAccess) -> &[Bytes] {
@@ -96,10 +99,21 @@ mod tests {
 
     #[test]
     fn rights_end_at_their_prefixes() {
-        let rights = Rights { is_admin: false, read: vec!["shop/".into(), "config/".into()], write: vec!["shop/cart/".into()] };
-        for (key, reads, writes) in [("shop/1", true, false), ("shop/cart/1", true, true), ("shop", false, false), ("other", false, false)]
-        {
-            let found = (rights.allows_key(KeyAccess::Read, key.as_bytes()), rights.allows_key(KeyAccess::Write, key.as_bytes()));
+        let rights = Rights {
+            is_admin: false,
+            read: vec!["shop/".into(), "config/".into()],
+            write: vec!["shop/cart/".into()],
+        };
+        for (key, reads, writes) in [
+            ("shop/1", true, false),
+            ("shop/cart/1", true, true),
+            ("shop", false, false),
+            ("other", false, false),
+        ] {
+            let found = (
+                rights.allows_key(KeyAccess::Read, key.as_bytes()),
+                rights.allows_key(KeyAccess::Write, key.as_bytes()),
+            );
             assert_eq!(found, (reads, writes), "{key}");
         }
         for (range, is_allowed) in [
@@ -116,7 +130,10 @@ mod tests {
             assert_eq!(rights.allows_range(KeyAccess::Read, &range), is_allowed, "{range:?}");
         }
         let all = Rights { read: vec![Bytes::new()], ..Rights::default() };
-        assert!(all.allows_range(KeyAccess::Read, &KeyRange::default()) && !all.allows_key(KeyAccess::Write, b"a"));
+        assert!(
+            all.allows_range(KeyAccess::Read, &KeyRange::default())
+                && !all.allows_key(KeyAccess::Write, b"a")
+        );
         assert!(Rights::ADMIN.allows_range(KeyAccess::Write, &KeyRange::default()));
     }
 }

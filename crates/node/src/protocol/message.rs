@@ -239,8 +239,12 @@ impl PeerMessage {
     /// Whether nodes also send it when nothing happens.
     pub(crate) fn is_periodic(&self) -> bool {
         match self {
-            PeerMessage::Raft { message, .. } => matches!(message.kind(), MessageKind::Heartbeat | MessageKind::HeartbeatAnswer),
-            PeerMessage::LeaderCommits(_) | PeerMessage::LeaderCommitsSeen { .. } | PeerMessage::Clock { .. } => true,
+            PeerMessage::Raft { message, .. } => {
+                matches!(message.kind(), MessageKind::Heartbeat | MessageKind::HeartbeatAnswer)
+            }
+            PeerMessage::LeaderCommits(_)
+            | PeerMessage::LeaderCommitsSeen { .. }
+            | PeerMessage::Clock { .. } => true,
             PeerMessage::Report(_) | PeerMessage::ControlEpoch { .. } => true,
             _ => false,
         }
@@ -267,8 +271,12 @@ impl PeerMessage {
                 | PeerMessage::ControlCopy(bytes)
                 | PeerMessage::Inventory { holdings: bytes, .. }
                 | PeerMessage::RecoveryOrder(bytes) => bytes.len(),
-                PeerMessage::LeaderCommits(commits) => commits.groups.len() * size_of::<LeaderCommit>(),
-                PeerMessage::ScanPart { answer: Ok(part), .. } => part.chunk.items.iter().map(ScanItem::bytes).sum(),
+                PeerMessage::LeaderCommits(commits) => {
+                    commits.groups.len() * size_of::<LeaderCommit>()
+                }
+                PeerMessage::ScanPart { answer: Ok(part), .. } => {
+                    part.chunk.items.iter().map(ScanItem::bytes).sum()
+                }
                 _ => 0,
             }
     }
@@ -277,7 +285,9 @@ impl PeerMessage {
     /// leader has to send it again. All other Raft messages may overtake.
     pub fn ordered_by(&self) -> Option<GroupId> {
         match self {
-            PeerMessage::Raft { group, message } => (message.kind() == MessageKind::Append).then_some(*group),
+            PeerMessage::Raft { group, message } => {
+                (message.kind() == MessageKind::Append).then_some(*group)
+            }
             PeerMessage::SnapshotChunk { group, .. } => Some(*group),
             _ => None,
         }
@@ -332,23 +342,37 @@ impl PeerMessage {
                 out.write_value(&(9u8, number));
                 part.encode(out);
             }
-            PeerMessage::ScanPart { number, answer: Err(failure) } => out.write_value(&(10u8, number, failure)),
+            PeerMessage::ScanPart { number, answer: Err(failure) } => {
+                out.write_value(&(10u8, number, failure))
+            }
             PeerMessage::LeaderCommits(commits) => out.write_value(&(11u8, commits)),
-            PeerMessage::LeaderCommitsSeen { asked, clock } => out.write_value(&(12u8, asked, clock)),
+            PeerMessage::LeaderCommitsSeen { asked, clock } => {
+                out.write_value(&(12u8, asked, clock))
+            }
             PeerMessage::Gone { group, replica } => out.write_value(&(13u8, group, replica)),
-            PeerMessage::Checkpoint { group, replica, index, hash } => out.write_value(&(14u8, group, replica, index, hash)),
-            PeerMessage::Scrubbed { group, replica, index, term, hash } => out.write_value(&(15u8, group, replica, index, term, hash)),
-            PeerMessage::Diverged { group, replica, index } => out.write_value(&(16u8, group, replica, index)),
+            PeerMessage::Checkpoint { group, replica, index, hash } => {
+                out.write_value(&(14u8, group, replica, index, hash))
+            }
+            PeerMessage::Scrubbed { group, replica, index, term, hash } => {
+                out.write_value(&(15u8, group, replica, index, term, hash))
+            }
+            PeerMessage::Diverged { group, replica, index } => {
+                out.write_value(&(16u8, group, replica, index))
+            }
             PeerMessage::Report(report) => out.write_value(&(17u8, report)),
             PeerMessage::ReportAsk => out.put_u8(18),
             PeerMessage::ControlCopy(state) => out.write_value(&(19u8, state)),
             PeerMessage::ControlAsk { epoch, orphan } => out.write_value(&(20u8, epoch, orphan)),
-            PeerMessage::ControlEpoch { epoch, report_at } => out.write_value(&(21u8, epoch, report_at)),
+            PeerMessage::ControlEpoch { epoch, report_at } => {
+                out.write_value(&(21u8, epoch, report_at))
+            }
             PeerMessage::Addresses(addresses) => out.write_value(&(22u8, addresses)),
             PeerMessage::Degraded { reason } => out.write_value(&(23u8, reason)),
             PeerMessage::Clock { wall } => out.write_value(&(24u8, wall)),
             PeerMessage::InventoryRequest { number } => out.write_value(&(25u8, number)),
-            PeerMessage::Inventory { number, holdings } => out.write_value(&(26u8, number, holdings)),
+            PeerMessage::Inventory { number, holdings } => {
+                out.write_value(&(26u8, number, holdings))
+            }
             PeerMessage::RecoveryOrder(order) => out.write_value(&(27u8, order)),
             PeerMessage::Finish(id, participants) => out.write_value(&(28u8, id, participants)),
             PeerMessage::Pause(ms) => out.write_value(&(29u8, ms)),
@@ -399,10 +423,19 @@ impl PeerMessage {
                 groups: r.value("groups")?,
                 request: r.value("scan")?,
             }),
-            9 => PeerMessage::ScanPart { number: r.u64("scan number")?, answer: Ok(ScanPart::decode(r)?) },
-            10 => PeerMessage::ScanPart { number: r.u64("scan number")?, answer: Err(r.value("failure")?) },
+            9 => PeerMessage::ScanPart {
+                number: r.u64("scan number")?,
+                answer: Ok(ScanPart::decode(r)?),
+            },
+            10 => PeerMessage::ScanPart {
+                number: r.u64("scan number")?,
+                answer: Err(r.value("failure")?),
+            },
             11 => PeerMessage::LeaderCommits(r.value("commit indexes")?),
-            12 => PeerMessage::LeaderCommitsSeen { asked: r.value("clock")?, clock: r.value("clock")? },
+            12 => PeerMessage::LeaderCommitsSeen {
+                asked: r.value("clock")?,
+                clock: r.value("clock")?,
+            },
             13 => PeerMessage::Gone { group: r.value("group")?, replica: r.value("replica")? },
             14 => PeerMessage::Checkpoint {
                 group: r.value("group")?,
@@ -417,17 +450,26 @@ impl PeerMessage {
                 term: r.value("term")?,
                 hash: r.value("hash")?,
             },
-            16 => PeerMessage::Diverged { group: r.value("group")?, replica: r.value("replica")?, index: r.value("index")? },
+            16 => PeerMessage::Diverged {
+                group: r.value("group")?,
+                replica: r.value("replica")?,
+                index: r.value("index")?,
+            },
             17 => PeerMessage::Report(r.bytes("report")?),
             18 => PeerMessage::ReportAsk,
             19 => PeerMessage::ControlCopy(r.bytes("control state")?),
             20 => PeerMessage::ControlAsk { epoch: r.u64("epoch")?, orphan: r.value("replica")? },
-            21 => PeerMessage::ControlEpoch { epoch: r.u64("epoch")?, report_at: r.value("clock")? },
+            21 => {
+                PeerMessage::ControlEpoch { epoch: r.u64("epoch")?, report_at: r.value("clock")? }
+            }
             22 => PeerMessage::Addresses(r.value("addresses")?),
             23 => PeerMessage::Degraded { reason: r.value("reason")? },
             24 => PeerMessage::Clock { wall: r.value("wall clock")? },
             25 => PeerMessage::InventoryRequest { number: r.u64("inventory number")? },
-            26 => PeerMessage::Inventory { number: r.u64("inventory number")?, holdings: r.bytes("inventory")? },
+            26 => PeerMessage::Inventory {
+                number: r.u64("inventory number")?,
+                holdings: r.bytes("inventory")?,
+            },
             27 => PeerMessage::RecoveryOrder(r.bytes("recovery order")?),
             28 => PeerMessage::Finish(r.value("transaction")?, r.value("participants")?),
             29 => PeerMessage::Pause(r.value("time")?),

@@ -166,12 +166,18 @@ impl MigrationStep {
 impl Size {
     #[must_use]
     pub fn plus(self, other: Size) -> Size {
-        Size { keys: self.keys.wrapping_add(other.keys), bytes: self.bytes.wrapping_add(other.bytes) }
+        Size {
+            keys: self.keys.wrapping_add(other.keys),
+            bytes: self.bytes.wrapping_add(other.bytes),
+        }
     }
 
     #[must_use]
     pub fn minus(self, other: Size) -> Size {
-        Size { keys: self.keys.wrapping_sub(other.keys), bytes: self.bytes.wrapping_sub(other.bytes) }
+        Size {
+            keys: self.keys.wrapping_sub(other.keys),
+            bytes: self.bytes.wrapping_sub(other.bytes),
+        }
     }
 }
 
@@ -180,6 +186,10 @@ impl Page {
         if let PageEnd::Cleaned(rows, _) = &self.end {
             return rows.iter().map(|(key, _)| key.as_bytes().len() + size_of::<KeyHead>()).sum();
         }
-        self.changes.iter().map(KeyChange::bytes).chain(self.results.iter().map(|(_, row)| size_of::<RequestId>() + 4 + row.len())).sum()
+        self.changes
+            .iter()
+            .map(KeyChange::bytes)
+            .chain(self.results.iter().map(|(_, row)| size_of::<RequestId>() + 4 + row.len()))
+            .sum()
     }
 }

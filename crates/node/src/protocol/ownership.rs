@@ -46,7 +46,8 @@ impl Ownership {
 
     /// Whether it owns the key, or still keeps it for the target.
     pub fn keeps(&self, key: &Key) -> bool {
-        self.owns(key) || matches!(self.phase, Phase::Released(migration) if migration.slots.has_key(key))
+        self.owns(key)
+            || matches!(self.phase, Phase::Released(migration) if migration.slots.has_key(key))
     }
 
     pub fn covers(&self, slots: Slots) -> bool {
@@ -76,12 +77,17 @@ impl Ownership {
     }
 
     pub fn foreign_keys(&self) -> u64 {
-        if matches!(self.phase, Phase::Sending(_)) { 0 } else { self.foreign.keys.max(0).unsigned_abs() }
+        if matches!(self.phase, Phase::Sending(_)) {
+            0
+        } else {
+            self.foreign.keys.max(0).unsigned_abs()
+        }
     }
 
     /// Whether the slots that this shard sends, or has released, have changed after this position.
     pub fn has_changes_after(&self, position: Position, migration: Migration) -> bool {
-        let keeps_rows = matches!(self.phase, Phase::Sending(own) | Phase::Released(own) if own == migration);
+        let keeps_rows =
+            matches!(self.phase, Phase::Sending(own) | Phase::Released(own) if own == migration);
         keeps_rows && position < self.last_change
     }
 
@@ -98,7 +104,11 @@ impl Ownership {
     }
 
     /// The state of a shard that continues from a replica of any age, at this position.
-    pub(crate) fn after_recovery(self, Assignment { slots, epoch, migration }: Assignment, position: Position) -> Ownership {
+    pub(crate) fn after_recovery(
+        self,
+        Assignment { slots, epoch, migration }: Assignment,
+        position: Position,
+    ) -> Ownership {
         // Pages for the lost states must not fit. A shard takes fewer steps than a recovery skips positions.
         let kept = Ownership { serial: position.0, ..self };
         let unclean = Ownership {
@@ -110,20 +120,34 @@ impl Ownership {
             ..kept
         };
         match migration {
-            Some(migration) if kept.phase == Phase::Released(migration) && kept.is_recovered => kept,
-            Some(migration) if kept.phase == Phase::Released(migration) => Ownership { is_recovered: true, last_change: position, ..kept },
-            Some(Migration { number, .. }) if kept.number == number && !matches!(kept.phase, Phase::Sending(_)) => kept,
+            Some(migration) if kept.phase == Phase::Released(migration) && kept.is_recovered => {
+                kept
+            }
+            Some(migration) if kept.phase == Phase::Released(migration) => {
+                Ownership { is_recovered: true, last_change: position, ..kept }
+            }
+            Some(Migration { number, .. })
+                if kept.number == number && !matches!(kept.phase, Phase::Sending(_)) =>
+            {
+                kept
+            }
             // The release may be among the lost entries. Only the target knows whether it has opened.
-            Some(migration @ Migration { number, .. }) if slots.covers(migration.slots) => Ownership {
-                slots: Some(slots.before(migration.slots)),
-                number,
-                released: number,
-                phase: Phase::Released(migration),
-                last_change: position,
-                ..unclean
-            },
-            Some(migration) => Ownership { number: migration.number, phase: Phase::Aborted(migration), ..unclean },
-            None if kept.phase == Phase::Idle && kept.slots == Some(slots) => Ownership { number: epoch, ..kept },
+            Some(migration @ Migration { number, .. }) if slots.covers(migration.slots) => {
+                Ownership {
+                    slots: Some(slots.before(migration.slots)),
+                    number,
+                    released: number,
+                    phase: Phase::Released(migration),
+                    last_change: position,
+                    ..unclean
+                }
+            }
+            Some(migration) => {
+                Ownership { number: migration.number, phase: Phase::Aborted(migration), ..unclean }
+            }
+            None if kept.phase == Phase::Idle && kept.slots == Some(slots) => {
+                Ownership { number: epoch, ..kept }
+            }
             None => Ownership { number: epoch, ..unclean },
         }
     }

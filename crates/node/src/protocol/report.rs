@@ -5,7 +5,9 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::wire::{DecodeError, decode_with_format, encode_with_format};
-use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey, Slots, Term, Timestamp};
+use flotilla_types::{
+    GroupId, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey, Slots, Term, Timestamp,
+};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
@@ -33,7 +35,17 @@ pub(crate) struct Report {
 }
 
 /// What the process of a node measures.
-#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Clone,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    BorshSerialize,
+    BorshDeserialize,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 pub struct Figures {
     /// Of Flotilla.
     pub version: String,
@@ -114,14 +126,20 @@ impl Median {
             sum += **weight;
             2 * sum > total
         })?;
-        Some(Median { slot: *slot, percent_below: (100 * (sum - weight) / total) as u8, percent: (100 * weight / total) as u8 })
+        Some(Median {
+            slot: *slot,
+            percent_below: (100 * (sum - weight) / total) as u8,
+            percent: (100 * weight / total) as u8,
+        })
     }
 
     /// The slots that the most even split moves, and the share of the smaller part.
     pub fn split(self, slots: Slots) -> Option<(Slots, u8)> {
         let above = 100u8.saturating_sub(self.percent_below).saturating_sub(self.percent);
-        let (share, start) = (self.percent_below, self.slot).max((above, self.slot.saturating_add(1)));
-        (share >= Median::PERCENT_MIN && slots.start < start && start < slots.end).then_some((Slots { start, ..slots }, share))
+        let (share, start) =
+            (self.percent_below, self.slot).max((above, self.slot.saturating_add(1)));
+        (share >= Median::PERCENT_MIN && slots.start < start && start < slots.end)
+            .then_some((Slots { start, ..slots }, share))
     }
 }
 
@@ -189,8 +207,13 @@ fn deserialize_duration(input: &mut impl io::Read) -> io::Result<Duration> {
     u64::deserialize_reader(input).map(Duration::from_millis)
 }
 
-fn serialize_links(links: &BTreeMap<NodeId, Option<Duration>>, out: &mut impl io::Write) -> io::Result<()> {
-    let in_ms = |(node, time): (&NodeId, &Option<Duration>)| (*node, time.map(|time| time.as_millis() as u64));
+fn serialize_links(
+    links: &BTreeMap<NodeId, Option<Duration>>,
+    out: &mut impl io::Write,
+) -> io::Result<()> {
+    let in_ms = |(node, time): (&NodeId, &Option<Duration>)| {
+        (*node, time.map(|time| time.as_millis() as u64))
+    };
     links.iter().map(in_ms).collect::<BTreeMap<_, _>>().serialize(out)
 }
 

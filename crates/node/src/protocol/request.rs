@@ -11,8 +11,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
-    Change, Edit, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, Outcome, Timestamp, Transaction, TransactionResult,
-    Version,
+    Change, Edit, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, Outcome,
+    Timestamp, Transaction, TransactionResult, Version,
 };
 use std::sync::Arc;
 
@@ -46,7 +46,16 @@ pub enum Request {
 }
 
 /// Sent by a node when it joins and after each restart.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone,
+    Debug,
+    PartialEq,
+    Eq,
+    serde::Serialize,
+    serde::Deserialize,
+    BorshSerialize,
+    BorshDeserialize,
+)]
 pub struct NodeProfile {
     /// Unique among the members.
     pub name: String,
@@ -86,7 +95,17 @@ impl NodeProfile {
 }
 
 /// How other nodes connect to a node, and how they know that it is the right one.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    serde::Serialize,
+    serde::Deserialize,
+    BorshSerialize,
+    BorshDeserialize,
+)]
 pub struct LinkSecurity {
     /// Its public key, as base64. Empty: it has none, as in the simulation.
     pub public_key: String,
@@ -95,7 +114,17 @@ pub struct LinkSecurity {
 }
 
 /// The supported format levels, from `min` to `max` inclusive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    serde::Serialize,
+    serde::Deserialize,
+    BorshSerialize,
+    BorshDeserialize,
+)]
 #[serde(from = "(u32, u32)", into = "(u32, u32)")]
 pub struct Formats {
     pub min: u32,
@@ -120,7 +149,16 @@ impl From<Formats> for (u32, u32) {
 }
 
 /// Safe to repeat: the id identifies the node.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone,
+    Debug,
+    PartialEq,
+    Eq,
+    serde::Serialize,
+    serde::Deserialize,
+    BorshSerialize,
+    BorshDeserialize,
+)]
 pub struct JoinRequest {
     pub id: NodeId,
     #[serde(flatten)]
@@ -216,7 +254,9 @@ impl Failure {
     }
 
     pub(crate) fn no_leader(group: GroupId) -> Failure {
-        let detail = format!("no leader of {group} could be reached in time: a majority of its replicas may be down or cut off");
+        let detail = format!(
+            "no leader of {group} could be reached in time: a majority of its replicas may be down or cut off"
+        );
         Failure::not_applied(FailureReason::NoQuorum, detail)
     }
 
@@ -266,7 +306,9 @@ impl Request {
     /// The key of a read or a write.
     pub fn key(&self) -> Option<&Key> {
         match self {
-            Request::Get { key } | Request::GetStale { key } | Request::Write(Mutation { key, .. }) => Some(key),
+            Request::Get { key }
+            | Request::GetStale { key }
+            | Request::Write(Mutation { key, .. }) => Some(key),
             _ => None,
         }
     }
@@ -276,7 +318,9 @@ impl Request {
         match self {
             Request::Transaction(transaction) => Some(transaction),
             Request::Step(_, step) => step.transaction(),
-            Request::ReadShard(_, read) if let ShardRead::Part { part, .. } = &**read => Some(&part.transaction),
+            Request::ReadShard(_, read) if let ShardRead::Part { part, .. } = &**read => {
+                Some(&part.transaction)
+            }
             _ => None,
         }
     }
@@ -322,7 +366,10 @@ impl Request {
 
     /// Whether it may need more disk space than it frees.
     pub(crate) fn needs_room(&self) -> bool {
-        self.copies_rows() || self.has_mutation(|mutation| !matches!(mutation.change, Change::Delete | Change::Expire))
+        self.copies_rows()
+            || self.has_mutation(|mutation| {
+                !matches!(mutation.change, Change::Delete | Change::Expire)
+            })
     }
 
     /// Whether its effect depends on the time.
@@ -340,11 +387,17 @@ impl Request {
         match self {
             Request::Write(mutation) => mutation.data_bytes(),
             Request::Get { key } | Request::GetStale { key } => key.as_bytes().len(),
-            Request::Join(_) | Request::ClusterStatus | Request::Admin(_) | Request::Pause(_) => 256,
+            Request::Join(_) | Request::ClusterStatus | Request::Admin(_) | Request::Pause(_) => {
+                256
+            }
             Request::Step(_, step) => step.bytes(),
-            Request::Transaction(_) | Request::ReadShard(..) => self.transaction().map_or(256, Transaction::memory_bytes),
+            Request::Transaction(_) | Request::ReadShard(..) => {
+                self.transaction().map_or(256, Transaction::memory_bytes)
+            }
             // The number of concurrent scans limits the memory for results.
-            Request::Scan(scan) => 256 + scan.range.start.len() + scan.range.end.as_ref().map_or(0, Bytes::len),
+            Request::Scan(scan) => {
+                256 + scan.range.start.len() + scan.range.end.as_ref().map_or(0, Bytes::len)
+            }
         }
     }
 
@@ -398,9 +451,9 @@ impl Reply {
             Reply::Value { value, .. } => value.len(),
             Reply::Stale { reply, .. } => reply.value_bytes(),
             Reply::Transaction(result) => result.results.iter().map(OperationResult::bytes).sum(),
-            Reply::Shard(ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. }) => {
-                vote.then.iter().chain(&vote.otherwise).map(OperationResult::bytes).sum()
-            }
+            Reply::Shard(
+                ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. },
+            ) => vote.then.iter().chain(&vote.otherwise).map(OperationResult::bytes).sum(),
             Reply::Shard(ShardReply::Page(page)) => page.bytes(),
             Reply::Shard(ShardReply::Listed(page)) => page.keys.iter().map(KeyChange::bytes).sum(),
             Reply::Shard(ShardReply::Watched(shards)) => shards.iter().map(Watched::bytes).sum(),
@@ -491,6 +544,10 @@ mod tests {
     fn admin_request_without_reply_has_unknown_outcome() {
         let action = AdminAction::Drain { node: "n1".to_owned() };
         let admin = Request::Admin(AdminRequest { action, dry_run: false, token: None });
-        assert!(admin.may_change_something() && !admin.is_write() && !Request::ClusterStatus.may_change_something());
+        assert!(
+            admin.may_change_something()
+                && !admin.is_write()
+                && !Request::ClusterStatus.may_change_something()
+        );
     }
 }

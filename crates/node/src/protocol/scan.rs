@@ -85,7 +85,11 @@ impl ScanItem {
 impl ScanRequest {
     /// The rest of the range after an item.
     pub(crate) fn rest_after(&self, last: &Key) -> KeyRange {
-        if self.reverse { self.range.before(last.as_bytes()) } else { self.range.behind(last.as_bytes()) }
+        if self.reverse {
+            self.range.before(last.as_bytes())
+        } else {
+            self.range.behind(last.as_bytes())
+        }
     }
 }
 
@@ -120,7 +124,10 @@ fn encode_items(items: &[ScanItem], out: &mut BytesMut) {
     for ScanItem { key, version, value, expires_at } in items {
         out.write_bytes(key.as_bytes());
         out.put_u64_le(version.0);
-        out.put_u8(if value.is_some() { ITEM_HAS_VALUE } else { 0 } | if expires_at.is_some() { ITEM_EXPIRES } else { 0 });
+        out.put_u8(
+            if value.is_some() { ITEM_HAS_VALUE } else { 0 }
+                | if expires_at.is_some() { ITEM_EXPIRES } else { 0 },
+        );
         if let Some(value) = value {
             out.write_bytes(value);
         }
@@ -139,7 +146,11 @@ fn decode_items(reader: &mut Reader) -> Result<Vec<ScanItem>, DecodeError> {
             return Err(DecodeError::Invalid("item fields", u64::from(fields)));
         }
         let value = if fields & ITEM_HAS_VALUE != 0 { Some(reader.bytes("value")?) } else { None };
-        let expires_at = if fields & ITEM_EXPIRES != 0 { Some(Timestamp(reader.u64("deadline")?)) } else { None };
+        let expires_at = if fields & ITEM_EXPIRES != 0 {
+            Some(Timestamp(reader.u64("deadline")?))
+        } else {
+            None
+        };
         Ok(ScanItem { key, version, value, expires_at })
     };
     (0..count).map(|_| item(reader)).collect()
@@ -153,15 +164,33 @@ mod tests {
     fn scan_encodings_round_trip() {
         let range = KeyRange { start: Bytes::from_static(b"a\xff"), end: Some(Bytes::new()) };
         let fill = PageFill::Shares;
-        let request = ScanRequest { range: range.clone(), reverse: true, keys_only: false, items_max: 7, bytes_max: 9, fill };
+        let request = ScanRequest {
+            range: range.clone(),
+            reverse: true,
+            keys_only: false,
+            items_max: 7,
+            bytes_max: 9,
+            fill,
+        };
         let key = Key::new(&b"k"[..]).expect("a key");
         let items = vec![
-            ScanItem { key: key.clone(), version: Version(3), value: Some(Bytes::new()), expires_at: None },
-            ScanItem { key: key.clone(), version: Version(5), value: Some(Bytes::new()), expires_at: Some(Timestamp(9)) },
+            ScanItem {
+                key: key.clone(),
+                version: Version(3),
+                value: Some(Bytes::new()),
+                expires_at: None,
+            },
+            ScanItem {
+                key: key.clone(),
+                version: Version(5),
+                value: Some(Bytes::new()),
+                expires_at: Some(Timestamp(9)),
+            },
             ScanItem { key, version: Version(4), value: None, expires_at: Some(Timestamp(7)) },
         ];
         let chunk = ScanChunk { items: items.clone(), more: true };
-        let part = ScanPart { chunk, refused: vec![(GroupId(1), None), (GroupId(2), Some(NodeId(5)))] };
+        let part =
+            ScanPart { chunk, refused: vec![(GroupId(1), None), (GroupId(2), Some(NodeId(5)))] };
         let page = ScanPage { items, rest: Some(range) };
 
         let mut out = BytesMut::new();

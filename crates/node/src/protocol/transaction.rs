@@ -149,12 +149,21 @@ impl ShardReply {
         match self {
             ShardReply::Read { vote: Some(vote), .. } => {
                 let results = vote.then.iter_mut().chain(&mut vote.otherwise);
-                results.filter_map(|result| if let OperationResult::Value { value, .. } = result { Some(value) } else { None }).collect()
+                results
+                    .filter_map(|result| {
+                        if let OperationResult::Value { value, .. } = result {
+                            Some(value)
+                        } else {
+                            None
+                        }
+                    })
+                    .collect()
             }
             ShardReply::Listed(page) => page.keys.iter_mut().map(|key| &mut key.value).collect(),
             ShardReply::Watched(shards) => {
-                let changes =
-                    shards.iter_mut().filter_map(|shard| if let Watched::Changes { changes, .. } = shard { Some(changes) } else { None });
+                let changes = shards.iter_mut().filter_map(|shard| {
+                    if let Watched::Changes { changes, .. } = shard { Some(changes) } else { None }
+                });
                 changes.flatten().map(|(_, change)| &mut change.value).collect()
             }
             _ => Vec::new(),

@@ -7,7 +7,9 @@ use flotilla_types::{GroupId, Key, KeyRange, Slots, Timestamp, Version};
 
 /// A point in the changes of a shard, the same on all replicas: twice the shard's version counter. An odd position belongs to an
 /// expired key that the next change overwrites. The positions of a slot also rise when it moves to another shard.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize,
+)]
 pub struct Position(pub u64);
 
 /// A shard was at the position when its clock jumped from `since` to `clock`. Nodes that are rolled back to old copies of their data
@@ -160,12 +162,20 @@ impl Filter {
 
     pub fn range(&self) -> KeyRange {
         let range = KeyRange::of_prefix(&self.prefix);
-        if self.is_exact { KeyRange { end: Some([&self.prefix[..], &[0]].concat().into()), ..range } } else { range }
+        if self.is_exact {
+            KeyRange { end: Some([&self.prefix[..], &[0]].concat().into()), ..range }
+        } else {
+            range
+        }
     }
 }
 
 impl Watched {
     pub fn bytes(&self) -> usize {
-        16 + if let Watched::Changes { changes, .. } = self { changes.iter().map(|(_, change)| change.bytes()).sum() } else { 0 }
+        16 + if let Watched::Changes { changes, .. } = self {
+            changes.iter().map(|(_, change)| change.bytes()).sum()
+        } else {
+            0
+        }
     }
 }

@@ -7,7 +7,10 @@ use flotilla_types::Key;
 pub fn merge(chunks: Vec<ScanChunk>, request: &ScanRequest) -> ScanPage {
     let order = |a: &Key, b: &Key| if request.reverse { b.cmp(a) } else { a.cmp(b) };
     // A node that has more keys than its chunk may have them right after the last item, so the page ends there at the latest.
-    let ends = chunks.iter().filter(|chunk| chunk.more).filter_map(|chunk| Some(chunk.items.last()?.key.clone()));
+    let ends = chunks
+        .iter()
+        .filter(|chunk| chunk.more)
+        .filter_map(|chunk| Some(chunk.items.last()?.key.clone()));
     let end = ends.min_by(|a, b| order(a, b));
     let mut items: Vec<ScanItem> = chunks.into_iter().flat_map(|chunk| chunk.items).collect();
     items.sort_by(|a, b| order(&a.key, &b.key));
@@ -15,7 +18,9 @@ pub fn merge(chunks: Vec<ScanChunk>, request: &ScanRequest) -> ScanPage {
     let fits = |(place, item): &(usize, &ScanItem)| {
         bytes += item.bytes();
         let is_known = end.as_ref().is_none_or(|end| order(&item.key, end).is_le());
-        is_known && (*place == 0 || (*place < request.items_max as usize && bytes <= request.bytes_max as usize))
+        is_known
+            && (*place == 0
+                || (*place < request.items_max as usize && bytes <= request.bytes_max as usize))
     };
     let count = items.iter().enumerate().take_while(fits).count();
     let is_over = count == items.len() && end.is_none();
@@ -45,7 +50,11 @@ mod tests {
 
     /// What a node that holds `keys` answers.
     fn chunk(keys: &BTreeSet<u16>, request: &ScanRequest, share: usize) -> ScanChunk {
-        let mut items: Vec<ScanItem> = keys.iter().map(|name| item(*name)).filter(|i| request.range.contains(i.key.as_bytes())).collect();
+        let mut items: Vec<ScanItem> = keys
+            .iter()
+            .map(|name| item(*name))
+            .filter(|i| request.range.contains(i.key.as_bytes()))
+            .collect();
         if request.reverse {
             items.reverse();
         }
@@ -54,7 +63,13 @@ mod tests {
             bytes += item.bytes();
             bytes <= request.bytes_max as usize
         };
-        let count = items.iter().take((request.items_max as usize).min(share)).take_while(fits).count().max(1).min(items.len());
+        let count = items
+            .iter()
+            .take((request.items_max as usize).min(share))
+            .take_while(fits)
+            .count()
+            .max(1)
+            .min(items.len());
         let more = items.len() > count;
         items.truncate(count);
         ScanChunk { items, more }
@@ -103,7 +118,10 @@ mod tests {
             bytes_max: 9_999,
             fill: PageFill::Whole,
         };
-        let holding = |names: &[u16]| ScanChunk { items: names.iter().map(|name| item(*name)).collect(), more: false };
+        let holding = |names: &[u16]| ScanChunk {
+            items: names.iter().map(|name| item(*name)).collect(),
+            more: false,
+        };
         assert_eq!(merge(vec![holding(&[1, 3]), holding(&[2])], &request).rest, None);
         assert!(merge(vec![holding(&[1, 3]), holding(&[2, 4])], &request).rest.is_some());
         assert_eq!(merge(vec![], &request), ScanPage { items: Vec::new(), rest: None });

@@ -75,7 +75,12 @@ impl Router {
         Router::leader_with(self.hints.get(&group).copied(), group, local, cx)
     }
 
-    fn leader_with(hint: Option<NodeId>, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
+    fn leader_with(
+        hint: Option<NodeId>,
+        group: GroupId,
+        local: Local,
+        cx: &Context,
+    ) -> Option<NodeId> {
         let is_other = |node: &NodeId| *node != cx.me;
         if let Some(replica) = local(group).filter(|replica| replica.is_initialized) {
             return replica.leader.filter(is_other);
@@ -83,7 +88,11 @@ impl Router {
         hint.or_else(|| {
             let record = cx.control.groups.get(&group)?;
             let voters = record.voters.iter().map(|member| member.node);
-            record.preferred_leader.into_iter().chain(voters).find(|node| is_other(node) && cx.peers.is_linked(*node))
+            record
+                .preferred_leader
+                .into_iter()
+                .chain(voters)
+                .find(|node| is_other(node) && cx.peers.is_linked(*node))
         })
     }
 
@@ -97,27 +106,41 @@ impl Router {
         if local(group).is_some_and(|replica| replica.is_leader) {
             return Some(cx.me);
         }
-        self.linked_leader_of(group, local, cx).or_else(|| self.relay_for(group, None, local, cx)).filter(|node| cx.is_reachable(*node))
+        self.linked_leader_of(group, local, cx)
+            .or_else(|| self.relay_for(group, None, local, cx))
+            .filter(|node| cx.is_reachable(*node))
     }
 
     /// The next member that may know the leader. `asked` may be cut off from it.
     fn next_to_ask(&self, group: GroupId, asked: NodeId, cx: &Context) -> Option<NodeId> {
         let members = cx.control.groups.get(&group)?.all().map(|member| member.node);
-        let others: BTreeSet<NodeId> = members.filter(|node| *node != cx.me && cx.peers.is_linked(*node)).collect();
+        let others: BTreeSet<NodeId> =
+            members.filter(|node| *node != cx.me && cx.peers.is_linked(*node)).collect();
         let behind = others.range((Bound::Excluded(asked), Bound::Unbounded)).next();
         behind.or_else(|| others.first()).copied()
     }
 
     /// A node that may reach the leader that this one misses, a different one each time.
-    fn relay_for(&self, group: GroupId, request: Option<&Request>, local: Local, cx: &Context) -> Option<NodeId> {
+    fn relay_for(
+        &self,
+        group: GroupId,
+        request: Option<&Request>,
+        local: Local,
+        cx: &Context,
+    ) -> Option<NodeId> {
         let replica = local(group)?;
         // A learner never campaigns, so it keeps a leader that it cannot reach.
         let missed_since = match replica.leader {
             Some(leader) => cx.peers.unreachable_since(leader, cx.now.instant)?,
             None => replica.leaderless_since?,
         };
-        let may_try = |found: &CutOff| found.has_relay || (found.next_try <= cx.now.instant && !request.is_some_and(Request::is_large));
-        if cx.now.instant.saturating_since(missed_since) < RELAY_AFTER || !self.cut_off.get(&group).is_none_or(may_try) {
+        let may_try = |found: &CutOff| {
+            found.has_relay
+                || (found.next_try <= cx.now.instant && !request.is_some_and(Request::is_large))
+        };
+        if cx.now.instant.saturating_since(missed_since) < RELAY_AFTER
+            || !self.cut_off.get(&group).is_none_or(may_try)
+        {
             return None;
         }
         let linked = cx.peers.linked();
@@ -126,12 +149,23 @@ impl Router {
     }
 
     /// `from` does not lead the group, and reports who does. Returns when to ask again.
-    fn note_not_leader(&mut self, group: GroupId, from: NodeId, leader: Option<NodeId>, cx: &Context) -> Instant {
+    fn note_not_leader(
+        &mut self,
+        group: GroupId,
+        from: NodeId,
+        leader: Option<NodeId>,
+        cx: &Context,
+    ) -> Instant {
         let reachable = leader.filter(|node| *node != from && cx.peers.is_linked(*node));
         match reachable {
             Some(_) => _ = self.cut_off.remove(&group),
             None if leader.is_none() && !self.cut_off.contains_key(&group) => {}
-            None => _ = self.cut_off.insert(group, CutOff { has_relay: false, next_try: cx.now.instant + RELAY_PAUSE }),
+            None => {
+                _ = self.cut_off.insert(
+                    group,
+                    CutOff { has_relay: false, next_try: cx.now.instant + RELAY_PAUSE },
+                )
+            }
         }
         match reachable.or_else(|| self.next_to_ask(group, from, cx)) {
             Some(node) => self.hints.insert(group, node),
@@ -146,7 +180,14 @@ impl Router {
     // ---- requests ----
 
     /// Passes a request to its shard's leader, on this node or another one, or parks it until a leader is known.
-    pub(crate) fn route(&mut self, waiter: Waiter, request: Request, local: Local, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn route(
+        &mut self,
+        waiter: Waiter,
+        request: Request,
+        local: Local,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let group = group_of(&request, cx);
         // One lookup for all the steps below.
         let found = local(group);
@@ -156,7 +197,10 @@ impl Router {
             if replica.may_serve_stale {
                 return serve(group, waiter, request, turn);
             }
-            if let Some(node) = self.linked_leader_of(group, local, cx).or_else(|| self.next_to_ask(group, NodeId(0), cx)) {
+            if let Some(node) = self
+                .linked_leader_of(group, local, cx)
+                .or_else(|| self.next_to_ask(group, NodeId(0), cx))
+            {
                 return self.forward(node, group, waiter, request, local, cx, turn);
             }
         }
@@ -169,7 +213,10 @@ impl Router {
         match self.relay_for(group, Some(&request), local, cx) {
             Some(relay) => {
                 let next_try = cx.now.instant + RELAY_PAUSE;
-                self.cut_off.entry(group).or_insert(CutOff { has_relay: false, next_try }).next_try = next_try;
+                self.cut_off
+                    .entry(group)
+                    .or_insert(CutOff { has_relay: false, next_try })
+                    .next_try = next_try;
                 self.forward(relay, group, waiter, request, local, cx, turn);
             }
             None if cx.control.is_dropped(group) => turn.moved(waiter, request, 0),
@@ -182,20 +229,38 @@ impl Router {
     }
 
     #[expect(clippy::too_many_arguments, reason = "the request, its way, and what every part gets")]
-    fn forward(&mut self, node: NodeId, group: GroupId, waiter: Waiter, request: Request, local: Local, cx: &Context, turn: &mut Turn) {
+    fn forward(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        waiter: Waiter,
+        request: Request,
+        local: Local,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         turn.stats.forwarded += 1;
         let id = turn.next_number();
         let term = local(group).and_then(|replica| replica.voter_term);
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
-        let may_relay = !matches!(waiter.to, ReplyTo::Peer { .. }) && self.cut_off.contains_key(&group);
-        let forward = Forward { id, expires_in_ms, group, term, may_relay, request: request.clone() };
+        let may_relay =
+            !matches!(waiter.to, ReplyTo::Peer { .. }) && self.cut_off.contains_key(&group);
+        let forward =
+            Forward { id, expires_in_ms, group, term, may_relay, request: request.clone() };
         self.next_expiry = self.next_expiry.min(waiter.expires);
         self.forwarded.insert(id, Box::new(Forwarded { waiter, node, group, request }));
         turn.send(node, PeerMessage::Forward(forward));
     }
 
     /// Another node believes that this one leads a shard, or asks it to relay a request to the leader.
-    pub(crate) fn handle_forward(&mut self, from: NodeId, forward: Forward, local: Local, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_forward(
+        &mut self,
+        from: NodeId,
+        forward: Forward,
+        local: Local,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let Forward { id, expires_in_ms, group, term, may_relay, request } = forward;
         let expires = cx.now.instant + Duration::from_millis(u64::from(expires_in_ms));
         let waiter = Waiter { to: ReplyTo::Peer { node: from, id }, expires };
@@ -204,7 +269,12 @@ impl Router {
         if may_serve || (replica.may_serve_stale && matches!(request, Request::GetStale { .. })) {
             turn.stats.served_for_peers += 1;
             let confirmed_by = term.map(|term| (from, term));
-            return turn.follow_ups.push(FollowUp::Serve(LocalRequest { group, waiter, request, confirmed_by }));
+            return turn.follow_ups.push(FollowUp::Serve(LocalRequest {
+                group,
+                waiter,
+                request,
+                confirmed_by,
+            }));
         }
         match self.linked_leader_of(group, local, cx).filter(|node| may_relay && *node != from) {
             Some(leader) => self.forward(leader, group, waiter, request, local, cx, turn),
@@ -212,7 +282,14 @@ impl Router {
         }
     }
 
-    fn refuse_as_not_leader(from: NodeId, id: u64, group: GroupId, local: Local, cx: &Context, turn: &mut Turn) {
+    fn refuse_as_not_leader(
+        from: NodeId,
+        id: u64,
+        group: GroupId,
+        local: Local,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         // Without the hint: two nodes that have lost their replicas could name each other forever.
         let leader = Router::leader_with(None, group, local, cx);
         let reply = Reply::Failed(Failure::not_applied(FailureReason::NotLeader, NOT_LEADER));
@@ -235,17 +312,27 @@ impl Router {
             Reply::Failed(Failure { reason: FailureReason::NotLeader, .. }) => {
                 let not_before = self.note_not_leader(group, from, leader, cx);
                 // The replica here may have found the new leader while the request was on its way.
-                let successor = local(group).filter(|replica| replica.is_initialized).and_then(|replica| replica.leader);
-                let is_found = successor.is_some_and(|node| node != from && (node == cx.me || cx.peers.is_linked(node)));
+                let successor = local(group)
+                    .filter(|replica| replica.is_initialized)
+                    .and_then(|replica| replica.leader);
+                let is_found = successor.is_some_and(|node| {
+                    node != from && (node == cx.me || cx.peers.is_linked(node))
+                });
                 match waiter.to {
-                    ReplyTo::Local(_) | ReplyTo::Task { .. } if is_found => self.route(waiter, request, local, cx, turn),
+                    ReplyTo::Local(_) | ReplyTo::Task { .. } if is_found => {
+                        self.route(waiter, request, local, cx, turn)
+                    }
                     _ => self.park_or_refuse(group, waiter, request, not_before, turn),
                 }
             }
-            Reply::Failed(Failure { reason: FailureReason::Moved(released), .. }) => turn.moved(waiter, request, released),
-            Reply::Failed(Failure { reason: FailureReason::ShuttingDown, outcome: Outcome::NotApplied, .. })
-                if !matches!(waiter.to, ReplyTo::Peer { .. }) =>
-            {
+            Reply::Failed(Failure { reason: FailureReason::Moved(released), .. }) => {
+                turn.moved(waiter, request, released)
+            }
+            Reply::Failed(Failure {
+                reason: FailureReason::ShuttingDown,
+                outcome: Outcome::NotApplied,
+                ..
+            }) if !matches!(waiter.to, ReplyTo::Peer { .. }) => {
                 self.park(group, waiter, request, Instant::ZERO);
             }
             reply => {
@@ -261,19 +348,40 @@ impl Router {
     }
 
     /// Handles a request that was certainly not applied. A relayed request waits at the node that it came from.
-    fn park_or_refuse(&mut self, group: GroupId, waiter: Waiter, request: Request, not_before: Instant, turn: &mut Turn) {
+    fn park_or_refuse(
+        &mut self,
+        group: GroupId,
+        waiter: Waiter,
+        request: Request,
+        not_before: Instant,
+        turn: &mut Turn,
+    ) {
         match waiter.to {
-            ReplyTo::Local(_) | ReplyTo::Task { .. } => self.park(group, waiter, request, not_before),
+            ReplyTo::Local(_) | ReplyTo::Task { .. } => {
+                self.park(group, waiter, request, not_before)
+            }
             to => turn.refuse(to, FailureReason::NotLeader, NOT_LEADER),
         }
     }
 
     /// A replica on this node accepted the request, but stopped leading before it proposed or served it.
-    pub(crate) fn route_again(&mut self, group: GroupId, waiter: Waiter, request: Request, local: Local, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn route_again(
+        &mut self,
+        group: GroupId,
+        waiter: Waiter,
+        request: Request,
+        local: Local,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         match waiter.to {
             // The new leader is known by the end of the turn.
-            ReplyTo::Local(_) | ReplyTo::Task { .. } => self.park(group, waiter, request, Instant::ZERO),
-            ReplyTo::Peer { node, id } => Router::refuse_as_not_leader(node, id, group, local, cx, turn),
+            ReplyTo::Local(_) | ReplyTo::Task { .. } => {
+                self.park(group, waiter, request, Instant::ZERO)
+            }
+            ReplyTo::Peer { node, id } => {
+                Router::refuse_as_not_leader(node, id, group, local, cx, turn)
+            }
         }
     }
 
@@ -281,10 +389,16 @@ impl Router {
     fn retry_parked(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         for (group, parked) in std::mem::take(&mut self.parked) {
             let leads_here = local(group).is_some_and(|replica| replica.is_leader);
-            let is_known = leads_here || cx.control.is_dropped(group) || self.linked_leader_of(group, local, cx).is_some();
+            let is_known = leads_here
+                || cx.control.is_dropped(group)
+                || self.linked_leader_of(group, local, cx).is_some();
             for Parked { waiter, request, not_before } in parked {
                 let has_moved = group_of(&request, cx) != group;
-                if not_before <= cx.now.instant && (is_known || has_moved || self.relay_for(group, Some(&request), local, cx).is_some()) {
+                if not_before <= cx.now.instant
+                    && (is_known
+                        || has_moved
+                        || self.relay_for(group, Some(&request), local, cx).is_some())
+                {
                     self.route(waiter, request, local, cx, turn);
                 } else {
                     self.park(group, waiter, request, not_before);
@@ -294,7 +408,13 @@ impl Router {
     }
 
     /// A replica on this node has found its group's leader.
-    pub(crate) fn handle_leader_found(&mut self, group: GroupId, local: Local, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_leader_found(
+        &mut self,
+        group: GroupId,
+        local: Local,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         for Parked { waiter, request, .. } in self.parked.remove(&group).unwrap_or_default() {
             self.route(waiter, request, local, cx, turn);
         }
@@ -309,11 +429,21 @@ impl Router {
 
     /// A connection broke. Requests that were forwarded over it may have arrived.
     pub(crate) fn handle_link_down(&mut self, node: NodeId, cx: &Context, turn: &mut Turn) {
-        let lost: Vec<_> = self.forwarded.extract_if(.., |_, forwarded| forwarded.node == node).map(|(_, lost)| *lost).collect();
+        let lost: Vec<_> = self
+            .forwarded
+            .extract_if(.., |_, forwarded| forwarded.node == node)
+            .map(|(_, lost)| *lost)
+            .collect();
         for Forwarded { waiter, group, request, .. } in lost {
             if request.is_write() && !cx.config.has_fault(PlantedFault::ForwardedWriteSentAgain) {
-                let detail = format!("the connection to the shard's leader, {}, was lost before it answered", cx.control.name_of(node));
-                turn.answer(waiter.to, Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)));
+                let detail = format!(
+                    "the connection to the shard's leader, {}, was lost before it answered",
+                    cx.control.name_of(node)
+                );
+                turn.answer(
+                    waiter.to,
+                    Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)),
+                );
             } else {
                 self.park_or_refuse(group, waiter, request, Instant::ZERO, turn);
             }
@@ -334,21 +464,30 @@ impl Router {
         let is_over = |waiter: &Waiter| waiter.expires <= cx.now.instant;
         for (group, parked) in &mut self.parked {
             // A prepare does not wait for a leader, because its transaction has locks in other shards. A watch has other shards too.
-            for late in
-                parked.extract_if(.., |parked| is_over(&parked.waiter) || parked.request.prepare().is_some() || parked.request.is_watch())
-            {
+            for late in parked.extract_if(.., |parked| {
+                is_over(&parked.waiter)
+                    || parked.request.prepare().is_some()
+                    || parked.request.is_watch()
+            }) {
                 turn.answer(late.waiter.to, Reply::Failed(Failure::no_leader(*group)));
             }
         }
         self.parked.retain(|_, parked| !parked.is_empty());
         // Looking at thousands of watches in each tick would delay other clients.
-        if cx.now.instant < self.next_expiry && cx.peers.linked().into_iter().all(|node| cx.is_reachable(node)) {
+        if cx.now.instant < self.next_expiry
+            && cx.peers.linked().into_iter().all(|node| cx.is_reachable(node))
+        {
             return;
         }
         // A coordinator or a watch can ask the next leader instead.
-        let is_in_vain =
-            |sent: &Forwarded| (matches!(sent.waiter.to, ReplyTo::Task { .. }) || sent.request.is_watch()) && !cx.is_reachable(sent.node);
-        for (_, late) in self.forwarded.extract_if(.., |_, forwarded| is_over(&forwarded.waiter) || is_in_vain(forwarded)) {
+        let is_in_vain = |sent: &Forwarded| {
+            (matches!(sent.waiter.to, ReplyTo::Task { .. }) || sent.request.is_watch())
+                && !cx.is_reachable(sent.node)
+        };
+        for (_, late) in self
+            .forwarded
+            .extract_if(.., |_, forwarded| is_over(&forwarded.waiter) || is_in_vain(forwarded))
+        {
             let detail = "the shard's leader did not answer in time";
             let failure = match late.request.may_change_something() {
                 true => Failure::unknown(FailureReason::Timeout, detail),
@@ -356,7 +495,8 @@ impl Router {
             };
             turn.answer(late.waiter.to, Reply::Failed(failure));
         }
-        self.next_expiry = self.forwarded.values().map(|sent| sent.waiter.expires).min().unwrap_or(cx.now.instant);
+        self.next_expiry =
+            self.forwarded.values().map(|sent| sent.waiter.expires).min().unwrap_or(cx.now.instant);
     }
 }
 
@@ -369,5 +509,10 @@ fn group_of(request: &Request, cx: &Context) -> GroupId {
 }
 
 fn serve(group: GroupId, waiter: Waiter, request: Request, turn: &mut Turn) {
-    turn.follow_ups.push(FollowUp::Serve(LocalRequest { group, waiter, request, confirmed_by: None }));
+    turn.follow_ups.push(FollowUp::Serve(LocalRequest {
+        group,
+        waiter,
+        request,
+        confirmed_by: None,
+    }));
 }

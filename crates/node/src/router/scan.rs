@@ -68,7 +68,9 @@ impl Scans {
 
     /// A connection broke: its parts are asked for again.
     pub(super) fn handle_link_down(&mut self, node: NodeId) {
-        for (_, Asked { scan, groups, .. }) in self.asked.extract_if(.., |_, asked| asked.node == node) {
+        for (_, Asked { scan, groups, .. }) in
+            self.asked.extract_if(.., |_, asked| asked.node == node)
+        {
             let Some(scan) = self.running.get_mut(&scan) else { continue };
             scan.parts -= 1;
             scan.open.extend(groups.into_iter().map(|group| (group, Instant::ZERO)));
@@ -81,7 +83,12 @@ impl Scans {
     }
 
     /// Drops a scan, and answers it.
-    fn finish(&mut self, number: u64, reply: impl FnOnce(Vec<ScanChunk>, &ScanRequest) -> Reply, turn: &mut Turn) {
+    fn finish(
+        &mut self,
+        number: u64,
+        reply: impl FnOnce(Vec<ScanChunk>, &ScanRequest) -> Reply,
+        turn: &mut Turn,
+    ) {
         let Some(scan) = self.remove(number) else { return };
         turn.answer(scan.waiter.to, reply(scan.chunks, &scan.request));
     }
@@ -95,7 +102,14 @@ impl Router {
     }
 
     /// Starts a scan, or lets it wait if too many are in progress.
-    pub(crate) fn scan(&mut self, waiter: Waiter, request: ScanRequest, local: Local, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn scan(
+        &mut self,
+        waiter: Waiter,
+        request: ScanRequest,
+        local: Local,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         turn.stats.scans += 1;
         if request.range.is_empty() {
             turn.answer(waiter.to, Reply::Page(merge(Vec::new(), &request)));
@@ -106,10 +120,20 @@ impl Router {
         }
     }
 
-    fn start_scan(&mut self, waiter: Waiter, request: ScanRequest, local: Local, cx: &Context, turn: &mut Turn) {
+    fn start_scan(
+        &mut self,
+        waiter: Waiter,
+        request: ScanRequest,
+        local: Local,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let wanted = if let PageFill::Slots(slots) = request.fill { slots } else { Slots::ALL };
-        let wanted = wanted.intersection(request.range.slot().map_or(Slots::ALL, Slots::only)).unwrap_or_default();
-        let slots: BTreeMap<GroupId, Slots> = cx.slots.parts_of(wanted).map(|(shard, slots)| (shard.group(), slots)).collect();
+        let wanted = wanted
+            .intersection(request.range.slot().map_or(Slots::ALL, Slots::only))
+            .unwrap_or_default();
+        let slots: BTreeMap<GroupId, Slots> =
+            cx.slots.parts_of(wanted).map(|(shard, slots)| (shard.group(), slots)).collect();
         let open = slots.keys().map(|group| (*group, Instant::ZERO)).collect();
         let number = turn.next_number();
         let scan = Scan { waiter, request, slots, open, parts: 0, chunks: Vec::new() };
@@ -120,7 +144,12 @@ impl Router {
     /// Asks for the open shards whose leaders are known. Answers the scan if none is left.
     fn ask_for_parts(&mut self, number: u64, local: Local, cx: &Context, turn: &mut Turn) {
         let Some(scan) = self.scans.running.get(&number) else { return };
-        let due: Vec<GroupId> = scan.open.iter().filter(|(_, at)| **at <= cx.now.instant).map(|(group, _)| *group).collect();
+        let due: Vec<GroupId> = scan
+            .open
+            .iter()
+            .filter(|(_, at)| **at <= cx.now.instant)
+            .map(|(group, _)| *group)
+            .collect();
         // A merge has ended meanwhile.
         if due.iter().any(|group| cx.control.is_dropped(*group))
             && let Some(Scan { waiter, request, .. }) = self.scans.remove(number)
@@ -149,10 +178,18 @@ impl Router {
             } else {
                 let expires_in_ms = expires.saturating_since(cx.now.instant).as_millis() as u32;
                 turn.stats.forwarded += 1;
-                turn.send(node, PeerMessage::Scan(ScanForward { number: part, expires_in_ms, groups, request }));
+                turn.send(
+                    node,
+                    PeerMessage::Scan(ScanForward { number: part, expires_in_ms, groups, request }),
+                );
             }
         }
-        if self.scans.running.get(&number).is_some_and(|scan| scan.open.is_empty() && scan.parts == 0) {
+        if self
+            .scans
+            .running
+            .get(&number)
+            .is_some_and(|scan| scan.open.is_empty() && scan.parts == 0)
+        {
             self.scans.finish(number, |chunks, request| Reply::Page(merge(chunks, request)), turn);
             self.start_waiting_scans(local, cx, turn);
         }
@@ -177,7 +214,9 @@ impl Router {
     ) {
         let (node, number) = id;
         if let Ok(part) = &mut answer {
-            part.refused.iter_mut().for_each(|(group, leader)| *leader = self.leader_of(*group, local, cx));
+            part.refused
+                .iter_mut()
+                .for_each(|(group, leader)| *leader = self.leader_of(*group, local, cx));
         }
         if node == cx.me {
             self.handle_scan_part(id, answer, local, cx, turn);
@@ -218,7 +257,9 @@ impl Router {
         if !part.chunk.items.is_empty() {
             running.chunks.push(part.chunk);
         }
-        for (group, leader) in part.refused.into_iter().filter(|(group, _)| groups.binary_search(group).is_ok()) {
+        for (group, leader) in
+            part.refused.into_iter().filter(|(group, _)| groups.binary_search(group).is_ok())
+        {
             let not_before = self.note_not_leader(group, from, leader, cx);
             if let Some(running) = self.scans.running.get_mut(&scan) {
                 running.open.insert(group, not_before);
@@ -237,7 +278,13 @@ impl Router {
         for node in asked.into_iter().filter(|node| !cx.is_reachable(*node)) {
             self.scans.handle_link_down(node);
         }
-        let waiting: Vec<u64> = self.scans.running.iter().filter(|(_, scan)| !scan.open.is_empty()).map(|(number, _)| *number).collect();
+        let waiting: Vec<u64> = self
+            .scans
+            .running
+            .iter()
+            .filter(|(_, scan)| !scan.open.is_empty())
+            .map(|(number, _)| *number)
+            .collect();
         for number in waiting {
             self.ask_for_parts(number, local, cx, turn);
         }
@@ -247,27 +294,50 @@ impl Router {
     /// Answers scans whose time ran out.
     pub(super) fn expire_scans(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         let is_over = |waiter: &Waiter| waiter.expires <= cx.now.instant;
-        let late: Vec<u64> = self.scans.running.iter().filter(|(_, scan)| is_over(&scan.waiter)).map(|(number, _)| *number).collect();
+        let late: Vec<u64> = self
+            .scans
+            .running
+            .iter()
+            .filter(|(_, scan)| is_over(&scan.waiter))
+            .map(|(number, _)| *number)
+            .collect();
         for number in late {
-            let open = self.scans.running.get(&number).and_then(|scan| scan.open.keys().next().copied());
-            let asked = self.scans.asked.values().find(|asked| asked.scan == number).map(|asked| asked.node);
+            let open =
+                self.scans.running.get(&number).and_then(|scan| scan.open.keys().next().copied());
+            let asked = self
+                .scans
+                .asked
+                .values()
+                .find(|asked| asked.scan == number)
+                .map(|asked| asked.node);
             let (reason, detail) = match (open, asked) {
                 (Some(group), _) => (
                     FailureReason::NoQuorum,
-                    format!("no leader of {group} could be reached in time: a majority of its replicas may be down or cut off"),
+                    format!(
+                        "no leader of {group} could be reached in time: a majority of its replicas may be down or cut off"
+                    ),
                 ),
                 (None, Some(node)) => {
                     let name = cx.control.name_of(node);
-                    (FailureReason::Timeout, format!("{name}, which leads some of the shards, did not answer in time"))
+                    (
+                        FailureReason::Timeout,
+                        format!("{name}, which leads some of the shards, did not answer in time"),
+                    )
                 }
                 (None, None) => (FailureReason::Timeout, "the scan did not end in time".to_owned()),
             };
-            self.scans.finish(number, |_, _| Reply::Failed(Failure::not_applied(reason, detail)), turn);
+            self.scans.finish(
+                number,
+                |_, _| Reply::Failed(Failure::not_applied(reason, detail)),
+                turn,
+            );
             self.start_waiting_scans(local, cx, turn);
         }
         self.scans.queue.retain(|(waiter, _)| {
             if is_over(waiter) {
-                let detail = format!("this node already has {SCANS_MAX} scans in progress: try again shortly");
+                let detail = format!(
+                    "this node already has {SCANS_MAX} scans in progress: try again shortly"
+                );
                 turn.refuse(waiter.to, FailureReason::Overloaded, detail);
             }
             !is_over(waiter)

@@ -29,8 +29,13 @@ const LEADERLESS: LocalReplica = LocalReplica {
     leader: None,
     leaderless_since: Some(Instant::ZERO),
 };
-const LEADER: LocalReplica =
-    LocalReplica { is_leader: true, may_serve_scans: true, leader: Some(NodeId(1)), leaderless_since: None, ..LEADERLESS };
+const LEADER: LocalReplica = LocalReplica {
+    is_leader: true,
+    may_serve_scans: true,
+    leader: Some(NodeId(1)),
+    leaderless_since: None,
+    ..LEADERLESS
+};
 
 fn follower_of(node: u64) -> LocalReplica {
     LocalReplica { leader: Some(NodeId(node)), leaderless_since: None, ..LEADERLESS }
@@ -51,7 +56,11 @@ impl TestRouter {
     }
 
     /// Calls the router at a time, and returns the effects.
-    fn call(&mut self, seconds: u64, call: impl FnOnce(&mut Router, Local, &Context, &mut Turn)) -> Effects {
+    fn call(
+        &mut self,
+        seconds: u64,
+        call: impl FnOnce(&mut Router, Local, &Context, &mut Turn),
+    ) -> Effects {
         self.cx.now = at(seconds);
         let replicas = &self.replicas;
         call(&mut self.router, &|group| replicas.get(&group).copied(), &self.cx, &mut self.turn);
@@ -61,30 +70,46 @@ impl TestRouter {
     /// A client's request. Returns the forwarded requests.
     fn route(&mut self, ticket: u64, request: Request, seconds: u64) -> Vec<(NodeId, Forward)> {
         let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(60).instant };
-        forwards(self.call(seconds, |router, local, cx, turn| router.route(waiter, request, local, cx, turn)))
+        forwards(self.call(seconds, |router, local, cx, turn| {
+            router.route(waiter, request, local, cx, turn)
+        }))
     }
 
     fn reply(&mut self, from: NodeId, id: u64, reply: Reply, seconds: u64) -> Effects {
-        self.call(seconds, |router, local, cx, turn| router.handle_reply(from, (id, reply, None), local, cx, turn))
+        self.call(seconds, |router, local, cx, turn| {
+            router.handle_reply(from, (id, reply, None), local, cx, turn)
+        })
     }
 }
 
 fn forwards(effects: Effects) -> Vec<(NodeId, Forward)> {
     let messages = effects.messages.into_iter();
-    messages.filter_map(|(to, message)| if let PeerMessage::Forward(forward) = message { Some((to, forward)) } else { None }).collect()
+    messages
+        .filter_map(|(to, message)| {
+            if let PeerMessage::Forward(forward) = message { Some((to, forward)) } else { None }
+        })
+        .collect()
 }
 
 #[test]
 fn request_goes_to_leader() {
     let mut test = TestRouter::new(Some(follower_of(2)));
     let forwarded = test.route(1, get(), 0);
-    assert!(matches!(forwarded[..], [(NodeId(2), Forward { term: Some(Term(2)), may_relay: false, .. })]), "{forwarded:?}");
+    assert!(
+        matches!(
+            forwarded[..],
+            [(NodeId(2), Forward { term: Some(Term(2)), may_relay: false, .. })]
+        ),
+        "{forwarded:?}"
+    );
     let replies = test.reply(NodeId(2), forwarded[0].1.id, Reply::Absent, 0).replies;
     assert!(matches!(replies[..], [(Ticket(1), Reply::Absent)]), "{replies:?}");
 
     let mut test = TestRouter::new(Some(LEADER));
     assert!(test.route(1, get(), 0).is_empty());
-    assert!(matches!(test.turn.follow_ups.pop(), Some(FollowUp::Serve(LocalRequest { group, .. })) if group == SHARD.group));
+    assert!(
+        matches!(test.turn.follow_ups.pop(), Some(FollowUp::Serve(LocalRequest { group, .. })) if group == SHARD.group)
+    );
 }
 
 #[test]
@@ -92,7 +117,9 @@ fn parked_request_continues_when_leader_is_found() {
     let mut test = TestRouter::new(Some(LEADERLESS));
     assert!(test.route(1, get(), 0).is_empty());
     test.replicas.insert(SHARD.group, follower_of(3));
-    let effects = test.call(0, |router, local, cx, turn| router.handle_leader_found(SHARD.group, local, cx, turn));
+    let effects = test.call(0, |router, local, cx, turn| {
+        router.handle_leader_found(SHARD.group, local, cx, turn)
+    });
     assert_eq!(forwards(effects)[0].0, NodeId(3));
 }
 
@@ -104,7 +131,10 @@ fn refused_request_goes_at_once_to_a_leader_found_meanwhile() {
     test.replicas.insert(SHARD.group, follower_of(3));
     let second = forwards(test.reply(NodeId(2), first[0].1.id, refusal(), 0));
     assert_eq!(second[0].0, NodeId(3));
-    assert!(forwards(test.reply(NodeId(3), second[0].1.id, refusal(), 0)).is_empty(), "the same node is not asked again");
+    assert!(
+        forwards(test.reply(NodeId(3), second[0].1.id, refusal(), 0)).is_empty(),
+        "the same node is not asked again"
+    );
 }
 
 /// The other node may have proposed the write.
@@ -113,8 +143,15 @@ fn forwarded_write_is_not_repeated_after_connection_is_lost() {
     let mut test = TestRouter::new(Some(follower_of(2)));
     test.route(1, Request::Write(Mutation::put(Key::new("k").expect("short"), "v")), 0);
     test.route(2, get(), 0);
-    let replies = test.call(0, |router, _, cx, turn| router.handle_link_down(NodeId(2), cx, turn)).replies;
-    assert!(matches!(&replies[..], [(Ticket(1), Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]), "{replies:?}");
+    let replies =
+        test.call(0, |router, _, cx, turn| router.handle_link_down(NodeId(2), cx, turn)).replies;
+    assert!(
+        matches!(
+            &replies[..],
+            [(Ticket(1), Reply::Failed(Failure { outcome: Outcome::Unknown, .. }))]
+        ),
+        "{replies:?}"
+    );
     assert_eq!(test.router.parked[&SHARD.group].len(), 1, "the read waits for another leader");
 }
 
@@ -122,9 +159,23 @@ fn forwarded_write_is_not_repeated_after_connection_is_lost() {
 fn old_hint_is_not_passed_on() {
     let mut test = TestRouter::new(None);
     test.router.hints.insert(SHARD.group, NodeId(4));
-    let forward = Forward { id: 1, expires_in_ms: 1000, group: SHARD.group, term: None, may_relay: false, request: get() };
-    let sent = test.call(0, |router, local, cx, turn| router.handle_forward(NodeId(3), forward, local, cx, turn)).messages;
-    assert!(matches!(sent[..], [(_, PeerMessage::Reply { leader: Some(NodeId(2)), .. })]), "{sent:?}");
+    let forward = Forward {
+        id: 1,
+        expires_in_ms: 1000,
+        group: SHARD.group,
+        term: None,
+        may_relay: false,
+        request: get(),
+    };
+    let sent = test
+        .call(0, |router, local, cx, turn| {
+            router.handle_forward(NodeId(3), forward, local, cx, turn)
+        })
+        .messages;
+    assert!(
+        matches!(sent[..], [(_, PeerMessage::Reply { leader: Some(NodeId(2)), .. })]),
+        "{sent:?}"
+    );
 }
 
 #[test]
@@ -146,11 +197,15 @@ fn requests_reach_leader_behind_broken_connection() {
 
     let mut relay = TestRouter::new(Some(follower_of(2)));
     let id = forward.id;
-    let effects = relay.call(0, |router, local, cx, turn| router.handle_forward(NodeId(3), forward, local, cx, turn));
+    let effects = relay.call(0, |router, local, cx, turn| {
+        router.handle_forward(NodeId(3), forward, local, cx, turn)
+    });
     let (leader, relayed) = forwards(effects).pop().expect("the request is passed on");
     assert_eq!((leader, relayed.may_relay), (NodeId(2), false), "only once");
     let messages = relay.reply(NodeId(2), relayed.id, Reply::Absent, 0).messages;
-    assert!(matches!(messages[..], [(NodeId(3), PeerMessage::Reply { id: replied, .. })] if replied == id));
+    assert!(
+        matches!(messages[..], [(NodeId(3), PeerMessage::Reply { id: replied, .. })] if replied == id)
+    );
 }
 
 /// A learner never campaigns, so it keeps a leader that it cannot reach.
@@ -165,7 +220,10 @@ fn requests_of_learner_reach_leader_behind_broken_connection() {
 fn one_request_at_a_time_looks_for_relay() {
     let mut test = TestRouter::new(Some(LEADERLESS));
     let first = test.route(1, get(), 4);
-    assert_eq!((first.len(), test.route(2, get(), 4).len(), test.route(3, get(), 4).len()), (1, 0, 0));
+    assert_eq!(
+        (first.len(), test.route(2, get(), 4).len(), test.route(3, get(), 4).len()),
+        (1, 0, 0)
+    );
     let (relay, forward) = &first[0];
     test.reply(*relay, forward.id, Reply::Absent, 4);
     let effects = test.call(4, |router, local, cx, turn| router.retry_parked(local, cx, turn));
@@ -187,21 +245,43 @@ fn with_two_shards(second: Option<LocalReplica>) -> TestRouter {
 /// Keys of one of two shards.
 fn range_in(group: GroupId) -> KeyRange {
     let mut tags = (b'a'..=b'z').map(|tag| KeyRange::of_prefix(&[b'{', tag, b'}']));
-    let is_there = |range: &KeyRange| SlotMap::even(2).find(range.slot().expect("one tag")).0.group() == group;
+    let is_there =
+        |range: &KeyRange| SlotMap::even(2).find(range.slot().expect("one tag")).0.group() == group;
     tags.find(is_there).expect("some tag maps to it")
 }
 
 /// Whether a scan is answered at once. This node serves its shards immediately, except for `refused`.
-fn scan(test: &mut TestRouter, ticket: u64, range: KeyRange, refused: Option<GroupId>, seconds: u64) -> bool {
-    let request = ScanRequest { range, reverse: false, keys_only: true, items_max: 10, bytes_max: 1000, fill: PageFill::Whole };
+fn scan(
+    test: &mut TestRouter,
+    ticket: u64,
+    range: KeyRange,
+    refused: Option<GroupId>,
+    seconds: u64,
+) -> bool {
+    let request = ScanRequest {
+        range,
+        reverse: false,
+        keys_only: true,
+        items_max: 10,
+        bytes_max: 1000,
+        fill: PageFill::Whole,
+    };
     let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(60).instant };
-    let mut replies = test.call(seconds, |router, local, cx, turn| router.scan(waiter, request, local, cx, turn)).replies;
+    let mut replies = test
+        .call(seconds, |router, local, cx, turn| router.scan(waiter, request, local, cx, turn))
+        .replies;
     while let Some(follow_up) = test.turn.follow_ups.pop() {
         let FollowUp::ServeScan(ScanPartRequest { id, groups, .. }) = follow_up else { continue };
-        let refused =
-            groups.into_iter().map(|(group, _)| group).filter(|group| Some(*group) == refused).map(|group| (group, None)).collect();
+        let refused = groups
+            .into_iter()
+            .map(|(group, _)| group)
+            .filter(|group| Some(*group) == refused)
+            .map(|group| (group, None))
+            .collect();
         let part = ScanPart { refused, ..ScanPart::default() };
-        let effects = test.call(seconds, |router, local, cx, turn| router.handle_scan_served(id, Ok(part), local, cx, turn));
+        let effects = test.call(seconds, |router, local, cx, turn| {
+            router.handle_scan_served(id, Ok(part), local, cx, turn)
+        });
         replies.extend(effects.replies);
     }
     replies.iter().any(|(to, _)| *to == Ticket(ticket))
@@ -210,7 +290,10 @@ fn scan(test: &mut TestRouter, ticket: u64, range: KeyRange, refused: Option<Gro
 #[test]
 fn scans_that_wait_for_leader_do_not_block_scans_of_other_shards() {
     let mut test = with_two_shards(Some(LEADERLESS));
-    assert!((0..8).all(|ticket| !scan(&mut test, ticket, KeyRange::default(), None, 0)), "one shard has no leader");
+    assert!(
+        (0..8).all(|ticket| !scan(&mut test, ticket, KeyRange::default(), None, 0)),
+        "one shard has no leader"
+    );
     assert!(scan(&mut test, 9, range_in(SHARD.group), None, 0));
 }
 
@@ -236,7 +319,10 @@ fn scans_of_diverged_shard_do_not_block_scans_of_other_shards() {
 #[test]
 fn scans_that_wait_for_paused_node_do_not_block_scans_of_other_shards() {
     let mut test = with_two_shards(Some(follower_of(2)));
-    assert!((0..8).all(|ticket| !scan(&mut test, ticket, KeyRange::default(), None, 0)), "node 2 is paused");
+    assert!(
+        (0..8).all(|ticket| !scan(&mut test, ticket, KeyRange::default(), None, 0)),
+        "node 2 is paused"
+    );
     assert!(!scan(&mut test, 100, range_in(SHARD.group), None, 0), "eight scans are in progress");
     test.call(3, |router, local, cx, turn| router.retry_scans(local, cx, turn));
     test.turn.follow_ups.clear();
@@ -250,7 +336,11 @@ fn requests_are_answered_when_their_time_runs_out() {
     test.replicas.insert(SHARD.group, LEADERLESS);
     test.route(2, get(), 0);
     let replies = test.call(60, |router, _, cx, turn| router.expire(cx, turn)).replies;
-    let outcomes: Vec<_> =
-        replies.iter().map(|(to, reply)| (to.0, if let Reply::Failed(failure) = reply { Some(failure.outcome) } else { None })).collect();
+    let outcomes: Vec<_> = replies
+        .iter()
+        .map(|(to, reply)| {
+            (to.0, if let Reply::Failed(failure) = reply { Some(failure.outcome) } else { None })
+        })
+        .collect();
     assert_eq!(outcomes, [(2, Some(Outcome::NotApplied)), (1, Some(Outcome::Unknown))]);
 }

@@ -25,7 +25,11 @@ impl ApplyQueue {
         if is_awaited && let Some(earlier) = self.gathering.remove(&key) {
             self.due.insert(key, earlier);
         }
-        let runs = if is_awaited || self.due.contains_key(&key) { &mut self.due } else { &mut self.gathering };
+        let runs = if is_awaited || self.due.contains_key(&key) {
+            &mut self.due
+        } else {
+            &mut self.gathering
+        };
         match runs.get_mut(&key) {
             Some(earlier) => earlier.extend(run),
             None => drop(runs.insert(key, run)),

@@ -8,7 +8,8 @@ use flotilla_types::{GroupId, Instant, KeyRange, LogIndex, Slots, Term};
 use std::collections::VecDeque;
 
 /// Why a request was refused that waited for a leadership check.
-pub(super) const NOT_CONFIRMED: &str = "no majority of the shard's replicas confirmed in time that this node leads it";
+pub(super) const NOT_CONFIRMED: &str =
+    "no majority of the shard's replicas confirmed in time that this node leads it";
 
 /// A request that waits for a leadership check, for the apply thread or for locks.
 #[derive(Clone, Debug)]
@@ -30,7 +31,13 @@ impl Waiting {
     }
 
     /// Whether its time has run out. Refuses it then.
-    pub(super) fn expire(&self, now: Instant, reason: FailureReason, detail: &str, turn: &mut Turn) -> bool {
+    pub(super) fn expire(
+        &self,
+        now: Instant,
+        reason: FailureReason,
+        detail: &str,
+        turn: &mut Turn,
+    ) -> bool {
         let is_over = self.expires() <= now;
         if is_over && let Waiting::Request(waiter, _) = self {
             turn.refuse(waiter.to, reason, detail);
@@ -96,8 +103,15 @@ impl Clients {
     }
 
     /// The first `count` pending writes were proposed as one entry.
-    pub(super) fn note_proposed(&mut self, count: usize, index: LogIndex, term: Term, bytes: usize) {
-        self.pending_bytes -= self.pending[..count].iter().map(|(_, request)| request.bytes()).sum::<usize>();
+    pub(super) fn note_proposed(
+        &mut self,
+        count: usize,
+        index: LogIndex,
+        term: Term,
+        bytes: usize,
+    ) {
+        self.pending_bytes -=
+            self.pending[..count].iter().map(|(_, request)| request.bytes()).sum::<usize>();
         let waiters = self.pending.drain(..count).map(|(waiter, _)| Some(waiter)).collect();
 
         self.proposed.push_back(Proposed { index, term, bytes, waiters });
@@ -121,10 +135,24 @@ impl Clients {
     }
 
     /// The entry at `index` was applied: answers its clients.
-    pub(super) fn handle_results(&mut self, index: LogIndex, term: Term, results: Vec<Reply>, turn: &mut Turn) {
+    pub(super) fn handle_results(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        results: Vec<Reply>,
+        turn: &mut Turn,
+    ) {
         self.settle_superseded((term, index), false, turn);
-        let Some(proposed) = self.proposed.pop_front_if(|proposed| (proposed.index, proposed.term) == (index, term)) else { return };
-        assert_eq!(proposed.waiters.len(), results.len(), "entry {index} has one result for each mutation");
+        let Some(proposed) =
+            self.proposed.pop_front_if(|proposed| (proposed.index, proposed.term) == (index, term))
+        else {
+            return;
+        };
+        assert_eq!(
+            proposed.waiters.len(),
+            results.len(),
+            "entry {index} has one result for each mutation"
+        );
         for (waiter, result) in proposed.waiters.into_iter().zip(results) {
             if let Some(waiter) = waiter {
                 turn.answer(waiter.to, result);
@@ -136,14 +164,25 @@ impl Clients {
     ///
     /// The state machine has applied an entry of `end`'s term, and terms never fall along a log. So entries of earlier terms that
     /// were not applied never will be. After a snapshot, it is unknown which entries up to its index were applied.
-    pub(super) fn settle_superseded(&mut self, end: (Term, LogIndex), is_snapshot: bool, turn: &mut Turn) {
-        while let Some(proposed) = self.proposed.pop_front_if(|proposed| (proposed.term, proposed.index) < end) {
+    pub(super) fn settle_superseded(
+        &mut self,
+        end: (Term, LogIndex),
+        is_snapshot: bool,
+        turn: &mut Turn,
+    ) {
+        while let Some(proposed) =
+            self.proposed.pop_front_if(|proposed| (proposed.term, proposed.index) < end)
+        {
             let may_be_applied = proposed.index < end.1 && (is_snapshot || proposed.term == end.0);
             for waiter in proposed.waiters.into_iter().flatten() {
                 let failure = if may_be_applied {
-                    Failure::unknown(FailureReason::Timeout, "the shard's leader changed while the write was in progress")
+                    Failure::unknown(
+                        FailureReason::Timeout,
+                        "the shard's leader changed while the write was in progress",
+                    )
                 } else {
-                    let detail = "the shard's leader changed before the write was committed: try again";
+                    let detail =
+                        "the shard's leader changed before the write was committed: try again";
                     Failure::not_applied(FailureReason::NoQuorum, detail)
                 };
                 turn.answer(waiter.to, Reply::Failed(failure));
@@ -184,16 +223,23 @@ impl Clients {
         let is_over = |waiter: &Waiter| waiter.expires <= now;
         self.reads.retain(|read| !read.expire(now, FailureReason::NoQuorum, NOT_CONFIRMED, turn));
         let behind = "the store is behind with applying writes";
-        self.confirmed_reads.retain(|(_, read)| !read.expire(now, FailureReason::Overloaded, behind, turn));
+        self.confirmed_reads
+            .retain(|(_, read)| !read.expire(now, FailureReason::Overloaded, behind, turn));
         // A prepare has locked its keys, and only its entry releases them.
-        for (waiter, request) in self.pending.extract_if(.., |(waiter, request)| is_over(waiter) && request.prepare().is_none()) {
+        for (waiter, request) in self
+            .pending
+            .extract_if(.., |(waiter, request)| is_over(waiter) && request.prepare().is_none())
+        {
             self.pending_bytes -= request.bytes();
             turn.refuse(waiter.to, FailureReason::NoQuorum, NOT_CONFIRMED);
         }
         for waiter in self.proposed.iter_mut().flat_map(|proposed| &mut proposed.waiters) {
             if let Some(late) = waiter.take_if(|waiter| is_over(waiter)) {
                 let detail = "no majority of the shard's replicas confirmed the write in time";
-                turn.answer(late.to, Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)));
+                turn.answer(
+                    late.to,
+                    Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)),
+                );
             }
         }
     }

@@ -50,9 +50,14 @@ pub(super) struct Remains {
 
 impl Remains {
     /// Of a replica that was found damaged at start-up.
-    pub(super) fn recovered(key: ReplicaKey, log: RecoveredReplica, state: &ReplicaState) -> Remains {
+    pub(super) fn recovered(
+        key: ReplicaKey,
+        log: RecoveredReplica,
+        state: &ReplicaState,
+    ) -> Remains {
         let (applied, term) = state.applied;
-        let mut entries: Vec<Entry> = log.entries.into_iter().skip_while(|entry| entry.index <= applied).collect();
+        let mut entries: Vec<Entry> =
+            log.entries.into_iter().skip_while(|entry| entry.index <= applied).collect();
         if entries.first().is_some_and(|first| first.index != applied.next()) {
             entries.clear();
         }
@@ -78,7 +83,8 @@ impl Remains {
     /// Of a replica that was running. Its state machine cannot go beyond the applied index.
     fn running(replica: &Replica) -> Remains {
         let last = (replica.group.term_at(replica.applied).unwrap_or_default(), replica.applied);
-        let held = HeldReplica { last, commit: replica.applied, is_damaged: true, ..replica.inventory() };
+        let held =
+            HeldReplica { last, commit: replica.applied, is_damaged: true, ..replica.inventory() };
         Remains { held, term: replica.group.term(), entries: Vec::new(), damage: None }
     }
 }
@@ -93,7 +99,10 @@ impl Damaged {
     }
 
     pub(super) fn all_remains(&self) -> impl Iterator<Item = &Remains> {
-        self.replicas.values().flatten().chain(self.retired.values().filter_map(|retired| retired.remains.as_ref()))
+        self.replicas
+            .values()
+            .flatten()
+            .chain(self.retired.values().filter_map(|retired| retired.remains.as_ref()))
     }
 
     pub(super) fn insert(&mut self, key: ReplicaKey, remains: Option<Remains>) {
@@ -119,19 +128,38 @@ impl Damaged {
 impl Shards {
     /// Whether a damaged replica, or the rows of one, waits for its replacement.
     pub(crate) fn has_damage(&self, cx: &Context) -> bool {
-        let runs = |key: &ReplicaKey| self.replicas.get(&key.group).is_some_and(|replica| replica.key == *key && replica.is_initialized());
-        let mut desired = cx.control.replicas_on(cx.me).filter(|(_, standing)| matches!(standing, Standing::Wanted(_)));
-        !self.damaged.replicas.is_empty() || !self.damaged.retired.is_empty() || !desired.all(|(key, _)| runs(&key))
+        let runs = |key: &ReplicaKey| {
+            self.replicas
+                .get(&key.group)
+                .is_some_and(|replica| replica.key == *key && replica.is_initialized())
+        };
+        let mut desired = cx
+            .control
+            .replicas_on(cx.me)
+            .filter(|(_, standing)| matches!(standing, Standing::Wanted(_)));
+        !self.damaged.replicas.is_empty()
+            || !self.damaged.retired.is_empty()
+            || !desired.all(|(key, _)| runs(&key))
     }
 
     /// Without merges, checkpoints fail in the end. The log then keeps all entries, also in memory.
     pub(crate) fn is_store_stuck(&self, cx: &Context) -> bool {
-        self.has_damaged_table && self.persisting && cx.now.instant.saturating_since(self.last_persist) > CHECKPOINT_TIME_MAX
+        self.has_damaged_table
+            && self.persisting
+            && cx.now.instant.saturating_since(self.last_persist) > CHECKPOINT_TIME_MAX
     }
 
     /// Stops a replica that cannot run, and reports it.
-    pub(super) fn stop_damaged(&mut self, key: ReplicaKey, reason: &str, remains: Option<Remains>, turn: &mut Turn) {
-        let line = format!("{key} is damaged and stopped: {reason}; it is replaced as soon as enough other replicas have its data");
+    pub(super) fn stop_damaged(
+        &mut self,
+        key: ReplicaKey,
+        reason: &str,
+        remains: Option<Remains>,
+        turn: &mut Turn,
+    ) {
+        let line = format!(
+            "{key} is damaged and stopped: {reason}; it is replaced as soon as enough other replicas have its data"
+        );
         turn.notify(Notice::error(line).of_replica(key));
         self.dismiss(key, turn);
         self.damaged.replicas.insert(key, remains);
@@ -141,8 +169,17 @@ impl Shards {
     pub(super) fn stop_replica(&mut self, key: ReplicaKey, reason: &StopReason, turn: &mut Turn) {
         match reason {
             StopReason::Damaged(detail) => {
-                let remains = self.replicas.get(&key.group).filter(|replica| replica.key == key).map(Remains::running);
-                self.stop_damaged(key, detail, remains.map(|remains| Remains { damage: Some(detail.clone()), ..remains }), turn);
+                let remains = self
+                    .replicas
+                    .get(&key.group)
+                    .filter(|replica| replica.key == key)
+                    .map(Remains::running);
+                self.stop_damaged(
+                    key,
+                    detail,
+                    remains.map(|remains| Remains { damage: Some(detail.clone()), ..remains }),
+                    turn,
+                );
             }
             // Every replica of this version stops at such an entry: another replica would not help.
             reason => turn.effects.fatal = Some(format!("{key} cannot continue: {reason}")),
@@ -150,13 +187,24 @@ impl Shards {
     }
 
     /// A read found a damaged row. The replica continues with the rows that it can read, and lets another one lead.
-    pub(crate) fn handle_damaged_rows(&mut self, key: ReplicaKey, detail: &str, cx: &Context, turn: &mut Turn) {
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
+    pub(crate) fn handle_damaged_rows(
+        &mut self,
+        key: ReplicaKey,
+        detail: &str,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
         // A write of that row would stop the replica, and no majority can replace it.
         replica.is_read_only |= replica.group.membership().voters.len() < 3;
         let leads = replica.is_leader();
         if !self.damaged.contains(key) {
-            let line = format!("{key} has damaged rows: {detail}; it is replaced as soon as enough other replicas have its data");
+            let line = format!(
+                "{key} has damaged rows: {detail}; it is replaced as soon as enough other replicas have its data"
+            );
             turn.notify(Notice::error(line).of_replica(key));
             self.damaged.replicas.insert(key, None);
             turn.follow_ups.push(FollowUp::ReportSoon);
@@ -174,8 +222,17 @@ impl Shards {
 
     /// Removes a replica permanently: it never votes again. [`Shards::delete_retired_rows`] deletes its rows later.
     pub(super) fn retire(&mut self, key: ReplicaKey, turn: &mut Turn) {
-        let running = || self.replicas.get(&key.group).filter(|replica| replica.key == key && replica.is_initialized());
-        let remains = self.damaged.replicas.remove(&key).flatten().or_else(|| running().map(Remains::running));
+        let running = || {
+            self.replicas
+                .get(&key.group)
+                .filter(|replica| replica.key == key && replica.is_initialized())
+        };
+        let remains = self
+            .damaged
+            .replicas
+            .remove(&key)
+            .flatten()
+            .or_else(|| running().map(Remains::running));
         self.tombstones.insert(key);
         self.log.push(LogRecord::Tombstone { replica: key });
         self.damaged.keep_rows(key, self.log.next_job(), remains);
@@ -189,12 +246,23 @@ impl Shards {
             return;
         }
         let here: Vec<ReplicaKey> = cx.control.replicas_on(cx.me).map(|(key, _)| key).collect();
-        let runs = |key: &ReplicaKey| self.replicas.get(&key.group).is_some_and(|replica| replica.key == *key);
-        let is_known =
-            |key: &ReplicaKey| runs(key) || self.damaged.contains(*key) || self.tombstones.contains(key) || self.recoveries.is_source(*key);
-        let hidden: Vec<ReplicaKey> = here.into_iter().filter(|key| !is_known(key) && !cx.control.is_to_be_recovered(*key)).collect();
+        let runs = |key: &ReplicaKey| {
+            self.replicas.get(&key.group).is_some_and(|replica| replica.key == *key)
+        };
+        let is_known = |key: &ReplicaKey| {
+            runs(key)
+                || self.damaged.contains(*key)
+                || self.tombstones.contains(key)
+                || self.recoveries.is_source(*key)
+        };
+        let hidden: Vec<ReplicaKey> = here
+            .into_iter()
+            .filter(|key| !is_known(key) && !cx.control.is_to_be_recovered(*key))
+            .collect();
         for key in hidden {
-            let line = format!("the log is damaged, and may have lost all records of {key}: it is replaced");
+            let line = format!(
+                "the log is damaged, and may have lost all records of {key}: it is replaced"
+            );
             turn.notify(Notice::error(line).of_replica(key));
             self.retire_damaged(key, turn);
         }
@@ -205,7 +273,8 @@ impl Shards {
     pub(super) fn retire_replaced(&mut self, cx: &Context, turn: &mut Turn) {
         let running = self.replicas.values().map(|replica| replica.key);
         let running = running.filter(|key| cx.control.standing(*key) != Standing::Removed);
-        let replaced: BTreeSet<ReplicaKey> = self.damaged.keys().chain(running).filter(|key| cx.control.is_replaced(*key)).collect();
+        let replaced: BTreeSet<ReplicaKey> =
+            self.damaged.keys().chain(running).filter(|key| cx.control.is_replaced(*key)).collect();
         for key in replaced {
             if self.tombstones.contains(&key) {
                 self.damaged.replicas.remove(&key);
@@ -218,11 +287,18 @@ impl Shards {
     /// Deletes rows of retired replicas whose tombstone is on disk and whose group runs without them.
     pub(super) fn delete_retired_rows(&mut self, cx: &Context, turn: &mut Turn) {
         let synced = self.log.synced_job();
-        let is_source = |key: &ReplicaKey| cx.control.recovery_of(key.group).is_some_and(|recovery| recovery.from == Some(key.replica));
-        let is_due = |key: &ReplicaKey, retired: &mut Retired| {
-            retired.job <= synced && cx.control.standing(*key) == Standing::Removed && !is_source(key)
+        let is_source = |key: &ReplicaKey| {
+            cx.control
+                .recovery_of(key.group)
+                .is_some_and(|recovery| recovery.from == Some(key.replica))
         };
-        let due: Vec<ReplicaKey> = self.damaged.retired.extract_if(.., is_due).map(|(key, _)| key).collect();
+        let is_due = |key: &ReplicaKey, retired: &mut Retired| {
+            retired.job <= synced
+                && cx.control.standing(*key) == Standing::Removed
+                && !is_source(key)
+        };
+        let due: Vec<ReplicaKey> =
+            self.damaged.retired.extract_if(.., is_due).map(|(key, _)| key).collect();
         turn.effects.store.extend(due.into_iter().map(|replica| StoreJob::Destroy { replica }));
     }
 

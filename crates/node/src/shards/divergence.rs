@@ -33,16 +33,29 @@ pub(super) fn compare(hashes: &BTreeMap<ReplicaId, u64>, membership: &Membership
     }
     // A single voter is a quorum, but of two different replicas, either can be right.
     let is_shared = |hash: &u64| hashes.values().filter(|other| *other == hash).count() > 1;
-    let agreed = hashes.values().copied().find(|hash| is_shared(hash) && membership.is_quorum(|id, _| hashes.get(&id) == Some(hash)));
+    let agreed = hashes.values().copied().find(|hash| {
+        is_shared(hash) && membership.is_quorum(|id, _| hashes.get(&id) == Some(hash))
+    });
     match agreed {
-        Some(agreed) => Comparison::Minority(hashes.iter().filter(|(_, hash)| **hash != agreed).map(|(id, _)| *id).collect()),
-        None if membership.voters.keys().all(|voter| hashes.contains_key(voter)) => Comparison::Undecided,
+        Some(agreed) => Comparison::Minority(
+            hashes.iter().filter(|(_, hash)| **hash != agreed).map(|(id, _)| *id).collect(),
+        ),
+        None if membership.voters.keys().all(|voter| hashes.contains_key(voter)) => {
+            Comparison::Undecided
+        }
         None => Comparison::Open,
     }
 }
 
 impl Shards {
-    pub(super) fn report_checkpoint(&mut self, group: GroupId, index: LogIndex, hash: u64, cx: &Context, turn: &mut Turn) {
+    pub(super) fn report_checkpoint(
+        &mut self,
+        group: GroupId,
+        index: LogIndex,
+        hash: u64,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let Some(replica) = self.replicas.get(&group) else { return };
         let own = replica.key.replica;
         if replica.is_leader() {
@@ -53,8 +66,18 @@ impl Shards {
     }
 
     /// Compares the digests of a group led here.
-    pub(crate) fn handle_checkpoint(&mut self, group: GroupId, from: ReplicaId, index: LogIndex, hash: u64, turn: &mut Turn) {
-        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_leader()) else { return };
+    pub(crate) fn handle_checkpoint(
+        &mut self,
+        group: GroupId,
+        from: ReplicaId,
+        index: LogIndex,
+        hash: u64,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_leader())
+        else {
+            return;
+        };
         if replica.group.membership().role_of(from).is_none() {
             return;
         }
@@ -67,13 +90,21 @@ impl Shards {
         self.handle_comparison(group, index, &comparison, turn);
     }
 
-    pub(super) fn handle_comparison(&mut self, group: GroupId, index: LogIndex, comparison: &Comparison, turn: &mut Turn) {
+    pub(super) fn handle_comparison(
+        &mut self,
+        group: GroupId,
+        index: LogIndex,
+        comparison: &Comparison,
+        turn: &mut Turn,
+    ) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let minority = match comparison {
             Comparison::Agreed | Comparison::Open => return,
             Comparison::Undecided => {
                 if !std::mem::replace(&mut replica.diverged, true) {
-                    let line = format!("{group}: its replicas differ at {index} and no majority agrees; its writes are refused");
+                    let line = format!(
+                        "{group}: its replicas differ at {index} and no majority agrees; its writes are refused"
+                    );
                     turn.notify(Notice::error(line).of_group(group));
                 }
                 return;
@@ -91,10 +122,17 @@ impl Shards {
         }
     }
 
-    pub(crate) fn handle_diverged(&mut self, group: GroupId, replica: ReplicaId, index: LogIndex, turn: &mut Turn) {
+    pub(crate) fn handle_diverged(
+        &mut self,
+        group: GroupId,
+        replica: ReplicaId,
+        index: LogIndex,
+        turn: &mut Turn,
+    ) {
         let key = ReplicaKey { group, replica };
         if self.replicas.get(&group).is_some_and(|here| here.key == key) {
-            let line = format!("{key} differs from a majority of its group at {index} and is replaced");
+            let line =
+                format!("{key} differs from a majority of its group at {index} and is replaced");
             turn.notify(Notice::error(line).of_replica(key));
             self.retire_damaged(key, turn);
         }
@@ -111,7 +149,9 @@ mod tests {
         let members = (1..=3).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) });
         let mut membership = Membership::of_voters(members);
         membership.learners.insert(ReplicaId(4), NodeId(4));
-        let compare = |hashes: &[(u64, u64)]| compare(&hashes.iter().map(|(id, hash)| (ReplicaId(*id), *hash)).collect(), &membership);
+        let compare = |hashes: &[(u64, u64)]| {
+            compare(&hashes.iter().map(|(id, hash)| (ReplicaId(*id), *hash)).collect(), &membership)
+        };
         assert_eq!(compare(&[(1, 7)]), Comparison::Agreed);
         assert_eq!(compare(&[(1, 7), (2, 7), (3, 7), (4, 7)]), Comparison::Agreed);
         assert_eq!(compare(&[(1, 7), (2, 8)]), Comparison::Open, "one of two, and a third to come");
@@ -121,6 +161,10 @@ mod tests {
         assert_eq!(compare(&[(1, 7), (2, 8), (3, 9)]), Comparison::Undecided);
         let mut two = Membership::of_voters([Member { replica: ReplicaId(1), node: NodeId(1) }]);
         two.learners.insert(ReplicaId(2), NodeId(2));
-        assert_eq!(super::compare(&[(ReplicaId(1), 7), (ReplicaId(2), 8)].into(), &two), Comparison::Undecided, "either may be damaged");
+        assert_eq!(
+            super::compare(&[(ReplicaId(1), 7), (ReplicaId(2), 8)].into(), &two),
+            Comparison::Undecided,
+            "either may be damaged"
+        );
     }
 }

@@ -51,25 +51,52 @@ impl Expiry {
 impl Shards {
     /// Asks the apply thread for the expired keys of the shards led here.
     pub(super) fn find_expired(&mut self, cx: &Context, turn: &mut Turn) {
-        if self.unapplied_bytes > cx.config.unapplied_bytes_max || cx.is_shutting_down || cx.is_paused() {
+        if self.unapplied_bytes > cx.config.unapplied_bytes_max
+            || cx.is_shutting_down
+            || cx.is_paused()
+        {
             return;
         }
-        let (wall, step_ms) = (cx.time(), if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS });
+        let (wall, step_ms) =
+            (cx.time(), if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS });
         // A later block of a restore may extend a deadline.
-        for (group, replica) in self.replicas.iter_mut().filter(|(_, replica)| !replica.is_restoring()) {
+        for (group, replica) in
+            self.replicas.iter_mut().filter(|(_, replica)| !replica.is_restoring())
+        {
             let expiry = &mut replica.expiry;
-            let is_idle = !expiry.is_finding && expiry.proposed.is_none() && (!replica.is_read_only || wall.0 >= expiry.clock.0 + step_ms);
-            if is_idle && expiry.is_due(wall) && *group != GroupId::CONTROL && replica.group.serves_reads() && replica.install.is_none() {
+            let is_idle = !expiry.is_finding
+                && expiry.proposed.is_none()
+                && (!replica.is_read_only || wall.0 >= expiry.clock.0 + step_ms);
+            if is_idle
+                && expiry.is_due(wall)
+                && *group != GroupId::CONTROL
+                && replica.group.serves_reads()
+                && replica.install.is_none()
+            {
                 expiry.is_finding = true;
-                turn.effects.store.push(StoreJob::FindExpired { replica: replica.key, clock: wall, is_read_only: replica.is_read_only });
+                turn.effects.store.push(StoreJob::FindExpired {
+                    replica: replica.key,
+                    clock: wall,
+                    is_read_only: replica.is_read_only,
+                });
             }
         }
     }
 
-    pub(super) fn handle_expired_found(&mut self, key: ReplicaKey, found: Result<ExpiredKeys, String>, cx: &Context, turn: &mut Turn) {
+    pub(super) fn handle_expired_found(
+        &mut self,
+        key: ReplicaKey,
+        found: Result<ExpiredKeys, String>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let clock = cx.time();
-        let found = found.inspect_err(|detail| self.handle_damaged_rows(key, detail, cx, turn)).ok();
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
+        let found =
+            found.inspect_err(|detail| self.handle_damaged_rows(key, detail, cx, turn)).ok();
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
         replica.expiry.is_finding = false;
         let keys = match found {
             Some(found) if found.keys.is_empty() => return replica.expiry.due = found.next,

@@ -34,9 +34,13 @@ impl FastFollowers {
 
 impl Shards {
     pub(super) fn tick_fast_followers(&mut self, cx: &Context) {
-        let is_busy = std::mem::take(&mut self.fast_followers.writes) >= cx.config.busy_writes_per_tick;
+        let is_busy =
+            std::mem::take(&mut self.fast_followers.writes) >= cx.config.busy_writes_per_tick;
         self.fast_followers.is_busy = is_busy;
-        if !is_busy || self.is_heartbeat_tick(cx) || self.replicas.values().any(|replica| replica.group.needs_deferred()) {
+        if !is_busy
+            || self.is_heartbeat_tick(cx)
+            || self.replicas.values().any(|replica| replica.group.needs_deferred())
+        {
             self.send_deferred();
         }
     }

@@ -30,7 +30,13 @@ pub(super) struct Budget {
 impl History {
     pub(super) fn starting_at(start: Position, clock: Timestamp) -> History {
         // Earlier marks are gone, so no earlier time can be trusted.
-        History { start, end: start, clock, marks: vec![Mark { since: Timestamp(0), clock, position: start }], ..History::default() }
+        History {
+            start,
+            end: start,
+            clock,
+            marks: vec![Mark { since: Timestamp(0), clock, position: start }],
+            ..History::default()
+        }
     }
 
     pub(super) fn advance_clock(&mut self, clock: Timestamp, marks: &[Mark]) {
@@ -43,7 +49,12 @@ impl History {
         }
     }
 
-    pub(super) fn extend(&mut self, runs: Vec<ChangeRun>, departures: Vec<Departure>, end: Position) {
+    pub(super) fn extend(
+        &mut self,
+        runs: Vec<ChangeRun>,
+        departures: Vec<Departure>,
+        end: Position,
+    ) {
         self.departures.extend(departures);
         self.runs.extend(runs);
         self.end = end;
@@ -59,20 +70,35 @@ impl History {
         }
     }
 
-    pub(super) fn read(&self, slots: Slots, after: Position, filter: &Filter, leads: bool, budget: &mut Budget) -> Watched {
+    pub(super) fn read(
+        &self,
+        slots: Slots,
+        after: Position,
+        filter: &Filter,
+        leads: bool,
+        budget: &mut Budget,
+    ) -> Watched {
         if !(self.start..=self.end).contains(&after) {
             return if leads && after < self.start { Watched::Expired } else { Watched::Behind };
         }
         let (mut changes, mut end, clock) = (Vec::new(), after, self.clock);
-        let departure =
-            self.departures.iter().copied().find(|departure| departure.position > after && departure.slots.intersection(slots).is_some());
+        let departure = self.departures.iter().copied().find(|departure| {
+            departure.position > after && departure.slots.intersection(slots).is_some()
+        });
         'runs: for run in self.runs.range(self.runs.partition_point(|run| run.last <= after)..) {
             for recorded in run.changes().filter(|recorded| recorded.position > after) {
                 if departure.is_some_and(|departure| departure.position < recorded.position) {
                     break 'runs;
                 }
                 if budget.bytes == 0 || budget.changes == 0 {
-                    return Watched::Changes { changes, end, clock, has_more: true, leads, departure: None };
+                    return Watched::Changes {
+                        changes,
+                        end,
+                        clock,
+                        has_more: true,
+                        leads,
+                        departure: None,
+                    };
                 }
                 (end, budget.changes) = (recorded.position, budget.changes - 1);
                 if filter.matches(recorded.key) && slots.contains(Slot::of(recorded.key)) {
@@ -102,7 +128,8 @@ mod tests {
         let mut history = History::default();
         for number in 0..=MARKS_MAX as u64 {
             let clock = Timestamp(number);
-            history.advance_clock(clock, &[Mark { since: clock, clock, position: Position(number) }]);
+            history
+                .advance_clock(clock, &[Mark { since: clock, clock, position: Position(number) }]);
         }
         assert_eq!(history.start, Position(1));
     }

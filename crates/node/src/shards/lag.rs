@@ -53,8 +53,10 @@ pub(super) fn lag_ms(replica: &Replica, key: &Key, cx: &Context) -> u64 {
 
 /// The last moment at which a replica is known to have had all committed data.
 fn current_at(replica: &Replica, cx: &Context) -> Option<Instant> {
-    let leads_up_to_date = replica.group.serves_reads() && replica.applied >= replica.group.commit();
-    let confirmed = if leads_up_to_date { confirmed_at(replica, cx.now.instant, None) } else { None };
+    let leads_up_to_date =
+        replica.group.serves_reads() && replica.applied >= replica.group.commit();
+    let confirmed =
+        if leads_up_to_date { confirmed_at(replica, cx.now.instant, None) } else { None };
     confirmed.max(replica.freshness.current_at(replica.applied))
 }
 
@@ -62,20 +64,35 @@ fn current_at(replica: &Replica, cx: &Context) -> Option<Instant> {
 fn confirmed_at(leader: &Replica, now: Instant, confirming: Option<ReplicaId>) -> Option<Instant> {
     let sent_after = |replica: ReplicaId| match replica {
         replica if replica == leader.key.replica || Some(replica) == confirming => Some(now),
-        replica => leader.heard.get(&replica).filter(|heard| heard.term == leader.group.term()).and_then(|heard| heard.sent_after),
+        replica => leader
+            .heard
+            .get(&replica)
+            .filter(|heard| heard.term == leader.group.term())
+            .and_then(|heard| heard.sent_after),
     };
     let membership = leader.group.membership();
-    let is_quorum = |moment: Instant| membership.is_quorum(|replica, _| sent_after(replica).is_some_and(|at| at >= moment));
+    let is_quorum = |moment: Instant| {
+        membership.is_quorum(|replica, _| sent_after(replica).is_some_and(|at| at >= moment))
+    };
     if is_quorum(now) {
         return Some(now);
     }
-    leader.heard.keys().filter_map(|replica| sent_after(*replica)).filter(|moment| is_quorum(*moment)).max()
+    leader
+        .heard
+        .keys()
+        .filter_map(|replica| sent_after(*replica))
+        .filter(|moment| is_quorum(*moment))
+        .max()
 }
 
 impl Shards {
     /// When a quorum last confirmed this node as the leader of the control group.
     pub(crate) fn control_confirmed_at(&self, cx: &Context) -> Option<Instant> {
-        confirmed_at(self.replicas.get(&GroupId::CONTROL).filter(|replica| replica.is_leader())?, cx.now.instant, None)
+        confirmed_at(
+            self.replicas.get(&GroupId::CONTROL).filter(|replica| replica.is_leader())?,
+            cx.now.instant,
+            None,
+        )
     }
 
     /// Whether each replica has had all committed data at some time since the start. Groups that have no leader for long do not count:
@@ -83,7 +100,11 @@ impl Shards {
     pub(crate) fn has_caught_up(&self, cx: &Context) -> bool {
         let has_settled = cx.now.instant.saturating_since(cx.started) >= JOIN_TIME;
         let is_lost = |replica: &Replica| has_settled && replica.group.leader().is_none();
-        self.has_caught_up || self.replicas.values().all(|replica| is_lost(replica) || current_at(replica, cx).is_some())
+        self.has_caught_up
+            || self
+                .replicas
+                .values()
+                .all(|replica| is_lost(replica) || current_at(replica, cx).is_some())
     }
 
     /// Sends the commit indexes of the groups led here, in the tick of their heartbeats.
@@ -92,35 +113,63 @@ impl Shards {
             return;
         }
         let mut commits: BTreeMap<NodeId, Vec<LeaderCommit>> = BTreeMap::new();
-        for (group, replica) in self.replicas.iter_mut().filter(|(_, replica)| replica.group.serves_reads()) {
+        for (group, replica) in
+            self.replicas.iter_mut().filter(|(_, replica)| replica.group.serves_reads())
+        {
             let (term, commit) = (replica.group.term(), replica.group.commit());
             if let Some(confirmed) = confirmed_at(replica, cx.now.instant, None) {
                 replica.freshness.note_commit(commit, confirmed, replica.applied);
             }
-            for (follower, node) in replica.group.membership().members().into_iter().filter(|(_, node)| *node != cx.me) {
+            for (follower, node) in
+                replica.group.membership().members().into_iter().filter(|(_, node)| *node != cx.me)
+            {
                 // Even an empty message is sent. With five voters, nothing is confirmed until another follower has answered one.
                 let groups = commits.entry(node).or_default();
-                let Some(confirmed) = confirmed_at(replica, cx.now.instant, Some(follower)) else { continue };
-                let unconfirmed_ms = millis_up(cx.now.instant.saturating_since(confirmed)).min(u64::from(u32::MAX)) as u32;
+                let Some(confirmed) = confirmed_at(replica, cx.now.instant, Some(follower)) else {
+                    continue;
+                };
+                let unconfirmed_ms = millis_up(cx.now.instant.saturating_since(confirmed))
+                    .min(u64::from(u32::MAX)) as u32;
                 groups.push(LeaderCommit { group: *group, term, commit, unconfirmed_ms });
             }
         }
         for (node, groups) in commits {
             if let Some(receiver_clock) = cx.peers.monotonic_clock_of(node, cx.now.instant) {
-                turn.send(node, PeerMessage::LeaderCommits(LeaderCommits { sent_at: cx.now.instant, receiver_clock, groups }));
+                turn.send(
+                    node,
+                    PeerMessage::LeaderCommits(LeaderCommits {
+                        sent_at: cx.now.instant,
+                        receiver_clock,
+                        groups,
+                    }),
+                );
             }
         }
     }
 
-    pub(crate) fn handle_commits(&mut self, from: NodeId, commits: &LeaderCommits, cx: &Context, turn: &mut Turn) {
-        turn.send(from, PeerMessage::LeaderCommitsSeen { asked: commits.sent_at, clock: cx.now.instant });
+    pub(crate) fn handle_commits(
+        &mut self,
+        from: NodeId,
+        commits: &LeaderCommits,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        turn.send(
+            from,
+            PeerMessage::LeaderCommitsSeen { asked: commits.sent_at, clock: cx.now.instant },
+        );
         if commits.receiver_clock == Instant::ZERO {
             return;
         }
         for LeaderCommit { group, term, commit, unconfirmed_ms } in &commits.groups {
             let unconfirmed_nanos = u64::from(*unconfirmed_ms) * 1_000_000;
-            if let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.group.term() == *term)
-                && let Some(at) = commits.receiver_clock.min(cx.now.instant).as_nanos().checked_sub(unconfirmed_nanos)
+            if let Some(replica) =
+                self.replicas.get_mut(group).filter(|replica| replica.group.term() == *term)
+                && let Some(at) = commits
+                    .receiver_clock
+                    .min(cx.now.instant)
+                    .as_nanos()
+                    .checked_sub(unconfirmed_nanos)
             {
                 replica.freshness.note_commit(*commit, Instant::from_nanos(at), replica.applied);
             }

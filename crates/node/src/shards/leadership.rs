@@ -39,7 +39,8 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let leader = if replica.is_leader() { Some(me) } else { replica.leader_node() };
         let before = std::mem::replace(&mut replica.leader_seen, leader);
-        let campaigns = matches!(replica.group.role(), RaftRole::PreCandidate | RaftRole::Candidate);
+        let campaigns =
+            matches!(replica.group.role(), RaftRole::PreCandidate | RaftRole::Candidate);
         // A lone voter wins in the turn in which it campaigns.
         let has_won = leader == Some(me) && before != leader;
         if (campaigns || has_won) && !replica.campaigns_seen {
@@ -98,7 +99,9 @@ impl Shards {
     }
 
     pub(super) fn is_transfer_due(&self, group: GroupId, cx: &Context) -> bool {
-        self.transferred.get(&group).is_none_or(|at| cx.now.instant.saturating_since(*at) > TRANSFER_COOLDOWN)
+        self.transferred
+            .get(&group)
+            .is_none_or(|at| cx.now.instant.saturating_since(*at) > TRANSFER_COOLDOWN)
     }
 
     pub(super) fn transfer(&mut self, group: GroupId, to: ReplicaId) {
@@ -109,12 +112,20 @@ impl Shards {
     }
 
     /// The voter that should lead a group instead of this node: one that can lead before others, then the one with the longest log.
-    pub(super) fn best_successor(&self, group: GroupId, cx: &Context) -> Option<(ReplicaId, NodeId)> {
+    pub(super) fn best_successor(
+        &self,
+        group: GroupId,
+        cx: &Context,
+    ) -> Option<(ReplicaId, NodeId)> {
         let replica = self.replicas.get(&group)?;
-        let progress = |id: ReplicaId| replica.group.progress(id).filter(|p| p.recently_active && !p.in_snapshot);
-        let others = replica.group.membership().voters.iter().filter(|(id, _)| **id != replica.key.replica);
-        let candidates =
-            others.filter_map(|(id, node)| Some((cx.peers.can_lead(*node, cx.now.instant), progress(*id)?.matched, *id, *node)));
+        let progress = |id: ReplicaId| {
+            replica.group.progress(id).filter(|p| p.recently_active && !p.in_snapshot)
+        };
+        let others =
+            replica.group.membership().voters.iter().filter(|(id, _)| **id != replica.key.replica);
+        let candidates = others.filter_map(|(id, node)| {
+            Some((cx.peers.can_lead(*node, cx.now.instant), progress(*id)?.matched, *id, *node))
+        });
         candidates.max().map(|(_, _, id, node)| (id, node))
     }
 
@@ -130,7 +141,10 @@ impl Shards {
 
     /// Whether this node leads no group that another node could lead.
     pub(crate) fn has_handed_over(&self) -> bool {
-        !self.replicas.values().any(|replica| replica.is_leader() && replica.group.membership().voters.len() > 1)
+        !self
+            .replicas
+            .values()
+            .any(|replica| replica.is_leader() && replica.group.membership().voters.len() > 1)
     }
 
     /// Followers do not wait for a leader whose process has ended. They forget it, and one of them campaigns, a different one for each
@@ -143,11 +157,20 @@ impl Shards {
             }
             let is_chosen = match replica.forget_dead_leader(cx) {
                 Some(lost) => {
-                    let survivors: Vec<NodeId> = replica.group.membership().voters.values().copied().filter(|node| *node != lost).collect();
+                    let survivors: Vec<NodeId> = replica
+                        .group
+                        .membership()
+                        .voters
+                        .values()
+                        .copied()
+                        .filter(|node| *node != lost)
+                        .collect();
                     !survivors.is_empty() && survivors[group.0 as usize % survivors.len()] == me
                 }
                 // Its last attempt had no result. Without a quorum, the election timeout follows.
-                None => replica.leaderless_since.is_some_and(|since| cx.now.instant.saturating_since(since) < CAMPAIGN_TIME_MAX),
+                None => replica.leaderless_since.is_some_and(|since| {
+                    cx.now.instant.saturating_since(since) < CAMPAIGN_TIME_MAX
+                }),
             };
             if is_chosen && replica.group.role() != RaftRole::Candidate {
                 replica.group.campaign();
@@ -166,18 +189,32 @@ impl Shards {
     pub(crate) fn idle_ticks(&self, cx: &Context) -> usize {
         let interval = cx.config.group.heartbeat_ticks;
         let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
-        let expires = |replica: &Replica| replica.expiry.is_due(soon) && replica.is_leader() && replica.key.group != GroupId::CONTROL;
-        let needs_ticks = self.replicas.values().any(|replica| replica.leaderless_since.is_some() || expires(replica));
-        if needs_ticks || cx.peers.degraded(cx.me, cx.now.instant).is_some() { 0 } else { interval - 1 - self.ticks % interval }
+        let expires = |replica: &Replica| {
+            replica.expiry.is_due(soon)
+                && replica.is_leader()
+                && replica.key.group != GroupId::CONTROL
+        };
+        let needs_ticks = self
+            .replicas
+            .values()
+            .any(|replica| replica.leaderless_since.is_some() || expires(replica));
+        if needs_ticks || cx.peers.degraded(cx.me, cx.now.instant).is_some() {
+            0
+        } else {
+            interval - 1 - self.ticks % interval
+        }
     }
 
     /// One tick for each replica. On a degraded node, they campaign later if another node can lead.
     pub(super) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
         self.proposed_bytes = 0;
-        let others = cx.peers.degraded(cx.me, cx.now.instant).map(|_| cx.peers.able_to_lead(cx.now.instant));
+        let others =
+            cx.peers.degraded(cx.me, cx.now.instant).map(|_| cx.peers.able_to_lead(cx.now.instant));
         for (group, replica) in self.replicas.iter_mut() {
             self.proposed_bytes += replica.clients.proposed_bytes();
-            let yields = others.as_ref().is_some_and(|able| replica.group.membership().voters.values().any(|node| able.contains(node)));
+            let yields = others.as_ref().is_some_and(|able| {
+                replica.group.membership().voters.values().any(|node| able.contains(node))
+            });
             replica.group.add_missed_ticks(missed);
             match replica.ticks_to_skip.checked_sub(1) {
                 Some(left) => replica.ticks_to_skip = left,
@@ -197,13 +234,18 @@ impl Shards {
         }
         let can_hand_over = |group: &GroupId| {
             // Snapshots make disks busy, and the next leader would start this one over.
-            if cx.peers.has_busy_disk() && self.transfers.sending(*group, cx.now.instant).is_some() {
+            if cx.peers.has_busy_disk() && self.transfers.sending(*group, cx.now.instant).is_some()
+            {
                 return false;
             }
             let successor = self.best_successor(*group, cx);
-            self.is_transfer_due(*group, cx) && successor.is_some_and(|(_, node)| cx.peers.can_lead(node, cx.now.instant))
+            self.is_transfer_due(*group, cx)
+                && successor.is_some_and(|(_, node)| cx.peers.can_lead(node, cx.now.instant))
         };
-        let led = self.replicas.iter().filter(|(_, replica)| replica.is_leader() && !replica.group.is_transferring());
+        let led = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.is_leader() && !replica.group.is_transferring());
         let groups: Vec<GroupId> = led.map(|(group, _)| *group).filter(can_hand_over).collect();
         for group in groups {
             self.transferred.insert(group, cx.now.instant);
@@ -213,7 +255,12 @@ impl Shards {
 
     /// Hands over all leaderships before the process ends.
     pub(crate) fn hand_over_all(&mut self, cx: &Context) {
-        let led: Vec<GroupId> = self.replicas.iter().filter(|(_, replica)| replica.is_leader()).map(|(group, _)| *group).collect();
+        let led: Vec<GroupId> = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.is_leader())
+            .map(|(group, _)| *group)
+            .collect();
         for group in led {
             self.hand_over_group(group, cx);
         }
@@ -225,9 +272,13 @@ impl Shards {
     ///
     /// Every node logs what it sees itself, so the log of any running node has it, also without a quorum.
     pub(super) fn watch_outages(&mut self, cx: &Context, turn: &mut Turn) {
-        let desired = self.replicas.values().filter(|replica| replica.is_initialized() && cx.control.is_wanted(replica.key));
-        let leaderless: BTreeMap<GroupId, Instant> =
-            desired.filter_map(|replica| Some((replica.key.group, replica.leaderless_since?))).collect();
+        let desired = self
+            .replicas
+            .values()
+            .filter(|replica| replica.is_initialized() && cx.control.is_wanted(replica.key));
+        let leaderless: BTreeMap<GroupId, Instant> = desired
+            .filter_map(|replica| Some((replica.key.group, replica.leaderless_since?)))
+            .collect();
         let had_outage = !self.reported_outages.is_empty();
         self.reported_outages.retain(|group| leaderless.contains_key(group));
         if had_outage && self.reported_outages.is_empty() {
@@ -237,21 +288,29 @@ impl Shards {
         let is_starting = cx.now.instant.saturating_since(cx.started) < JOIN_TIME;
         let grace = if is_starting { JOIN_TIME } else { OUTAGE_TIME };
         let is_new = |(group, since): (&GroupId, &Instant)| {
-            !self.reported_outages.contains(group) && cx.now.instant.saturating_since(*since) >= grace
+            !self.reported_outages.contains(group)
+                && cx.now.instant.saturating_since(*since) >= grace
         };
         if cx.is_shutting_down || !leaderless.iter().any(is_new) {
             return;
         }
         self.reported_outages.extend(leaderless.keys());
         let groups: Vec<GroupId> = leaderless.into_keys().collect();
-        let (replicas, have) =
-            if groups.len() == 1 { ("1 replica".to_owned(), "has") } else { (format!("{} replicas", groups.len()), "have") };
+        let (replicas, have) = if groups.len() == 1 {
+            ("1 replica".to_owned(), "has")
+        } else {
+            (format!("{} replicas", groups.len()), "have")
+        };
         let unreachable = cx.control.members().filter(|(node, _)| !cx.is_reachable(*node));
-        let mut unreachable: Vec<&str> = unreachable.map(|(_, record)| record.profile.name.as_str()).collect();
+        let mut unreachable: Vec<&str> =
+            unreachable.map(|(_, record)| record.profile.name.as_str()).collect();
         unreachable.sort_unstable();
         let next = match unreachable.is_empty() {
             true => "all nodes are reachable; `flotilla cluster status` shows more".to_owned(),
-            false => format!("start the nodes that are down, or repair the network; unreachable: {}", unreachable.join(", ")),
+            false => format!(
+                "start the nodes that are down, or repair the network; unreachable: {}",
+                unreachable.join(", ")
+            ),
         };
         turn.notify(Notice::error(format!(
             "{replicas} on this node ({}) {have} no leader, so shards do not serve unless other nodes have a quorum: {next}",
@@ -275,7 +334,13 @@ impl Shards {
     }
 
     /// `refused`: the peer's process has ended.
-    pub(crate) fn handle_link_down(&mut self, peer: NodeId, refused: bool, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_link_down(
+        &mut self,
+        peer: NodeId,
+        refused: bool,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         self.drop_transfers_to(peer, turn);
         self.scans.drop_for(peer);
         self.send_deferred();

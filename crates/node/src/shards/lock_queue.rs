@@ -87,7 +87,10 @@ fn range_of(waiting: &Waiting) -> Option<KeyRange> {
 fn is_read_of_client(waiting: &Waiting) -> bool {
     let Waiting::Request(_, request) = waiting else { return true };
     !request.is_write()
-        && !matches!(request.shard_read(), Some(ShardRead::State(_) | ShardRead::List(ListRequest { is_for_restore: true, .. })))
+        && !matches!(
+            request.shard_read(),
+            Some(ShardRead::State(_) | ShardRead::List(ListRequest { is_for_restore: true, .. }))
+        )
 }
 
 /// Why a request cannot run now.
@@ -110,12 +113,18 @@ enum Verdict {
 impl Obstacle<'_> {
     fn failure(&self) -> Failure {
         let detail = match self {
-            Obstacle::UnknownLocks => return Failure::not_applied(FailureReason::NoQuorum, NOT_CONFIRMED),
+            Obstacle::UnknownLocks => {
+                return Failure::not_applied(FailureReason::NoQuorum, NOT_CONFIRMED);
+            }
             Obstacle::Holder(Holder { stuck_on: Some(group), .. }) => {
-                format!("a key is locked by a transaction that waits for {group}, which has no leader: see `flotilla cluster status`")
+                format!(
+                    "a key is locked by a transaction that waits for {group}, which has no leader: see `flotilla cluster status`"
+                )
             }
             Obstacle::Holder(Holder { participants, .. }) => {
-                format!("a key is locked by a transaction on the shards {participants:?}: try again")
+                format!(
+                    "a key is locked by a transaction on the shards {participants:?}: try again"
+                )
             }
             Obstacle::Hold => return Failure::migrating(),
             Obstacle::Queue => "other requests wait for the same keys: try again".to_owned(),
@@ -126,17 +135,31 @@ impl Obstacle<'_> {
 
 impl Replica {
     /// Runs a request now, or when its keys are free.
-    pub(super) fn admit(&mut self, waiting: Waiting, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+    pub(super) fn admit(
+        &mut self,
+        waiting: Waiting,
+        scans: &mut ScanParts,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let (number, now) = (self.lock_queue.next_number, cx.now.instant);
         if self.find_obstacle(&waiting, number, &mut None, cx).is_none() {
             return self.run(waiting, scans, cx, turn);
         }
         // A refusal must reach the client's node before that reports an unknown outcome.
-        let is_release = matches!(&waiting, Waiting::Request(_, request) if self.released_by(request).is_some());
-        let mut entry =
-            Entry { number, until: now + if is_release { HOLD_TIME } else { (waiting.expires() - now) * 9 / 10 }, waiting, blocker: None };
+        let is_release =
+            matches!(&waiting, Waiting::Request(_, request) if self.released_by(request).is_some());
+        let mut entry = Entry {
+            number,
+            until: now + if is_release { HOLD_TIME } else { (waiting.expires() - now) * 9 / 10 },
+            waiting,
+            blocker: None,
+        };
         match self.judge(&mut entry, cx) {
-            Verdict::Wait if self.lock_queue.len() < WAITING_MAX && self.lock_queue.bytes < WAITING_BYTES_MAX => {
+            Verdict::Wait
+                if self.lock_queue.len() < WAITING_MAX
+                    && self.lock_queue.bytes < WAITING_BYTES_MAX =>
+            {
                 self.lock_queue.push(entry)
             }
             verdict => self.end_wait(entry.waiting, verdict, scans, cx, turn),
@@ -156,29 +179,48 @@ impl Replica {
         }
     }
 
-    fn judge(&self, Entry { number, waiting, until, blocker }: &mut Entry, cx: &Context) -> Verdict {
-        let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, cx) else { return Verdict::Run };
-        let is_first_attempt =
-            matches!(waiting, Waiting::Request(_, request) if request.prepare().is_some_and(|prepare| !prepare.may_wait));
+    fn judge(
+        &self,
+        Entry { number, waiting, until, blocker }: &mut Entry,
+        cx: &Context,
+    ) -> Verdict {
+        let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, cx) else {
+            return Verdict::Run;
+        };
+        let is_first_attempt = matches!(waiting, Waiting::Request(_, request) if request.prepare().is_some_and(|prepare| !prepare.may_wait));
         let may_wait = match obstacle {
             _ if !self.is_leader() => return Verdict::Route,
             Obstacle::UnknownLocks | Obstacle::Hold => true,
-            Obstacle::Holder(holder) => holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt),
+            Obstacle::Holder(holder) => {
+                holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt)
+            }
             Obstacle::Queue => !is_first_attempt,
         };
-        if may_wait && cx.now.instant < *until { Verdict::Wait } else { Verdict::Refuse(obstacle.failure()) }
+        if may_wait && cx.now.instant < *until {
+            Verdict::Wait
+        } else {
+            Verdict::Refuse(obstacle.failure())
+        }
     }
 
-    fn end_wait(&mut self, waiting: Waiting, verdict: Verdict, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+    fn end_wait(
+        &mut self,
+        waiting: Waiting,
+        verdict: Verdict,
+        scans: &mut ScanParts,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let failure = match verdict {
             Verdict::Run => return self.run(waiting, scans, cx, turn),
             Verdict::Route => {
                 scans.refuse(self.key.group);
                 return waiting.route(self.key.group, turn);
             }
-            Verdict::Wait => {
-                Failure::not_applied(FailureReason::Overloaded, "too many requests wait for locks of this shard: try again shortly")
-            }
+            Verdict::Wait => Failure::not_applied(
+                FailureReason::Overloaded,
+                "too many requests wait for locks of this shard: try again shortly",
+            ),
             Verdict::Refuse(failure) => failure,
         };
         match waiting {
@@ -187,35 +229,54 @@ impl Replica {
         }
     }
 
-    fn find_obstacle(&self, waiting: &Waiting, number: u64, blocker: &mut Option<Key>, cx: &Context) -> Option<Obstacle<'_>> {
+    fn find_obstacle(
+        &self,
+        waiting: &Waiting,
+        number: u64,
+        blocker: &mut Option<Key>,
+        cx: &Context,
+    ) -> Option<Obstacle<'_>> {
         let holder = match waiting {
             _ if self.is_held(waiting, cx) => return Some(Obstacle::Hold),
-            Waiting::Request(_, request) if let Some(slots) = self.released_by(request) => {
-                self.locks.holder_in_slots(slots).filter(|_| !cx.config.has_fault(PlantedFault::ReleaseIgnoresLocks))
-            }
+            Waiting::Request(_, request) if let Some(slots) = self.released_by(request) => self
+                .locks
+                .holder_in_slots(slots)
+                .filter(|_| !cx.config.has_fault(PlantedFault::ReleaseIgnoresLocks)),
             // A get is confirmed and up to date, so it can go before any transaction that is not prepared here.
-            Waiting::Request(_, Request::Get { key }) => {
-                self.locks.holder(key).filter(|holder| holder.is_prepared && !cx.config.has_fault(PlantedFault::ReadIgnoresLock))
-            }
+            Waiting::Request(_, Request::Get { key }) => self.locks.holder(key).filter(|holder| {
+                holder.is_prepared && !cx.config.has_fault(PlantedFault::ReadIgnoresLock)
+            }),
             // It may release locks.
             Waiting::Request(_, Request::Step(_, step)) if step.transaction().is_none() => None,
-            _ if !self.is_leader() || self.applied_term != self.group.term() => return Some(Obstacle::UnknownLocks),
+            _ if !self.is_leader() || self.applied_term != self.group.term() => {
+                return Some(Obstacle::UnknownLocks);
+            }
             _ if self.locks.holder_count() == 0 => None,
             Waiting::Request(_, request) if range_of(waiting).is_none() => {
                 // The lowest rank is the strongest reason not to wait.
                 let ranked = |key: &Key| match self.locks.holder(key) {
-                    Some(holder) if !holder.is_decided => Some((u8::from(holder.stuck_on.is_none()), Obstacle::Holder(holder))),
-                    _ if request.prepare().is_some() && self.lock_queue.has(key, number) => Some((2, Obstacle::Queue)),
+                    Some(holder) if !holder.is_decided => {
+                        Some((u8::from(holder.stuck_on.is_none()), Obstacle::Holder(holder)))
+                    }
+                    _ if request.prepare().is_some() && self.lock_queue.has(key, number) => {
+                        Some((2, Obstacle::Queue))
+                    }
                     holder => holder.map(|holder| (3, Obstacle::Holder(holder))),
                 };
                 if let Some((_, obstacle)) = blocker.as_ref().and_then(ranked) {
                     return Some(obstacle);
                 }
-                let ((_, obstacle), key) = request.keys().filter_map(|key| Some((ranked(key)?, key))).min_by_key(|((rank, _), _)| *rank)?;
+                let ((_, obstacle), key) = request
+                    .keys()
+                    .filter_map(|key| Some((ranked(key)?, key)))
+                    .min_by_key(|((rank, _), _)| *rank)?;
                 *blocker = Some(key.clone());
                 return Some(obstacle);
             }
-            _ => self.locks.holder_in(&range_of(waiting)?).filter(|_| !cx.config.has_fault(PlantedFault::ScanIgnoresLock)),
+            _ => self
+                .locks
+                .holder_in(&range_of(waiting)?)
+                .filter(|_| !cx.config.has_fault(PlantedFault::ScanIgnoresLock)),
         };
         holder.map(Obstacle::Holder)
     }
@@ -229,7 +290,9 @@ impl Replica {
             Waiting::Scan { part, slots, .. } if !self.slots(cx).covers(slots) => {
                 return scans.finish(part, Err((Failure::moved(released), None)), turn);
             }
-            Waiting::Request(waiter, request) if !self.has_slots_of(&request, cx) => return turn.moved(waiter, request, released),
+            Waiting::Request(waiter, request) if !self.has_slots_of(&request, cx) => {
+                return turn.moved(waiter, request, released);
+            }
             Waiting::Scan { part, .. } => return scans.note_ready(part, self),
             Waiting::Request(waiter, request) => (waiter, request),
         };
@@ -237,25 +300,49 @@ impl Replica {
         let page = |job| StoreJob::ReadPage { to, replica, job: Box::new(job) };
         turn.stats.reads += u64::from(!request.is_write());
         match request {
-            Request::Get { key } => {
-                turn.effects.reads.push(ReadJob { to, replica, filing: self.filing, key, clock: self.expiry.clock, lag_ms: None })
-            }
+            Request::Get { key } => turn.effects.reads.push(ReadJob {
+                to,
+                replica,
+                filing: self.filing,
+                key,
+                clock: self.expiry.clock,
+                lag_ms: None,
+            }),
             Request::ReadShard(_, read) => match &*read {
-                ShardRead::Part { .. } => turn.effects.store.push(StoreJob::ReadPart { to, replica, read, now: cx.time() }),
-                ShardRead::List(request) => turn.effects.store.push(page(PageJob::List(request.clone()))),
-                ShardRead::Sizes(after) => turn.effects.store.push(page(PageJob::Sizes(after.clone()))),
+                ShardRead::Part { .. } => turn.effects.store.push(StoreJob::ReadPart {
+                    to,
+                    replica,
+                    read,
+                    now: cx.time(),
+                }),
+                ShardRead::List(request) => {
+                    turn.effects.store.push(page(PageJob::List(request.clone())))
+                }
+                ShardRead::Sizes(after) => {
+                    turn.effects.store.push(page(PageJob::Sizes(after.clone())))
+                }
                 ShardRead::Page(request) => self.read_page(to, request, cx, turn),
-                ShardRead::State(_) => turn.answer(to, Reply::Shard(ShardReply::State(self.state()))),
-                _ if self.ownership.is_recovered => turn.answer(to, Reply::Shard(ShardReply::Uncounted)),
+                ShardRead::State(_) => {
+                    turn.answer(to, Reply::Shard(ShardReply::State(self.state())))
+                }
+                _ if self.ownership.is_recovered => {
+                    turn.answer(to, Reply::Shard(ShardReply::Uncounted))
+                }
                 _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_keys()))),
             },
             Request::Step(_, ref step) => {
                 match &**step {
                     Step::Prepare(_) if self.locks.is_full() => {
-                        return turn.refuse(to, FailureReason::Overloaded, "the shard has too many open transactions: try again shortly");
+                        return turn.refuse(
+                            to,
+                            FailureReason::Overloaded,
+                            "the shard has too many open transactions: try again shortly",
+                        );
                     }
                     Step::Prepare(prepare) => _ = self.locks.lock(prepare, cx.now.instant),
-                    Step::Migrate(_) if self.released_by(&request).is_some() => self.hold.begin_switch(cx.now.instant),
+                    Step::Migrate(_) if self.released_by(&request).is_some() => {
+                        self.hold.begin_switch(cx.now.instant)
+                    }
                     Step::Resolve(id, Some(_)) => self.locks.note_decided(*id),
                     _ => {}
                 }

@@ -57,7 +57,10 @@ impl Locks {
     pub(super) fn holder_in(&self, range: &KeyRange) -> Option<&Holder> {
         // A bound may be empty, or longer than any key.
         let start = Key::new(range.start.clone()).map_or(Bound::Unbounded, Bound::Included);
-        let (key, id) = self.keys.range((start, Bound::Unbounded)).find(|(key, _)| key.as_bytes() >= &range.start[..])?;
+        let (key, id) = self
+            .keys
+            .range((start, Bound::Unbounded))
+            .find(|(key, _)| key.as_bytes() >= &range.start[..])?;
         range.contains(key.as_bytes()).then(|| &*self.holders[id])
     }
 
@@ -114,7 +117,13 @@ impl Locks {
     }
 
     /// The state machine has changed a transaction. Before that, the replica was last current at `current_at`.
-    pub(super) fn update(&mut self, id: TransactionId, open: Option<&OpenTransaction>, current_at: Option<Instant>, now: Instant) {
+    pub(super) fn update(
+        &mut self,
+        id: TransactionId,
+        open: Option<&OpenTransaction>,
+        current_at: Option<Instant>,
+        now: Instant,
+    ) {
         match open {
             Some(OpenTransaction::Prepared { prepare, .. }) => {
                 let holder = self.lock(prepare, now);
@@ -131,7 +140,12 @@ impl Locks {
 
     /// Releases the locks that this replica took in advance, as the leader.
     pub(super) fn drop_proposed(&mut self) {
-        let proposed: Vec<TransactionId> = self.holders.iter().filter(|(_, holder)| !holder.is_prepared).map(|(id, _)| *id).collect();
+        let proposed: Vec<TransactionId> = self
+            .holders
+            .iter()
+            .filter(|(_, holder)| !holder.is_prepared)
+            .map(|(id, _)| *id)
+            .collect();
         proposed.into_iter().for_each(|id| self.unlock(id));
     }
 
@@ -143,8 +157,11 @@ impl Locks {
         };
         let is_near = |node| node == cx.me || (cx.peers.is_linked(node) && cx.is_reachable(node));
         for (id, holder) in self.holders.iter_mut().filter(|(_, holder)| holder.is_prepared) {
-            holder.stuck_on =
-                holder.participants.iter().copied().find(|group| now - holder.since >= STUCK_AFTER && leaderless.contains(group));
+            holder.stuck_on = holder
+                .participants
+                .iter()
+                .copied()
+                .find(|group| now - holder.since >= STUCK_AFTER && leaderless.contains(group));
             if !is_near(id.coordinator) || now - holder.since >= PREPARED_TIME_MAX {
                 ask(cx.me, *id, &holder.participants);
             } else if holder.remind_at <= now {
@@ -152,7 +169,9 @@ impl Locks {
                 ask(id.coordinator, *id, &holder.participants);
             }
         }
-        for (id, (participants, remind_at)) in self.committed.iter_mut().filter(|(_, (_, at))| *at <= now) {
+        for (id, (participants, remind_at)) in
+            self.committed.iter_mut().filter(|(_, (_, at))| *at <= now)
+        {
             *remind_at = now + COMMITTED_REMINDER;
             if cx.is_removed(id.coordinator) {
                 ask(cx.me, *id, participants);
@@ -171,14 +190,21 @@ impl Shards {
             .values()
             .flat_map(|replica| replica.locks.holders.values())
             .filter(|holder| cx.now.instant - holder.since >= STUCK_AFTER);
-        let is_leaderless =
-            |group: &GroupId| match self.replicas.get(group).filter(|replica| replica.is_initialized()) {
-                Some(replica) => replica.leaderless_since.is_some(),
-                None => cx.control.groups.get(group).is_some_and(|record| {
-                    2 * record.voters.iter().filter(|voter| cx.is_reachable(voter.node)).count() <= record.voters.len()
-                }),
-            };
-        let leaderless = old.flat_map(|holder| holder.participants.iter().copied()).filter(is_leaderless).collect();
+        let is_leaderless = |group: &GroupId| match self
+            .replicas
+            .get(group)
+            .filter(|replica| replica.is_initialized())
+        {
+            Some(replica) => replica.leaderless_since.is_some(),
+            None => cx.control.groups.get(group).is_some_and(|record| {
+                2 * record.voters.iter().filter(|voter| cx.is_reachable(voter.node)).count()
+                    <= record.voters.len()
+            }),
+        };
+        let leaderless = old
+            .flat_map(|holder| holder.participants.iter().copied())
+            .filter(is_leaderless)
+            .collect();
         for replica in self.replicas.values_mut().filter(|replica| replica.is_leader()) {
             replica.locks.watch(&leaderless, cx, turn);
         }

@@ -55,7 +55,8 @@ impl LogQueue {
     /// Adds a record to this turn's job, which must be synced.
     pub(super) fn push(&mut self, record: LogRecord) {
         if let LogRecord::Entries { entries, .. } = &record {
-            let bytes = entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum::<usize>();
+            let bytes =
+                entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum::<usize>();
             self.batch_bytes += bytes;
             self.unsynced_bytes += bytes;
         }
@@ -141,14 +142,20 @@ impl LogQueue {
         let (bytes, held) = (std::mem::take(&mut self.batch_bytes), std::mem::take(&mut self.held));
         let has_proposals = std::mem::take(&mut self.has_proposals);
         self.jobs.push_back(UnsyncedJob { number: self.sent, bytes, has_proposals, held });
-        Some(LogJob { number: self.sent, batch: std::mem::take(&mut self.batch), must_sync: std::mem::take(&mut self.must_sync) })
+        Some(LogJob {
+            number: self.sent,
+            batch: std::mem::take(&mut self.batch),
+            must_sync: std::mem::take(&mut self.must_sync),
+        })
     }
 
     /// This job and all earlier ones are on disk. Returns what waited for them.
     pub(super) fn handle_synced(&mut self, job: u64) -> Vec<Held> {
         self.synced = self.synced.max(job);
         let mut released = Vec::new();
-        while let Some(UnsyncedJob { bytes, held, .. }) = self.jobs.pop_front_if(|unsynced| unsynced.number <= job) {
+        while let Some(UnsyncedJob { bytes, held, .. }) =
+            self.jobs.pop_front_if(|unsynced| unsynced.number <= job)
+        {
             self.unsynced_bytes -= bytes;
             released.extend(held);
         }

@@ -49,22 +49,34 @@ fn step(group: GroupId, step: MigrationStep) -> Request {
 impl Migrator {
     fn send(&mut self, request: Request, cx: &Context, turn: &mut Turn) {
         (self.task, self.next_at) = (turn.next_number(), cx.now.instant + TIMEOUT);
-        let waiter = Waiter { to: ReplyTo::Task { task: self.task, participant: 0 }, expires: self.next_at };
+        let waiter =
+            Waiter { to: ReplyTo::Task { task: self.task, participant: 0 }, expires: self.next_at };
         turn.follow_ups.push(FollowUp::Send { waiter, request });
     }
 
     /// The release, if the last page has left the target up to date.
     fn release(&mut self, replica: &mut Replica, cx: &Context) -> Option<Request> {
         let (own, now) = (&replica.ownership, cx.now.instant);
-        let (Phase::Receiving(migration, _), (serial, Pace::CaughtUp { growth, voters })) = (&own.phase, self.pace?) else { return None };
-        let has_voters =
-            replica.group.membership().voters.len() >= voters as usize || cx.config.has_fault(PlantedFault::OpenWithFewerVoters);
-        if serial != own.serial || !has_voters || self.release_asked_at.is_some_and(|at| now - at < RELEASE_PAUSE) {
+        let (Phase::Receiving(migration, _), (serial, Pace::CaughtUp { growth, voters })) =
+            (&own.phase, self.pace?)
+        else {
+            return None;
+        };
+        let has_voters = replica.group.membership().voters.len() >= voters as usize
+            || cx.config.has_fault(PlantedFault::OpenWithFewerVoters);
+        if serial != own.serial
+            || !has_voters
+            || self.release_asked_at.is_some_and(|at| now - at < RELEASE_PAUSE)
+        {
             return None;
         }
         (self.pace, self.release_asked_at) = (Some((serial, Pace::Urgent)), Some(now));
         replica.hold.begin_switch(now);
-        let release = MigrationStep::Release { number: migration.number, size: own.foreign.minus(growth), position: replica.history.end };
+        let release = MigrationStep::Release {
+            number: migration.number,
+            size: own.foreign.minus(growth),
+            position: replica.history.end,
+        };
         Some(step(migration.source.group(), release))
     }
 }
@@ -72,37 +84,64 @@ impl Migrator {
 /// The migration of which the replica's shard is the target, until it opens or aborts.
 fn incoming(replica: &Replica, cx: &Context) -> Option<Migration> {
     let record = cx.control.layout.migration_of(replica.key.group.shard()?)?;
-    let is_incoming = record.stage == Stage::Copying && record.migration.target.group() == replica.key.group;
-    Some(record.migration).filter(|migration| is_incoming && replica.ownership.may_abort(*migration))
+    let is_incoming =
+        record.stage == Stage::Copying && record.migration.target.group() == replica.key.group;
+    Some(record.migration)
+        .filter(|migration| is_incoming && replica.ownership.may_abort(*migration))
 }
 
 /// `copy_bytes` is what the rate limit allows.
 fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Request> {
     let (group, own, layout) = (replica.key.group, &replica.ownership, &cx.control.layout);
-    let shard = group.shard().filter(|_| replica.is_leader() && !replica.is_restoring() && !cx.is_shutting_down)?;
+    let shard = group
+        .shard()
+        .filter(|_| replica.is_leader() && !replica.is_restoring() && !cx.is_shutting_down)?;
     let page = |group, phase, bytes: u64| {
         let bytes_max = bytes.min(2 * cx.config.snapshot_chunk_bytes as u64) as u32;
-        Request::ReadShard(group, Arc::new(ShardRead::Page(PageRequest { serial: own.serial, phase, bytes_max })))
+        Request::ReadShard(
+            group,
+            Arc::new(ShardRead::Page(PageRequest { serial: own.serial, phase, bytes_max })),
+        )
     };
     match (&own.phase, layout.migration_of(shard)) {
         // It cannot load pages. If the source has released the slots, they have no owner until the abort.
         _ if let Some(migration) = incoming(replica, cx).filter(|_| !replica.accepts_writes()) => {
             Some(page(migration.source.group(), Phase::Aborted(migration), 0))
         }
-        (Phase::Receiving(migration, _), _) => Some(page(migration.source.group(), own.phase.clone(), copy_bytes)),
+        (Phase::Receiving(migration, _), _) => {
+            Some(page(migration.source.group(), own.phase.clone(), copy_bytes))
+        }
         (Phase::Cleaning(_), _) => Some(page(group, own.phase.clone(), u64::MAX)),
-        (_, Some(record)) if record.stage == Stage::Copying && own.number < record.migration.number => {
-            let (migration, owned) = (record.migration, layout.slots.slots_of(shard).unwrap_or_default());
+        (_, Some(record))
+            if record.stage == Stage::Copying && own.number < record.migration.number =>
+        {
+            let (migration, owned) =
+                (record.migration, layout.slots.slots_of(shard).unwrap_or_default());
             let version = unused_version(ReplicaId(cx.control.next_replica), cx.time());
             let undo = MigrationStep::Undo { number: own.number, owned, version };
-            Some(step(group, if own.phase == Phase::Idle { MigrationStep::Begin { migration, owned } } else { undo }))
+            Some(step(
+                group,
+                if own.phase == Phase::Idle {
+                    MigrationStep::Begin { migration, owned }
+                } else {
+                    undo
+                },
+            ))
         }
         (Phase::Idle, None) => {
             let is_large =
-                cx.config.shard_rules.is_some_and(|rules| replica.bytes > rules.bytes_max) && replica.slot_stats.is_outdated(replica.bytes);
-            is_large.then(|| Request::ReadShard(group, Arc::new(ShardRead::Sizes(replica.slot_stats.cursor.clone()))))
+                cx.config.shard_rules.is_some_and(|rules| replica.bytes > rules.bytes_max)
+                    && replica.slot_stats.is_outdated(replica.bytes);
+            is_large.then(|| {
+                Request::ReadShard(
+                    group,
+                    Arc::new(ShardRead::Sizes(replica.slot_stats.cursor.clone())),
+                )
+            })
         }
-        (Phase::Released(migration), Some(record)) if (record.migration, record.stage) == (*migration, Stage::Cleaning) => {
+        (Phase::Released(migration), Some(record))
+            if (record.migration, record.stage) == (*migration, Stage::Cleaning) =>
+        {
             Some(step(group, MigrationStep::Clean { number: migration.number }))
         }
         _ => None,
@@ -114,30 +153,47 @@ impl Shards {
     pub(super) fn begin_migrations(&mut self, cx: &Context, turn: &mut Turn) {
         for record in &cx.control.layout.migrations {
             let group = record.migration.target.group();
-            let Some(replica) = record.founders.replica_on(cx.me).filter(|_| !self.replicas.contains_key(&group)) else { continue };
+            let Some(replica) =
+                record.founders.replica_on(cx.me).filter(|_| !self.replicas.contains_key(&group))
+            else {
+                continue;
+            };
             let key = ReplicaKey { group, replica };
             if cx.control.is_wanted(key) && !self.tombstones.contains(&key) {
                 self.ensure_replica(key, cx.me, cx, turn);
             }
         }
-        for (group, _) in self.replicas.iter().filter(|(_, replica)| next_request(replica, 0, cx).is_some()) {
-            self.migrators.entry(*group).or_insert_with(|| Migrator { since: cx.now.instant, ..Migrator::default() });
+        for (group, _) in
+            self.replicas.iter().filter(|(_, replica)| next_request(replica, 0, cx).is_some())
+        {
+            self.migrators
+                .entry(*group)
+                .or_insert_with(|| Migrator { since: cx.now.instant, ..Migrator::default() });
         }
     }
 
     /// When [`Shards::advance_migrations`] or [`Shards::end_rests`] is due.
     pub(crate) fn next_copy_step(&self) -> Option<Instant> {
-        self.migrators.values().map(|migrator| migrator.next_at).chain(self.transfers.resting.iter().map(|(until, ..)| *until)).min()
+        self.migrators
+            .values()
+            .map(|migrator| migrator.next_at)
+            .chain(self.transfers.resting.iter().map(|(until, ..)| *until))
+            .min()
     }
 
     pub(crate) fn advance_migrations(&mut self, cx: &Context, turn: &mut Turn) {
         self.migrators.retain(|group, migrator| {
-            let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.is_leader()) else { return false };
+            let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.is_leader())
+            else {
+                return false;
+            };
             if cx.now.instant < migrator.next_at {
                 return true;
             }
             (migrator.pace, migrator.asked_at) = (None, cx.now.instant);
-            next_request(replica, self.transfers.allowance(cx), cx).map(|request| migrator.send(request, cx, turn)).is_some()
+            next_request(replica, self.transfers.allowance(cx), cx)
+                .map(|request| migrator.send(request, cx, turn))
+                .is_some()
         });
     }
 
@@ -145,8 +201,18 @@ impl Shards {
         self.migrators.values().any(|migrator| migrator.task == task)
     }
 
-    pub(crate) fn handle_migration_reply(&mut self, task: u64, reply: Reply, cx: &Context, turn: &mut Turn) {
-        let Some((group, migrator)) = self.migrators.iter_mut().find(|(_, migrator)| migrator.task == task) else { return };
+    pub(crate) fn handle_migration_reply(
+        &mut self,
+        task: u64,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some((group, migrator)) =
+            self.migrators.iter_mut().find(|(_, migrator)| migrator.task == task)
+        else {
+            return;
+        };
         let (Some(replica), now) = (self.replicas.get_mut(group), cx.now.instant) else { return };
         migrator.next_at = now
             + match migrator.pace {
@@ -157,19 +223,35 @@ impl Shards {
                 _ => (2 * (now - migrator.asked_at)).min(REST_MAX),
             };
         match reply {
-            Reply::Failed(Failure { reason: FailureReason::DiskFull | FailureReason::Damaged, .. }) => migrator.next_at = now + DISK_PAUSE,
+            Reply::Failed(Failure {
+                reason: FailureReason::DiskFull | FailureReason::Damaged,
+                ..
+            }) => migrator.next_at = now + DISK_PAUSE,
             Reply::Failed(_) => migrator.next_at = now + RETRY_PAUSE,
-            Reply::Shard(ShardReply::Sizes(rows, cursor)) => replica.slot_stats.add_sizes(rows, cursor, replica.bytes),
-            Reply::Shard(ShardReply::Page(page)) if let PageEnd::Abort(position) = page.end => match incoming(replica, cx) {
-                Some(migration) => migrator.send(step(*group, MigrationStep::Abort { migration, position }), cx, turn),
-                None => migrator.next_at = now + RETRY_PAUSE,
-            },
+            Reply::Shard(ShardReply::Sizes(rows, cursor)) => {
+                replica.slot_stats.add_sizes(rows, cursor, replica.bytes)
+            }
+            Reply::Shard(ShardReply::Page(page)) if let PageEnd::Abort(position) = page.end => {
+                match incoming(replica, cx) {
+                    Some(migration) => migrator.send(
+                        step(*group, MigrationStep::Abort { migration, position }),
+                        cx,
+                        turn,
+                    ),
+                    None => migrator.next_at = now + RETRY_PAUSE,
+                }
+            }
             Reply::Shard(ShardReply::Page(page)) => {
                 if let PageEnd::Copied(_, pace) = page.end {
-                    let bytes = page.changes.iter().map(|change| (change.key.as_bytes().len() + change.value.len()) as u64).sum::<u64>();
+                    let bytes = page
+                        .changes
+                        .iter()
+                        .map(|change| (change.key.as_bytes().len() + change.value.len()) as u64)
+                        .sum::<u64>();
                     self.transfers.spend(bytes);
                     turn.stats.migrated_bytes += bytes;
-                    (migrator.pace, migrator.copied_bytes) = (Some((page.serial + 1, pace)), migrator.copied_bytes + bytes);
+                    (migrator.pace, migrator.copied_bytes) =
+                        (Some((page.serial + 1, pace)), migrator.copied_bytes + bytes);
                 }
                 if page.end == PageEnd::Restart {
                     let line = "a split or merge starts over: if this repeats, raise --watch-history-bytes on all nodes";
@@ -180,7 +262,9 @@ impl Shards {
             _ => {
                 if let Some(release) = migrator.release(replica, cx) {
                     migrator.send(release, cx, turn);
-                } else if let Some(asked) = migrator.release_asked_at.take_if(|_| replica.ownership.phase == Phase::Idle) {
+                } else if let Some(asked) =
+                    migrator.release_asked_at.take_if(|_| replica.ownership.phase == Phase::Idle)
+                {
                     turn.stats.migration_wait_us = (now - asked).as_micros() as u64;
                 }
             }
@@ -189,7 +273,10 @@ impl Shards {
 
     pub(super) fn slot_report(&self, replica: &Replica, cx: &Context) -> SlotReport {
         let own = &replica.ownership;
-        let speed = |migrator: &Migrator| (1_000 * migrator.copied_bytes).checked_div((cx.now.instant - migrator.since).as_millis() as u64);
+        let speed = |migrator: &Migrator| {
+            (1_000 * migrator.copied_bytes)
+                .checked_div((cx.now.instant - migrator.since).as_millis() as u64)
+        };
         SlotReport {
             finished: if own.has_finished() { own.number } else { 0 },
             released: own.released,
@@ -198,7 +285,11 @@ impl Shards {
             has_transactions: replica.locks.holder_count() + replica.locks.committed_count() > 0,
             is_disk_full: self.has_full_disk(),
             by_size: replica.slot_stats.by_size,
-            by_load: replica.load.get(cx.now.instant).filter(|load| *load > 0).and_then(|_| replica.slot_stats.by_load()),
+            by_load: replica
+                .load
+                .get(cx.now.instant)
+                .filter(|load| *load > 0)
+                .and_then(|_| replica.slot_stats.by_load()),
         }
     }
 }

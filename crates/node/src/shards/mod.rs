@@ -70,7 +70,9 @@ use damage::Damaged;
 use fast_followers::FastFollowers;
 use flotilla_consensus::{Group, GroupConfig, ReadConfirm, ReadConfirmed, Restored};
 use flotilla_storage::log::LogRecord;
-use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, PlantedFault, ReplicaId, ReplicaKey, Rng, Term};
+use flotilla_types::{
+    GroupId, Instant, LogIndex, Membership, NodeId, PlantedFault, ReplicaId, ReplicaKey, Rng, Term,
+};
 use log_queue::LogQueue;
 use migration::Migrator;
 use reads::Reads;
@@ -196,7 +198,9 @@ impl Shards {
         self.find_expired(cx, turn);
         self.step_scrubs(cx, turn);
         self.pace_transfers(cx, turn);
-        turn.effects.store.extend(std::mem::take(&mut self.is_sweep_due).then_some(StoreJob::Sweep));
+        turn.effects
+            .store
+            .extend(std::mem::take(&mut self.is_sweep_due).then_some(StoreJob::Sweep));
         self.persist(cx, turn);
     }
 
@@ -222,29 +226,44 @@ impl Shards {
                 groups.into_iter().for_each(|applied| self.handle_applied(applied, cx, turn));
             }
             StoreEvent::Persisted(indexes) => self.handle_persisted(&indexes, cx),
-            StoreEvent::SnapshotChunk { transfer, chunk } => self.handle_snapshot_read(transfer, chunk.map(|chunk| *chunk), cx, turn),
+            StoreEvent::SnapshotChunk { transfer, chunk } => {
+                self.handle_snapshot_read(transfer, chunk.map(|chunk| *chunk), cx, turn)
+            }
             StoreEvent::SnapshotRows { replica, generation, accepted } => {
                 self.handle_snapshot_rows(replica, generation, accepted, cx, turn);
             }
             StoreEvent::SnapshotInstalled { replica, generation, state } => {
                 self.handle_snapshot_installed(replica, generation, state, turn);
             }
-            StoreEvent::Recovered { replica, state } => self.handle_recovered(replica, state, cx, turn),
-            StoreEvent::Scrubbed { replica, index, step } => self.handle_scrubbed(replica, index, step, cx, turn),
-            StoreEvent::ExpiredFound { replica, found } => self.handle_expired_found(replica, found, cx, turn),
-            StoreEvent::Viewed { part, shards, view } => self.scans.handle_viewed(part, shards, &view),
+            StoreEvent::Recovered { replica, state } => {
+                self.handle_recovered(replica, state, cx, turn)
+            }
+            StoreEvent::Scrubbed { replica, index, step } => {
+                self.handle_scrubbed(replica, index, step, cx, turn)
+            }
+            StoreEvent::ExpiredFound { replica, found } => {
+                self.handle_expired_found(replica, found, cx, turn)
+            }
+            StoreEvent::Viewed { part, shards, view } => {
+                self.scans.handle_viewed(part, shards, &view)
+            }
             StoreEvent::SweepUnfinished => {
                 self.is_sweep_due = true;
                 // The deleted rows free their space after a checkpoint.
                 self.applied_bytes += SWEEP_BYTES;
             }
-            StoreEvent::PageViewed { to, read } => turn.effects.scans.push(RangeJob::Page(to, read)),
+            StoreEvent::PageViewed { to, read } => {
+                turn.effects.scans.push(RangeJob::Page(to, read))
+            }
             StoreEvent::PartRead { to, reply } => turn.answer(to, reply),
-            StoreEvent::Damaged { replica, detail } => self.handle_damaged_rows(replica, &detail, cx, turn),
+            StoreEvent::Damaged { replica, detail } => {
+                self.handle_damaged_rows(replica, &detail, cx, turn)
+            }
             StoreEvent::TableDamaged => self.has_damaged_table = true,
             StoreEvent::Failed { detail, disk_full: true } => {
                 let advice = "free some space and start again; no acknowledged write is lost";
-                turn.effects.fatal = Some(format!("the store has no space on its disk ({detail}): {advice}"));
+                turn.effects.fatal =
+                    Some(format!("the store has no space on its disk ({detail}): {advice}"));
             }
             StoreEvent::Failed { detail, disk_full: false } => {
                 let advice = "start the node again: it then verifies the store, and replaces damaged data from its log or from other nodes";
@@ -262,7 +281,9 @@ impl Shards {
 
     pub(crate) fn handle_log_disk_full(&mut self, turn: &mut Turn) {
         self.log_is_full = true;
-        turn.notify(Notice::error("the disk is full: free some space, because writes wait until then"));
+        turn.notify(Notice::error(
+            "the disk is full: free some space, because writes wait until then",
+        ));
     }
 
     pub(crate) fn handle_disk_room(&mut self, is_low: bool, turn: &mut Turn) {
@@ -290,8 +311,15 @@ impl Shards {
 
     // ---- reads and scans ----
 
-    pub(crate) fn handle_read_confirm(&self, from: NodeId, question: &ReadConfirm, turn: &mut Turn) {
-        let answer = question.answer(|group, term| self.replicas.get(&group).and_then(|replica| replica.voter_term()) == Some(term));
+    pub(crate) fn handle_read_confirm(
+        &self,
+        from: NodeId,
+        question: &ReadConfirm,
+        turn: &mut Turn,
+    ) {
+        let answer = question.answer(|group, term| {
+            self.replicas.get(&group).and_then(|replica| replica.voter_term()) == Some(term)
+        });
         turn.send(from, PeerMessage::ReadConfirmed(answer));
     }
 
@@ -303,7 +331,13 @@ impl Shards {
         self.scans.begin(part, &mut self.replicas, &mut self.reads, cx, turn);
     }
 
-    pub(crate) fn handle_scanned(&mut self, part: u64, scanned: Scanned, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_scanned(
+        &mut self,
+        part: u64,
+        scanned: Scanned,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         if let Err((failure, Some(damaged))) = &scanned {
             self.handle_damaged_rows(*damaged, &failure.detail, cx, turn);
         }
@@ -313,7 +347,13 @@ impl Shards {
     // ---- new and removed replicas ----
 
     /// Whether the addressed replica is here. Creates it if the control state lists it, and notifies the sender if it was removed.
-    fn ensure_replica(&mut self, key: ReplicaKey, from: NodeId, cx: &Context, turn: &mut Turn) -> bool {
+    fn ensure_replica(
+        &mut self,
+        key: ReplicaKey,
+        from: NodeId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> bool {
         if self.replicas.get(&key.group).is_some_and(|replica| replica.key == key) {
             return true;
         }
@@ -328,7 +368,9 @@ impl Shards {
             }
             // A recovery creates it from the data on this node, not from messages.
             Standing::Wanted(_) if cx.control.is_to_be_recovered(key) => false,
-            Standing::Wanted(_) if !self.replicas.contains_key(&key.group) && self.is_desired_here(key, cx) => {
+            Standing::Wanted(_)
+                if !self.replicas.contains_key(&key.group) && self.is_desired_here(key, cx) =>
+            {
                 // Otherwise, the sender repeats its message until this node knows the latest control state.
                 if !self.may_hide_replicas {
                     self.create_replica(key, cx, turn);
@@ -346,9 +388,11 @@ impl Shards {
     /// Creates an empty replica. It waits for its first snapshot, unless it is one of the first of a new shard.
     fn create_replica(&mut self, key: ReplicaKey, cx: &Context, turn: &mut Turn) {
         let state = match cx.control.layout.founders_with(key) {
-            Some(founders) => {
-                ReplicaState { applied: GENESIS_START, ownership: Ownership::of_new_shard(), ..ReplicaState::new(founders.clone()) }
-            }
+            Some(founders) => ReplicaState {
+                applied: GENESIS_START,
+                ownership: Ownership::of_new_shard(),
+                ..ReplicaState::new(founders.clone())
+            },
             None => ReplicaState::new(Membership::default()),
         };
         self.log.push(boot::created(key, &state));
@@ -360,11 +404,13 @@ impl Shards {
             start: state.applied,
             entries: Vec::new(),
         };
-        let group = Group::new(config, restored, self.rng.fork()).expect("an empty replica is consistent");
+        let group =
+            Group::new(config, restored, self.rng.fork()).expect("an empty replica is consistent");
         let mut replica = Replica::new(key, group, cx.now.instant);
         replica.synced_wait = self.log.next_job();
         replica.load(&state, cx.now.instant);
-        if replica.is_initialized() && cx.control.groups[&key.group].preferred_leader == Some(cx.me) {
+        if replica.is_initialized() && cx.control.groups[&key.group].preferred_leader == Some(cx.me)
+        {
             replica.campaign_at = Some(cx.now.instant + FOUNDING_TIME);
         }
         self.replicas.insert(replica);
@@ -377,12 +423,19 @@ impl Shards {
     }
 
     fn is_desired_here(&self, key: ReplicaKey, cx: &Context) -> bool {
-        cx.control.replicas_on(cx.me).any(|(desired, standing)| desired == key && matches!(standing, Standing::Wanted(_)))
+        cx.control
+            .replicas_on(cx.me)
+            .any(|(desired, standing)| desired == key && matches!(standing, Standing::Wanted(_)))
     }
 
     /// Proposes a command to the control group, if this node leads it.
-    pub(crate) fn propose_control(&mut self, command: &ControlCommand, turn: &mut Turn) -> Option<(LogIndex, Term)> {
-        let replica = self.replicas.get_mut(&GroupId::CONTROL).filter(|replica| replica.is_leader())?;
+    pub(crate) fn propose_control(
+        &mut self,
+        command: &ControlCommand,
+        turn: &mut Turn,
+    ) -> Option<(LogIndex, Term)> {
+        let replica =
+            self.replicas.get_mut(&GroupId::CONTROL).filter(|replica| replica.is_leader())?;
         let (term, index) = replica.group.propose(command.encode()).ok()?;
         turn.stats.proposals += 1;
         self.dirty.insert(GroupId::CONTROL);
@@ -394,8 +447,12 @@ impl Shards {
         self.retire_replaced(cx, turn);
         self.delete_retired_rows(cx, turn);
         // A removed learner does not notice that messages stop. It would stay, and send requests to the last leader.
-        let removed: Vec<ReplicaKey> =
-            self.replicas.values().map(|replica| replica.key).filter(|key| cx.control.standing(*key) == Standing::Removed).collect();
+        let removed: Vec<ReplicaKey> = self
+            .replicas
+            .values()
+            .map(|replica| replica.key)
+            .filter(|key| cx.control.standing(*key) == Standing::Removed)
+            .collect();
         for key in removed {
             self.remove_replica(key, cx, turn);
         }
@@ -409,7 +466,13 @@ impl Shards {
     }
 
     /// Another node does not have a replica any more, or reports that one of this node was removed. Only the control group decides that.
-    pub(crate) fn handle_gone(&mut self, group: GroupId, replica: ReplicaId, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_gone(
+        &mut self,
+        group: GroupId,
+        replica: ReplicaId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let Some(here) = self.replicas.get_mut(&group) else { return };
         here.group.report_unreachable(replica);
         let key = here.key;
@@ -421,12 +484,17 @@ impl Shards {
     /// Asks the control group about replicas that have no leader, or that are not in their own configuration.
     fn ask_about_orphans(&mut self, cx: &Context, turn: &mut Turn) {
         // A replica that has applied its own removal never campaigns, so it never loses its last leader.
-        let is_outside = |replica: &Replica| replica.is_initialized() && !replica.group.membership().contains(replica.key.replica);
+        let is_outside = |replica: &Replica| {
+            replica.is_initialized() && !replica.group.membership().contains(replica.key.replica)
+        };
         let is_leaderless = |replica: &Replica| {
-            let since = replica.leaderless_since.map(|since| replica.asked_if_removed.map_or(since, |asked| asked.max(since)));
+            let since = replica
+                .leaderless_since
+                .map(|since| replica.asked_if_removed.map_or(since, |asked| asked.max(since)));
             since.is_some_and(|since| cx.now.instant.saturating_since(since) > ORPHAN_AFTER)
         };
-        let orphans = self.replicas.values().filter(|replica| is_outside(replica) || is_leaderless(replica));
+        let orphans =
+            self.replicas.values().filter(|replica| is_outside(replica) || is_leaderless(replica));
         let orphans: Vec<ReplicaKey> = orphans.map(|replica| replica.key).collect();
         let asked = cx.control.planners();
         for key in orphans {

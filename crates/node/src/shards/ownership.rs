@@ -5,11 +5,15 @@ use super::history::Budget;
 use super::replica::Replica;
 use crate::effect::{ReplyTo, StoreJob};
 use crate::keyspace::even_range;
-use crate::protocol::migration::{Copied, Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase};
+use crate::protocol::migration::{
+    Copied, Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
+};
 use crate::protocol::ownership::Ownership;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply};
-use crate::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Watched};
+use crate::protocol::watch::{
+    ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Watched,
+};
 use crate::state_machine::PageJob;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_types::{Instant, PlantedFault, Slots};
@@ -75,20 +79,32 @@ impl Replica {
 
     /// Requests for new slots can arrive before the replica has begun its first migration.
     pub(super) fn slots(&self, cx: &Context) -> Slots {
-        self.ownership.slots.or_else(|| Some(even_range(self.key.group.shard()?.0, cx.control.shards_min))).unwrap_or_default()
+        self.ownership
+            .slots
+            .or_else(|| Some(even_range(self.key.group.shard()?.0, cx.control.shards_min)))
+            .unwrap_or_default()
     }
 
     pub(super) fn has_slots_of(&self, request: &Request, cx: &Context) -> bool {
         let own = self.slots(cx);
         match request.shard_read() {
             Some(ShardRead::Count(slots)) => own == *slots,
-            Some(ShardRead::State(slots) | ShardRead::List(ListRequest { slots, .. })) => own.covers(*slots),
-            _ => request.keys().all(|key| own.has_key(key)) || (request.is_write() && cx.config.has_fault(PlantedFault::SlotsNotChecked)),
+            Some(ShardRead::State(slots) | ShardRead::List(ListRequest { slots, .. })) => {
+                own.covers(*slots)
+            }
+            _ => {
+                request.keys().all(|key| own.has_key(key))
+                    || (request.is_write() && cx.config.has_fault(PlantedFault::SlotsNotChecked))
+            }
         }
     }
 
     pub(super) fn is_held(&self, waiting: &Waiting, cx: &Context) -> bool {
-        let Some(Migration { slots, .. }) = self.ownership.pending().filter(|_| cx.now.instant < self.hold.until) else { return false };
+        let Some(Migration { slots, .. }) =
+            self.ownership.pending().filter(|_| cx.now.instant < self.hold.until)
+        else {
+            return false;
+        };
         let is_source = self.ownership.covers(slots);
         matches!(waiting, Waiting::Request(_, request) if (request.is_write() || !is_source) && request.keys().any(|key| slots.has_key(key)))
     }
@@ -96,63 +112,130 @@ impl Replica {
     /// The slots that the request would release.
     pub(super) fn released_by(&self, request: &Request) -> Option<Slots> {
         match (&self.ownership.phase, request.migration_step()?) {
-            (Phase::Sending(migration), MigrationStep::Release { number, .. }) if migration.number == *number => Some(migration.slots),
+            (Phase::Sending(migration), MigrationStep::Release { number, .. })
+                if migration.number == *number =>
+            {
+                Some(migration.slots)
+            }
             _ => None,
         }
     }
 
-    pub(super) fn read_page(&mut self, to: ReplyTo, request: &PageRequest, cx: &Context, turn: &mut Turn) {
+    pub(super) fn read_page(
+        &mut self,
+        to: ReplyTo,
+        request: &PageRequest,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let (own, PageRequest { serial, phase, bytes_max }) = (&self.ownership, request.clone());
-        let empty_page = |end| Reply::Shard(ShardReply::Page(Box::new(Page { serial, changes: Vec::new(), results: Vec::new(), end })));
+        let empty_page = |end| {
+            Reply::Shard(ShardReply::Page(Box::new(Page {
+                serial,
+                changes: Vec::new(),
+                results: Vec::new(),
+                end,
+            })))
+        };
         // A copy could take long, or fail on a full or damaged disk. But a source that restarted empty has nothing to serve.
-        let wants_slots_back = if own.is_recovered { own.last_change != Position(0) } else { matches!(phase, Phase::Aborted(_)) };
+        let wants_slots_back = if own.is_recovered {
+            own.last_change != Position(0)
+        } else {
+            matches!(phase, Phase::Aborted(_))
+        };
         let job = match phase {
             Phase::Cleaning(after) => Some(PageJob::Clean { serial, after, bytes_max }),
-            Phase::Receiving(migration, _) | Phase::Aborted(migration) if own.released == migration.number && wants_slots_back => {
+            Phase::Receiving(migration, _) | Phase::Aborted(migration)
+                if own.released == migration.number && wants_slots_back =>
+            {
                 return turn.answer(to, empty_page(PageEnd::Abort(self.history.end)));
             }
-            Phase::Aborted(_) => return turn.refuse(to, FailureReason::Damaged, "the target of the migration is damaged"),
-            Phase::Receiving(migration, copied) if own.phase == Phase::Sending(migration) || own.released == migration.number => {
+            Phase::Aborted(_) => {
+                return turn.refuse(
+                    to,
+                    FailureReason::Damaged,
+                    "the target of the migration is damaged",
+                );
+            }
+            Phase::Receiving(migration, copied)
+                if own.phase == Phase::Sending(migration) || own.released == migration.number =>
+            {
                 self.copy_job(request, migration, copied, cx)
             }
             _ => return turn.answer(to, Reply::Failed(Failure::migrating())),
         };
         match job {
-            Some(job) => turn.effects.store.push(StoreJob::ReadPage { to, replica: self.key, job: Box::new(job) }),
+            Some(job) => turn.effects.store.push(StoreJob::ReadPage {
+                to,
+                replica: self.key,
+                job: Box::new(job),
+            }),
             None => turn.answer(to, empty_page(PageEnd::Restart)),
         }
     }
 
     /// `None` if the history lacks changes.
-    fn copy_job(&mut self, request: &PageRequest, migration: Migration, mut copied: Copied, cx: &Context) -> Option<PageJob> {
-        let (page_bytes, is_released) = (cx.config.snapshot_chunk_bytes, self.ownership.released == migration.number);
-        let needs_history = copied.listed != Listed::None && self.ownership.has_changes_after(copied.position, migration);
+    fn copy_job(
+        &mut self,
+        request: &PageRequest,
+        migration: Migration,
+        mut copied: Copied,
+        cx: &Context,
+    ) -> Option<PageJob> {
+        let (page_bytes, is_released) =
+            (cx.config.snapshot_chunk_bytes, self.ownership.released == migration.number);
+        let needs_history = copied.listed != Listed::None
+            && self.ownership.has_changes_after(copied.position, migration);
         let after = if needs_history { copied.position } else { self.history.end };
         let mut budget = Budget { bytes: CHANGES_FACTOR * page_bytes, changes: CHANGES_MAX };
-        let (changes, position, has_more) = match self.history.read(migration.slots, after, &Filter::default(), true, &mut budget) {
+        let (changes, position, has_more) = match self.history.read(
+            migration.slots,
+            after,
+            &Filter::default(),
+            true,
+            &mut budget,
+        ) {
             Watched::Changes { changes, end, has_more, .. } => (changes, end, has_more),
             Watched::Expired | Watched::Behind => return None,
         };
         copied.position = position;
-        let (changes, unlisted): (Vec<_>, Vec<_>) =
-            changes.into_iter().map(|(_, change)| change).partition(|change| copied.listed.contains(&change.key));
+        let (changes, unlisted): (Vec<_>, Vec<_>) = changes
+            .into_iter()
+            .map(|(_, change)| change)
+            .partition(|change| copied.listed.contains(&change.key));
         let is_full = has_more || budget.bytes == 0;
         self.hold.note_page(request.serial, is_full, cx.now.instant);
         let pace = match copied.listed {
             _ if is_full || is_released => Pace::Urgent,
-            Listed::All => Pace::CaughtUp { growth: self.ownership.foreign, voters: self.group.membership().voters.len() as u32 },
+            Listed::All => Pace::CaughtUp {
+                growth: self.ownership.foreign,
+                voters: self.group.membership().voters.len() as u32,
+            },
             _ => Pace::Steady,
         };
         // The list must be faster than new keys arrive, and it skips the rows of other slots.
-        let created: usize = unlisted.iter().filter(|change| change.kind == ChangeKind::Create).map(KeyChange::bytes).sum();
+        let created: usize = unlisted
+            .iter()
+            .filter(|change| change.kind == ChangeKind::Create)
+            .map(KeyChange::bytes)
+            .sum();
         let bytes_max = match changes.iter().map(KeyChange::bytes).sum::<usize>() {
             // Two of the largest values do not fit into a message.
             bytes if bytes > 2 * CHANGES_FACTOR * page_bytes => 0,
             _ if is_released => CHANGES_FACTOR * page_bytes,
             _ => (request.bytes_max as usize + 4 * created).min(2 * CHANGES_FACTOR * page_bytes),
         };
-        let may_open = !has_more && (is_released || cx.config.has_fault(PlantedFault::OpenWithoutRelease));
-        Some(PageJob::Copy { serial: request.serial, slots: migration.slots, changes, copied, pace, may_open, bytes_max: bytes_max as u32 })
+        let may_open =
+            !has_more && (is_released || cx.config.has_fault(PlantedFault::OpenWithoutRelease));
+        Some(PageJob::Copy {
+            serial: request.serial,
+            slots: migration.slots,
+            changes,
+            copied,
+            pace,
+            may_open,
+            bytes_max: bytes_max as u32,
+        })
     }
 }
 

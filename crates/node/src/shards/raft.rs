@@ -26,7 +26,11 @@ impl Shards {
         {
             self.take_ready(group, ready, cx, turn);
         }
-        let wanted = self.replicas.get_mut(&group).map(|replica| replica.group.snapshots_wanted()).unwrap_or_default();
+        let wanted = self
+            .replicas
+            .get_mut(&group)
+            .map(|replica| replica.group.snapshots_wanted())
+            .unwrap_or_default();
         for follower in wanted {
             self.begin_transfer(group, follower, cx, turn);
         }
@@ -45,14 +49,21 @@ impl Shards {
             // The store must apply earlier entries before it switches to the snapshot.
             self.apply.release_all();
             let incoming = replica.incoming.take();
-            let Some((incoming, state)) = incoming.and_then(|incoming| incoming.complete_at(snapshot.index).map(|state| (incoming, state)))
-            else {
-                turn.effects.fatal = Some(format!("{key} got a snapshot at {} without its rows", snapshot.index));
+            let Some((incoming, state)) = incoming.and_then(|incoming| {
+                incoming.complete_at(snapshot.index).map(|state| (incoming, state))
+            }) else {
+                turn.effects.fatal =
+                    Some(format!("{key} got a snapshot at {} without its rows", snapshot.index));
                 return;
             };
             let record = incoming.install_record(snapshot);
             self.log.push(LogRecord::Installing { replica: key, snapshot: record });
-            let held = Held { replica: key, number: ready.number, messages: Vec::new(), install: Some(InstallPhase::Installing) };
+            let held = Held {
+                replica: key,
+                number: ready.number,
+                messages: Vec::new(),
+                install: Some(InstallPhase::Installing),
+            };
             self.log.hold(replica, true, held);
             replica.install = Some(Install { state, record, ready });
             return;
@@ -90,7 +101,11 @@ impl Shards {
             self.release_writes();
         }
         for Held { replica: key, number, messages, install } in self.log.handle_synced(job) {
-            let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { continue };
+            let Some(replica) =
+                self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+            else {
+                continue;
+            };
             match install {
                 None => {
                     replica.group.on_persisted(number);
@@ -108,7 +123,13 @@ impl Shards {
         self.delete_retired_rows(cx, turn);
     }
 
-    pub(super) fn send_raft(&mut self, group: GroupId, messages: Vec<Message>, cx: &Context, turn: &mut Turn) {
+    pub(super) fn send_raft(
+        &mut self,
+        group: GroupId,
+        messages: Vec<Message>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         for message in messages {
             if message.is_snapshot() {
                 self.attach_snapshot(group, message, cx, turn);
@@ -122,7 +143,14 @@ impl Shards {
         }
     }
 
-    pub(crate) fn handle_raft(&mut self, from: NodeId, group: GroupId, message: Message, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_raft(
+        &mut self,
+        from: NodeId,
+        group: GroupId,
+        message: Message,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let key = ReplicaKey { group, replica: message.to() };
         if !self.ensure_replica(key, from, cx, turn) {
             return;
@@ -130,11 +158,15 @@ impl Shards {
         if message.entry_count() > 0 {
             let unsynced_bytes = self.log.pending_bytes();
             let is_stuck = group != GroupId::CONTROL && self.is_store_stuck(cx);
-            if is_stuck || self.unapplied_bytes > cx.config.unapplied_bytes_max || unsynced_bytes > cx.config.unsynced_bytes_max {
+            if is_stuck
+                || self.unapplied_bytes > cx.config.unapplied_bytes_max
+                || unsynced_bytes > cx.config.unsynced_bytes_max
+            {
                 turn.stats.appends_dropped += 1;
                 return; // Raft sends it again, as after a full link.
             }
-            self.log.note_accepted(message.entries_bytes() + message.entry_count() * ENTRY_OVERHEAD);
+            self.log
+                .note_accepted(message.entries_bytes() + message.entry_count() * ENTRY_OVERHEAD);
             if !self.log.has_unsynced_proposals() {
                 self.release_writes();
             }
@@ -156,14 +188,18 @@ impl Shards {
         let sent_after = cx.peers.sent_after(from);
         match replica.group.step(message) {
             // A voter that already takes part in a later election does not confirm this leader.
-            Ok(()) if term == replica.group.term() => replica.note_heard(sender, sent_after, cx.now.instant),
+            Ok(()) if term == replica.group.term() => {
+                replica.note_heard(sender, sent_after, cx.now.instant)
+            }
             Ok(()) => {}
             Err(error) => return self.handle_step_error(key, from, &error, cx, turn),
         }
         if replica.has_work() {
             self.dirty.insert(group);
         }
-        if is_ack && replica.group.progress(sender).is_some_and(|progress| progress.matched > commit) {
+        if is_ack
+            && replica.group.progress(sender).is_some_and(|progress| progress.matched > commit)
+        {
             self.fast_followers.note_needed_ack(from);
         }
         // It refuses the candidate, which lacks some of its entries. Without a third voter, no other can win.
@@ -177,10 +213,18 @@ impl Shards {
     }
 
     /// A replica did not accept a message.
-    pub(super) fn handle_step_error(&mut self, key: ReplicaKey, from: NodeId, error: &StepError, cx: &Context, turn: &mut Turn) {
+    pub(super) fn handle_step_error(
+        &mut self,
+        key: ReplicaKey,
+        from: NodeId,
+        error: &StepError,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         if matches!(error, StepError::CommitPastEnd { .. } | StepError::Diverged { .. }) {
             // It must not vote with an incomplete log.
-            let line = format!("{key} has lost entries that it acknowledged, and is replaced: {error}");
+            let line =
+                format!("{key} has lost entries that it acknowledged, and is replaced: {error}");
             turn.notify(Notice::error(line).of_replica(key));
             self.retire_damaged(key, turn);
         } else {
@@ -191,13 +235,22 @@ impl Shards {
 
     /// Purges entries from memory and log that the store has synced. The log keeps entries that other replicas lack: without a limit
     /// while all groups together are small, and fewer the larger they are. A replica that lacks purged entries gets a snapshot.
-    pub(super) fn handle_persisted(&mut self, indexes: &BTreeMap<ReplicaKey, LogIndex>, cx: &Context) {
+    pub(super) fn handle_persisted(
+        &mut self,
+        indexes: &BTreeMap<ReplicaKey, LogIndex>,
+        cx: &Context,
+    ) {
         self.persisting = false;
         let keep_max = cx.config.log_keep_bytes;
         let share = keep_max / self.replicas.len().max(1);
-        let mut held: usize = self.replicas.values().map(|replica| replica.group.entries_bytes()).sum();
+        let mut held: usize =
+            self.replicas.values().map(|replica| replica.group.entries_bytes()).sum();
         for (key, persisted) in indexes {
-            let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == *key && replica.install.is_none()) else {
+            let Some(replica) = self
+                .replicas
+                .get_mut(&key.group)
+                .filter(|replica| replica.key == *key && replica.install.is_none())
+            else {
                 continue;
             };
             let down_to_share = replica.group.purge_point(share);
@@ -208,7 +261,9 @@ impl Shards {
                 // Members that are down may return.
                 held if held <= keep_max => down_to_share.min(replica.matched_by_all()),
                 _ if before <= share => down_to_share,
-                held if held <= 4 * keep_max => sending.min(replica.matched_by_others(cx.now.instant).unwrap_or(down_to_share)),
+                held if held <= 4 * keep_max => {
+                    sending.min(replica.matched_by_others(cx.now.instant).unwrap_or(down_to_share))
+                }
                 _ => *persisted,
             };
             let through = through.min(*persisted);
@@ -226,8 +281,10 @@ impl Shards {
     pub(super) fn persist(&mut self, cx: &Context, turn: &mut Turn) {
         let applied = self.applied_bytes;
         // Deletes free space only after a checkpoint.
-        let interval = if self.disk_is_low { FULL_DISK_PERSIST_INTERVAL } else { cx.config.persist_interval };
-        let due = applied >= cx.config.persist_bytes || (applied > 0 && cx.now.instant.saturating_since(self.last_persist) >= interval);
+        let interval =
+            if self.disk_is_low { FULL_DISK_PERSIST_INTERVAL } else { cx.config.persist_interval };
+        let due = applied >= cx.config.persist_bytes
+            || (applied > 0 && cx.now.instant.saturating_since(self.last_persist) >= interval);
         if due && !self.persisting {
             self.persisting = true;
             self.applied_bytes = 0;

@@ -17,7 +17,8 @@ impl RateLimit {
     /// Adds the bytes for the time that has passed, but at most those of 100 ms.
     pub(super) fn refill(&mut self, bytes_per_second: u64, now: Instant) {
         let nanos = now.saturating_since(self.filled_at).as_nanos();
-        let earned = i64::try_from(nanos * u128::from(bytes_per_second) / 1_000_000_000).unwrap_or(i64::MAX);
+        let earned =
+            i64::try_from(nanos * u128::from(bytes_per_second) / 1_000_000_000).unwrap_or(i64::MAX);
         // A fraction of a byte is counted later.
         if earned > 0 {
             self.filled_at = now;

@@ -45,7 +45,13 @@ impl Reads {
     }
 
     /// Begins one round for all groups with waiting reads.
-    pub(super) fn begin_round(&mut self, replicas: &mut Replicas, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+    pub(super) fn begin_round(
+        &mut self,
+        replicas: &mut Replicas,
+        scans: &mut ScanParts,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         self.finish_rounds(replicas, scans, cx, turn);
         if self.waiting.is_empty() || self.rounds.in_flight(cx.now.instant) >= ROUNDS_MAX {
             return;
@@ -64,7 +70,12 @@ impl Reads {
         turn.stats.read_rounds += 1;
         let reads = groups.iter().map(|group| {
             let raft = &replicas[group].group;
-            ReadToConfirm { group: *group, term: raft.term(), read_index: raft.commit(), membership: raft.membership() }
+            ReadToConfirm {
+                group: *group,
+                term: raft.term(),
+                read_index: raft.commit(),
+                membership: raft.membership(),
+            }
         });
         let round = self.rounds.begin(cx.now.instant, reads, &mut self.resolved);
         for group in &groups {
@@ -85,11 +96,22 @@ impl Reads {
     }
 
     /// Serves the reads of confirmed groups. The others wait for another round.
-    fn finish_rounds(&mut self, replicas: &mut Replicas, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+    fn finish_rounds(
+        &mut self,
+        replicas: &mut Replicas,
+        scans: &mut ScanParts,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         while let Some(ResolvedRead { round, group, term, read_index }) = self.resolved.pop() {
             let Some(asked) = self.asked.get_mut(&group) else { continue };
-            let covers_all = cx.config.has_fault(PlantedFault::ReadAnsweredByEarlierRound) && read_index.is_some();
-            let covered = if covers_all { asked.len() } else { asked.partition_point(|(asked_in, _)| *asked_in <= round) };
+            let covers_all = cx.config.has_fault(PlantedFault::ReadAnsweredByEarlierRound)
+                && read_index.is_some();
+            let covered = if covers_all {
+                asked.len()
+            } else {
+                asked.partition_point(|(asked_in, _)| *asked_in <= round)
+            };
             let mut reads: Vec<Waiting> = asked.drain(..covered).map(|(_, read)| read).collect();
             if asked.is_empty() {
                 self.asked.remove(&group);
@@ -100,7 +122,9 @@ impl Reads {
             }
             match read_index {
                 Some(index) if replica.group.term() == term && replica.is_leader() => {
-                    reads.into_iter().for_each(|read| replica.read_at(index, read, scans, cx, turn));
+                    reads
+                        .into_iter()
+                        .for_each(|read| replica.read_at(index, read, scans, cx, turn));
                 }
                 _ => {
                     replica.clients.return_reads(reads);
@@ -111,12 +135,24 @@ impl Reads {
     }
 
     /// This node does not lead the group any more: its leader gets the reads.
-    pub(super) fn route_all(&mut self, group: GroupId, replicas: &mut Replicas, scans: &mut ScanParts, turn: &mut Turn) {
+    pub(super) fn route_all(
+        &mut self,
+        group: GroupId,
+        replicas: &mut Replicas,
+        scans: &mut ScanParts,
+        turn: &mut Turn,
+    ) {
         scans.refuse(group);
         self.rounds.drop_group(group, &mut self.resolved);
         self.resolved.retain(|resolved| resolved.group != group);
         self.waiting.remove(&group);
-        let mut reads: Vec<Waiting> = self.asked.remove(&group).unwrap_or_default().into_iter().map(|(_, read)| read).collect();
+        let mut reads: Vec<Waiting> = self
+            .asked
+            .remove(&group)
+            .unwrap_or_default()
+            .into_iter()
+            .map(|(_, read)| read)
+            .collect();
         if let Some(replica) = replicas.get_mut(&group) {
             reads.extend(replica.clients.take_reads());
         }
@@ -126,7 +162,9 @@ impl Reads {
     pub(super) fn expire(&mut self, cx: &Context, turn: &mut Turn) {
         self.rounds.expire(cx.now.instant, ROUND_TIMEOUT, &mut self.resolved);
         for reads in self.asked.values_mut() {
-            reads.retain(|(_, read)| !read.expire(cx.now.instant, FailureReason::NoQuorum, NOT_CONFIRMED, turn));
+            reads.retain(|(_, read)| {
+                !read.expire(cx.now.instant, FailureReason::NoQuorum, NOT_CONFIRMED, turn)
+            });
         }
     }
 }

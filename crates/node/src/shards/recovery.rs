@@ -47,7 +47,11 @@ impl Recoveries {
 impl Shards {
     /// The replicas on this node, for the plan of a recovery.
     pub(crate) fn inventory(&self, cx: &Context) -> Inventory {
-        let running = self.replicas.values().filter(|replica| replica.is_initialized()).map(|replica| replica.inventory());
+        let running = self
+            .replicas
+            .values()
+            .filter(|replica| replica.is_initialized())
+            .map(|replica| replica.inventory());
         let stopped = self.damaged.all_remains().map(|remains| remains.held.clone());
         Inventory {
             reaches: cx.peers.linked(),
@@ -64,7 +68,10 @@ impl Shards {
         }
         let desired = cx.control.groups.iter().filter_map(|(group, record)| {
             let recovery = record.recovery?;
-            let is_here = record.voters.iter().any(|member| member.replica == recovery.voter && member.node == cx.me);
+            let is_here = record
+                .voters
+                .iter()
+                .any(|member| member.replica == recovery.voter && member.node == cx.me);
             // Damage may hide a replica of a group that seems to have none.
             let may_begin = recovery.from.is_some() || !self.may_hide_replicas;
             let key = |replica| ReplicaKey { group: *group, replica };
@@ -84,10 +91,19 @@ impl Shards {
     }
 
     /// Recovers the control group. No control state has this recovery yet.
-    pub(crate) fn begin_control_recovery(&mut self, recovery: ControlRecovery, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn begin_control_recovery(
+        &mut self,
+        recovery: ControlRecovery,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let ControlRecovery { to, from, copy, command } = recovery;
         // A replica without data waits for a snapshot that will never arrive.
-        let empty = self.replicas.get(&to.group).filter(|replica| from.is_none() && !replica.is_initialized()).map(|replica| replica.key);
+        let empty = self
+            .replicas
+            .get(&to.group)
+            .filter(|replica| from.is_none() && !replica.is_initialized())
+            .map(|replica| replica.key);
         if let Some(empty) = empty {
             self.remove_replica(empty, cx, turn);
         }
@@ -106,14 +122,20 @@ impl Shards {
     ) {
         let here = self.replicas.get(&to.group);
         let remains = from.and_then(|from| self.damaged.remains(from));
-        if self.recoveries.running.contains_key(&to.group) || (remains.is_none() && here.map(|replica| replica.key) != from) {
+        if self.recoveries.running.contains_key(&to.group)
+            || (remains.is_none() && here.map(|replica| replica.key) != from)
+        {
             return;
         }
         let (mut entries, mut term) = (Vec::new(), Term(0));
         if let Some(remains) = remains {
             (entries, term) = (remains.entries.clone(), remains.term);
         } else if let Some(replica) = here {
-            let Some(tail) = replica.group.entries_after(replica.applied).filter(|_| replica.install.is_none()) else { return };
+            let Some(tail) =
+                replica.group.entries_after(replica.applied).filter(|_| replica.install.is_none())
+            else {
+                return;
+            };
             (entries, term) = (tail, replica.group.term());
         }
         let entries = entries.into_iter().map(without_effect_on_members).collect();
@@ -121,13 +143,31 @@ impl Shards {
             self.dismiss(from, turn);
         }
         self.recoveries.running.insert(to.group, Running { to, from, term });
-        let job = RecoveryJob { to, node: cx.me, from, entries, control, now: cx.now.wall, assignment: cx.control.assignment(to.group) };
+        let job = RecoveryJob {
+            to,
+            node: cx.me,
+            from,
+            entries,
+            control,
+            now: cx.now.wall,
+            assignment: cx.control.assignment(to.group),
+        };
         turn.effects.store.push(StoreJob::Recover(Box::new(job)));
     }
 
     /// The store has the new replica.
-    pub(super) fn handle_recovered(&mut self, to: ReplicaKey, state: Result<Box<ReplicaState>, String>, cx: &Context, turn: &mut Turn) {
-        let Some(Running { from, term, .. }) = self.recoveries.running.remove(&to.group).filter(|running| running.to == to) else { return };
+    pub(super) fn handle_recovered(
+        &mut self,
+        to: ReplicaKey,
+        state: Result<Box<ReplicaState>, String>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(Running { from, term, .. }) =
+            self.recoveries.running.remove(&to.group).filter(|running| running.to == to)
+        else {
+            return;
+        };
         match state {
             Ok(state) => {
                 let damage = from.and_then(|from| self.damaged.remains(from)?.damage.clone());
@@ -136,7 +176,10 @@ impl Shards {
                 damage.inspect(|detail| self.handle_damaged_rows(to, detail, cx, turn));
             }
             Err(reason) => {
-                turn.effects.fatal = Some(format!("{} cannot be recovered: {reason}; restart the node and try again", to.group));
+                turn.effects.fatal = Some(format!(
+                    "{} cannot be recovered: {reason}; restart the node and try again",
+                    to.group
+                ));
             }
         }
     }
@@ -153,7 +196,11 @@ impl Shards {
     ) {
         let start = state.applied;
         let (index, last_term) = start;
-        let hard_state = HardState { term: Term(term.max(last_term).0 + TERM_MARGIN), vote: None, commit: index };
+        let hard_state = HardState {
+            term: Term(term.max(last_term).0 + TERM_MARGIN),
+            vote: None,
+            commit: index,
+        };
         // A replica that took over rows cannot be rebuilt from the log alone.
         let first_state = if from.is_none() { state.encode_with_control() } else { Bytes::new() };
         self.log.push(LogRecord::Created { replica: to, start, state: first_state.clone() });
@@ -164,12 +211,17 @@ impl Shards {
             self.damaged.forget(from);
         }
         let line = match from {
-            Some(_) => format!("{} was recovered from its replica on this node, up to {index}", to.group),
-            None => format!("{} was created again and is empty: no replica of it was left", to.group),
+            Some(_) => {
+                format!("{} was recovered from its replica on this node, up to {index}", to.group)
+            }
+            None => {
+                format!("{} was created again and is empty: no replica of it was left", to.group)
+            }
         };
         turn.notify(Notice::warning(line).of_replica(to));
         let control = state.control.clone();
-        let recovered = RecoveredReplica { hard_state, start, first_state, ..RecoveredReplica::default() };
+        let recovered =
+            RecoveredReplica { hard_state, start, first_state, ..RecoveredReplica::default() };
         if let Err(error) = self.restore(to, recovered, state, cx) {
             turn.effects.fatal = Some(error.to_string());
             return;
@@ -179,7 +231,11 @@ impl Shards {
             replica.group.campaign();
         }
         if let Some(control) = control {
-            let applied = ControlApplied { state: Some(control), is_recovered: true, ..ControlApplied::default() };
+            let applied = ControlApplied {
+                state: Some(control),
+                is_recovered: true,
+                ..ControlApplied::default()
+            };
             turn.follow_ups.push(FollowUp::ControlApplied(applied));
         }
         turn.follow_ups.push(FollowUp::ReportSoon);

@@ -198,9 +198,14 @@ impl Replica {
     pub(super) fn load(&mut self, state: &ReplicaState, now: Instant) {
         (self.applied, self.applied_term) = state.applied;
         (self.keys, self.bytes, self.expiry.clock) = (state.keys, state.bytes, state.clock);
-        (self.history, self.restore) = (History::starting_at(Position::of(state.version), state.clock), state.restore);
-        (self.locks, self.ownership, self.slot_stats) = (Locks::default(), state.ownership.clone(), SlotStats::default());
-        state.transactions.iter().for_each(|(id, open)| self.locks.update(id, Some(open), None, now));
+        (self.history, self.restore) =
+            (History::starting_at(Position::of(state.version), state.clock), state.restore);
+        (self.locks, self.ownership, self.slot_stats) =
+            (Locks::default(), state.ownership.clone(), SlotStats::default());
+        state
+            .transactions
+            .iter()
+            .for_each(|(id, open)| self.locks.update(id, Some(open), None, now));
     }
 
     /// Whether it has data. A new replica waits for its first snapshot.
@@ -235,8 +240,10 @@ impl Replica {
     }
 
     pub(super) fn state(&self) -> Box<ShardState> {
-        let (position, oldest, has_locks) = (self.history.end, self.history.start, self.locks.holder_count() > 0);
-        let (is_migrating, is_uncounted) = (self.ownership.phase != Phase::Idle, self.ownership.is_recovered);
+        let (position, oldest, has_locks) =
+            (self.history.end, self.history.start, self.locks.holder_count() > 0);
+        let (is_migrating, is_uncounted) =
+            (self.ownership.phase != Phase::Idle, self.ownership.is_recovered);
         let (clock, marks) = (self.history.clock, self.history.marks.clone());
         Box::new(ShardState {
             position,
@@ -261,7 +268,8 @@ impl Replica {
 
     /// Whether it can serve reads once a quorum has confirmed that it leads.
     pub(super) fn may_serve_reads(&self, cx: &Context) -> bool {
-        let has_own_entry = self.group.serves_reads() || cx.config.has_fault(PlantedFault::ReadBeforeOwnTermEntry);
+        let has_own_entry =
+            self.group.serves_reads() || cx.config.has_fault(PlantedFault::ReadBeforeOwnTermEntry);
         self.is_leader() && has_own_entry && !self.diverged
     }
 
@@ -274,7 +282,14 @@ impl Replica {
     }
 
     /// Runs a confirmed read as soon as `index` is applied.
-    pub(super) fn read_at(&mut self, index: LogIndex, read: Waiting, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+    pub(super) fn read_at(
+        &mut self,
+        index: LogIndex,
+        read: Waiting,
+        scans: &mut ScanParts,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         if self.applied < index {
             return self.clients.add_confirmed_read(index, read);
         }
@@ -291,7 +306,12 @@ impl Replica {
     // ---- the other replicas ----
 
     /// This replica got a message that `from` sent after `sent_after`.
-    pub(super) fn note_heard(&mut self, from: ReplicaId, sent_after: Option<Instant>, now: Instant) {
+    pub(super) fn note_heard(
+        &mut self,
+        from: ReplicaId,
+        sent_after: Option<Instant>,
+        now: Instant,
+    ) {
         if self.is_leader() {
             self.heard.insert(from, Heard { term: self.group.term(), at: now, sent_after });
         }
@@ -303,14 +323,26 @@ impl Replica {
         if !self.is_leader() {
             return Some(self.group.last_index());
         }
-        let answering = self.heard.keys().filter(|id| self.is_heard(**id, now)).filter_map(|id| self.group.progress(*id));
-        answering.filter(|progress| !progress.in_snapshot && !progress.needs_snapshot).map(|progress| progress.matched).min()
+        let answering = self
+            .heard
+            .keys()
+            .filter(|id| self.is_heard(**id, now))
+            .filter_map(|id| self.group.progress(*id));
+        answering
+            .filter(|progress| !progress.in_snapshot && !progress.needs_snapshot)
+            .map(|progress| progress.matched)
+            .min()
     }
 
     /// The index up to which all other members have this leader's log, also members that are down. On followers, the end of the log.
     pub(super) fn matched_by_all(&self) -> LogIndex {
-        let others = self.group.membership().members().into_keys().filter(|id| *id != self.key.replica);
-        others.filter_map(|id| self.group.progress(id)).map(|progress| progress.matched).min().unwrap_or_else(|| self.group.last_index())
+        let others =
+            self.group.membership().members().into_keys().filter(|id| *id != self.key.replica);
+        others
+            .filter_map(|id| self.group.progress(id))
+            .map(|progress| progress.matched)
+            .min()
+            .unwrap_or_else(|| self.group.last_index())
     }
 
     /// Whether a replica answers this leader.
@@ -320,7 +352,10 @@ impl Replica {
 
     /// When a replica last answered this leader.
     pub(super) fn last_heard(&self, replica: ReplicaId) -> Option<Instant> {
-        self.heard.get(&replica).filter(|heard| heard.term == self.group.term()).map(|heard| heard.at)
+        self.heard
+            .get(&replica)
+            .filter(|heard| heard.term == self.group.term())
+            .map(|heard| heard.at)
     }
 
     /// The term, if this replica is a voter and so confirms the leader of that term. A learner does not: it may have replaced a

@@ -31,7 +31,8 @@ impl Replicas {
     pub(super) fn insert(&mut self, replica: Replica) {
         let group = replica.key.group;
         self.slots.resize_with(self.slots.len().max(group.0 as usize + 1), || None);
-        self.len += usize::from(self.slots[group.0 as usize].replace((group, Box::new(replica))).is_none());
+        self.len +=
+            usize::from(self.slots[group.0 as usize].replace((group, Box::new(replica))).is_none());
     }
 
     pub(super) fn remove(&mut self, group: &GroupId) -> Option<Replica> {

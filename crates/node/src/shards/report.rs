@@ -52,12 +52,19 @@ impl Shards {
     }
 
     pub(crate) fn leaderships(&self) -> impl Iterator<Item = (ReplicaKey, Term)> + '_ {
-        self.replicas.values().filter(|replica| replica.is_leader()).map(|replica| (replica.key, replica.group.term()))
+        self.replicas
+            .values()
+            .filter(|replica| replica.is_leader())
+            .map(|replica| (replica.key, replica.group.term()))
     }
 
     pub(crate) fn report(&self, cx: &Context) -> Report {
         let others = cx.control.members().map(|(node, _)| node).filter(|node| *node != cx.me);
-        let silence = |node| cx.peers.unreachable_since(node, cx.now.instant).map(|since| cx.now.instant.saturating_since(since));
+        let silence = |node| {
+            cx.peers
+                .unreachable_since(node, cx.now.instant)
+                .map(|since| cx.now.instant.saturating_since(since))
+        };
         let led = self.replicas.iter().filter(|(_, replica)| replica.is_leader());
         Report {
             at: cx.now.instant,
@@ -84,7 +91,11 @@ impl Shards {
             term: replica.group.term(),
             membership: replica.group.membership().clone(),
             change_pending: replica.change_pending() || !self.has_durable_membership(replica, cx),
-            record_epoch: cx.control.groups.get(&replica.key.group).map_or(0, |record| record.epoch),
+            record_epoch: cx
+                .control
+                .groups
+                .get(&replica.key.group)
+                .map_or(0, |record| record.epoch),
             bytes: replica.bytes,
             load: replica.load.get(cx.now.instant),
             scrub: self.scrub_report(replica),
@@ -107,7 +118,11 @@ impl Shards {
                 record_epoch: 0,
                 bytes: replica.bytes,
                 load: None,
-                scrub: if replica.is_leader() { self.scrub_report(replica) } else { ScrubReport::default() },
+                scrub: if replica.is_leader() {
+                    self.scrub_report(replica)
+                } else {
+                    ScrubReport::default()
+                },
                 lagging: Vec::new(),
                 slots: self.slot_report(replica, cx),
                 is_restoring: replica.is_restoring(),
@@ -115,7 +130,11 @@ impl Shards {
             };
             Some((replica.key.group, report))
         };
-        self.replicas.values().filter(|replica| replica.is_initialized()).filter_map(report).collect()
+        self.replicas
+            .values()
+            .filter(|replica| replica.is_initialized())
+            .filter_map(report)
+            .collect()
     }
 
     /// Averages the load of the groups led here. Call this before each report.
@@ -135,9 +154,11 @@ impl Shards {
         stats.replicas = self.replicas.len() as u64;
         stats.damaged = self.damaged.keys().count() as u64;
         (stats.leaders, stats.leaderless, stats.term_max, stats.unapplied_entries) = (0, 0, 0, 0);
-        (stats.unapplied_entries_max, stats.entry_bytes, stats.keys, stats.key_bytes) = (0, 0, 0, 0);
+        (stats.unapplied_entries_max, stats.entry_bytes, stats.keys, stats.key_bytes) =
+            (0, 0, 0, 0);
         (stats.prepared_transactions, stats.lock_waiters) = (0, 0);
-        (stats.watch_requests, stats.history_bytes) = (self.watches.len() as u64, self.watches.history_bytes as u64);
+        (stats.watch_requests, stats.history_bytes) =
+            (self.watches.len() as u64, self.watches.history_bytes as u64);
         for replica in self.replicas.values() {
             let LogIndex(commit) = replica.group.commit();
             let lag = commit.saturating_sub(replica.applied.0);
@@ -147,7 +168,8 @@ impl Shards {
             stats.unapplied_entries += lag;
             stats.unapplied_entries_max = stats.unapplied_entries_max.max(lag);
             stats.entry_bytes += replica.group.entries_bytes() as u64;
-            stats.prepared_transactions += if replica.is_leader() { replica.locks.holder_count() as u64 } else { 0 };
+            stats.prepared_transactions +=
+                if replica.is_leader() { replica.locks.holder_count() as u64 } else { 0 };
             stats.lock_waiters += replica.lock_queue.len() as u64;
             stats.keys += replica.keys;
             stats.key_bytes += replica.bytes;
@@ -157,7 +179,10 @@ impl Shards {
 
 /// Replicas that do not answer the leader or lack data.
 fn lagging_replicas(leader: &Replica, cx: &Context) -> Vec<ReplicaId> {
-    let others = leader.group.membership().members().into_keys().filter(|id| *id != leader.key.replica);
-    let answers = |id: ReplicaId| leader.last_heard(id).is_some_and(|at| cx.now.instant.saturating_since(at) < SILENCE_MAX);
+    let others =
+        leader.group.membership().members().into_keys().filter(|id| *id != leader.key.replica);
+    let answers = |id: ReplicaId| {
+        leader.last_heard(id).is_some_and(|at| cx.now.instant.saturating_since(at) < SILENCE_MAX)
+    };
     others.filter(|id| !answers(*id) || !leader.group.is_caught_up(*id)).collect()
 }

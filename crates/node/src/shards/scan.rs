@@ -40,7 +40,14 @@ struct Part {
 }
 
 impl ScanParts {
-    pub(super) fn begin(&mut self, part: ScanPartRequest, replicas: &mut Replicas, reads: &mut Reads, cx: &Context, turn: &mut Turn) {
+    pub(super) fn begin(
+        &mut self,
+        part: ScanPartRequest,
+        replicas: &mut Replicas,
+        reads: &mut Reads,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let ScanPartRequest { id, groups, request, expires } = part;
         let number = turn.next_number();
         let mut part = Part {
@@ -49,7 +56,16 @@ impl ScanParts {
             expires,
             slots: groups
                 .iter()
-                .map(|(group, slots)| (*group, if cx.config.has_fault(PlantedFault::ScanShowsForeignRows) { Slots::ALL } else { *slots }))
+                .map(|(group, slots)| {
+                    (
+                        *group,
+                        if cx.config.has_fault(PlantedFault::ScanShowsForeignRows) {
+                            Slots::ALL
+                        } else {
+                            *slots
+                        },
+                    )
+                })
                 .collect(),
             waiting: BTreeSet::new(),
             ready: Vec::new(),
@@ -60,13 +76,23 @@ impl ScanParts {
         };
         let is_leaving = cx.is_shutting_down && id.0 != cx.me;
         for (group, slots) in groups {
-            match replicas.get_mut(&group).filter(|replica| !is_leaving && replica.may_serve_scans()) {
+            match replicas
+                .get_mut(&group)
+                .filter(|replica| !is_leaving && replica.may_serve_scans())
+            {
                 Some(replica) => {
-                    if part.request.fill == PageFill::Readable && replica.group.membership().voters.len() < 3 {
+                    if part.request.fill == PageFill::Readable
+                        && replica.group.membership().voters.len() < 3
+                    {
                         part.skipping.insert(group);
                     }
                     if part.waiting.insert(group) {
-                        replica.clients.add_read(Waiting::Scan { part: number, range: part.request.range.clone(), slots, expires });
+                        replica.clients.add_read(Waiting::Scan {
+                            part: number,
+                            range: part.request.range.clone(),
+                            slots,
+                            expires,
+                        });
                         reads.note_waiting(group);
                     }
                 }
@@ -87,10 +113,19 @@ impl ScanParts {
         }
     }
 
-    pub(super) fn handle_viewed(&mut self, number: u64, shards: Vec<(ReplicaKey, Filing)>, view: &SharedView) {
+    pub(super) fn handle_viewed(
+        &mut self,
+        number: u64,
+        shards: Vec<(ReplicaKey, Filing)>,
+        view: &SharedView,
+    ) {
         let Some(part) = self.parts.get_mut(&number) else { return };
         part.views_missing -= 1;
-        part.viewed.extend(shards.into_iter().map(|(replica, filing)| (replica, filing, part.slots[&replica.group], view.clone())));
+        part.viewed.extend(
+            shards.into_iter().map(|(replica, filing)| {
+                (replica, filing, part.slots[&replica.group], view.clone())
+            }),
+        );
         self.changed.insert(number);
     }
 
@@ -114,7 +149,12 @@ impl ScanParts {
     fn read(&mut self, number: u64, turn: &mut Turn) {
         let Some(part) = self.parts.get_mut(&number) else { return };
         for skips_damage in [false, true] {
-            let shards: Vec<_> = part.ready.extract_if(.., |(replica, _)| part.skipping.contains(&replica.group) == skips_damage).collect();
+            let shards: Vec<_> = part
+                .ready
+                .extract_if(.., |(replica, _)| {
+                    part.skipping.contains(&replica.group) == skips_damage
+                })
+                .collect();
             if !shards.is_empty() {
                 part.views_missing += 1;
                 turn.effects.store.push(StoreJob::View { part: number, shards, skips_damage });

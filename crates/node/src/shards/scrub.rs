@@ -111,12 +111,18 @@ impl Scrub {
 impl Shards {
     /// Ends complete scrubs, and begins the next one.
     pub(super) fn begin_and_end_scrubs(&mut self, cx: &Context, turn: &mut Turn) {
-        let led: Vec<GroupId> =
-            self.replicas.iter().filter(|(_, replica)| replica.scrub.round.is_some()).map(|(group, _)| *group).collect();
+        let led: Vec<GroupId> = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.scrub.round.is_some())
+            .map(|(group, _)| *group)
+            .collect();
         for group in led {
             self.end_scrub_if_complete(group, cx, turn);
         }
-        let is_busy = self.unapplied_bytes > cx.config.unapplied_bytes_max / 4 || self.log_is_full || cx.is_shutting_down;
+        let is_busy = self.unapplied_bytes > cx.config.unapplied_bytes_max / 4
+            || self.log_is_full
+            || cx.is_shutting_down;
         if cx.config.scrub_bytes_per_second == 0 || is_busy || self.scrubs.queue.len() > 1 {
             return;
         }
@@ -124,10 +130,18 @@ impl Shards {
             return;
         }
         let may = |replica: &Replica| {
-            replica.group.serves_reads() && replica.install.is_none() && !replica.group.is_transferring() && !replica.change_pending()
+            replica.group.serves_reads()
+                && replica.install.is_none()
+                && !replica.group.is_transferring()
+                && !replica.change_pending()
         };
-        let due = self.replicas.iter_mut().filter(|(_, replica)| replica.scrub.due <= cx.now.instant && may(replica));
-        let Some((group, replica)) = due.min_by_key(|(_, replica)| replica.scrub.due) else { return };
+        let due = self
+            .replicas
+            .iter_mut()
+            .filter(|(_, replica)| replica.scrub.due <= cx.now.instant && may(replica));
+        let Some((group, replica)) = due.min_by_key(|(_, replica)| replica.scrub.due) else {
+            return;
+        };
         // If the group accepts no mark now, the others do not wait for it.
         replica.scrub.due = cx.now.instant + cx.config.scrub_interval / SOON;
         if let Ok((term, index)) = replica.group.propose(scrub_mark()) {
@@ -139,10 +153,19 @@ impl Shards {
     }
 
     /// A mark was applied here. The apply thread has opened a view, if it could.
-    pub(crate) fn handle_scrub_mark(&mut self, key: ReplicaKey, mark: ScrubMark, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn handle_scrub_mark(
+        &mut self,
+        key: ReplicaKey,
+        mark: ScrubMark,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let takes_part = mark.is_open && cx.config.scrub_bytes_per_second > 0;
         self.scrubs.drop_replica(key);
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
         let ScrubMark { index, term, .. } = mark;
         replica.scrub.own = Some(Own { index, term, began: cx.now.instant, ended: None });
         if takes_part {
@@ -164,19 +187,35 @@ impl Shards {
         }
         if let Some(Reading { replica, index, .. }) = self.scrubs.queue.front() {
             let bytes_max = self.scrubs.rate_limit.allowance().min(STEP_BYTES_MAX);
-            turn.effects.store.push(StoreJob::Scrub { replica: *replica, index: *index, bytes_max });
+            turn.effects.store.push(StoreJob::Scrub {
+                replica: *replica,
+                index: *index,
+                bytes_max,
+            });
             self.scrubs.is_stepping = true;
         }
     }
 
-    pub(super) fn handle_scrubbed(&mut self, key: ReplicaKey, index: LogIndex, step: ScrubStep, cx: &Context, turn: &mut Turn) {
+    pub(super) fn handle_scrubbed(
+        &mut self,
+        key: ReplicaKey,
+        index: LogIndex,
+        step: ScrubStep,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         self.scrubs.is_stepping = false;
         if let ScrubStep::More { bytes } | ScrubStep::Done { bytes, .. } = &step {
             self.scrubs.rate_limit.spend(*bytes);
             turn.stats.scrub_bytes += bytes;
         }
         // There may be a newer mark by now, or the replica was removed.
-        let Some(reading) = self.scrubs.queue.front_mut().filter(|reading| (reading.replica, reading.index) == (key, index)) else {
+        let Some(reading) = self
+            .scrubs
+            .queue
+            .front_mut()
+            .filter(|reading| (reading.replica, reading.index) == (key, index))
+        else {
             return;
         };
         let hash = match step {
@@ -189,7 +228,9 @@ impl Shards {
             }
             ScrubStep::Incomplete(detail) => {
                 self.scrubs.queue.pop_front();
-                if let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) {
+                if let Some(replica) =
+                    self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+                {
                     replica.diverged = true;
                 }
                 return self.handle_scrub_damage(key, index, &detail, cx, turn);
@@ -201,9 +242,19 @@ impl Shards {
 
     /// Rows of this replica are damaged or missing. It is replaced if a majority of other replicas exists. Otherwise, the right rows are not
     /// known, and it refuses writes.
-    fn handle_scrub_damage(&mut self, key: ReplicaKey, index: LogIndex, detail: &str, cx: &Context, turn: &mut Turn) {
+    fn handle_scrub_damage(
+        &mut self,
+        key: ReplicaKey,
+        index: LogIndex,
+        detail: &str,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         turn.stats.scrub_damage += 1;
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
         if replica.group.membership().voters.len() >= 3 {
             self.handle_damaged_rows(key, detail, cx, turn);
             return self.answer_scrub(key, index, None, cx, turn);
@@ -212,21 +263,36 @@ impl Shards {
         if let Some(round) = &mut replica.scrub.round {
             round.worst = Some(ScrubResult::Undecided);
         }
-        let line = format!("{key} is damaged, and there is no majority to replace it from; while it leads, writes are refused: {detail}");
+        let line = format!(
+            "{key} is damaged, and there is no majority to replace it from; while it leads, writes are refused: {detail}"
+        );
         turn.notify(Notice::error(line).of_replica(key));
         self.answer_scrub(key, index, None, cx, turn);
     }
 
     /// Sends the hash to the leader. `None`: this replica could not take part.
-    fn answer_scrub(&mut self, key: ReplicaKey, index: LogIndex, hash: Option<u64>, cx: &Context, turn: &mut Turn) {
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
+    fn answer_scrub(
+        &mut self,
+        key: ReplicaKey,
+        index: LogIndex,
+        hash: Option<u64>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
         let Some(own) = replica.scrub.own.as_mut().filter(|own| own.index == index) else { return };
         own.ended = Some(cx.now.instant);
         let term = own.term;
         if replica.is_leader() {
             self.handle_scrub_answer(key.group, key.replica, (index, term), hash, cx, turn);
         } else if let Some(node) = replica.leader_node().filter(|node| cx.peers.is_linked(*node)) {
-            turn.send(node, PeerMessage::Scrubbed { group: key.group, replica: key.replica, index, term, hash });
+            turn.send(
+                node,
+                PeerMessage::Scrubbed { group: key.group, replica: key.replica, index, term, hash },
+            );
         }
     }
 
@@ -240,11 +306,18 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_leader()) else { return };
+        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_leader())
+        else {
+            return;
+        };
         if replica.group.membership().role_of(from).is_none() {
             return;
         }
-        let Some(round) = replica.scrub.round.as_mut().filter(|round| (round.index, round.term) == at) else { return };
+        let Some(round) =
+            replica.scrub.round.as_mut().filter(|round| (round.index, round.term) == at)
+        else {
+            return;
+        };
         round.answers.insert(from, hash);
         let comparison = compare(&round.hashes(), replica.group.membership());
         match &comparison {
@@ -272,8 +345,11 @@ impl Shards {
         let Some(replica) = self.replicas.get(&group) else { return };
         let members = replica.group.membership().members();
         let me = cx.me;
-        let cut_off: Vec<ReplicaId> =
-            members.iter().filter(|(_, node)| **node != me && !cx.peers.is_linked(**node)).map(|(id, _)| *id).collect();
+        let cut_off: Vec<ReplicaId> = members
+            .iter()
+            .filter(|(_, node)| **node != me && !cx.peers.is_linked(**node))
+            .map(|(id, _)| *id)
+            .collect();
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let is_leader = replica.is_leader();
         let Scrub { own, round: Some(round), .. } = &mut replica.scrub else { return };
@@ -282,24 +358,32 @@ impl Shards {
             return;
         }
         round.absent.extend(cut_off);
-        let waited_for = members.keys().any(|id| !round.answers.contains_key(id) && !round.absent.contains(id));
+        let waited_for =
+            members.keys().any(|id| !round.answers.contains_key(id) && !round.absent.contains(id));
         let own = own.filter(|own| (own.index, own.term) == (round.index, round.term));
         let out_of_time = match own {
             None => cx.now.instant.saturating_since(round.began) > MARK_TIME_MAX,
             Some(Own { ended: None, .. }) => false,
             Some(Own { began, ended: Some(ended), .. }) => {
-                cx.now.instant.saturating_since(ended) > ended.saturating_since(began) * TIME_FACTOR + ANSWER_WITHIN
+                cx.now.instant.saturating_since(ended)
+                    > ended.saturating_since(began) * TIME_FACTOR + ANSWER_WITHIN
             }
         };
         if waited_for && !out_of_time {
             return;
         }
         let (index, copies) = (round.index, round.hashes().len());
-        let result = round.worst.unwrap_or(if copies == members.len() { ScrubResult::Agreed } else { ScrubResult::Incomplete });
+        let result = round.worst.unwrap_or(if copies == members.len() {
+            ScrubResult::Agreed
+        } else {
+            ScrubResult::Incomplete
+        });
         let interval = cx.config.scrub_interval;
         replica.scrub.round = None;
-        replica.scrub.last = Some(LastScrub { index, at: cx.now.wall, result, copies: copies as u32 });
-        replica.scrub.due = cx.now.instant + if result == ScrubResult::Agreed { interval } else { interval / SOON };
+        replica.scrub.last =
+            Some(LastScrub { index, at: cx.now.wall, result, copies: copies as u32 });
+        replica.scrub.due =
+            cx.now.instant + if result == ScrubResult::Agreed { interval } else { interval / SOON };
         if result == ScrubResult::Agreed {
             // The chained hash was compared as well.
             (replica.diverged, replica.is_read_only) = (false, false);
@@ -311,8 +395,14 @@ impl Shards {
     /// The scrubs of a group led here, for reports.
     pub(super) fn scrub_report(&self, replica: &Replica) -> ScrubReport {
         let reading = self.scrubs.queue.iter().find(|reading| reading.replica == replica.key);
-        let has_ended = |round: &Round| replica.scrub.own.is_some_and(|own| own.index == round.index && own.ended.is_some());
-        let done = |round| reading.map_or(if has_ended(round) { replica.bytes } else { 0 }, |reading| reading.bytes_done);
+        let has_ended = |round: &Round| {
+            replica.scrub.own.is_some_and(|own| own.index == round.index && own.ended.is_some())
+        };
+        let done = |round| {
+            reading.map_or(if has_ended(round) { replica.bytes } else { 0 }, |reading| {
+                reading.bytes_done
+            })
+        };
         ScrubReport { last: replica.scrub.last, bytes_done: replica.scrub.round.as_ref().map(done) }
     }
 }

@@ -42,11 +42,18 @@ impl SlotStats {
         bytes.abs_diff(self.measured_bytes) > self.measured_bytes / 4
     }
 
-    pub(super) fn add_sizes(&mut self, rows: Vec<(u16, u32)>, cursor: Option<Key>, shard_bytes: u64) {
-        rows.into_iter().for_each(|(slot, bytes)| *self.sizes.entry(slot).or_default() += u64::from(bytes));
+    pub(super) fn add_sizes(
+        &mut self,
+        rows: Vec<(u16, u32)>,
+        cursor: Option<Key>,
+        shard_bytes: u64,
+    ) {
+        rows.into_iter()
+            .for_each(|(slot, bytes)| *self.sizes.entry(slot).or_default() += u64::from(bytes));
         self.cursor = cursor;
         if self.cursor.is_none() {
-            (self.by_size, self.measured_bytes) = (Median::of(&std::mem::take(&mut self.sizes)), shard_bytes);
+            (self.by_size, self.measured_bytes) =
+                (Median::of(&std::mem::take(&mut self.sizes)), shard_bytes);
         }
     }
 }

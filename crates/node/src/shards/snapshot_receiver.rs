@@ -59,8 +59,18 @@ impl Incoming {
 }
 
 impl Shards {
-    pub(crate) fn handle_snapshot_chunk(&mut self, from: NodeId, message: PeerMessage, cx: &Context, turn: &mut Turn) {
-        let PeerMessage::SnapshotChunk { group, from: sender, to, transfer, number, bytes, finish } = message else { return };
+    pub(crate) fn handle_snapshot_chunk(
+        &mut self,
+        from: NodeId,
+        message: PeerMessage,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let PeerMessage::SnapshotChunk { group, from: sender, to, transfer, number, bytes, finish } =
+            message
+        else {
+            return;
+        };
         let key = ReplicaKey { group, replica: to };
         let refusal = PeerMessage::SnapshotTaken { group, transfer, number, accepted: false };
         if !self.ensure_replica(key, from, cx, turn) {
@@ -73,18 +83,33 @@ impl Shards {
             return turn.send(from, refusal);
         }
         // The rest of the disk is for the log and for deletes. A replica that lags may need a snapshot to learn of them.
-        let (first, lacks_space) =
-            (number == 0, group != GroupId::CONTROL && (is_stuck || (self.disk_is_low && !replica.is_initialized())));
+        let (first, lacks_space) = (
+            number == 0,
+            group != GroupId::CONTROL
+                && (is_stuck || (self.disk_is_low && !replica.is_initialized())),
+        );
         if let Some(abandoned) = replica.incoming.take_if(|_| first || lacks_space) {
-            turn.effects.store.push(StoreJob::AbortInstall { replica: key, generation: abandoned.generation });
+            turn.effects
+                .store
+                .push(StoreJob::AbortInstall { replica: key, generation: abandoned.generation });
         }
         if first && !lacks_space {
             let generation = replica.next_generation;
             replica.next_generation += 1;
-            replica.incoming =
-                Some(Incoming { from, transfer, next_number: 0, chunk_at: cx.now.instant, generation, finish: None, complete: None });
+            replica.incoming = Some(Incoming {
+                from,
+                transfer,
+                next_number: 0,
+                chunk_at: cx.now.instant,
+                generation,
+                finish: None,
+                complete: None,
+            });
         }
-        let Some(incoming) = replica.incoming.as_mut().filter(|i| i.from == from && i.transfer == transfer && i.next_number == number)
+        let Some(incoming) = replica
+            .incoming
+            .as_mut()
+            .filter(|i| i.from == from && i.transfer == transfer && i.next_number == number)
         else {
             return turn.send(from, refusal);
         };
@@ -93,14 +118,37 @@ impl Shards {
         incoming.finish = finish;
         let generation = incoming.generation;
         self.applied_bytes += bytes.len();
-        turn.effects.store.push(StoreJob::InstallRows { replica: key, generation, first, chunk: bytes });
+        turn.effects.store.push(StoreJob::InstallRows {
+            replica: key,
+            generation,
+            first,
+            chunk: bytes,
+        });
     }
 
-    pub(super) fn handle_snapshot_rows(&mut self, key: ReplicaKey, generation: u32, accepted: bool, cx: &Context, turn: &mut Turn) {
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
-        let Some(incoming) = replica.incoming.as_mut().filter(|incoming| incoming.generation == generation) else { return };
-        let taken =
-            PeerMessage::SnapshotTaken { group: key.group, transfer: incoming.transfer, number: incoming.next_number - 1, accepted };
+    pub(super) fn handle_snapshot_rows(
+        &mut self,
+        key: ReplicaKey,
+        generation: u32,
+        accepted: bool,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
+        let Some(incoming) =
+            replica.incoming.as_mut().filter(|incoming| incoming.generation == generation)
+        else {
+            return;
+        };
+        let taken = PeerMessage::SnapshotTaken {
+            group: key.group,
+            transfer: incoming.transfer,
+            number: incoming.next_number - 1,
+            accepted,
+        };
         let from = incoming.from;
         let took = cx.now.instant.saturating_since(incoming.chunk_at);
         let finish = incoming.finish.take();
@@ -115,8 +163,11 @@ impl Shards {
         }
         if let Some((message, state)) = finish {
             // Raft must get only the snapshot whose rows are here, because it cannot go back.
-            let offered = message.snapshot_meta().map(|meta| (meta.index, meta.term, meta.membership));
-            let fits = |state: &ReplicaState| offered == Some((state.applied.0, state.applied.1, state.membership.clone()));
+            let offered =
+                message.snapshot_meta().map(|meta| (meta.index, meta.term, meta.membership));
+            let fits = |state: &ReplicaState| {
+                offered == Some((state.applied.0, state.applied.1, state.membership.clone()))
+            };
             incoming.complete = ReplicaState::decode(state).ok().filter(fits);
             match incoming.complete.is_some().then(|| replica.group.step(*message)) {
                 Some(Ok(())) => self.take_readies(key.group, cx, turn),
@@ -128,21 +179,33 @@ impl Shards {
             if let Some(replica) = self.replicas.get_mut(&key.group)
                 && let Some(unused) = replica.incoming.take()
             {
-                turn.effects.store.push(StoreJob::AbortInstall { replica: key, generation: unused.generation });
+                turn.effects
+                    .store
+                    .push(StoreJob::AbortInstall { replica: key, generation: unused.generation });
             }
         }
         turn.send(from, taken);
     }
 
     /// The log has synced the record of a phase: begins the next step.
-    pub(super) fn advance_install(&mut self, group: GroupId, synced: InstallPhase, cx: &Context, turn: &mut Turn) {
+    pub(super) fn advance_install(
+        &mut self,
+        group: GroupId,
+        synced: InstallPhase,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let key = replica.key;
         let Some(install) = replica.install.as_mut() else { return };
         match synced {
             InstallPhase::Installing => {
                 let generation = install.record.generation;
-                let job = StoreJob::FinishInstall { replica: key, generation, state: Box::new(install.state.clone()) };
+                let job = StoreJob::FinishInstall {
+                    replica: key,
+                    generation,
+                    state: Box::new(install.state.clone()),
+                };
                 turn.effects.store.push(job);
             }
             InstallPhase::Installed => {
@@ -154,8 +217,12 @@ impl Shards {
                 replica.group.on_applied(index);
                 turn.stats.snapshots_installed += 1;
                 self.send_raft(group, ready.send_when_persisted, cx, turn);
-                if let Some(control) = state.control.as_ref().filter(|_| group == GroupId::CONTROL) {
-                    let applied = ControlApplied { state: Some(Arc::clone(control)), ..ControlApplied::default() };
+                if let Some(control) = state.control.as_ref().filter(|_| group == GroupId::CONTROL)
+                {
+                    let applied = ControlApplied {
+                        state: Some(Arc::clone(control)),
+                        ..ControlApplied::default()
+                    };
                     turn.follow_ups.push(FollowUp::ControlApplied(applied));
                 }
                 if let Some(replica) = self.replicas.get_mut(&group) {
@@ -174,11 +241,20 @@ impl Shards {
         state: Option<Box<ReplicaState>>,
         turn: &mut Turn,
     ) {
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key) else { return };
-        let Some(install) = replica.install.as_mut().filter(|install| install.record.generation == generation) else { return };
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
+        let Some(install) =
+            replica.install.as_mut().filter(|install| install.record.generation == generation)
+        else {
+            return;
+        };
         let Some(state) = state else {
             // Raft has already accepted the snapshot, and only a restart can undo that.
-            turn.effects.fatal = Some(format!("{key}: generation {generation} of a snapshot could not be installed"));
+            turn.effects.fatal = Some(format!(
+                "{key}: generation {generation} of a snapshot could not be installed"
+            ));
             return;
         };
         install.state = *state;
@@ -192,7 +268,12 @@ impl Shards {
         if !entries.is_empty() {
             self.log.push(LogRecord::Entries { replica: key, entries });
         }
-        let held = Held { replica: key, number, messages: Vec::new(), install: Some(InstallPhase::Installed) };
+        let held = Held {
+            replica: key,
+            number,
+            messages: Vec::new(),
+            install: Some(InstallPhase::Installed),
+        };
         self.log.hold(replica, true, held);
     }
 }

@@ -79,13 +79,21 @@ impl Transfers {
     /// The transfer of a group that has sent the most.
     pub(super) fn sending(&self, group: GroupId, now: Instant) -> Option<Sending> {
         let of_group = self.outgoing.values().filter(|o| o.source.group == group);
-        let sending = |o: &Outgoing| Sending { to: o.node, bytes_done: o.bytes_done, elapsed: now.saturating_since(o.began) };
+        let sending = |o: &Outgoing| Sending {
+            to: o.node,
+            bytes_done: o.bytes_done,
+            elapsed: now.saturating_since(o.began),
+        };
         of_group.max_by_key(|o| o.bytes_done).map(sending)
     }
 
     /// Memory for the chunks that wait to be sent.
     pub(super) fn bytes(&self) -> usize {
-        self.outgoing.values().filter_map(|outgoing| outgoing.ready.as_ref()).map(|chunk| chunk.bytes.len()).sum()
+        self.outgoing
+            .values()
+            .filter_map(|outgoing| outgoing.ready.as_ref())
+            .map(|chunk| chunk.bytes.len())
+            .sum()
     }
 
     /// This node serves a client now.
@@ -112,14 +120,21 @@ impl Transfers {
 
     /// The oldest index of a group's snapshots in flight. The receiver needs all later entries of the log.
     pub(super) fn oldest_index(&self, group: GroupId) -> Option<LogIndex> {
-        let sent = self.outgoing.values().filter_map(|o| Some((o.source.group, o.position.as_ref()?.0)));
+        let sent =
+            self.outgoing.values().filter_map(|o| Some((o.source.group, o.position.as_ref()?.0)));
         let delivered = self.delivered.iter().map(|(group, _, index, _)| (*group, *index));
         sent.chain(delivered).filter(|(of, _)| *of == group).map(|(_, index)| index).min()
     }
 }
 
 impl Shards {
-    pub(super) fn begin_transfer(&mut self, group: GroupId, to: ReplicaId, cx: &Context, turn: &mut Turn) {
+    pub(super) fn begin_transfer(
+        &mut self,
+        group: GroupId,
+        to: ReplicaId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         self.transfers.paused.retain(|_, until| cx.now.instant < *until);
         if self.transfers.outgoing.len() >= cx.config.transfers_max
             || self.transfers.paused.contains_key(&(group, to))
@@ -127,8 +142,13 @@ impl Shards {
         {
             return;
         }
-        let Some(replica) = self.replicas.get(&group).filter(|replica| replica.is_initialized()) else { return };
-        let Some(node) = replica.node_of(to).filter(|node| cx.peers.is_linked(*node)) else { return };
+        let Some(replica) = self.replicas.get(&group).filter(|replica| replica.is_initialized())
+        else {
+            return;
+        };
+        let Some(node) = replica.node_of(to).filter(|node| cx.peers.is_linked(*node)) else {
+            return;
+        };
         let source = replica.key;
         let transfer = turn.next_number();
         let outgoing = Outgoing {
@@ -149,15 +169,30 @@ impl Shards {
         self.read_chunk(transfer, source, true, cx, turn);
     }
 
-    fn read_chunk(&mut self, transfer: u64, replica: ReplicaKey, first: bool, cx: &Context, turn: &mut Turn) {
+    fn read_chunk(
+        &mut self,
+        transfer: u64,
+        replica: ReplicaKey,
+        first: bool,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let bytes_max = cx.config.snapshot_chunk_bytes;
         turn.effects.store.push(StoreJob::ReadSnapshot { transfer, replica, first, bytes_max });
     }
 
-    pub(super) fn handle_snapshot_read(&mut self, transfer: u64, chunk: Option<SnapshotRead>, cx: &Context, turn: &mut Turn) {
+    pub(super) fn handle_snapshot_read(
+        &mut self,
+        transfer: u64,
+        chunk: Option<SnapshotRead>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
         let Some(chunk) = chunk else {
-            self.transfers.paused.insert((outgoing.source.group, outgoing.to), cx.now.instant + UNREADABLE_PAUSE);
+            self.transfers
+                .paused
+                .insert((outgoing.source.group, outgoing.to), cx.now.instant + UNREADABLE_PAUSE);
             return self.end_transfer(transfer, false, turn);
         };
         outgoing.progress_at = cx.now.instant;
@@ -181,13 +216,19 @@ impl Shards {
     }
 
     /// Raft's message for an offered snapshot. It goes out with the last chunk.
-    pub(super) fn attach_snapshot(&mut self, group: GroupId, message: Message, cx: &Context, turn: &mut Turn) {
+    pub(super) fn attach_snapshot(
+        &mut self,
+        group: GroupId,
+        message: Message,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let index = message.snapshot_meta().map(|meta| meta.index);
-        let found = self
-            .transfers
-            .outgoing
-            .iter_mut()
-            .find(|(_, o)| o.source.group == group && o.to == message.to() && o.position.as_ref().map(|(at, _)| *at) == index);
+        let found = self.transfers.outgoing.iter_mut().find(|(_, o)| {
+            o.source.group == group
+                && o.to == message.to()
+                && o.position.as_ref().map(|(at, _)| *at) == index
+        });
         match found {
             Some((transfer, outgoing)) => {
                 let transfer = *transfer;
@@ -206,11 +247,14 @@ impl Shards {
     fn send_chunk(&mut self, transfer: u64, cx: &Context, turn: &mut Turn) {
         let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
         let last = match &outgoing.ready {
-            Some(chunk) if !outgoing.in_flight && (!chunk.last || outgoing.message.is_some()) => chunk.last,
+            Some(chunk) if !outgoing.in_flight && (!chunk.last || outgoing.message.is_some()) => {
+                chunk.last
+            }
             _ => return,
         };
         // The control group is small, and everything depends on its replicas.
-        let is_limited = cx.control.move_bytes_per_second > 0 && outgoing.source.group != GroupId::CONTROL;
+        let is_limited =
+            cx.control.move_bytes_per_second > 0 && outgoing.source.group != GroupId::CONTROL;
         if is_limited && self.transfers.rate_limit.allowance() == 0 {
             return;
         }
@@ -218,7 +262,11 @@ impl Shards {
         outgoing.bytes_done += chunk.bytes.len() as u64;
         self.transfers.rate_limit.spend(chunk.bytes.len() as u64);
         let state = outgoing.position.as_ref().map(|(_, state)| state.clone()).unwrap_or_default();
-        let finish = if last { outgoing.message.take().map(|message| (Box::new(message), state)) } else { None };
+        let finish = if last {
+            outgoing.message.take().map(|message| (Box::new(message), state))
+        } else {
+            None
+        };
         let message = PeerMessage::SnapshotChunk {
             group: outgoing.source.group,
             from: outgoing.source.replica,
@@ -240,7 +288,11 @@ impl Shards {
 
     /// Sends the acknowledgements whose rest is over. Waiting for a tick would limit a transfer to one chunk per tick.
     pub(crate) fn end_rests(&mut self, cx: &Context, turn: &mut Turn) {
-        let rested: Vec<_> = self.transfers.resting.extract_if(.., |(until, _, _)| *until <= cx.now.instant).collect();
+        let rested: Vec<_> = self
+            .transfers
+            .resting
+            .extract_if(.., |(until, _, _)| *until <= cx.now.instant)
+            .collect();
         for (_, to, taken) in rested {
             turn.send(to, taken);
         }
@@ -249,8 +301,10 @@ impl Shards {
     /// Sends the chunks that had to wait.
     pub(super) fn pace_transfers(&mut self, cx: &Context, turn: &mut Turn) {
         self.transfers.rate_limit.refill(cx.control.move_bytes_per_second, cx.now.instant);
-        let waits = |(_, outgoing): &(&u64, &Outgoing)| outgoing.ready.is_some() && !outgoing.in_flight;
-        let waiting: Vec<u64> = self.transfers.outgoing.iter().filter(waits).map(|(transfer, _)| *transfer).collect();
+        let waits =
+            |(_, outgoing): &(&u64, &Outgoing)| outgoing.ready.is_some() && !outgoing.in_flight;
+        let waiting: Vec<u64> =
+            self.transfers.outgoing.iter().filter(waits).map(|(transfer, _)| *transfer).collect();
         for transfer in waiting {
             if self.transfers.rate_limit.allowance() == 0
                 && let Some(held) = self.transfers.outgoing.get_mut(&transfer)
@@ -272,13 +326,18 @@ impl Shards {
         turn: &mut Turn,
     ) {
         let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
-        if outgoing.node != from || !outgoing.in_flight || number.checked_add(1) != Some(outgoing.number) {
+        if outgoing.node != from
+            || !outgoing.in_flight
+            || number.checked_add(1) != Some(outgoing.number)
+        {
             return;
         }
         outgoing.in_flight = false;
         outgoing.progress_at = cx.now.instant;
         if !accepted {
-            self.transfers.paused.insert((outgoing.source.group, outgoing.to), cx.now.instant + REFUSED_PAUSE);
+            self.transfers
+                .paused
+                .insert((outgoing.source.group, outgoing.to), cx.now.instant + REFUSED_PAUSE);
             self.end_transfer(transfer, false, turn);
         } else if outgoing.last_sent {
             turn.stats.snapshots_sent += 1;
@@ -293,9 +352,18 @@ impl Shards {
         let Some(outgoing) = self.transfers.outgoing.remove(&transfer) else { return };
         turn.effects.store.push(StoreJob::CloseSnapshot { transfer });
         if let Some((index, _)) = outgoing.position.filter(|_| delivered) {
-            self.transfers.delivered.push((outgoing.source.group, outgoing.to, index, outgoing.progress_at));
+            self.transfers.delivered.push((
+                outgoing.source.group,
+                outgoing.to,
+                index,
+                outgoing.progress_at,
+            ));
         }
-        if let Some(replica) = self.replicas.get_mut(&outgoing.source.group).filter(|replica| replica.key == outgoing.source) {
+        if let Some(replica) = self
+            .replicas
+            .get_mut(&outgoing.source.group)
+            .filter(|replica| replica.key == outgoing.source)
+        {
             replica.group.report_snapshot(outgoing.to, delivered);
             self.dirty.insert(outgoing.source.group);
         }
@@ -303,7 +371,10 @@ impl Shards {
 
     fn end_transfers_where(&mut self, ends: impl Fn(&Outgoing) -> bool, turn: &mut Turn) {
         let outgoing = self.transfers.outgoing.iter();
-        let ending: Vec<u64> = outgoing.filter(|(_, outgoing)| ends(outgoing)).map(|(transfer, _)| *transfer).collect();
+        let ending: Vec<u64> = outgoing
+            .filter(|(_, outgoing)| ends(outgoing))
+            .map(|(transfer, _)| *transfer)
+            .collect();
         for transfer in ending {
             self.end_transfer(transfer, false, turn);
         }
@@ -319,15 +390,23 @@ impl Shards {
 
     /// Ends transfers without progress, in both directions.
     pub(super) fn expire_transfers(&mut self, cx: &Context, turn: &mut Turn) {
-        self.end_transfers_where(|outgoing| cx.now.instant.saturating_since(outgoing.progress_at) > TRANSFER_TIMEOUT, turn);
+        self.end_transfers_where(
+            |outgoing| cx.now.instant.saturating_since(outgoing.progress_at) > TRANSFER_TIMEOUT,
+            turn,
+        );
         self.transfers.delivered.retain(|(group, to, index, at)| {
             let progress = self.replicas.get(group).and_then(|replica| replica.group.progress(*to));
-            progress.is_none_or(|progress| progress.matched < *index) && cx.now.instant.saturating_since(*at) <= TRANSFER_TIMEOUT
+            progress.is_none_or(|progress| progress.matched < *index)
+                && cx.now.instant.saturating_since(*at) <= TRANSFER_TIMEOUT
         });
         for replica in self.replicas.values_mut() {
-            if let Some(stale) = replica.incoming.take_if(|incoming| cx.now.instant.saturating_since(incoming.chunk_at) > INCOMING_TIMEOUT)
-            {
-                turn.effects.store.push(StoreJob::AbortInstall { replica: replica.key, generation: stale.generation });
+            if let Some(stale) = replica.incoming.take_if(|incoming| {
+                cx.now.instant.saturating_since(incoming.chunk_at) > INCOMING_TIMEOUT
+            }) {
+                turn.effects.store.push(StoreJob::AbortInstall {
+                    replica: replica.key,
+                    generation: stale.generation,
+                });
             }
         }
     }
@@ -350,7 +429,12 @@ mod tests {
             node: NodeId(2),
             position: Some((LogIndex(7), Bytes::new())),
             message: None,
-            ready: Some(SnapshotRead { group, state, bytes: Bytes::from_static(b"rows"), last: false }),
+            ready: Some(SnapshotRead {
+                group,
+                state,
+                bytes: Bytes::from_static(b"rows"),
+                last: false,
+            }),
             number: 0,
             in_flight: false,
             last_sent: false,
@@ -365,10 +449,16 @@ mod tests {
         let mut test = TestShards::leading(1, 1 << 20);
         test.propose(1);
         let position = Some((LogIndex(3), Bytes::new()));
-        test.shards
-            .transfers
-            .outgoing
-            .insert(1, Outgoing { position, number: 1, in_flight: true, last_sent: true, ..outgoing(SHARD.group) });
+        test.shards.transfers.outgoing.insert(
+            1,
+            Outgoing {
+                position,
+                number: 1,
+                in_flight: true,
+                last_sent: true,
+                ..outgoing(SHARD.group)
+            },
+        );
         test
     }
 
@@ -400,12 +490,23 @@ mod tests {
     fn move_rate_does_not_apply_to_control_group() {
         let (mut cx, mut turn) = (context(), Turn::default());
         cx.control.move_bytes_per_second = 1;
-        let mut shards = Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn).expect("it starts");
+        let mut shards =
+            Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn)
+                .expect("it starts");
         for (transfer, group) in [(1, GroupId::CONTROL), (2, SHARD.group)] {
             shards.transfers.outgoing.insert(transfer, outgoing(group));
             shards.send_chunk(transfer, &cx, &mut turn);
         }
-        let sent = |message: &PeerMessage| if let PeerMessage::SnapshotChunk { group, .. } = message { Some(*group) } else { None };
-        assert_eq!(turn.effects.messages.iter().filter_map(|(_, message)| sent(message)).collect::<Vec<_>>(), [GroupId::CONTROL]);
+        let sent = |message: &PeerMessage| {
+            if let PeerMessage::SnapshotChunk { group, .. } = message { Some(*group) } else { None }
+        };
+        assert_eq!(
+            turn.effects
+                .messages
+                .iter()
+                .filter_map(|(_, message)| sent(message))
+                .collect::<Vec<_>>(),
+            [GroupId::CONTROL]
+        );
     }
 }

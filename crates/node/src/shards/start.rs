@@ -66,11 +66,17 @@ impl Shards {
             rng,
         };
         for damage in &recovered.damage {
-            let line = format!("damage found in the log: {} at byte {}: {}", damage.file, damage.offset, damage.reason);
+            let line = format!(
+                "damage found in the log: {} at byte {}: {}",
+                damage.file, damage.offset, damage.reason
+            );
             turn.notify(Notice::error(line));
         }
-        let successors: BTreeMap<ReplicaKey, ReplicaKey> =
-            recovered.replicas.keys().filter_map(|key| Some((*key, successor(*key, &recovered, &stored)?))).collect();
+        let successors: BTreeMap<ReplicaKey, ReplicaKey> = recovered
+            .replicas
+            .keys()
+            .filter_map(|key| Some((*key, successor(*key, &recovered, &stored)?)))
+            .collect();
         for (key, replica) in recovered.replicas {
             if recovered.may_hide_replicas && successors.contains_key(&key) {
                 // Its successor may have voted, and damage may hide that. So neither of them runs.
@@ -79,7 +85,9 @@ impl Shards {
                 continue;
             }
             match successors.get(&key).and_then(|to| stored.remove_entry(to)) {
-                Some((to, Ok(state))) => shards.take_over(to, Some(key), replica.hard_state.term, state, cx, turn),
+                Some((to, Ok(state))) => {
+                    shards.take_over(to, Some(key), replica.hard_state.term, state, cx, turn)
+                }
                 _ => shards.start_replica(key, replica, stored.remove(&key), cx, turn)?,
             }
         }
@@ -101,7 +109,8 @@ impl Shards {
         turn: &mut Turn,
     ) -> Result<(), StartError> {
         if let Some(reason) = check::damage(&log, stored.as_ref()) {
-            let remains = stored.and_then(Result::ok).map(|state| Remains::recovered(key, log, &state));
+            let remains =
+                stored.and_then(Result::ok).map(|state| Remains::recovered(key, log, &state));
             self.stop_damaged(key, &reason, remains, turn);
             return Ok(());
         }
@@ -109,12 +118,23 @@ impl Shards {
             Some(Ok(state)) => state,
             unusable => {
                 if let Some(Err(reason)) = unusable {
-                    turn.notify(Notice::error(format!("{key} is damaged ({reason}) and is rebuilt from the log")).of_replica(key));
+                    turn.notify(
+                        Notice::error(format!(
+                            "{key} is damaged ({reason}) and is rebuilt from the log"
+                        ))
+                        .of_replica(key),
+                    );
                 }
-                let state = ReplicaState::decode_with_control(log.first_state.clone())
-                    .map_err(|error| StartError::Replica { replica: key, reason: format!("its first state: {error}") })?;
+                let state = ReplicaState::decode_with_control(log.first_state.clone()).map_err(
+                    |error| StartError::Replica {
+                        replica: key,
+                        reason: format!("its first state: {error}"),
+                    },
+                )?;
                 turn.effects.store.push(StoreJob::Destroy { replica: key });
-                turn.effects.store.push(StoreJob::Create { replica: key, state: Box::new(state.clone()) });
+                turn.effects
+                    .store
+                    .push(StoreJob::Create { replica: key, state: Box::new(state.clone()) });
                 state
             }
         };
@@ -135,7 +155,10 @@ impl Shards {
             && !self.tombstones.contains(&key)
         {
             let source = state.filed_under.map(|replica| ReplicaKey { replica, ..key });
-            if source.map_or_else(|| cx.control.is_to_be_recovered(key), |source| self.tombstones.contains(&source)) {
+            if source.map_or_else(
+                || cx.control.is_to_be_recovered(key),
+                |source| self.tombstones.contains(&source),
+            ) {
                 // A recovery was interrupted before the log had the new replica.
                 return self.take_over(key, source, state.applied.1, state.clone(), cx, turn);
             }
@@ -147,7 +170,10 @@ impl Shards {
             // The store was faster than the log when the process died. The replica never sent a message.
             turn.effects.store.push(StoreJob::Destroy { replica: key });
         } else {
-            turn.notify(Notice::error(format!("the log lost all records of {key}: it is replaced")).of_replica(key));
+            turn.notify(
+                Notice::error(format!("the log lost all records of {key}: it is replaced"))
+                    .of_replica(key),
+            );
             self.damaged.insert(key, remains);
             self.retire_damaged(key, turn);
         }
@@ -173,14 +199,23 @@ impl Shards {
                     entries.clear();
                 }
             }
-            Some((InstallPhase::Installed, install)) => used_generation = used_generation.max(install.generation),
+            Some((InstallPhase::Installed, install)) => {
+                used_generation = used_generation.max(install.generation)
+            }
             None => {}
         }
         // These entries wait for a purge. If they did not count, the log of a node that often restarts would grow without limit.
         let unpurged = entries.iter().take_while(|entry| entry.index <= state.applied.0);
-        self.applied_bytes += unpurged.map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum::<usize>();
+        self.applied_bytes +=
+            unpurged.map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum::<usize>();
         let config = GroupConfig { replica: key.replica, ..cx.config.group.clone() };
-        let restored = Restored { hard_state, membership: state.membership.clone(), applied: state.applied.0, start, entries };
+        let restored = Restored {
+            hard_state,
+            membership: state.membership.clone(),
+            applied: state.applied.0,
+            start,
+            entries,
+        };
         let group = Group::new(config, restored, self.rng.fork())
             .map_err(|error| StartError::Replica { replica: key, reason: error.to_string() })?;
         let mut replica = Replica::new(key, group, cx.now.instant);

@@ -63,23 +63,35 @@ impl Watches {
 
     pub(super) fn add(&mut self, to: ReplyTo, request: WatchRequest, turn: &mut Turn) {
         if request.wait_ms > 0 && self.len() >= REQUESTS_MAX {
-            return turn.refuse(to, FailureReason::Overloaded, "the shard's leader has too many watches");
+            return turn.refuse(
+                to,
+                FailureReason::Overloaded,
+                "the shard's leader has too many watches",
+            );
         }
         self.due.push_back((to, request));
     }
 
     /// Adds applied changes to the history of a replica.
-    pub(super) fn record(&mut self, applied: &mut GroupApplied, replicas: &mut Replicas, cx: &Context) {
+    pub(super) fn record(
+        &mut self,
+        applied: &mut GroupApplied,
+        replicas: &mut Replicas,
+        cx: &Context,
+    ) {
         let (group, runs, end) = (applied.replica.group, applied.changes.take(), applied.position);
         match &runs {
             _ if self.waiting.is_empty() || replicas[&group].leader_seen != Some(cx.me) => {}
-            Some(runs) if applied.departures.is_empty() => {
-                runs.iter().flat_map(ChangeRun::changes).for_each(|change| self.wake_key(group, change.key, replicas))
-            }
+            Some(runs) if applied.departures.is_empty() => runs
+                .iter()
+                .flat_map(ChangeRun::changes)
+                .for_each(|change| self.wake_key(group, change.key, replicas)),
             _ => self.wake_shard(group, replicas),
         }
         let Some(replica) = replicas.get_mut(&group) else { return };
-        let Some(runs) = runs else { return replica.history = History::starting_at(end, applied.clock) };
+        let Some(runs) = runs else {
+            return replica.history = History::starting_at(end, applied.clock);
+        };
         replica.history.advance_clock(applied.clock, &applied.marks);
         for run in &runs {
             let bytes = run.bytes() + RUN_OVERHEAD;
@@ -93,7 +105,11 @@ impl Watches {
     fn wake_key(&mut self, group: GroupId, key: &[u8], replicas: &Replicas) {
         let matches = |one: &mut Waiting| one.has_shard(group) && one.request.filter.matches(key);
         let before = self.due.len();
-        for list in self.waiting.range_mut(..=key.len()).filter_map(|(length, lists)| lists.get_mut(&key[..*length])) {
+        for list in self
+            .waiting
+            .range_mut(..=key.len())
+            .filter_map(|(length, lists)| lists.get_mut(&key[..*length]))
+        {
             self.due.extend(list.extract_if(.., matches).map(|one| one.wake(replicas)));
         }
         self.waiting_count -= self.due.len() - before;
@@ -130,14 +146,25 @@ impl Watches {
     pub(super) fn answer(&mut self, replicas: &mut Replicas, cx: &Context, turn: &mut Turn) {
         let (now, mut bytes, mut changes) = (cx.now.instant, 0, 0);
         while let Some((to, request)) = self.due.pop_front_if(|_| {
-            self.paced_until < now + TURN_ANSWERS_MAX * ANSWER_INTERVAL && bytes < TURN_BYTES_MAX && changes < TURN_CHANGES_MAX
+            self.paced_until < now + TURN_ANSWERS_MAX * ANSWER_INTERVAL
+                && bytes < TURN_BYTES_MAX
+                && changes < TURN_CHANGES_MAX
         }) {
-            let mut budget = Budget { bytes: request.bytes_max as usize, changes: TURN_CHANGES_MAX };
+            let mut budget =
+                Budget { bytes: request.bytes_max as usize, changes: TURN_CHANGES_MAX };
             let read = |(group, slots, after): &(GroupId, Slots, Position)| {
-                let Some(replica) = replicas.get(group).filter(|replica| !replica.diverged) else { return Watched::Behind };
+                let Some(replica) = replicas.get(group).filter(|replica| !replica.diverged) else {
+                    return Watched::Behind;
+                };
                 let is_planted = cx.config.has_fault(PlantedFault::HistoryClaimsMore);
                 let after = if is_planted { replica.history.start.max(*after) } else { *after };
-                replica.history.read(*slots, after, &request.filter, replica.leader_seen == Some(cx.me), &mut budget)
+                replica.history.read(
+                    *slots,
+                    after,
+                    &request.filter,
+                    replica.leader_seen == Some(cx.me),
+                    &mut budget,
+                )
             };
             let shards: Vec<Watched> = request.positions.iter().map(read).collect();
             changes += TURN_CHANGES_MAX - budget.changes + REQUEST_CHANGES;
@@ -146,8 +173,16 @@ impl Watches {
                     if changes.is_empty() || cx.config.has_fault(PlantedFault::WaitWithoutCheck))
             };
             if request.wait_ms > 0 && shards.iter().all(is_quiet) {
-                let (prefix, until) = (request.filter.prefix.clone(), now + Duration::from_millis(request.wait_ms.into()));
-                self.waiting.entry(prefix.len()).or_default().entry(prefix).or_default().push(Waiting { to, request, until });
+                let (prefix, until) = (
+                    request.filter.prefix.clone(),
+                    now + Duration::from_millis(request.wait_ms.into()),
+                );
+                self.waiting
+                    .entry(prefix.len())
+                    .or_default()
+                    .entry(prefix)
+                    .or_default()
+                    .push(Waiting { to, request, until });
                 self.waiting_count += 1;
             } else {
                 self.paced_until = self.paced_until.max(now) + ANSWER_INTERVAL;
@@ -155,7 +190,9 @@ impl Watches {
                 turn.answer(to, Reply::Shard(ShardReply::Watched(shards)));
             }
         }
-        while let Some((group, last, bytes)) = self.runs.pop_front_if(|_| self.history_bytes > cx.config.watch_history_bytes) {
+        while let Some((group, last, bytes)) =
+            self.runs.pop_front_if(|_| self.history_bytes > cx.config.watch_history_bytes)
+        {
             self.history_bytes -= bytes;
             if let Some(replica) = replicas.get_mut(&group) {
                 replica.history.drop_through(last);

@@ -19,7 +19,11 @@ pub(super) struct WriteBatch {
 
 impl WriteBatch {
     pub(super) fn add(&mut self, entry: (GroupId, LogIndex), writes: usize, bytes: usize) {
-        *self = WriteBatch { writes: self.writes + writes, bytes: self.bytes + bytes, last: Some(entry) };
+        *self = WriteBatch {
+            writes: self.writes + writes,
+            bytes: self.bytes + bytes,
+            last: Some(entry),
+        };
     }
 }
 

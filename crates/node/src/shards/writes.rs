@@ -13,7 +13,11 @@ impl Shards {
         // Shards without a quorum must not fill the memory, nor stop the others. So each has a share.
         let share = cx.config.unapplied_bytes_max / self.replicas.len().max(1);
         let is_crowded = self.proposed_bytes > cx.config.unapplied_bytes_max;
-        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.clients.has_pending()) else { return };
+        let Some(replica) =
+            self.replicas.get_mut(&group).filter(|replica| replica.clients.has_pending())
+        else {
+            return;
+        };
         if !replica.is_leader() {
             return replica.clients.route_pending(group, turn);
         }
@@ -47,19 +51,32 @@ impl Shards {
                     replica.clients.note_proposed(count, index, term, bytes);
                 }
                 // The group becomes dirty again when an entry is committed or the transfer ends.
-                Err(ProposeError::Transferring | ProposeError::TooMuchUncommitted | ProposeError::ChangePending) => return,
+                Err(
+                    ProposeError::Transferring
+                    | ProposeError::TooMuchUncommitted
+                    | ProposeError::ChangePending,
+                ) => return,
                 Err(_) => return replica.clients.route_pending(group, turn),
             }
         }
     }
 
     /// Passes committed entries to the apply thread, each membership change with the configuration that results.
-    pub(super) fn queue_apply(&mut self, group: GroupId, entries: Vec<Entry>, cx: &Context, turn: &mut Turn) {
+    pub(super) fn queue_apply(
+        &mut self,
+        group: GroupId,
+        entries: Vec<Entry>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         // The leader of a migration notes its clients when they arrive. Its own pages do not count.
-        if !entries.is_empty() && group != GroupId::CONTROL && !self.migrators.contains_key(&group) {
+        if !entries.is_empty() && group != GroupId::CONTROL && !self.migrators.contains_key(&group)
+        {
             self.transfers.note_served(cx.now.instant);
         }
-        let Some(replica) = self.replicas.get_mut(&group).filter(|_| !entries.is_empty()) else { return };
+        let Some(replica) = self.replicas.get_mut(&group).filter(|_| !entries.is_empty()) else {
+            return;
+        };
         let answers_wanted = replica.clients.has_proposed() || group == GroupId::CONTROL;
         let mut memberships = Vec::new();
         let mut bytes = 0;
@@ -69,7 +86,8 @@ impl Shards {
                 replica.change_at = None;
             }
             if entry.kind == EntryKind::Membership {
-                let change = MembershipChange::decode(entry.data.clone()).expect("committed entries are our own encoding");
+                let change = MembershipChange::decode(entry.data.clone())
+                    .expect("committed entries are our own encoding");
                 memberships.push((entry.index, replica.group.apply_membership(&change)));
             }
         }
@@ -81,24 +99,45 @@ impl Shards {
             turn.follow_ups.push(FollowUp::ReportSoon);
         }
         // A group can have several Readies in a turn.
-        self.apply.push(GroupApply { replica: key, entries, memberships, answers_wanted }, bytes, is_awaited);
+        self.apply.push(
+            GroupApply { replica: key, entries, memberships, answers_wanted },
+            bytes,
+            is_awaited,
+        );
     }
 
-    pub(super) fn handle_applied(&mut self, mut applied: GroupApplied, cx: &Context, turn: &mut Turn) {
+    pub(super) fn handle_applied(
+        &mut self,
+        mut applied: GroupApplied,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let (key, group) = (applied.replica, applied.replica.group);
-        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.key == key) else { return };
+        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
         let (index, term) = applied.applied;
         if let Some(reason) = &applied.stopped {
             return self.stop_replica(key, reason, turn);
         }
-        assert!(index >= replica.applied, "{key} was applied backwards, from {} to {index}", replica.applied);
+        assert!(
+            index >= replica.applied,
+            "{key} was applied backwards, from {} to {index}",
+            replica.applied
+        );
         replica.restore = applied.restore;
         let has_new_slots = replica.set_ownership(std::mem::take(&mut applied.ownership), turn);
         self.watches.record(&mut applied, &mut self.replicas, cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let has_new_locks = !applied.transactions.is_empty() || replica.applied_term != term;
         for (id, open) in &applied.transactions {
-            replica.locks.update(*id, open.as_deref(), replica.freshness.current_at(replica.applied), cx.now.instant);
+            replica.locks.update(
+                *id,
+                open.as_deref(),
+                replica.freshness.current_at(replica.applied),
+                cx.now.instant,
+            );
         }
         (replica.applied, replica.applied_term) = (index, term);
         while let Some((_, bytes)) = replica.applying.pop_front_if(|(last, _)| *last <= index) {
@@ -123,7 +162,11 @@ impl Shards {
             self.release_writes();
         }
         if applied.control.is_some() || !applied.control_answers.is_empty() {
-            let applied = ControlApplied { state: applied.control, answers: applied.control_answers, is_recovered: false };
+            let applied = ControlApplied {
+                state: applied.control,
+                answers: applied.control_answers,
+                is_recovered: false,
+            };
             turn.follow_ups.push(FollowUp::ControlApplied(applied));
         }
         if let Some((index, hash)) = applied.checkpoint {

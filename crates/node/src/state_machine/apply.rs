@@ -30,7 +30,10 @@ use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::wire::DecodeError;
-use flotilla_types::{Entry, EntryKind, GroupId, LogIndex, Membership, PlantedFault, ReplicaKey, Term, Timestamp, Version};
+use flotilla_types::{
+    Entry, EntryKind, GroupId, LogIndex, Membership, PlantedFault, ReplicaKey, Term, Timestamp,
+    Version,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -201,7 +204,11 @@ impl From<StoreError> for EntryError {
 }
 
 impl Live {
-    pub(super) fn new(replica: ReplicaKey, state: ReplicaState, idempotency: IdempotencyTable) -> Live {
+    pub(super) fn new(
+        replica: ReplicaKey,
+        state: ReplicaState,
+        idempotency: IdempotencyTable,
+    ) -> Live {
         let Filing { under, generation } = state.filing(replica);
         Live {
             prefix: layout::data_prefix(under, generation),
@@ -217,8 +224,12 @@ impl Live {
 
 impl<S: StateStore> Applier<S> {
     /// Loads the state of every replica. Replicas with damaged rows are in [`Applier::damaged`] instead.
-    pub fn open(store: S, faults: StateMachineFaults) -> Result<(Applier<S>, BTreeMap<ReplicaKey, ReplicaState>), ApplyError> {
-        let super::generation::Found { mut replicas, mut idempotency, dead, damaged } = super::generation::read_states(&store)?;
+    pub fn open(
+        store: S,
+        faults: StateMachineFaults,
+    ) -> Result<(Applier<S>, BTreeMap<ReplicaKey, ReplicaState>), ApplyError> {
+        let super::generation::Found { mut replicas, mut idempotency, dead, damaged } =
+            super::generation::read_states(&store)?;
         if faults.has(PlantedFault::ApplyTwiceAfterRestart) {
             for state in replicas.values_mut() {
                 state.applied.0 = LogIndex(state.applied.0.0.saturating_sub(1));
@@ -269,7 +280,10 @@ impl<S: StateStore> Applier<S> {
         result
     }
 
-    fn apply_unchecked(&mut self, groups: Vec<GroupApply>) -> Result<Vec<GroupApplied>, ApplyError> {
+    fn apply_unchecked(
+        &mut self,
+        groups: Vec<GroupApply>,
+    ) -> Result<Vec<GroupApplied>, ApplyError> {
         let mut results = Vec::with_capacity(groups.len());
         let mut seen_twice = false;
         (self.written_bytes, self.writer.changes.job_bytes) = (0, 0);
@@ -286,10 +300,18 @@ impl<S: StateStore> Applier<S> {
     }
 
     /// Reads several keys between two jobs. `None` if the replica has stopped or left.
-    pub fn read_part(&mut self, replica: ReplicaKey, read: &ShardRead, now: Timestamp) -> Option<Result<Reply, StoreError>> {
-        let live = self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
+    pub fn read_part(
+        &mut self,
+        replica: ReplicaKey,
+        read: &ShardRead,
+        now: Timestamp,
+    ) -> Option<Result<Reply, StoreError>> {
+        let live =
+            self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
         let ShardRead::Part { part, known } = read else { return None };
-        let reply = Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults).read_part(live, part, *known, now);
+        let reply =
+            Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults)
+                .read_part(live, part, *known, now);
         Some(reply.map(Reply::Shard))
     }
 
@@ -344,22 +366,33 @@ impl<S: StateStore> Applier<S> {
         };
 
         let mut memberships = group.memberships.into_iter();
-        let mut work = Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut self.written_bytes, self.faults);
+        let mut work = Work::new(
+            &self.store,
+            &mut self.writer,
+            &mut self.row_key,
+            &mut self.written_bytes,
+            self.faults,
+        );
         for entry in group.entries {
             let applied = live.state.applied.0;
             if live.stopped.is_some() || entry.index <= applied {
                 continue;
             }
-            assert!(entry.index == applied.next(), "{replica}: entry {} follows {applied}", entry.index);
+            assert!(
+                entry.index == applied.next(),
+                "{replica}: entry {} follows {applied}",
+                entry.index
+            );
             let (index, term) = (entry.index, entry.term);
             let before = (work.writer.batch.len(), live.counters());
             live.state.hash = chain_entry(live.state.hash, index, term);
             let mut is_mark = false;
             let outcome = match entry.kind {
                 EntryKind::Membership => {
-                    let (_, membership) = memberships
-                        .find(|(at, _)| *at == index)
-                        .unwrap_or_else(|| panic!("{replica}: membership entry {index} has no configuration"));
+                    let (_, membership) =
+                        memberships.find(|(at, _)| *at == index).unwrap_or_else(|| {
+                            panic!("{replica}: membership entry {index} has no configuration")
+                        });
                     live.state.membership = membership;
                     live.state.hash = xxh3_64_with_seed(&entry.data, live.state.hash);
                     Ok(())
@@ -370,25 +403,31 @@ impl<S: StateStore> Applier<S> {
                     is_mark = true;
                     Ok(())
                 }
-                EntryKind::Normal if replica.group == GroupId::CONTROL => work.apply_command(live, index, entry.data).map(|answer| {
-                    result.control = live.state.control.clone();
-                    if group.answers_wanted {
-                        result.control_answers.push((index, term, answer));
-                    }
-                }),
-                EntryKind::Normal => work.apply_mutations(live, index, entry.data, group.answers_wanted).map(|(leader_clock, answers)| {
-                    // A new leader may not know the time yet.
-                    if leader_clock > before.1.clock && std::mem::replace(&mut live.marked_term, term) != term {
-                        result.marks.push(Mark {
-                            since: before.1.clock,
-                            clock: live.state.clock,
-                            position: Position::of(before.1.version),
-                        });
-                    }
-                    if group.answers_wanted {
-                        result.answers.push((index, term, answers));
-                    }
-                }),
+                EntryKind::Normal if replica.group == GroupId::CONTROL => {
+                    work.apply_command(live, index, entry.data).map(|answer| {
+                        result.control = live.state.control.clone();
+                        if group.answers_wanted {
+                            result.control_answers.push((index, term, answer));
+                        }
+                    })
+                }
+                EntryKind::Normal => work
+                    .apply_mutations(live, index, entry.data, group.answers_wanted)
+                    .map(|(leader_clock, answers)| {
+                        // A new leader may not know the time yet.
+                        if leader_clock > before.1.clock
+                            && std::mem::replace(&mut live.marked_term, term) != term
+                        {
+                            result.marks.push(Mark {
+                                since: before.1.clock,
+                                clock: live.state.clock,
+                                position: Position::of(before.1.version),
+                            });
+                        }
+                        if group.answers_wanted {
+                            result.answers.push((index, term, answers));
+                        }
+                    }),
             };
             match outcome {
                 Ok(()) => {}
@@ -414,11 +453,13 @@ impl<S: StateStore> Applier<S> {
                 *work.written_bytes = 0;
             }
             if is_mark {
-                result.scrub = Some(scrub::open(&mut self.scrubs, self.store.view()?, replica, &live.state));
+                result.scrub =
+                    Some(scrub::open(&mut self.scrubs, self.store.view()?, replica, &live.state));
             }
         }
         *seen_twice |= work.seen_twice;
-        (result.transactions, result.departures, result.ownership) = (work.transactions, work.departures, live.state.ownership.clone());
+        (result.transactions, result.departures, result.ownership) =
+            (work.transactions, work.departures, live.state.ownership.clone());
         (result.changes, result.position, result.restore) =
             (work.writer.changes.take(), Position::of(live.state.version), live.state.restore);
         result.applied = live.state.applied;
@@ -442,12 +483,29 @@ fn chain_entry(hash: u64, index: LogIndex, term: Term) -> u64 {
 impl Live {
     fn counters(&self) -> Counters {
         let ReplicaState { version, clock, hash, keys, bytes, restore, .. } = self.state;
-        Counters { version, clock, hash, keys, bytes, restore, ownership: self.state.ownership.clone() }
+        Counters {
+            version,
+            clock,
+            hash,
+            keys,
+            bytes,
+            restore,
+            ownership: self.state.ownership.clone(),
+        }
     }
 
     fn restore(&mut self, counters: Counters) {
         let Counters { version, clock, hash, keys, bytes, restore, ownership } = counters;
-        self.state = ReplicaState { version, clock, hash, keys, bytes, restore, ownership, ..self.state.clone() };
+        self.state = ReplicaState {
+            version,
+            clock,
+            hash,
+            keys,
+            bytes,
+            restore,
+            ownership,
+            ..self.state.clone()
+        };
     }
 
     pub(super) fn reserve_versions(&mut self, count: usize) {

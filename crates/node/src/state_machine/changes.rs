@@ -10,7 +10,13 @@ use flotilla_types::{Key, Timestamp, Version};
 const RUN_BYTES: usize = 32 << 10;
 /// Small entries can rewrite large values. Further changes of such a job are not recorded.
 const JOB_BYTES_MAX: usize = 256 << 20;
-const KINDS: [ChangeKind; 5] = [ChangeKind::Create, ChangeKind::Update, ChangeKind::Deadline, ChangeKind::Delete, ChangeKind::Expire];
+const KINDS: [ChangeKind; 5] = [
+    ChangeKind::Create,
+    ChangeKind::Update,
+    ChangeKind::Deadline,
+    ChangeKind::Delete,
+    ChangeKind::Expire,
+];
 
 /// Consecutive changes of one shard.
 #[derive(Clone, Debug)]
@@ -39,11 +45,26 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
-    pub(super) fn note_write(&mut self, Write { key, before, after, version, clock, keeps_value }: &Write, position: Position) {
+    pub(super) fn note_write(
+        &mut self,
+        Write { key, before, after, version, clock, keeps_value }: &Write,
+        position: Position,
+    ) {
         let expired = before.filter(|head| head.is_expired(*clock));
-        let removal = |position, kind, version| RecordedChange { position, key: key.as_bytes(), kind, version, deadline: None, value: &[] };
+        let removal = |position, kind, version| RecordedChange {
+            position,
+            key: key.as_bytes(),
+            kind,
+            version,
+            deadline: None,
+            value: &[],
+        };
         let Some(Stored { head, value }) = after else {
-            return self.push(&removal(position, expired.map_or(ChangeKind::Delete, |_| ChangeKind::Expire), *version));
+            return self.push(&removal(
+                position,
+                expired.map_or(ChangeKind::Delete, |_| ChangeKind::Expire),
+                *version,
+            ));
         };
         if let Some(old) = expired {
             self.push(&removal(Position(position.0 - 1), ChangeKind::Expire, old.version));
@@ -53,7 +74,14 @@ impl Recorder {
             Some(_) if *keeps_value => ChangeKind::Deadline,
             Some(_) => ChangeKind::Update,
         };
-        self.push(&RecordedChange { position, key: key.as_bytes(), kind, version: head.version, deadline: head.deadline, value });
+        self.push(&RecordedChange {
+            position,
+            key: key.as_bytes(),
+            kind,
+            version: head.version,
+            deadline: head.deadline,
+            value,
+        });
     }
 
     fn push(&mut self, change: &RecordedChange) {
@@ -62,7 +90,9 @@ impl Recorder {
             return;
         }
         self.open.put_u8(change.kind as u8);
-        for number in [change.position.0, change.version.0, change.deadline.map_or(0, |deadline| deadline.0)] {
+        for number in
+            [change.position.0, change.version.0, change.deadline.map_or(0, |deadline| deadline.0)]
+        {
             self.open.put_u64_le(number);
         }
         for bytes in [change.key, change.value] {
@@ -110,7 +140,14 @@ impl ChangeRun {
                 rest.split_off(..length)
             });
             let deadline = (deadline > 0).then_some(Timestamp(deadline));
-            Some(RecordedChange { position: Position(position), key: key?, kind, version: Version(version), deadline, value: value? })
+            Some(RecordedChange {
+                position: Position(position),
+                key: key?,
+                kind,
+                version: Version(version),
+                deadline,
+                value: value?,
+            })
         })
     }
 
@@ -122,6 +159,12 @@ impl ChangeRun {
             value if 2 * value.len() > self.bytes.len() => self.bytes.slice_ref(value),
             value => Bytes::copy_from_slice(value),
         };
-        KeyChange { kind: change.kind, key, version: change.version, deadline: change.deadline, value }
+        KeyChange {
+            kind: change.kind,
+            key,
+            version: change.version,
+            deadline: change.deadline,
+            value,
+        }
     }
 }

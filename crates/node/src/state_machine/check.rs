@@ -13,7 +13,9 @@ use super::rows::KeyHead;
 use super::state::ReplicaState;
 use crate::control::{ControlState, RowKey};
 use bytes::Bytes;
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, REPLICA_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::layout::{
+    self, Filing, GENERATION_PREFIX_BYTES, REPLICA_PREFIX_BYTES, RowKind,
+};
 use flotilla_types::{GroupId, Key, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,11 +74,17 @@ impl RowCheck {
         self.rows += 1;
         let generation = layout::parse_generation(key);
         match (key.first(), generation) {
-            (Some(&layout::TABLE_STATE), _) if key.len() == REPLICA_PREFIX_BYTES => self.state(key, value, report),
-            (Some(&layout::TABLE_DATA), Some(generation)) if key.len() > GENERATION_PREFIX_BYTES => {
+            (Some(&layout::TABLE_STATE), _) if key.len() == REPLICA_PREFIX_BYTES => {
+                self.state(key, value, report)
+            }
+            (Some(&layout::TABLE_DATA), Some(generation))
+                if key.len() > GENERATION_PREFIX_BYTES =>
+            {
                 self.data(generation, key, value, report)
             }
-            (Some(&layout::TABLE_DEAD), Some(generation)) if key.len() == GENERATION_PREFIX_BYTES => {
+            (Some(&layout::TABLE_DEAD), Some(generation))
+                if key.len() == GENERATION_PREFIX_BYTES =>
+            {
                 self.close(report);
                 self.dead(generation, key, value, report);
             }
@@ -89,7 +97,12 @@ impl RowCheck {
         self.close(report);
         for ((replica, generation), rows) in std::mem::take(&mut self.others) {
             if !self.damaged.contains(&replica) {
-                report(Some(replica), format!("{rows} rows of generation {generation}, which is neither current nor listed as dead"));
+                report(
+                    Some(replica),
+                    format!(
+                        "{rows} rows of generation {generation}, which is neither current nor listed as dead"
+                    ),
+                );
             }
         }
         self.states.retain(|replica, _| !self.damaged.contains(replica));
@@ -112,19 +125,35 @@ impl RowCheck {
         }
     }
 
-    fn dead(&mut self, (under, generation): (ReplicaKey, u32), key: &[u8], value: &[u8], report: RowVerdict<'_>) {
+    fn dead(
+        &mut self,
+        (under, generation): (ReplicaKey, u32),
+        key: &[u8],
+        value: &[u8],
+        report: RowVerdict<'_>,
+    ) {
         let holder = self.current.get(&Filing { under, generation }).copied();
         let replica = holder.unwrap_or(under);
         if let Err(error) = layout::verify(key, value) {
             self.add_damage(replica, format!("list of dead generations: {error}"), report);
         }
         if holder.is_some() {
-            self.add_damage(replica, format!("generation {generation} is both current and dead"), report);
+            self.add_damage(
+                replica,
+                format!("generation {generation} is both current and dead"),
+                report,
+            );
         }
         self.others.remove(&(under, generation));
     }
 
-    fn data(&mut self, (under, generation): (ReplicaKey, u32), key: &[u8], value: &[u8], report: RowVerdict<'_>) {
+    fn data(
+        &mut self,
+        (under, generation): (ReplicaKey, u32),
+        key: &[u8],
+        value: &[u8],
+        report: RowVerdict<'_>,
+    ) {
         let filing = Filing { under, generation };
         if self.open.as_ref().is_none_or(|open| open.filing != filing) {
             self.close(report);
@@ -141,7 +170,11 @@ impl RowCheck {
         self.keys += open.keys - keys;
         match taken {
             Ok(Some(head)) if head.version > version => {
-                let what = format!("the row \"{}\" has version {}, but the state ends at {version}", shown(key), head.version);
+                let what = format!(
+                    "the row \"{}\" has version {}, but the state ends at {version}",
+                    shown(key),
+                    head.version
+                );
                 self.add_damage(replica, what, report);
             }
             Ok(_) => {}
@@ -162,7 +195,15 @@ impl RowCheck {
 
 impl Generation {
     fn new(replica: ReplicaKey, filing: Filing) -> Generation {
-        Generation { replica, filing, keys: 0, bytes: 0, long: BTreeMap::new(), control: Vec::new(), deadlines: 0 }
+        Generation {
+            replica,
+            filing,
+            keys: 0,
+            bytes: 0,
+            long: BTreeMap::new(),
+            control: Vec::new(),
+            deadlines: 0,
+        }
     }
 
     /// Returns the head of a key row.
@@ -172,24 +213,35 @@ impl Generation {
         let text = |error: flotilla_storage::store::StoreError| error.to_string();
         match RowKind::from_byte(relative_key[0]) {
             Some(RowKind::Key) => {
-                let (head, _) = KeyHead::decode(relative_key, Bytes::copy_from_slice(value)).map_err(text)?;
+                let (head, _) =
+                    KeyHead::decode(relative_key, Bytes::copy_from_slice(value)).map_err(text)?;
                 let key = Key::new(rest.to_vec()).map_err(|error| wrong(&error.to_string()))?;
                 self.keys += 1;
                 self.bytes += rest.len() as u64 + u64::from(head.value_bytes);
                 if let Some(deadline) = head.deadline {
-                    self.deadlines = self.deadlines.wrapping_add(xxh3_64(&expiry::index_row(deadline, &key, head.value_bytes)));
+                    self.deadlines = self.deadlines.wrapping_add(xxh3_64(&expiry::index_row(
+                        deadline,
+                        &key,
+                        head.value_bytes,
+                    )));
                 }
                 if head.chunks > 0 {
-                    self.long.insert(Bytes::copy_from_slice(rest), Long { head, chunks: 0, bytes: 0 });
+                    self.long
+                        .insert(Bytes::copy_from_slice(rest), Long { head, chunks: 0, bytes: 0 });
                 }
                 return Ok(Some(head));
             }
             Some(RowKind::Chunk) => {
                 let body = layout::verify(relative_key, value).map_err(text)?;
-                let (key, number) = rest.split_last_chunk::<4>().ok_or_else(|| wrong("has no number"))?;
-                let (version, piece) = body.split_first_chunk::<8>().ok_or_else(|| wrong("has no version"))?;
-                let long = self.long.get_mut(key).ok_or_else(|| wrong("does not belong to a value"))?;
-                if u64::from_le_bytes(*version) != long.head.version.0 || u32::from_be_bytes(*number) >= long.head.chunks {
+                let (key, number) =
+                    rest.split_last_chunk::<4>().ok_or_else(|| wrong("has no number"))?;
+                let (version, piece) =
+                    body.split_first_chunk::<8>().ok_or_else(|| wrong("has no version"))?;
+                let long =
+                    self.long.get_mut(key).ok_or_else(|| wrong("does not belong to a value"))?;
+                if u64::from_le_bytes(*version) != long.head.version.0
+                    || u32::from_be_bytes(*number) >= long.head.chunks
+                {
                     return Err(wrong("belongs to another value"));
                 }
                 long.chunks += 1;
@@ -201,10 +253,17 @@ impl Generation {
                 self.control.push((name, Bytes::copy_from_slice(body)));
             }
             Some(RowKind::Expiry) => {
-                let ((deadline, key), value_bytes) = expiry::read_row(relative_key, value).map_err(text)?;
-                self.deadlines = self.deadlines.wrapping_sub(xxh3_64(&expiry::index_row(deadline, &key, value_bytes as u32)));
+                let ((deadline, key), value_bytes) =
+                    expiry::read_row(relative_key, value).map_err(text)?;
+                self.deadlines = self.deadlines.wrapping_sub(xxh3_64(&expiry::index_row(
+                    deadline,
+                    &key,
+                    value_bytes as u32,
+                )));
             }
-            Some(RowKind::Idempotency) => _ = idempotency::read_row(relative_key, value).map_err(text)?,
+            Some(RowKind::Idempotency) => {
+                _ = idempotency::read_row(relative_key, value).map_err(text)?
+            }
             Some(RowKind::Transaction) => _ = layout::verify(relative_key, value).map_err(text)?,
             Some(RowKind::History) | None => return Err(wrong("has an unknown kind")),
         }
@@ -212,9 +271,9 @@ impl Generation {
     }
 
     fn compare(self, state: &mut ReplicaState) -> Result<(), String> {
-        if let Some((key, long)) =
-            self.long.iter().find(|(_, long)| (long.chunks, long.bytes) != (long.head.chunks, u64::from(long.head.value_bytes)))
-        {
+        if let Some((key, long)) = self.long.iter().find(|(_, long)| {
+            (long.chunks, long.bytes) != (long.head.chunks, u64::from(long.head.value_bytes))
+        }) {
             let Long { head, chunks, bytes } = long;
             return Err(format!(
                 "the value of key \"{}\" has {chunks} chunks with {bytes} bytes, not {} with {}",
@@ -233,7 +292,8 @@ impl Generation {
             return Err("the index of deadlines does not match the keys".to_owned());
         }
         if self.replica.group == GroupId::CONTROL && !self.control.is_empty() {
-            let control = ControlState::from_rows(self.control).map_err(|error| format!("control rows: {error}"))?;
+            let control = ControlState::from_rows(self.control)
+                .map_err(|error| format!("control rows: {error}"))?;
             state.control = Some(Arc::new(control));
         }
         Ok(())

@@ -10,8 +10,8 @@ use crate::protocol::transaction::{Part, ShardReply, Vote};
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{
-    Change, Check, Edit, Expected, Head, Key, LogIndex, Mutation, MutationResult, Operation, OperationResult, Timestamp, Version,
-    WriteRefusal,
+    Change, Check, Edit, Expected, Head, Key, LogIndex, Mutation, MutationResult, Operation,
+    OperationResult, Timestamp, Version, WriteRefusal,
 };
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -41,7 +41,11 @@ pub(super) struct Draft {
 impl Draft {
     /// A write must not take effect if the values that it replaces cannot be returned.
     pub(super) fn check_space(self, part: &Part) -> Result<Draft, ShardReply> {
-        if self.returned <= part.value_bytes_max.into() { Ok(self) } else { Err(ShardReply::NeedsSpace(self.returned)) }
+        if self.returned <= part.value_bytes_max.into() {
+            Ok(self)
+        } else {
+            Err(ShardReply::NeedsSpace(self.returned))
+        }
     }
 }
 
@@ -53,7 +57,9 @@ fn rewritten_bytes(mutation: &Mutation, present: Option<&Stored>) -> u64 {
             let is_long = |stored: &Stored| stored.head.chunks > 0 || float::is_long(&stored.value);
             LONG_FLOAT_BYTES * u64::from(float::is_long(text) || present.is_some_and(is_long))
         }
-        _ => present.filter(|_| mutation.rewrites_value()).map_or(0, |stored| stored.head.value_bytes.into()),
+        _ => present
+            .filter(|_| mutation.rewrites_value())
+            .map_or(0, |stored| stored.head.value_bytes.into()),
     }
 }
 
@@ -92,7 +98,9 @@ impl<S: StateStore> Work<'_, S> {
             let holds = match (expected, self.find_unexpired(live, key)?) {
                 (Expected::Exists(exists), present) => present.is_some() == *exists,
                 (Expected::Version(version), Some(stored)) => stored.head.version == *version,
-                (Expected::Value(value), Some(mut stored)) if value.len() == stored.head.value_bytes as usize => {
+                (Expected::Value(value), Some(mut stored))
+                    if value.len() == stored.head.value_bytes as usize =>
+                {
                     self.load(live, key, &mut stored)?;
                     stored.value == value
                 }
@@ -106,9 +114,16 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// If the values exceed `space`, the results are incomplete. The changes do not depend on it.
-    pub(super) fn draft(&mut self, live: &Live, operations: &[Operation], start: Start, space: u32) -> Result<Draft, StoreError> {
+    pub(super) fn draft(
+        &mut self,
+        live: &Live,
+        operations: &[Operation],
+        start: Start,
+        space: u32,
+    ) -> Result<Draft, StoreError> {
         let Start { clock, mut version } = start;
-        let (mut draft, mut latest, mut rewritten) = (Draft::default(), BTreeMap::<&Key, usize>::new(), 0);
+        let (mut draft, mut latest, mut rewritten) =
+            (Draft::default(), BTreeMap::<&Key, usize>::new(), 0);
         for operation in operations {
             let key = operation.key();
             let mut current = match latest.get(key) {
@@ -131,10 +146,15 @@ impl<S: StateStore> Work<'_, S> {
                         continue;
                     }
                     self.load(live, key, stored)?;
-                    OperationResult::Value { version, value: stored.value.clone(), expires_at: deadline }
+                    OperationResult::Value {
+                        version,
+                        value: stored.value.clone(),
+                        expires_at: deadline,
+                    }
                 }
                 (Operation::Write(mutation), present)
-                    if rewritten >= REWRITTEN_BYTES_MAX && rewritten_bytes(mutation, present.as_deref()) > 0 =>
+                    if rewritten >= REWRITTEN_BYTES_MAX
+                        && rewritten_bytes(mutation, present.as_deref()) > 0 =>
                 {
                     OperationResult::Written(MutationResult::Refused(WriteRefusal::TooManyRewrites))
                 }
@@ -147,8 +167,16 @@ impl<S: StateStore> Work<'_, S> {
                     let (result, effect) = evaluate(mutation, current.as_ref(), clock, version);
                     if let Effect::Set(after) = effect {
                         latest.insert(key, draft.writes.len());
-                        let (before, keeps_value) = (current.map(|stored| stored.head), mutation.keeps_value());
-                        draft.writes.push(Write { key: key.clone(), before, after, version, clock, keeps_value });
+                        let (before, keeps_value) =
+                            (current.map(|stored| stored.head), mutation.keeps_value());
+                        draft.writes.push(Write {
+                            key: key.clone(),
+                            before,
+                            after,
+                            version,
+                            clock,
+                            keeps_value,
+                        });
                     }
                     OperationResult::Written(result)
                 }
@@ -159,7 +187,11 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// Writes the changes of a draft, and returns its results.
-    pub(super) fn write_draft(&mut self, live: &mut Live, draft: Draft) -> Result<Vec<OperationResult>, EntryError> {
+    pub(super) fn write_draft(
+        &mut self,
+        live: &mut Live,
+        draft: Draft,
+    ) -> Result<Vec<OperationResult>, EntryError> {
         for write in draft.writes {
             // A recovered shard may have a prepared transaction with keys that have left since.
             if live.state.ownership.keeps(&write.key) {
@@ -169,17 +201,38 @@ impl<S: StateStore> Work<'_, S> {
         Ok(draft.results)
     }
 
-    pub(super) fn vote(&mut self, live: &Live, part: &Part, start: Start, holds: bool) -> Result<Result<Vote, ShardReply>, StoreError> {
-        let mut draft = |operations| self.draft(live, operations, start, part.value_bytes_max).map(|draft| draft.check_space(part));
-        let (then, otherwise) = (draft(if holds { &part.transaction.then[..] } else { &[] })?, draft(&part.transaction.otherwise)?);
-        Ok(then.and_then(|then| Ok(Vote { holds, then: then.results, otherwise: otherwise?.results })))
+    pub(super) fn vote(
+        &mut self,
+        live: &Live,
+        part: &Part,
+        start: Start,
+        holds: bool,
+    ) -> Result<Result<Vote, ShardReply>, StoreError> {
+        let mut draft = |operations| {
+            self.draft(live, operations, start, part.value_bytes_max)
+                .map(|draft| draft.check_space(part))
+        };
+        let (then, otherwise) = (
+            draft(if holds { &part.transaction.then[..] } else { &[] })?,
+            draft(&part.transaction.otherwise)?,
+        );
+        Ok(then
+            .and_then(|then| Ok(Vote { holds, then: then.results, otherwise: otherwise?.results })))
     }
 
     /// `now` is the leader's time. The clock of a shard without writes is older.
-    pub(super) fn read_part(&mut self, live: &Live, part: &Part, known: Option<u128>, now: Timestamp) -> Result<ShardReply, StoreError> {
+    pub(super) fn read_part(
+        &mut self,
+        live: &Live,
+        part: &Part,
+        known: Option<u128>,
+        now: Timestamp,
+    ) -> Result<ShardReply, StoreError> {
         let mut states = Vec::new();
         for key in part.transaction.keys() {
-            let state = self.find_unexpired(live, key)?.map_or_else(|| !live.creations.last(key).0, |stored| stored.head.version.0);
+            let state = self
+                .find_unexpired(live, key)?
+                .map_or_else(|| !live.creations.last(key).0, |stored| stored.head.version.0);
             states.extend(state.to_le_bytes());
         }
         let stamp = xxh3_128(&states);

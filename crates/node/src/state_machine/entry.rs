@@ -47,13 +47,19 @@ impl MutationBatch {
 
     /// Like [`MutationBatch::push`].
     pub fn push_step(&mut self, step: &Step) -> bool {
-        let rewrites = step.transaction().is_none_or(|transaction| transaction.mutations().any(Mutation::rewrites_value));
+        let rewrites = step
+            .transaction()
+            .is_none_or(|transaction| transaction.mutations().any(Mutation::rewrites_value));
         self.add(step.bytes(), rewrites, |out| out.write_value(&(STEP, step)))
     }
 
     /// The rows of an entry must fit into memory together, so it has at most one item that may rewrite large values.
     fn add(&mut self, bytes: usize, rewrites: bool, encode: impl FnOnce(&mut BytesMut)) -> bool {
-        if self.count > 0 && (self.count >= ENTRY_KEYS_MAX || self.bytes.len() + bytes > ENTRY_BYTES_MAX || (rewrites && self.rewrites)) {
+        if self.count > 0
+            && (self.count >= ENTRY_KEYS_MAX
+                || self.bytes.len() + bytes > ENTRY_BYTES_MAX
+                || (rewrites && self.rewrites))
+        {
             return false;
         }
         self.begin(bytes);
@@ -135,9 +141,13 @@ mod tests {
             \x05\x00\x01\0\0\0f\
             \x06\x2b\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x02\x00\x01\0\0\0e\
             \x12\x00\x01\0\0\0g\x02\0\0\0hu\xe9\x03\0\0\0\0\0\0";
-        let mutation = |key: &'static str, change| Mutation::new(Key::new(key).expect("valid"), change);
+        let mutation =
+            |key: &'static str, change| Mutation::new(Key::new(key).expect("valid"), change);
         let put = |value: &'static str, ttl| Change::Put { value: value.into(), ttl };
-        let b = Condition { if_match: Some(Match::Versions(vec![Version(7)])), if_none_match: Some(Match::Any) };
+        let b = Condition {
+            if_match: Some(Match::Versions(vec![Version(7)])),
+            if_none_match: Some(Match::Any),
+        };
         let exists = Condition { if_match: Some(Match::Any), if_none_match: None };
         let expected = vec![
             mutation("a", put("hi", None)),
@@ -153,19 +163,32 @@ mod tests {
         assert!(expected.iter().all(|mutation| batch.push(mutation)));
         assert_eq!(batch.finish(Timestamp(42)), &data[..]);
         assert_eq!(read(Bytes::from_static(data)), Ok((Timestamp(42), expected)));
-        assert_eq!(read(Bytes::from_static(b"\x02\0\0\0\0\0\0\0\0")), Err(DecodeError::Invalid("entry format", 2)));
+        assert_eq!(
+            read(Bytes::from_static(b"\x02\0\0\0\0\0\0\0\0")),
+            Err(DecodeError::Invalid("entry format", 2))
+        );
     }
 
     #[test]
     fn entry_has_limits_for_mutations_and_bytes() {
         let mut batch = MutationBatch::default();
         let delete = Mutation::new(Key::new("k").expect("valid"), Change::Delete);
-        let put = |bytes| Mutation { change: Change::Put { value: vec![0; bytes].into(), ttl: None }, ..delete.clone() };
-        assert_eq!((0..2 * ENTRY_KEYS_MAX).take_while(|_| batch.push(&delete)).count(), ENTRY_KEYS_MAX);
+        let put = |bytes| Mutation {
+            change: Change::Put { value: vec![0; bytes].into(), ttl: None },
+            ..delete.clone()
+        };
+        assert_eq!(
+            (0..2 * ENTRY_KEYS_MAX).take_while(|_| batch.push(&delete)).count(),
+            ENTRY_KEYS_MAX
+        );
         batch.finish(Timestamp(0));
         assert!(batch.push(&put(2 * ENTRY_BYTES_MAX)), "a single mutation always fits");
         assert!(!batch.push(&delete));
         batch.finish(Timestamp(0));
-        assert!(batch.push(&put(ENTRY_BYTES_MAX - 100)) && !batch.push(&put(100)) && batch.push(&put(50)));
+        assert!(
+            batch.push(&put(ENTRY_BYTES_MAX - 100))
+                && !batch.push(&put(100))
+                && batch.push(&put(50))
+        );
     }
 }

@@ -66,26 +66,44 @@ fn index_rest(deadline: Timestamp, key: &Key) -> Vec<u8> {
 
 impl<S: StateStore> Work<'_, S> {
     /// Updates the index after a change of the key.
-    pub(super) fn index_deadline(&mut self, live: &mut Live, key: &Key, before: Option<KeyHead>, after: Option<KeyHead>) {
+    pub(super) fn index_deadline(
+        &mut self,
+        live: &mut Live,
+        key: &Key,
+        before: Option<KeyHead>,
+        after: Option<KeyHead>,
+    ) {
         let sweep = &mut live.expiry;
         if let Some(deadline) = before.and_then(|head| head.deadline) {
             if !sweep.found.is_empty() {
                 sweep.found.remove(&(deadline, key.clone()));
             }
             if after.and_then(|head| head.deadline) != Some(deadline) {
-                live.state.hash = self.writer.delete_row(&live.prefix, RowKind::Expiry, &index_rest(deadline, key), live.state.hash);
+                live.state.hash = self.writer.delete_row(
+                    &live.prefix,
+                    RowKind::Expiry,
+                    &index_rest(deadline, key),
+                    live.state.hash,
+                );
             }
         }
         if let Some(head) = after
             && let Some(deadline) = head.deadline
         {
             let (rest, bytes) = (index_rest(deadline, key), head.value_bytes.to_le_bytes());
-            live.state.hash = self.writer.put_row(&live.prefix, RowKind::Expiry, &rest, (&bytes, &[]), live.state.hash);
+            live.state.hash = self.writer.put_row(
+                &live.prefix,
+                RowKind::Expiry,
+                &rest,
+                (&bytes, &[]),
+                live.state.hash,
+            );
             let place = (deadline, key.clone());
             if sweep.from.as_ref().is_some_and(|from| place < *from) {
                 sweep.from = Some(place);
             }
-            sweep.soonest_written = Some(sweep.soonest_written.map_or(deadline, |soonest| soonest.min(deadline)));
+            sweep.soonest_written =
+                Some(sweep.soonest_written.map_or(deadline, |soonest| soonest.min(deadline)));
         }
     }
 }
@@ -96,15 +114,23 @@ impl<S: StateStore> Applier<S> {
         if let Some(live) = self.replicas.get_mut(&replica) {
             let (sweep, clock) = (&mut live.expiry, live.state.clock);
             sweep.found.retain(|(deadline, _)| *deadline > clock);
-            sweep.from = sweep.from.take().max(Key::new(&b"\0"[..]).ok().map(|first| (Timestamp(clock.0 + 1), first)));
+            sweep.from = sweep
+                .from
+                .take()
+                .max(Key::new(&b"\0"[..]).ok().map(|first| (Timestamp(clock.0 + 1), first)));
         }
     }
 
     /// Finds keys that have expired at this clock or at the shard's clock, earliest deadline first. Keys that are not deleted
     /// yet are found again. The inner error describes a damaged row.
-    pub fn find_expired(&mut self, replica: ReplicaKey, clock: Timestamp) -> Result<Result<ExpiredKeys, String>, ApplyError> {
+    pub fn find_expired(
+        &mut self,
+        replica: ReplicaKey,
+        clock: Timestamp,
+    ) -> Result<Result<ExpiredKeys, String>, ApplyError> {
         self.check()?;
-        let Some(live) = self.replicas.get_mut(&replica).filter(|live| live.stopped.is_none()) else {
+        let Some(live) = self.replicas.get_mut(&replica).filter(|live| live.stopped.is_none())
+        else {
             return Ok(Ok(ExpiredKeys::default()));
         };
         let ignores_locks = self.faults.has(PlantedFault::KeyExpiresWhileLocked);
@@ -116,18 +142,34 @@ impl<S: StateStore> Applier<S> {
                 return Err(error.into());
             }
         };
-        let free = live.expiry.found.iter().filter(|(_, key)| ignores_locks || !live.state.transactions.is_locked(key));
+        let free = live
+            .expiry
+            .found
+            .iter()
+            .filter(|(_, key)| ignores_locks || !live.state.transactions.is_locked(key));
         let keys: Vec<Key> = free.take(FOUND_MAX).map(|(_, key)| key.clone()).collect();
         // Locked keys stay due.
-        let next = live.expiry.found.first().filter(|_| keys.is_empty()).map(|(deadline, _)| *deadline).or(next);
+        let next = live
+            .expiry
+            .found
+            .first()
+            .filter(|_| keys.is_empty())
+            .map(|(deadline, _)| *deadline)
+            .or(next);
         Ok(Ok(ExpiredKeys { keys, next }))
     }
 }
 
 impl Live {
     /// Searches for more keys if all found ones are deleted or locked. Returns the earliest deadline after them.
-    fn go_through_index<S: StateStore>(&mut self, store: &S, clock: Timestamp) -> Result<Option<Timestamp>, StoreError> {
-        if let Some((deadline, _)) = self.expiry.found.iter().find(|(_, key)| !self.state.transactions.is_locked(key)) {
+    fn go_through_index<S: StateStore>(
+        &mut self,
+        store: &S,
+        clock: Timestamp,
+    ) -> Result<Option<Timestamp>, StoreError> {
+        if let Some((deadline, _)) =
+            self.expiry.found.iter().find(|(_, key)| !self.state.transactions.is_locked(key))
+        {
             return Ok(Some(*deadline));
         }
         let clock = clock.max(self.state.clock);
@@ -137,7 +179,8 @@ impl Live {
         if let Some((deadline, key)) = &self.expiry.from {
             from.extend_from_slice(&index_rest(*deadline, key));
         }
-        let (locked, found, mut bytes, mut behind) = (self.expiry.found.len(), &mut self.expiry.found, 0, None);
+        let (locked, found, mut bytes, mut behind) =
+            (self.expiry.found.len(), &mut self.expiry.found, 0, None);
         store.view()?.try_scan(&from, &end, &mut |key, value| {
             let (place, value_bytes) = read_row(&key[GENERATION_PREFIX_BYTES..], value)?;
             if place.0 > clock || found.len() >= locked + FOUND_MAX || bytes >= FOUND_BYTES_MAX {
@@ -151,7 +194,8 @@ impl Live {
             Ok(ControlFlow::Continue(()))
         })?;
         let next = behind.as_ref().map(|(deadline, _)| *deadline);
-        self.expiry.from = behind.or_else(|| self.expiry.found.last().cloned().max(self.expiry.from.take()));
+        self.expiry.from =
+            behind.or_else(|| self.expiry.found.last().cloned().max(self.expiry.from.take()));
         Ok(next)
     }
 }
@@ -166,8 +210,10 @@ pub(super) fn index_row(deadline: Timestamp, key: &Key, value_bytes: u32) -> Vec
 /// Position and length of the value.
 pub(super) fn read_row(relative_key: &[u8], row: &[u8]) -> Result<(Place, usize), StoreError> {
     let body = layout::verify(relative_key, row)?;
-    let wrong = || StoreError::Damaged(format!("invalid deadline row \"{}\"", relative_key.escape_ascii()));
-    let (deadline, key) = relative_key[1..].split_first_chunk::<DEADLINE_BYTES>().ok_or_else(wrong)?;
+    let wrong =
+        || StoreError::Damaged(format!("invalid deadline row \"{}\"", relative_key.escape_ascii()));
+    let (deadline, key) =
+        relative_key[1..].split_first_chunk::<DEADLINE_BYTES>().ok_or_else(wrong)?;
     let key = Key::new(key.to_vec()).map_err(|_| wrong())?;
     let value_bytes = u32::from_le_bytes(body.try_into().map_err(|_| wrong())?);
     Ok(((Timestamp(u64::from_be_bytes(*deadline)), key), value_bytes as usize))

@@ -19,41 +19,59 @@ pub(super) fn add(a: &[u8], b: &[u8]) -> Result<String, WriteRefusal> {
 
 /// Whether the number may have hundreds of digits. Such a sum takes much longer.
 pub(super) fn is_long(text: &[u8]) -> bool {
-    text.len() > 64 || text.iter().rposition(|byte| b"eEpP".contains(byte)).is_some_and(|at| text.len() - at > 4)
+    text.len() > 64
+        || text
+            .iter()
+            .rposition(|byte| b"eEpP".contains(byte))
+            .is_some_and(|at| text.len() - at > 4)
 }
 
 /// The syntax of `strtold`. The library gets only well-formed numbers, because a panic here would stop all replicas.
 fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
-    let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= TEXT_BYTES_MAX)?.to_ascii_lowercase();
+    let text = std::str::from_utf8(text)
+        .ok()
+        .filter(|text| text.len() <= TEXT_BYTES_MAX)?
+        .to_ascii_lowercase();
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(&text);
     if matches!(unsigned, "inf" | "infinity") {
         return Some(X87DoubleExtended::INFINITY);
     }
-    let (prefix, radix, separator) = if unsigned.starts_with("0x") { ("0x", 16, 'p') } else { ("", 10, 'e') };
+    let (prefix, radix, separator) =
+        if unsigned.starts_with("0x") { ("0x", 16, 'p') } else { ("", 10, 'e') };
     let rest = &unsigned[prefix.len()..];
     let (digits, exponent) = rest.split_once(separator).unwrap_or((rest, "0"));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    if whole.len() + fraction.len() == 0 || !whole.chars().chain(fraction.chars()).all(|digit| digit.is_digit(radix)) {
+    if whole.len() + fraction.len() == 0
+        || !whole.chars().chain(fraction.chars()).all(|digit| digit.is_digit(radix))
+    {
         return None;
     }
     let exponent = exponent.parse::<i64>().ok()?.clamp(-EXPONENT_MAX, EXPONENT_MAX);
-    let parsed =
-        X87DoubleExtended::from_str_r(&format!("{prefix}0{whole}.{fraction}0{separator}{exponent}"), Round::NearestTiesToEven).ok()?;
-    let is_in_range = parsed.value.is_finite() && !(parsed.value.is_zero() && parsed.status != Status::OK);
+    let parsed = X87DoubleExtended::from_str_r(
+        &format!("{prefix}0{whole}.{fraction}0{separator}{exponent}"),
+        Round::NearestTiesToEven,
+    )
+    .ok()?;
+    let is_in_range =
+        parsed.value.is_finite() && !(parsed.value.is_zero() && parsed.status != Status::OK);
     is_in_range.then_some(if text.starts_with('-') { -parsed.value } else { parsed.value })
 }
 
 /// `%.17Lf` without trailing zeros.
 fn print(number: X87DoubleExtended) -> String {
     let bits = number.to_bits();
-    let (significand, exponent) = (u128::from(bits as u64), ((bits >> 64) & 0x7FFF) as i32 - 16383 - 63);
+    let (significand, exponent) =
+        (u128::from(bits as u64), ((bits >> 64) & 0x7FFF) as i32 - 16383 - 63);
     let digits = if exponent >= 0 {
         print_integer(significand, exponent.unsigned_abs())
     } else {
         let (exact, shift) = (significand * SCALE, exponent.unsigned_abs().min(126));
         // Rounds half to even.
         let scaled = (exact + (1 << (shift - 1)) - 1 + ((exact >> shift) & 1)) >> shift;
-        format!("{}.{:017}", scaled / SCALE, scaled % SCALE).trim_end_matches('0').trim_end_matches('.').to_owned()
+        format!("{}.{:017}", scaled / SCALE, scaled % SCALE)
+            .trim_end_matches('0')
+            .trim_end_matches('.')
+            .to_owned()
     };
     if number.is_negative() && digits != "0" { format!("-{digits}") } else { digits }
 }
@@ -70,7 +88,13 @@ fn print_integer(significand: u128, mut exponent: u32) -> String {
         limbs.push(carry);
         exponent -= shift;
     }
-    limbs.iter().rev().map(|limb| format!("{limb:017}")).collect::<String>().trim_start_matches('0').to_owned()
+    limbs
+        .iter()
+        .rev()
+        .map(|limb| format!("{limb:017}"))
+        .collect::<String>()
+        .trim_start_matches('0')
+        .to_owned()
 }
 
 #[cfg(test)]

@@ -55,7 +55,12 @@ pub(super) struct Found {
 
 pub(super) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError> {
     let view = store.view()?;
-    let mut found = Found { replicas: BTreeMap::new(), idempotency: BTreeMap::new(), dead: BTreeSet::new(), damaged: Vec::new() };
+    let mut found = Found {
+        replicas: BTreeMap::new(),
+        idempotency: BTreeMap::new(),
+        dead: BTreeSet::new(),
+        damaged: Vec::new(),
+    };
     let mut unknown = None;
     view.scan(&[layout::TABLE_STATE], &[layout::TABLE_STATE + 1], &mut |key, value| {
         let Some(replica) = layout::parse_replica(key) else {
@@ -68,14 +73,16 @@ pub(super) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError>
         }
         ControlFlow::Continue(())
     })?;
-    view.scan(&[layout::TABLE_DEAD], &[layout::TABLE_DEAD + 1], &mut |key, _| match layout::parse_generation(key) {
-        Some(generation) => {
-            found.dead.insert(generation);
-            ControlFlow::Continue(())
-        }
-        None => {
-            unknown = Some(key.to_vec());
-            ControlFlow::Break(())
+    view.scan(&[layout::TABLE_DEAD], &[layout::TABLE_DEAD + 1], &mut |key, _| {
+        match layout::parse_generation(key) {
+            Some(generation) => {
+                found.dead.insert(generation);
+                ControlFlow::Continue(())
+            }
+            None => {
+                unknown = Some(key.to_vec());
+                ControlFlow::Break(())
+            }
         }
     })?;
     if let Some(key) = unknown {
@@ -84,7 +91,10 @@ pub(super) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError>
     for (replica, state) in &found.replicas {
         let Filing { under, generation } = state.filing(*replica);
         if found.dead.contains(&(under, generation)) {
-            return Err(StoreError::Damaged(format!("generation {} of {replica} is both current and dead", state.generation)));
+            return Err(StoreError::Damaged(format!(
+                "generation {} of {replica} is both current and dead",
+                state.generation
+            )));
         }
     }
     for (replica, mut state) in std::mem::take(&mut found.replicas) {
@@ -101,17 +111,26 @@ pub(super) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError>
 }
 
 /// Loads one replica from its rows.
-pub(super) fn read_replica<S: StateStore>(store: &S, replica: ReplicaKey) -> Result<Live, StoreError> {
+pub(super) fn read_replica<S: StateStore>(
+    store: &S,
+    replica: ReplicaKey,
+) -> Result<Live, StoreError> {
     let view = store.view()?;
     let key = layout::state_key(replica);
-    let value = view.get(&key)?.ok_or_else(|| StoreError::Damaged(format!("{replica} has no state row")))?;
+    let value = view
+        .get(&key)?
+        .ok_or_else(|| StoreError::Damaged(format!("{replica} has no state row")))?;
     let mut state = decode_state(&key, &value).map_err(StoreError::Damaged)?;
     let idempotency = read_tables(&view, replica, &mut state)?;
     Ok(Live::new(replica, state, idempotency))
 }
 
 /// Reads the rows that a replica keeps in memory.
-fn read_tables<V: StoreView>(view: &V, replica: ReplicaKey, state: &mut ReplicaState) -> Result<IdempotencyTable, StoreError> {
+fn read_tables<V: StoreView>(
+    view: &V,
+    replica: ReplicaKey,
+    state: &mut ReplicaState,
+) -> Result<IdempotencyTable, StoreError> {
     let Filing { under, generation } = state.filing(replica);
     match replica.group {
         GroupId::CONTROL => state.control = read_control(view, under, generation)?,
@@ -122,23 +141,30 @@ fn read_tables<V: StoreView>(view: &V, replica: ReplicaKey, state: &mut ReplicaS
 
 pub(super) fn decode_state(key: &[u8], value: &[u8]) -> Result<ReplicaState, String> {
     let body = layout::verify(key, value).map_err(|error| error.to_string())?;
-    ReplicaState::decode(Bytes::copy_from_slice(body)).map_err(|error| format!("invalid state row: {error}"))
+    ReplicaState::decode(Bytes::copy_from_slice(body))
+        .map_err(|error| format!("invalid state row: {error}"))
 }
 
 /// `None` if the generation has no control rows.
-fn read_control<V: StoreView>(view: &V, replica: ReplicaKey, generation: u32) -> Result<Option<Arc<ControlState>>, StoreError> {
+fn read_control<V: StoreView>(
+    view: &V,
+    replica: ReplicaKey,
+    generation: u32,
+) -> Result<Option<Arc<ControlState>>, StoreError> {
     let prefix = layout::data_row(replica, generation, RowKind::Control, &[]);
     let mut rows = Vec::new();
     view.try_scan(&prefix, &layout::prefix_end(&prefix), &mut |key, value| {
         let body = layout::verify(&key[GENERATION_PREFIX_BYTES..], value)?;
-        let name = RowKey::decode(&key[prefix.len()..]).map_err(|error| StoreError::Damaged(format!("control row: {error}")))?;
+        let name = RowKey::decode(&key[prefix.len()..])
+            .map_err(|error| StoreError::Damaged(format!("control row: {error}")))?;
         rows.push((name, Bytes::copy_from_slice(body)));
         Ok(ControlFlow::Continue(()))
     })?;
     if rows.is_empty() {
         return Ok(None);
     }
-    let control = ControlState::from_rows(rows).map_err(|error| StoreError::Damaged(format!("control rows of {replica}: {error}")))?;
+    let control = ControlState::from_rows(rows)
+        .map_err(|error| StoreError::Damaged(format!("control rows of {replica}: {error}")))?;
     Ok(Some(Arc::new(control)))
 }
 
@@ -151,16 +177,24 @@ impl<S: StateStore> Applier<S> {
     pub fn create(&mut self, replica: ReplicaKey, state: ReplicaState) -> Result<(), ApplyError> {
         self.check()?;
         assert!(!self.replicas.contains_key(&replica), "{replica} already exists");
-        assert!(state.generation <= state.generation_highest, "{replica}: generation above the highest");
+        assert!(
+            state.generation <= state.generation_highest,
+            "{replica}: generation above the highest"
+        );
         let mut writer = RowWriter::default();
         let live = Live::new(replica, state, IdempotencyTable::default());
         let generation = (replica, live.state.generation);
         if self.dead.contains(&generation) {
             // Before a crash, the store created the replica but the log did not, so it was destroyed at the restart.
             self.clear(generation.0, generation.1)?;
-            writer.batch.delete(Bytes::copy_from_slice(&layout::dead_key(generation.0, generation.1)));
+            writer
+                .batch
+                .delete(Bytes::copy_from_slice(&layout::dead_key(generation.0, generation.1)));
         } else if !self.rows_of(generation, None, 1)?.0.is_empty() {
-            return Err(StoreError::Damaged(format!("{replica} cannot be created: the store already has rows of it")).into());
+            return Err(StoreError::Damaged(format!(
+                "{replica} cannot be created: the store already has rows of it"
+            ))
+            .into());
         }
         if let Some(control) = &live.state.control {
             for key in control.row_keys() {
@@ -182,8 +216,13 @@ impl<S: StateStore> Applier<S> {
             Some(live) => vec![live.state.filing(replica)],
             // The state is damaged, so the generations are unknown. A recovered replica may use one of them.
             None => {
-                let is_used = |filing: &Filing| self.replicas.iter().any(|(key, live)| live.state.filing(*key) == *filing);
-                let found = self.generations_of(replica)?.into_iter().map(|generation| Filing { under: replica, generation });
+                let is_used = |filing: &Filing| {
+                    self.replicas.iter().any(|(key, live)| live.state.filing(*key) == *filing)
+                };
+                let found = self
+                    .generations_of(replica)?
+                    .into_iter()
+                    .map(|generation| Filing { under: replica, generation });
                 found.filter(|filing| !is_used(filing)).collect()
             }
         };
@@ -202,7 +241,10 @@ impl<S: StateStore> Applier<S> {
     }
 
     fn generations_of(&self, replica: ReplicaKey) -> Result<Vec<u32>, ApplyError> {
-        let (mut from, end) = (layout::data_prefix(replica, 0).to_vec(), layout::prefix_end(&layout::data_prefix(replica, u32::MAX)));
+        let (mut from, end) = (
+            layout::data_prefix(replica, 0).to_vec(),
+            layout::prefix_end(&layout::data_prefix(replica, u32::MAX)),
+        );
         let mut generations = Vec::new();
         loop {
             let mut found = None;
@@ -217,12 +259,19 @@ impl<S: StateStore> Applier<S> {
     }
 
     /// Starts to install a snapshot as a new generation. First deletes rows of an earlier attempt, which can take long.
-    pub fn begin_install(&mut self, replica: ReplicaKey, generation: u32) -> Result<(), InstallError> {
+    pub fn begin_install(
+        &mut self,
+        replica: ReplicaKey,
+        generation: u32,
+    ) -> Result<(), InstallError> {
         self.check()?;
         let Some(live) = self.replicas.get(&replica) else {
             return Err(InstallError::NotUnderWay { replica, generation });
         };
-        assert!(live.state.generation != generation, "{replica}: generation {generation} is already current");
+        assert!(
+            live.state.generation != generation,
+            "{replica}: generation {generation} is already current"
+        );
         let mut state = live.state.clone();
         self.clear(replica, generation)?;
         state.generation_highest = state.generation_highest.max(generation);
@@ -232,15 +281,24 @@ impl<S: StateStore> Applier<S> {
         self.write(writer.batch)?;
         self.replicas.get_mut(&replica).expect("just found").state = state;
         self.dead.insert((replica, generation));
-        self.installing.insert((replica, generation), Incoming::new(layout::data_prefix(replica, generation)));
+        self.installing
+            .insert((replica, generation), Incoming::new(layout::data_prefix(replica, generation)));
         Ok(())
     }
 
     /// Writes the rows of the next chunk. An invalid chunk or a full disk aborts the installation: once Raft has the whole snapshot,
     /// only a restart could undo it.
-    pub fn install_rows(&mut self, replica: ReplicaKey, generation: u32, chunk: Bytes) -> Result<(), InstallError> {
+    pub fn install_rows(
+        &mut self,
+        replica: ReplicaKey,
+        generation: u32,
+        chunk: Bytes,
+    ) -> Result<(), InstallError> {
         self.check()?;
-        let incoming = self.installing.get_mut(&(replica, generation)).ok_or(InstallError::NotUnderWay { replica, generation })?;
+        let incoming = self
+            .installing
+            .get_mut(&(replica, generation))
+            .ok_or(InstallError::NotUnderWay { replica, generation })?;
         let has_room = self.store.has_room(chunk.len());
         match if has_room { incoming.take(chunk) } else { Err(ChunkError::DiskFull) } {
             Ok(batch) => Ok(self.write(batch)?),
@@ -253,16 +311,28 @@ impl<S: StateStore> Applier<S> {
 
     /// Switches to the new generation and to the state of the snapshot, durably and in one batch. Returns the new state. An
     /// incomplete snapshot aborts the installation.
-    pub fn finish_install(&mut self, replica: ReplicaKey, generation: u32, state: ReplicaState) -> Result<ReplicaState, InstallError> {
+    pub fn finish_install(
+        &mut self,
+        replica: ReplicaKey,
+        generation: u32,
+        state: ReplicaState,
+    ) -> Result<ReplicaState, InstallError> {
         self.check()?;
-        let incoming = self.installing.remove(&(replica, generation)).ok_or(InstallError::NotUnderWay { replica, generation })?;
+        let incoming = self
+            .installing
+            .remove(&(replica, generation))
+            .ok_or(InstallError::NotUnderWay { replica, generation })?;
         let refused = |source| InstallError::Refused { replica, source };
         incoming.check_complete(&state).map_err(refused)?;
-        let live = self.replicas.get(&replica).ok_or(InstallError::NotUnderWay { replica, generation })?;
+        let live =
+            self.replicas.get(&replica).ok_or(InstallError::NotUnderWay { replica, generation })?;
         let old = live.state.filing(replica);
         // The replica has applied newer entries during the transfer. The snapshot would undo them.
         if state.applied.0 < live.state.applied.0 {
-            return Err(refused(ChunkError::Stale { snapshot: state.applied.0, applied: live.state.applied.0 }));
+            return Err(refused(ChunkError::Stale {
+                snapshot: state.applied.0,
+                applied: live.state.applied.0,
+            }));
         }
         if !self.store.has_room(0) {
             return Err(refused(ChunkError::DiskFull));
@@ -300,7 +370,8 @@ impl<S: StateStore> Applier<S> {
             // On a full disk, the deleted rows would otherwise fill the memory.
             return Ok(true);
         }
-        let resumed = self.sweep_from.take().filter(|(swept, _)| *swept == generation).map(|(_, from)| from);
+        let resumed =
+            self.sweep_from.take().filter(|(swept, _)| *swept == generation).map(|(_, from)| from);
         let (rows, done) = match self.rows_of(generation, resumed.as_deref(), rows_max) {
             // Nothing reads these rows. They stay until the store is replaced.
             Err(StoreError::Damaged(_)) => {
@@ -324,19 +395,31 @@ impl<S: StateStore> Applier<S> {
     }
 
     fn next_to_sweep(&self) -> Option<(ReplicaKey, u32)> {
-        self.dead.iter().find(|g| !self.installing.contains_key(g) && !self.unsweepable.contains(g)).copied()
+        self.dead
+            .iter()
+            .find(|g| !self.installing.contains_key(g) && !self.unsweepable.contains(g))
+            .copied()
     }
 
     /// Up to `count` row keys of a generation, and whether they are the last ones.
-    fn rows_of(&self, generation: (ReplicaKey, u32), from: Option<&[u8]>, count: usize) -> Result<(Vec<Bytes>, bool), StoreError> {
+    fn rows_of(
+        &self,
+        generation: (ReplicaKey, u32),
+        from: Option<&[u8]>,
+        count: usize,
+    ) -> Result<(Vec<Bytes>, bool), StoreError> {
         let prefix = layout::data_prefix(generation.0, generation.1);
         let (mut rows, mut bytes, mut has_room) = (Vec::new(), 0, true);
-        self.store.view()?.scan(from.unwrap_or(&prefix), &layout::prefix_end(&prefix), &mut |key, value| {
-            rows.push(Bytes::copy_from_slice(key));
-            bytes += value.len();
-            has_room = rows.len() < count && bytes < SWEEP_BYTES;
-            if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
+        self.store.view()?.scan(
+            from.unwrap_or(&prefix),
+            &layout::prefix_end(&prefix),
+            &mut |key, value| {
+                rows.push(Bytes::copy_from_slice(key));
+                bytes += value.len();
+                has_room = rows.len() < count && bytes < SWEEP_BYTES;
+                if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            },
+        )?;
         Ok((rows, has_room))
     }
 

@@ -16,7 +16,8 @@ use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
-    Mutation, MutationResult, OperationResult, ReplicaKey, RequestId, Slot, Slots, Timestamp, Transaction, TransactionResult, WriteRefusal,
+    Mutation, MutationResult, OperationResult, ReplicaKey, RequestId, Slot, Slots, Timestamp,
+    Transaction, TransactionResult, WriteRefusal,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -88,7 +89,10 @@ impl Results {
         let operations = part.branch(self.succeeded);
         let results = match self.by_slot.remove(&None) {
             Some(all) => (all.len() == operations.len()).then(|| all.into()),
-            None => operations.iter().map(|operation| self.by_slot.get_mut(&Some(operation.key().slot().0))?.pop_front()).collect(),
+            None => operations
+                .iter()
+                .map(|operation| self.by_slot.get_mut(&Some(operation.key().slot().0))?.pop_front())
+                .collect(),
         };
         Some(TransactionResult { succeeded: self.succeeded, results: results? })
     }
@@ -96,7 +100,8 @@ impl Results {
 
 impl Recorded {
     pub(super) fn of_transaction(part: &Transaction, result: &TransactionResult) -> Recorded {
-        let mut by_slot: BTreeMap<_, _> = part.keys().map(|key| (Some(key.slot().0), VecDeque::new())).collect();
+        let mut by_slot: BTreeMap<_, _> =
+            part.keys().map(|key| (Some(key.slot().0), VecDeque::new())).collect();
         for (operation, result) in part.branch(result.succeeded).iter().zip(&result.results) {
             by_slot.entry(Some(operation.key().slot().0)).or_default().push_back(result.clone());
         }
@@ -118,7 +123,12 @@ impl Recorded {
 
 impl Live {
     /// The first reply to the same request, or a refusal; `None` if the request may run.
-    pub(super) fn first_reply(&self, id: RequestId, fingerprint: u128, part: Option<&Transaction>) -> Option<Reply> {
+    pub(super) fn first_reply(
+        &self,
+        id: RequestId,
+        fingerprint: u128,
+        part: Option<&Transaction>,
+    ) -> Option<Reply> {
         // The same request would have waited for the locks of the prepared one.
         if self.state.transactions.has_request_id(id) {
             refused(WriteRefusal::IdReused)
@@ -133,7 +143,11 @@ fn refused(refusal: WriteRefusal) -> Option<Reply> {
 }
 
 impl IdempotencyTable {
-    pub(super) fn read<V: StoreView>(view: &V, replica: ReplicaKey, generation: u32) -> Result<IdempotencyTable, StoreError> {
+    pub(super) fn read<V: StoreView>(
+        view: &V,
+        replica: ReplicaKey,
+        generation: u32,
+    ) -> Result<IdempotencyTable, StoreError> {
         let prefix = layout::data_row(replica, generation, RowKind::Idempotency, &[]);
         let mut table = IdempotencyTable::default();
         view.try_scan(&prefix, &layout::prefix_end(&prefix), &mut |key, value| {
@@ -147,7 +161,8 @@ impl IdempotencyTable {
     fn insert(&mut self, id: RequestId, record: Record) {
         self.bytes += record.answer.bytes();
         self.latest = self.latest.max((record.at, 0));
-        self.latest.1 += if record.at == self.latest.0 { RECORD_BYTES + record.answer.bytes() } else { 0 };
+        self.latest.1 +=
+            if record.at == self.latest.0 { RECORD_BYTES + record.answer.bytes() } else { 0 };
         self.order.insert((record.at, id));
         self.records.insert(id, record);
     }
@@ -155,13 +170,19 @@ impl IdempotencyTable {
     fn remove(&mut self, id: RequestId) -> Option<Record> {
         let record = self.records.remove(&id)?;
         self.bytes -= record.answer.bytes();
-        self.latest.1 -= if record.at == self.latest.0 { RECORD_BYTES + record.answer.bytes() } else { 0 };
+        self.latest.1 -=
+            if record.at == self.latest.0 { RECORD_BYTES + record.answer.bytes() } else { 0 };
         self.order.remove(&(record.at, id));
         Some(record)
     }
 
     /// The rows for some slots from a time on, and the time of the rest. A page ends between two times: new ids are in no order.
-    pub(super) fn export(&self, slots: Slots, from: Timestamp, bytes_max: usize) -> (Vec<(RequestId, Bytes)>, Option<Timestamp>) {
+    pub(super) fn export(
+        &self,
+        slots: Slots,
+        from: Timestamp,
+        bytes_max: usize,
+    ) -> (Vec<(RequestId, Bytes)>, Option<Timestamp>) {
         let (mut rows, mut bytes, mut last) = (Vec::new(), 0, from);
         for (at, id) in self.order.range((from, RequestId(0))..) {
             if std::mem::replace(&mut last, *at) != *at && bytes >= bytes_max {
@@ -180,7 +201,12 @@ impl IdempotencyTable {
     }
 
     /// `None` if the id is new and the table has room.
-    fn answer(&self, id: RequestId, fingerprint: u128, part: Option<&Transaction>) -> Option<Reply> {
+    fn answer(
+        &self,
+        id: RequestId,
+        fingerprint: u128,
+        part: Option<&Transaction>,
+    ) -> Option<Reply> {
         match self.records.get(&id) {
             Some(record) if record.fingerprint == fingerprint => match &record.answer {
                 Recorded::Mutation(result, _) => Some(Reply::Written(*result)),
@@ -190,7 +216,9 @@ impl IdempotencyTable {
                     .or_else(|| refused(WriteRefusal::IdReused)),
             },
             Some(_) => refused(WriteRefusal::IdReused),
-            None if self.records.len() >= RECORDS_MAX || self.bytes >= TABLE_BYTES_MAX => refused(WriteRefusal::TableFull),
+            None if self.records.len() >= RECORDS_MAX || self.bytes >= TABLE_BYTES_MAX => {
+                refused(WriteRefusal::TableFull)
+            }
             None => None,
         }
     }
@@ -214,7 +242,13 @@ pub(super) fn fingerprint(mutation: &Mutation) -> u128 {
 }
 
 impl<S: StateStore> Work<'_, S> {
-    pub(super) fn record(&mut self, live: &mut Live, id: RequestId, fingerprint: u128, answer: Recorded) {
+    pub(super) fn record(
+        &mut self,
+        live: &mut Live,
+        id: RequestId,
+        fingerprint: u128,
+        answer: Recorded,
+    ) {
         if live.idempotency.is_crowded(live.state.clock) {
             live.state.clock.0 += 1;
         }
@@ -222,9 +256,18 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// Adds a row from [`IdempotencyTable::export`].
-    pub(super) fn import_record(&mut self, live: &mut Live, id: RequestId, row: Bytes) -> Result<(), EntryError> {
-        let record =
-            decode(row).map_err(|source| EntryError::Stop(StopReason::UnknownEntry { index: live.state.applied.0.next(), source }))?;
+    pub(super) fn import_record(
+        &mut self,
+        live: &mut Live,
+        id: RequestId,
+        row: Bytes,
+    ) -> Result<(), EntryError> {
+        let record = decode(row).map_err(|source| {
+            EntryError::Stop(StopReason::UnknownEntry {
+                index: live.state.applied.0.next(),
+                source,
+            })
+        })?;
         // The source's clock may be ahead. Later exports must find every new record at or after their last time.
         live.state.clock = live.state.clock.max(record.at);
         self.put_record(live, id, record);
@@ -233,11 +276,21 @@ impl<S: StateStore> Work<'_, S> {
 
     pub(super) fn drop_foreign_records(&mut self, live: &mut Live) {
         let owned = live.state.ownership.slots.unwrap_or(Slots::ALL);
-        let foreign: Vec<RequestId> =
-            live.idempotency.records.iter().filter(|(_, record)| !record.answer.concerns(owned)).map(|(id, _)| *id).collect();
+        let foreign: Vec<RequestId> = live
+            .idempotency
+            .records
+            .iter()
+            .filter(|(_, record)| !record.answer.concerns(owned))
+            .map(|(id, _)| *id)
+            .collect();
         for id in foreign {
             live.idempotency.remove(id);
-            live.state.hash = self.writer.delete_row(&live.prefix, RowKind::Idempotency, &id.0.to_be_bytes(), live.state.hash);
+            live.state.hash = self.writer.delete_row(
+                &live.prefix,
+                RowKind::Idempotency,
+                &id.0.to_be_bytes(),
+                live.state.hash,
+            );
             self.seen_twice = true;
         }
     }
@@ -247,7 +300,9 @@ impl<S: StateStore> Work<'_, S> {
             self.seen_twice = true;
             match (&known.answer, &record.answer) {
                 // The transaction has keys in both shards of a migration.
-                (Recorded::Transaction(old), Recorded::Transaction(new)) if known.fingerprint == record.fingerprint => {
+                (Recorded::Transaction(old), Recorded::Transaction(new))
+                    if known.fingerprint == record.fingerprint =>
+                {
                     let mut results = Results::decode(old);
                     results.by_slot.append(&mut Results::decode(new).by_slot);
                     (record.at, record.answer) = (record.at.max(known.at), results.encode());
@@ -256,8 +311,13 @@ impl<S: StateStore> Work<'_, S> {
                 _ => {}
             }
         }
-        live.state.hash =
-            self.writer.put_row(&live.prefix, RowKind::Idempotency, &id.0.to_be_bytes(), (&encode(&record), &[]), live.state.hash);
+        live.state.hash = self.writer.put_row(
+            &live.prefix,
+            RowKind::Idempotency,
+            &id.0.to_be_bytes(),
+            (&encode(&record), &[]),
+            live.state.hash,
+        );
         live.idempotency.insert(id, record);
         // This job may have deleted the row of an earlier result with this id.
         self.seen_twice |= self.has_swept;
@@ -269,7 +329,8 @@ impl<S: StateStore> Work<'_, S> {
         for _ in 0..SWEPT_PER_ENTRY {
             let Some(id) = live.idempotency.pop_expired(live.state.clock) else { return };
             let rest = id.0.to_be_bytes();
-            live.state.hash = self.writer.delete_row(&live.prefix, RowKind::Idempotency, &rest, live.state.hash);
+            live.state.hash =
+                self.writer.delete_row(&live.prefix, RowKind::Idempotency, &rest, live.state.hash);
             // If the clock has jumped, this job may have written the result that it deletes.
             self.seen_twice |= self.has_recorded;
             self.has_swept = true;
@@ -296,9 +357,13 @@ fn encode(record: &Record) -> Bytes {
 
 pub(super) fn read_row(relative_key: &[u8], row: &[u8]) -> Result<(RequestId, Record), StoreError> {
     let body = layout::verify(relative_key, row)?;
-    let damaged = |what: String| StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()));
-    let id = <[u8; 16]>::try_from(&relative_key[1..]).map_err(|_| damaged("has no request id for a key".to_owned()))?;
-    let record = decode(Bytes::copy_from_slice(body)).map_err(|error| damaged(error.to_string()))?;
+    let damaged = |what: String| {
+        StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()))
+    };
+    let id = <[u8; 16]>::try_from(&relative_key[1..])
+        .map_err(|_| damaged("has no request id for a key".to_owned()))?;
+    let record =
+        decode(Bytes::copy_from_slice(body)).map_err(|error| damaged(error.to_string()))?;
     Ok((RequestId(u128::from_be_bytes(id)), record))
 }
 
@@ -312,7 +377,10 @@ fn decode(body: Bytes) -> Result<Record, DecodeError> {
         let TransactionResult { succeeded, results } = reader.value("result")?;
         Results { succeeded, by_slot: BTreeMap::from([(None, results.into())]) }.encode()
     } else {
-        Recorded::Mutation(MutationResult::decode(&mut reader)?, (reader.remaining() > 0).then(|| reader.u16("slot")).transpose()?)
+        Recorded::Mutation(
+            MutationResult::decode(&mut reader)?,
+            (reader.remaining() > 0).then(|| reader.u16("slot")).transpose()?,
+        )
     };
     reader.finish()?;
     Ok(Record { fingerprint, at, answer })
@@ -327,8 +395,14 @@ mod tests {
     fn filled(count: usize) -> IdempotencyTable {
         let mut table = IdempotencyTable::default();
         (0..count).for_each(|n| {
-            table
-                .insert(RequestId(n as u128), Record { at: Timestamp(n as u64), fingerprint: 7, answer: Recorded::Mutation(DONE, Some(0)) })
+            table.insert(
+                RequestId(n as u128),
+                Record {
+                    at: Timestamp(n as u64),
+                    fingerprint: 7,
+                    answer: Recorded::Mutation(DONE, Some(0)),
+                },
+            )
         });
         table
     }

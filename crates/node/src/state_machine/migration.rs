@@ -7,7 +7,9 @@ use super::apply::{EntryError, Live};
 use super::draft::Creations;
 use super::recovery::VERSION_MARGIN;
 use super::work::Work;
-use crate::protocol::migration::{Copied, Departure, Migration, MigrationStep, Page, PageEnd, Phase};
+use crate::protocol::migration::{
+    Copied, Departure, Migration, MigrationStep, Page, PageEnd, Phase,
+};
 use crate::protocol::request::{Failure, Reply};
 use crate::protocol::restore::RestoreState;
 use crate::protocol::watch::Position;
@@ -21,7 +23,8 @@ impl Live {
 
     /// Continues with other slots, after a position of the other shard.
     fn set_slots(&mut self, slots: Slots, migration: Migration, after: Position) {
-        (self.state.ownership.slots, self.state.ownership.released) = (Some(slots), migration.number);
+        (self.state.ownership.slots, self.state.ownership.released) =
+            (Some(slots), migration.number);
         self.state.version = self.state.version.max(after.version());
         self.reserve_versions(1);
         self.expiry.restart();
@@ -34,14 +37,27 @@ impl<S: StateStore> Work<'_, S> {
         live.state.ownership.owns(key) || self.faults.has(PlantedFault::SlotsNotChecked)
     }
 
-    pub(super) fn apply_migration(&mut self, live: &mut Live, step: MigrationStep) -> Result<(), EntryError> {
-        let (is_restoring, own) = (live.state.restore.is_some_and(RestoreState::is_closed), &mut live.state.ownership);
+    pub(super) fn apply_migration(
+        &mut self,
+        live: &mut Live,
+        step: MigrationStep,
+    ) -> Result<(), EntryError> {
+        let (is_restoring, own) =
+            (live.state.restore.is_some_and(RestoreState::is_closed), &mut live.state.ownership);
         live.state.ownership.phase = match (step, own.phase.clone()) {
-            (MigrationStep::Begin { migration, owned }, Phase::Idle) if migration.number > own.number && !is_restoring => {
+            (MigrationStep::Begin { migration, owned }, Phase::Idle)
+                if migration.number > own.number && !is_restoring =>
+            {
                 (own.slots, own.number) = (own.slots.or(Some(owned)), migration.number);
-                if owned.covers(migration.slots) { Phase::Sending(migration) } else { Phase::Receiving(migration, Copied::default()) }
+                if owned.covers(migration.slots) {
+                    Phase::Sending(migration)
+                } else {
+                    Phase::Receiving(migration, Copied::default())
+                }
             }
-            (MigrationStep::Undo { number, owned, version }, Phase::Released(migration)) if number == migration.number => {
+            (MigrationStep::Undo { number, owned, version }, Phase::Released(migration))
+                if number == migration.number =>
+            {
                 (own.slots, own.released, own.foreign) = (Some(owned), 0, Default::default());
                 live.state.version = version.max(Version(live.state.version.0 + VERSION_MARGIN));
                 live.expiry.restart();
@@ -49,8 +65,14 @@ impl<S: StateStore> Work<'_, S> {
                 self.writer.changes.has_gap = true;
                 Phase::Cleaning(None)
             }
-            (MigrationStep::Undo { number, .. }, Phase::Sending(migration)) if number == migration.number => Phase::Idle,
-            (MigrationStep::Undo { number, .. }, Phase::Aborted(migration)) if number == migration.number => {
+            (MigrationStep::Undo { number, .. }, Phase::Sending(migration))
+                if number == migration.number =>
+            {
+                Phase::Idle
+            }
+            (MigrationStep::Undo { number, .. }, Phase::Aborted(migration))
+                if number == migration.number =>
+            {
                 self.drop_foreign_records(live);
                 Phase::Cleaning(None)
             }
@@ -61,17 +83,33 @@ impl<S: StateStore> Work<'_, S> {
                 self.writer.changes.has_gap = true;
                 Phase::Aborted(migration)
             }
-            (MigrationStep::Release { number, size, position }, Phase::Sending(migration)) if number == migration.number => {
-                if live.state.transactions.has_locks_in(migration.slots) && !self.faults.has(PlantedFault::ReleaseIgnoresLocks) {
+            (MigrationStep::Release { number, size, position }, Phase::Sending(migration))
+                if number == migration.number =>
+            {
+                if live.state.transactions.has_locks_in(migration.slots)
+                    && !self.faults.has(PlantedFault::ReleaseIgnoresLocks)
+                {
                     return Ok(());
                 }
                 own.foreign = own.foreign.plus(size);
-                live.set_slots(live.state.ownership.slots.unwrap_or_default().before(migration.slots), migration, position);
+                live.set_slots(
+                    live.state.ownership.slots.unwrap_or_default().before(migration.slots),
+                    migration,
+                    position,
+                );
                 let position = Position::of(live.state.version);
-                self.departures.push(Departure { position, slots: migration.slots, target: migration.target });
+                self.departures.push(Departure {
+                    position,
+                    slots: migration.slots,
+                    target: migration.target,
+                });
                 Phase::Released(migration)
             }
-            (MigrationStep::Clean { number }, Phase::Released(migration)) if number == migration.number => Phase::Cleaning(None),
+            (MigrationStep::Clean { number }, Phase::Released(migration))
+                if number == migration.number =>
+            {
+                Phase::Cleaning(None)
+            }
             // From earlier builds.
             (MigrationStep::Load(page), Phase::Receiving(migration, _))
                 if page.serial == own.serial
@@ -79,7 +117,9 @@ impl<S: StateStore> Work<'_, S> {
             {
                 return self.apply_migration(live, MigrationStep::Abort { migration, position });
             }
-            (MigrationStep::Load(page), phase) if page.serial == own.serial => self.load_page(live, *page, phase)?,
+            (MigrationStep::Load(page), phase) if page.serial == own.serial => {
+                self.load_page(live, *page, phase)?
+            }
             _ => return Ok(()),
         };
         let own = &mut live.state.ownership;
@@ -91,20 +131,41 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// Returns the next phase.
-    fn load_page(&mut self, live: &mut Live, page: Page, phase: Phase) -> Result<Phase, EntryError> {
+    fn load_page(
+        &mut self,
+        live: &mut Live,
+        page: Page,
+        phase: Phase,
+    ) -> Result<Phase, EntryError> {
         page.changes.into_iter().try_for_each(|change| self.write_copy(live, change))?;
         page.results.into_iter().try_for_each(|(id, row)| self.import_record(live, id, row))?;
         Ok(match (page.end, phase) {
-            (PageEnd::Copied(copied, _), Phase::Receiving(migration, _)) => Phase::Receiving(migration, copied),
-            (PageEnd::Open { position, clock, restore, is_recovered }, Phase::Receiving(migration, _)) => {
-                let position = if self.faults.has(PlantedFault::VersionNotCopied) { Position(0) } else { position };
-                live.set_slots(live.state.ownership.slots.unwrap_or_default().with(migration.slots), migration, position);
-                (live.state.clock, live.state.restore) = (live.state.clock.max(clock), live.state.restore.or(restore));
+            (PageEnd::Copied(copied, _), Phase::Receiving(migration, _)) => {
+                Phase::Receiving(migration, copied)
+            }
+            (
+                PageEnd::Open { position, clock, restore, is_recovered },
+                Phase::Receiving(migration, _),
+            ) => {
+                let position = if self.faults.has(PlantedFault::VersionNotCopied) {
+                    Position(0)
+                } else {
+                    position
+                };
+                live.set_slots(
+                    live.state.ownership.slots.unwrap_or_default().with(migration.slots),
+                    migration,
+                    position,
+                );
+                (live.state.clock, live.state.restore) =
+                    (live.state.clock.max(clock), live.state.restore.or(restore));
                 // Watches may have seen changes that the source has lost.
                 self.writer.changes.has_gap |= is_recovered;
                 Phase::Idle
             }
-            (PageEnd::Restart, Phase::Receiving(migration, _)) if self.faults.has(PlantedFault::OldRowsKept) => {
+            (PageEnd::Restart, Phase::Receiving(migration, _))
+                if self.faults.has(PlantedFault::OldRowsKept) =>
+            {
                 Phase::Receiving(migration, Copied::default())
             }
             (PageEnd::Restart, Phase::Receiving(migration, _)) => {
@@ -115,7 +176,8 @@ impl<S: StateStore> Work<'_, S> {
                 Phase::Cleaning(None)
             }
             (PageEnd::Cleaned(rows, after), Phase::Cleaning(_)) => {
-                rows.into_iter().try_for_each(|(key, head)| self.write_rows(live, key, Some(head), None))?;
+                rows.into_iter()
+                    .try_for_each(|(key, head)| self.write_rows(live, key, Some(head), None))?;
                 after.map_or(Phase::Idle, |key| Phase::Cleaning(Some(key)))
             }
             (_, phase) => phase,

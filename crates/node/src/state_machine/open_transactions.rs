@@ -34,27 +34,49 @@ pub type TransactionChange = (TransactionId, Option<Arc<OpenTransaction>>);
 
 impl OpenTransaction {
     fn prepared(&self) -> Option<&Transaction> {
-        if let OpenTransaction::Prepared { prepare, .. } = self { Some(&prepare.part.transaction) } else { None }
+        if let OpenTransaction::Prepared { prepare, .. } = self {
+            Some(&prepare.part.transaction)
+        } else {
+            None
+        }
     }
 }
 
 impl OpenTransactions {
-    pub(super) fn read<V: StoreView>(view: &V, replica: ReplicaKey, generation: u32) -> Result<OpenTransactions, StoreError> {
-        let damaged = || StoreError::Damaged(format!("{replica} has an invalid row of a transaction"));
+    pub(super) fn read<V: StoreView>(
+        view: &V,
+        replica: ReplicaKey,
+        generation: u32,
+    ) -> Result<OpenTransactions, StoreError> {
+        let damaged =
+            || StoreError::Damaged(format!("{replica} has an invalid row of a transaction"));
         let prefix = layout::data_row(replica, generation, RowKind::Transaction, &[]);
-        let (mut table, mut joined) = (OpenTransactions::default(), BTreeMap::<TransactionId, Vec<u8>>::new());
+        let (mut table, mut joined) =
+            (OpenTransactions::default(), BTreeMap::<TransactionId, Vec<u8>>::new());
         view.try_scan(&prefix, &layout::prefix_end(&prefix), &mut |key, value| {
             let body = layout::verify(&key[GENERATION_PREFIX_BYTES..], value)?;
-            let numbers: Vec<u64> = key[prefix.len()..].as_chunks().0.iter().copied().map(u64::from_be_bytes).collect();
+            let numbers: Vec<u64> =
+                key[prefix.len()..].as_chunks().0.iter().copied().map(u64::from_be_bytes).collect();
             match numbers[..] {
-                [node] => _ = table.floors.insert(NodeId(node), borsh::from_slice(body).map_err(|_| damaged())?),
-                [node, run, number] => joined.entry(TransactionId { coordinator: NodeId(node), run, number }).or_default().extend(body),
+                [node] => {
+                    _ = table
+                        .floors
+                        .insert(NodeId(node), borsh::from_slice(body).map_err(|_| damaged())?)
+                }
+                [node, run, number] => joined
+                    .entry(TransactionId { coordinator: NodeId(node), run, number })
+                    .or_default()
+                    .extend(body),
                 _ => return Err(damaged()),
             }
             Ok(ControlFlow::Continue(()))
         })?;
         for (id, bytes) in joined {
-            table.insert(id, Arc::new(borsh::from_slice(&bytes).map_err(|_| damaged())?), bytes.len().div_ceil(CHUNK_BYTES));
+            table.insert(
+                id,
+                Arc::new(borsh::from_slice(&bytes).map_err(|_| damaged())?),
+                bytes.len().div_ceil(CHUNK_BYTES),
+            );
         }
         Ok(table)
     }
@@ -108,19 +130,42 @@ impl OpenTransactions {
 
 /// The relative key of a row, without its kind.
 fn row_rest(id: TransactionId, piece: usize) -> Vec<u8> {
-    [[id.coordinator.0, id.run, id.number].map(u64::to_be_bytes).as_flattened(), &(piece as u32).to_be_bytes()].concat()
+    [
+        [id.coordinator.0, id.run, id.number].map(u64::to_be_bytes).as_flattened(),
+        &(piece as u32).to_be_bytes(),
+    ]
+    .concat()
 }
 
 impl<S: StateStore> Work<'_, S> {
-    pub(super) fn set_transaction(&mut self, live: &mut Live, id: TransactionId, open: Option<OpenTransaction>) {
+    pub(super) fn set_transaction(
+        &mut self,
+        live: &mut Live,
+        id: TransactionId,
+        open: Option<OpenTransaction>,
+    ) {
         let Live { state, prefix, .. } = live;
-        let bytes = open.as_ref().map(|open| borsh::to_vec(open).expect("lengths are below 4 GiB")).unwrap_or_default();
+        let bytes = open
+            .as_ref()
+            .map(|open| borsh::to_vec(open).expect("lengths are below 4 GiB"))
+            .unwrap_or_default();
         let rows = bytes.len().div_ceil(CHUNK_BYTES);
         for (number, piece) in bytes.chunks(CHUNK_BYTES).enumerate() {
-            state.hash = self.writer.put_row(prefix, RowKind::Transaction, &row_rest(id, number), (piece, &[]), state.hash);
+            state.hash = self.writer.put_row(
+                prefix,
+                RowKind::Transaction,
+                &row_rest(id, number),
+                (piece, &[]),
+                state.hash,
+            );
         }
         for number in rows..state.transactions.remove(id) {
-            state.hash = self.writer.delete_row(prefix, RowKind::Transaction, &row_rest(id, number), state.hash);
+            state.hash = self.writer.delete_row(
+                prefix,
+                RowKind::Transaction,
+                &row_rest(id, number),
+                state.hash,
+            );
         }
         let open = open.map(Arc::new);
         if let Some(open) = &open {
@@ -135,7 +180,8 @@ impl<S: StateStore> Work<'_, S> {
         if id.number > state.transactions.floor(id.coordinator) {
             state.transactions.floors.insert(id.coordinator, id.number);
             let (rest, value) = (id.coordinator.0.to_be_bytes(), id.number.to_le_bytes());
-            state.hash = self.writer.put_row(prefix, RowKind::Transaction, &rest, (&value, &[]), state.hash);
+            state.hash =
+                self.writer.put_row(prefix, RowKind::Transaction, &rest, (&value, &[]), state.hash);
             self.seen_twice = true;
         }
     }

@@ -25,7 +25,15 @@ pub enum PageJob {
     /// The sizes of some rows after this key.
     Sizes(Option<Key>),
     /// Adds rows and results to the changes from the history.
-    Copy { serial: u64, slots: Slots, changes: Vec<KeyChange>, copied: Copied, pace: Pace, may_open: bool, bytes_max: u32 },
+    Copy {
+        serial: u64,
+        slots: Slots,
+        changes: Vec<KeyChange>,
+        copied: Copied,
+        pace: Pace,
+        may_open: bool,
+        bytes_max: u32,
+    },
     /// Finds foreign rows.
     Clean { serial: u64, after: Option<Key>, bytes_max: u32 },
 }
@@ -69,41 +77,89 @@ fn reply_of(page: Page) -> Reply {
 
 impl<S: StateStore> Applier<S> {
     /// `None` if the replica has stopped or left.
-    pub fn begin_page(&self, replica: ReplicaKey, job: PageJob) -> Option<Result<PageStart, StoreError>> {
-        let live @ Live { state, .. } = self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
+    pub fn begin_page(
+        &self,
+        replica: ReplicaKey,
+        job: PageJob,
+    ) -> Option<Result<PageStart, StoreError>> {
+        let live @ Live { state, .. } =
+            self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
         let position = Position::of(state.version);
         let kind = match job {
             // With a position after the release, a watch would never notice it.
-            PageJob::List(request) if !state.ownership.covers(request.slots) => return Some(Ok(PageStart::Done(live.moved()))),
+            PageJob::List(request) if !state.ownership.covers(request.slots) => {
+                return Some(Ok(PageStart::Done(live.moved())));
+            }
             PageJob::List(request) => ReadKind::List(request, position, state.clock),
             PageJob::Sizes(after) => ReadKind::Sizes(after),
-            PageJob::Clean { serial, after, bytes_max } => {
-                ReadKind::Clean { serial, after, bytes_max, owned: state.ownership.slots.unwrap_or(Slots::ALL) }
-            }
+            PageJob::Clean { serial, after, bytes_max } => ReadKind::Clean {
+                serial,
+                after,
+                bytes_max,
+                owned: state.ownership.slots.unwrap_or(Slots::ALL),
+            },
             PageJob::Copy { serial, slots, changes, mut copied, pace, may_open, bytes_max } => {
-                let exported = if self.faults.has(PlantedFault::ResultsNotCopied) { Slots::NONE } else { slots };
-                let (results, rest) = live.idempotency.export(exported, copied.results_from, RESULTS_BYTES);
+                let exported = if self.faults.has(PlantedFault::ResultsNotCopied) {
+                    Slots::NONE
+                } else {
+                    slots
+                };
+                let (results, rest) =
+                    live.idempotency.export(exported, copied.results_from, RESULTS_BYTES);
                 copied.results_from = rest.unwrap_or(state.clock);
-                let (clock, restore, is_recovered) = (state.clock, state.restore, state.ownership.is_recovered);
-                let open = (may_open && rest.is_none()).then_some(PageEnd::Open { position, clock, restore, is_recovered });
+                let (clock, restore, is_recovered) =
+                    (state.clock, state.restore, state.ownership.is_recovered);
+                let open = (may_open && rest.is_none()).then_some(PageEnd::Open {
+                    position,
+                    clock,
+                    restore,
+                    is_recovered,
+                });
                 let (is_listed, after) = (copied.listed == Listed::All, copied.listed.cursor());
-                let page = Page { serial, changes, results, end: PageEnd::Copied(copied, rest.map_or(pace, |_| Pace::Urgent)) };
+                let page = Page {
+                    serial,
+                    changes,
+                    results,
+                    end: PageEnd::Copied(copied, rest.map_or(pace, |_| Pace::Urgent)),
+                };
                 if is_listed || bytes_max == 0 {
-                    return Some(Ok(PageStart::Done(reply_of(Page { end: open.filter(|_| is_listed).unwrap_or(page.end), ..page }))));
+                    return Some(Ok(PageStart::Done(reply_of(Page {
+                        end: open.filter(|_| is_listed).unwrap_or(page.end),
+                        ..page
+                    }))));
                 }
-                let request = ListRequest { slots, filter: Filter::default(), after, bytes_max, is_for_restore: false };
+                let request = ListRequest {
+                    slots,
+                    filter: Filter::default(),
+                    after,
+                    bytes_max,
+                    is_for_restore: false,
+                };
                 ReadKind::Copy { request, page: Box::new(page), open }
             }
         };
-        let read = |view| PageRead { replica, filing: state.filing(replica), view: SharedView(Arc::new(view)), kind };
+        let read = |view| PageRead {
+            replica,
+            filing: state.filing(replica),
+            view: SharedView(Arc::new(view)),
+            kind,
+        };
         Some(self.store.view().map(read).map(PageStart::Read))
     }
 }
 
 impl PageRead {
     pub(crate) fn run(self) -> Result<Reply, StoreError> {
-        let rows = |range, after: &Option<Key>| Source::new(&*self.view.0, self.replica, self.filing, &range_after(range, after.as_ref()));
-        let list = |request: &ListRequest| rows(request.filter.range(), &request.after).list(request);
+        let rows = |range, after: &Option<Key>| {
+            Source::new(
+                &*self.view.0,
+                self.replica,
+                self.filing,
+                &range_after(range, after.as_ref()),
+            )
+        };
+        let list =
+            |request: &ListRequest| rows(request.filter.range(), &request.after).list(request);
         Ok(match self.kind {
             ReadKind::List(request, position, clock) => {
                 let (keys, listed) = list(&request)?;
@@ -134,8 +190,17 @@ impl PageRead {
                     foreign.push((key, head));
                     Ok(head.chunks as usize * CHUNK_COST)
                 };
-                let listed = rows(KeyRange::default(), &after).walk(bytes_max as usize, |slot| !owned.contains(slot), add)?;
-                reply_of(Page { serial, changes: Vec::new(), results: Vec::new(), end: PageEnd::Cleaned(foreign, listed.cursor()) })
+                let listed = rows(KeyRange::default(), &after).walk(
+                    bytes_max as usize,
+                    |slot| !owned.contains(slot),
+                    add,
+                )?;
+                reply_of(Page {
+                    serial,
+                    changes: Vec::new(),
+                    results: Vec::new(),
+                    end: PageEnd::Cleaned(foreign, listed.cursor()),
+                })
             }
         })
     }

@@ -14,33 +14,57 @@ use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{Key, ReplicaKey, Timestamp, Version};
 
 /// `None` if the key does not exist at the stored clock of the shard.
-pub fn get<S: StateStore>(store: &S, replica: ReplicaKey, filing: Filing, key: &Key) -> Result<Option<(Version, Bytes)>, StoreError> {
-    let clock = state_of(|key| store.get(key), replica, filing.generation)?.map_or(Timestamp(0), |state| state.clock);
+pub fn get<S: StateStore>(
+    store: &S,
+    replica: ReplicaKey,
+    filing: Filing,
+    key: &Key,
+) -> Result<Option<(Version, Bytes)>, StoreError> {
+    let clock = state_of(|key| store.get(key), replica, filing.generation)?
+        .map_or(Timestamp(0), |state| state.clock);
     Ok(get_at(store, filing, key, clock)?.map(|(head, value)| (head.version, value)))
 }
 
 /// `None` if the key does not exist, or has expired at `clock`.
-pub fn get_at<S: StateStore>(store: &S, filing: Filing, key: &Key, clock: Timestamp) -> Result<Option<(KeyHead, Bytes)>, StoreError> {
+pub fn get_at<S: StateStore>(
+    store: &S,
+    filing: Filing,
+    key: &Key,
+    clock: Timestamp,
+) -> Result<Option<(KeyHead, Bytes)>, StoreError> {
     let row_key = layout::key_row(filing.under, filing.generation, key.as_bytes());
-    let unexpired = |row| decode(&row_key, row).map(|found| found.filter(|(head, _)| !head.is_expired(clock)));
+    let unexpired =
+        |row| decode(&row_key, row).map(|found| found.filter(|(head, _)| !head.is_expired(clock)));
     let found = unexpired(store.get(&row_key)?)?;
     if found.as_ref().is_none_or(|(head, _)| head.chunks == 0) {
         return Ok(found);
     }
     let view = store.view()?;
     match unexpired(view.get(&row_key)?)? {
-        Some((head, _)) if head.chunks > 0 => Ok(Some((head, read_chunks(&view, filing, key, head)?))),
+        Some((head, _)) if head.chunks > 0 => {
+            Ok(Some((head, read_chunks(&view, filing, key, head)?)))
+        }
         found => Ok(found),
     }
 }
 
 /// Whether a read that ended before this call can have missed no row of the key.
-pub fn is_in_force<S: StateStore>(store: &S, replica: ReplicaKey, generation: u32, key: &Key) -> Result<bool, StoreError> {
-    Ok(state_of(|key| store.get(key), replica, generation)?.is_some_and(|state| state.ownership.keeps(key)))
+pub fn is_in_force<S: StateStore>(
+    store: &S,
+    replica: ReplicaKey,
+    generation: u32,
+    key: &Key,
+) -> Result<bool, StoreError> {
+    Ok(state_of(|key| store.get(key), replica, generation)?
+        .is_some_and(|state| state.ownership.keeps(key)))
 }
 
 /// The shard's clock if the generation is current in this view. Then the view contains all of its rows.
-pub(super) fn clock_in_force(view: &dyn StoreView, replica: ReplicaKey, generation: u32) -> Result<Option<Timestamp>, StoreError> {
+pub(super) fn clock_in_force(
+    view: &dyn StoreView,
+    replica: ReplicaKey,
+    generation: u32,
+) -> Result<Option<Timestamp>, StoreError> {
     Ok(state_of(|key| view.get(key), replica, generation)?.map(|state| state.clock))
 }
 
@@ -65,11 +89,14 @@ pub(super) fn read_chunks(
     key: &Key,
     head: KeyHead,
 ) -> Result<Bytes, StoreError> {
-    let damaged = |what: String| StoreError::Damaged(format!("the value of key \"{key}\" of {under} {what}"));
+    let damaged =
+        |what: String| StoreError::Damaged(format!("the value of key \"{key}\" of {under} {what}"));
     let mut value = BytesMut::with_capacity(head.value_bytes as usize);
     for number in 0..head.chunks {
         let row_key = layout::data_row(under, generation, RowKind::Chunk, &chunk_rest(key, number));
-        let row = view.get(&row_key)?.ok_or_else(|| damaged(format!("lacks chunk {number} of {}", head.chunks)))?;
+        let row = view
+            .get(&row_key)?
+            .ok_or_else(|| damaged(format!("lacks chunk {number} of {}", head.chunks)))?;
         let body = layout::verify(&row_key[GENERATION_PREFIX_BYTES..], &row)?;
         let Some((version, piece)) = body.split_first_chunk::<8>() else {
             return Err(damaged(format!("has no version in chunk {number}")));

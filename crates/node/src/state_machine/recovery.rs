@@ -11,7 +11,9 @@ use crate::protocol::ownership::Assignment;
 use crate::protocol::watch::Position;
 use bytes::Bytes;
 use flotilla_storage::store::{StateStore, layout};
-use flotilla_types::{Entry, Member, Membership, NodeId, ReplicaId, ReplicaKey, Timestamp, Version};
+use flotilla_types::{
+    Entry, Member, Membership, NodeId, ReplicaId, ReplicaKey, Timestamp, Version,
+};
 use std::sync::Arc;
 
 /// Added to the version counter of a recovered shard, because the lost nodes may have used higher versions. At a million
@@ -49,7 +51,10 @@ pub struct NextControlState {
 impl<S: StateStore> Applier<S> {
     /// Creates the new replica and removes the old one, durably. An inner error is the reason why that is impossible. Then
     /// nothing was written, and the applier must not be used again.
-    pub fn recover(&mut self, job: RecoveryJob) -> Result<Result<ReplicaState, String>, ApplyError> {
+    pub fn recover(
+        &mut self,
+        job: RecoveryJob,
+    ) -> Result<Result<ReplicaState, String>, ApplyError> {
         self.check()?;
         if let Some(state) = self.state(job.to) {
             return Ok(Ok(state.clone()));
@@ -62,36 +67,64 @@ impl<S: StateStore> Applier<S> {
         created
     }
 
-    fn recover_replica(&mut self, from: ReplicaKey, job: RecoveryJob) -> Result<Result<ReplicaState, String>, ApplyError> {
+    fn recover_replica(
+        &mut self,
+        from: ReplicaKey,
+        job: RecoveryJob,
+    ) -> Result<Result<ReplicaState, String>, ApplyError> {
         let RecoveryJob { to, node, mut entries, control, now, assignment, .. } = job;
         let control = loop {
             // If the replica stopped, its memory may be ahead of its rows.
             self.writer.batch.truncate(0);
             self.replicas.insert(from, generation::read_replica(&self.store, from)?);
-            let tail = GroupApply { replica: from, entries: entries.clone(), memberships: Vec::new(), answers_wanted: false };
+            let tail = GroupApply {
+                replica: from,
+                entries: entries.clone(),
+                memberships: Vec::new(),
+                answers_wanted: false,
+            };
             let applied = self.apply_group(tail, u64::MAX, &mut false)?;
             match applied.stopped {
                 None => {
                     let was = &self.replicas[&from].state.control;
-                    match control.as_ref().map(|control| after_recovery(was.clone(), control)).transpose() {
+                    match control
+                        .as_ref()
+                        .map(|control| after_recovery(was.clone(), control))
+                        .transpose()
+                    {
                         Ok(control) => break control,
-                        Err(why) => match entries.iter_mut().rfind(|entry| may_block_recovery(entry)) {
-                            Some(entry) => entry.data = Bytes::new(),
-                            None => return Ok(Err(why)),
-                        },
+                        Err(why) => {
+                            match entries.iter_mut().rfind(|entry| may_block_recovery(entry)) {
+                                Some(entry) => entry.data = Bytes::new(),
+                                None => return Ok(Err(why)),
+                            }
+                        }
                     }
                 }
                 // No better replica is left. Continue without the entry that needs a damaged row, and without later ones.
-                Some(StopReason::Damaged(_)) => entries.retain(|entry| entry.index <= applied.applied.0),
-                Some(reason) => return Ok(Err(format!("{from} cannot apply the rest of its log: {reason}"))),
+                Some(StopReason::Damaged(_)) => {
+                    entries.retain(|entry| entry.index <= applied.applied.0)
+                }
+                Some(reason) => {
+                    return Ok(Err(format!("{from} cannot apply the rest of its log: {reason}")));
+                }
             }
         };
-        let Live { state, prefix, idempotency, .. } = self.replicas.remove(&from).expect("its entries were just applied");
-        let mut state = ReplicaState { filed_under: Some(state.filing(from).under.replica), ..first_state(state, to, node) };
+        let Live { state, prefix, idempotency, .. } =
+            self.replicas.remove(&from).expect("its entries were just applied");
+        let mut state = ReplicaState {
+            filed_under: Some(state.filing(from).under.replica),
+            ..first_state(state, to, node)
+        };
         assign(&mut state, to, assignment, now);
         // A later control state may lack some groups.
         for key in state.control.iter().flat_map(|control| control.row_keys()) {
-            state.hash = self.writer.delete_row(&prefix, layout::RowKind::Control, &key.encode(), state.hash);
+            state.hash = self.writer.delete_row(
+                &prefix,
+                layout::RowKind::Control,
+                &key.encode(),
+                state.hash,
+            );
         }
         state.control = control.or(state.control);
         if let Some(control) = &state.control {
@@ -113,9 +146,13 @@ impl<S: StateStore> Applier<S> {
         Ok(Ok(state))
     }
 
-    fn recover_empty(&mut self, job: RecoveryJob) -> Result<Result<ReplicaState, String>, ApplyError> {
+    fn recover_empty(
+        &mut self,
+        job: RecoveryJob,
+    ) -> Result<Result<ReplicaState, String>, ApplyError> {
         let RecoveryJob { to, node, control, now, assignment, .. } = job;
-        let blank = ReplicaState { applied: GENESIS_START, ..ReplicaState::new(Membership::default()) };
+        let blank =
+            ReplicaState { applied: GENESIS_START, ..ReplicaState::new(Membership::default()) };
         let mut state = first_state(blank, to, node);
         assign(&mut state, to, assignment, now);
         // The target of a migration may have the only copy of the moving slots. It must not start over.
@@ -132,7 +169,10 @@ impl<S: StateStore> Applier<S> {
 
 /// The plan does not know entries that no node has applied. These can take its replica ids or remove its voters.
 fn may_block_recovery(entry: &Entry) -> bool {
-    matches!(ControlCommand::decode(entry.data.clone()), Ok(ControlCommand::Recover(_) | ControlCommand::RemoveNode { .. }))
+    matches!(
+        ControlCommand::decode(entry.data.clone()),
+        Ok(ControlCommand::Recover(_) | ControlCommand::RemoveNode { .. })
+    )
 }
 
 /// An empty replica does not know the highest version of its shard, but its id counts the recoveries.
@@ -150,11 +190,17 @@ pub(crate) fn unused_version(replica: ReplicaId, now: Timestamp) -> Version {
     Version(version_floor(replica) + versions_until(now))
 }
 
-fn assign(state: &mut ReplicaState, to: ReplicaKey, assignment: Option<Assignment>, now: Timestamp) {
+fn assign(
+    state: &mut ReplicaState,
+    to: ReplicaKey,
+    assignment: Option<Assignment>,
+    now: Timestamp,
+) {
     // The replica may be from before a restore or a migration raised the versions.
     state.version = state.version.max(unused_version(to.replica, now));
     let Some(assignment) = assignment else { return };
-    state.ownership = std::mem::take(&mut state.ownership).after_recovery(assignment, Position::of(state.version));
+    state.ownership = std::mem::take(&mut state.ownership)
+        .after_recovery(assignment, Position::of(state.version));
 }
 
 fn first_state(state: ReplicaState, to: ReplicaKey, node: NodeId) -> ReplicaState {
@@ -168,7 +214,10 @@ fn first_state(state: ReplicaState, to: ReplicaKey, node: NodeId) -> ReplicaStat
 /// Half of all versions, so that many recoveries cannot use up the versions.
 const VERSION_FLOOR_MAX: u64 = 1 << 52;
 
-fn after_recovery(was: Option<Arc<ControlState>>, control: &NextControlState) -> Result<Arc<ControlState>, String> {
+fn after_recovery(
+    was: Option<Arc<ControlState>>,
+    control: &NextControlState,
+) -> Result<Arc<ControlState>, String> {
     let NextControlState { copy, command } = control;
     let latest = match (was, copy.clone()) {
         (Some(was), Some(copy)) if copy.epoch > was.epoch => copy,
@@ -178,7 +227,9 @@ fn after_recovery(was: Option<Arc<ControlState>>, control: &NextControlState) ->
     };
     let mut control = Arc::unwrap_or_clone(latest);
     match control.apply(command).answer {
-        ControlAnswer::Refused(refusal) => Err(format!("the control state refuses the recovery: {refusal}")),
+        ControlAnswer::Refused(refusal) => {
+            Err(format!("the control state refuses the recovery: {refusal}"))
+        }
         _ => Ok(Arc::new(control)),
     }
 }

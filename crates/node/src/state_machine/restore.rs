@@ -13,13 +13,25 @@ use flotilla_types::{PlantedFault, RequestId};
 const RETRY_WINDOW_MS: u64 = 15 * 60 * 1_000;
 
 impl<S: StateStore> Work<'_, S> {
-    pub(super) fn apply_restore(&mut self, live: &mut Live, step: RestoreStep) -> Result<(), EntryError> {
+    pub(super) fn apply_restore(
+        &mut self,
+        live: &mut Live,
+        step: RestoreStep,
+    ) -> Result<(), EntryError> {
         let closed = live.state.restore.filter(|state| state.is_closed());
-        let is_free =
-            closed.is_none() && live.state.keys == 0 && !live.state.transactions.has_locks() && live.state.ownership.phase == Phase::Idle;
+        let is_free = closed.is_none()
+            && live.state.keys == 0
+            && !live.state.transactions.has_locks()
+            && live.state.ownership.phase == Phase::Idle;
         live.state.restore = match step {
-            RestoreStep::Start { expected, state } if is_free && expected == Position::of(live.state.version) => Some(state),
-            RestoreStep::Cancel { expected } if closed == Some(expected) && expected.block == 0 => None,
+            RestoreStep::Start { expected, state }
+                if is_free && expected == Position::of(live.state.version) =>
+            {
+                Some(state)
+            }
+            RestoreStep::Cancel { expected } if closed == Some(expected) && expected.block == 0 => {
+                None
+            }
             RestoreStep::Load { expected, block, changes }
                 if closed == Some(expected) || self.faults.has(PlantedFault::BlocksNotChecked) =>
             {
@@ -40,11 +52,23 @@ impl<S: StateStore> Work<'_, S> {
 
     /// The reply to a write that a restore forbids.
     pub(super) fn refusal_by_restore(&self, live: &Live, id: Option<RequestId>) -> Option<Reply> {
-        let Some(point) = live.state.restore.filter(|_| !self.faults.has(PlantedFault::WriteDuringRestore))?.point else {
+        let Some(point) = live
+            .state
+            .restore
+            .filter(|_| !self.faults.has(PlantedFault::WriteDuringRestore))?
+            .point
+        else {
             return Some(Reply::Failed(Failure::restoring()));
         };
-        let seconds = id.and(point.0.saturating_add(RETRY_WINDOW_MS).checked_sub(live.state.clock.0))?.div_ceil(1_000);
-        let detail = format!("a restore has dropped the records of Idempotency-Key: such requests work again in {seconds} s");
-        Some(Reply::Failed(Failure::not_applied(FailureReason::Restored(seconds.try_into().unwrap_or(u32::MAX)), detail)))
+        let seconds = id
+            .and(point.0.saturating_add(RETRY_WINDOW_MS).checked_sub(live.state.clock.0))?
+            .div_ceil(1_000);
+        let detail = format!(
+            "a restore has dropped the records of Idempotency-Key: such requests work again in {seconds} s"
+        );
+        Some(Reply::Failed(Failure::not_applied(
+            FailureReason::Restored(seconds.try_into().unwrap_or(u32::MAX)),
+            detail,
+        )))
     }
 }

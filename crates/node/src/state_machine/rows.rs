@@ -6,7 +6,9 @@
 use super::changes::Recorder;
 pub use crate::protocol::migration::KeyHead;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flotilla_storage::store::layout::{self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, INLINE_VALUE_BYTES_MAX, RowKind};
+use flotilla_storage::store::layout::{
+    self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, INLINE_VALUE_BYTES_MAX, RowKind,
+};
 use flotilla_storage::store::{StoreError, WriteBatch};
 use flotilla_types::{Key, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -36,13 +38,19 @@ pub(super) struct RowWriter {
 
 impl KeyHead {
     pub(super) fn of_value(version: Version, value: &[u8], deadline: Option<Timestamp>) -> KeyHead {
-        let chunks = if value.len() > INLINE_VALUE_BYTES_MAX { value.len().div_ceil(CHUNK_BYTES) as u32 } else { 0 };
+        let chunks = if value.len() > INLINE_VALUE_BYTES_MAX {
+            value.len().div_ceil(CHUNK_BYTES) as u32
+        } else {
+            0
+        };
         KeyHead { version, value_bytes: value.len() as u32, chunks, deadline }
     }
 
     /// Returns the head and the inline value.
     pub fn decode(relative_key: &[u8], row: Bytes) -> Result<(KeyHead, Bytes), StoreError> {
-        let wrong = |what: &str| StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()));
+        let wrong = |what: &str| {
+            StoreError::Damaged(format!("the row \"{}\" {what}", relative_key.escape_ascii()))
+        };
         let mut rest = layout::verify_shared(relative_key, row)?;
         let Some((header, _)) = rest.split_first_chunk::<KEY_ROW_HEADER_BYTES>() else {
             return Err(wrong("is too short"));
@@ -52,16 +60,23 @@ impl KeyHead {
         rest.advance(KEY_ROW_HEADER_BYTES);
         let mut deadline = None;
         if tag & TAG_EXPIRING != 0 {
-            let Some(bytes) = rest.first_chunk::<DEADLINE_BYTES>() else { return Err(wrong("has no deadline")) };
+            let Some(bytes) = rest.first_chunk::<DEADLINE_BYTES>() else {
+                return Err(wrong("has no deadline"));
+            };
             deadline = Some(Timestamp(u64::from_le_bytes(*bytes)));
             rest.advance(DEADLINE_BYTES);
         }
         match tag & !TAG_EXPIRING {
-            TAG_INLINE => Ok((KeyHead { version, value_bytes: rest.len() as u32, chunks: 0, deadline }, rest)),
+            TAG_INLINE => {
+                Ok((KeyHead { version, value_bytes: rest.len() as u32, chunks: 0, deadline }, rest))
+            }
             TAG_CHUNKED => {
-                let Ok(numbers) = <[u8; 8]>::try_from(&rest[..]) else { return Err(wrong("has no length and chunk count")) };
+                let Ok(numbers) = <[u8; 8]>::try_from(&rest[..]) else {
+                    return Err(wrong("has no length and chunk count"));
+                };
                 let [a, b, c, d, e, f, g, h] = numbers;
-                let (value_bytes, chunks) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]));
+                let (value_bytes, chunks) =
+                    (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]));
                 let head = KeyHead { version, value_bytes, chunks, deadline };
                 Ok((head, Bytes::new()))
             }
@@ -116,7 +131,13 @@ impl RowWriter {
     }
 
     /// Returns the new digest.
-    pub(super) fn delete_row(&mut self, prefix: &[u8; GENERATION_PREFIX_BYTES], kind: RowKind, rest: &[u8], hash: u64) -> u64 {
+    pub(super) fn delete_row(
+        &mut self,
+        prefix: &[u8; GENERATION_PREFIX_BYTES],
+        kind: RowKind,
+        rest: &[u8],
+        hash: u64,
+    ) -> u64 {
         make_room(&mut self.buffer, GENERATION_PREFIX_BYTES + 1 + rest.len());
         self.buffer.put_slice(prefix);
         self.buffer.put_u8(kind as u8);
@@ -146,27 +167,47 @@ impl RowWriter {
             end += DEADLINE_BYTES;
         }
         if head.chunks == 0 {
-            hash = self.put_row(prefix, RowKind::Key, key.as_bytes(), (&header[..end], value), hash);
+            hash =
+                self.put_row(prefix, RowKind::Key, key.as_bytes(), (&header[..end], value), hash);
         } else {
             header[end..][..4].copy_from_slice(&head.value_bytes.to_le_bytes());
             header[end + 4..][..4].copy_from_slice(&head.chunks.to_le_bytes());
-            hash = self.put_row(prefix, RowKind::Key, key.as_bytes(), (&header[..end + 8], &[]), hash);
+            hash =
+                self.put_row(prefix, RowKind::Key, key.as_bytes(), (&header[..end + 8], &[]), hash);
             for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate() {
                 // The version shows that a chunk belongs to its key row.
                 let version = head.version.0.to_le_bytes();
-                hash = self.put_row(prefix, RowKind::Chunk, &chunk_rest(key, number as u32), (&version, chunk), hash);
+                hash = self.put_row(
+                    prefix,
+                    RowKind::Chunk,
+                    &chunk_rest(key, number as u32),
+                    (&version, chunk),
+                    hash,
+                );
             }
         }
         self.delete_chunks(prefix, key, head.chunks..before.map_or(0, |before| before.chunks), hash)
     }
 
     /// Returns the new digest.
-    pub(super) fn delete_key(&mut self, prefix: &[u8; GENERATION_PREFIX_BYTES], key: &Key, before: KeyHead, hash: u64) -> u64 {
+    pub(super) fn delete_key(
+        &mut self,
+        prefix: &[u8; GENERATION_PREFIX_BYTES],
+        key: &Key,
+        before: KeyHead,
+        hash: u64,
+    ) -> u64 {
         let hash = self.delete_row(prefix, RowKind::Key, key.as_bytes(), hash);
         self.delete_chunks(prefix, key, 0..before.chunks, hash)
     }
 
-    fn delete_chunks(&mut self, prefix: &[u8; GENERATION_PREFIX_BYTES], key: &Key, numbers: std::ops::Range<u32>, mut hash: u64) -> u64 {
+    fn delete_chunks(
+        &mut self,
+        prefix: &[u8; GENERATION_PREFIX_BYTES],
+        key: &Key,
+        numbers: std::ops::Range<u32>,
+        mut hash: u64,
+    ) -> u64 {
         for number in numbers {
             hash = self.delete_row(prefix, RowKind::Chunk, &chunk_rest(key, number), hash);
         }
@@ -174,7 +215,13 @@ impl RowWriter {
     }
 
     /// Writes a row of the control state. Returns the new digest.
-    pub(super) fn put_control(&mut self, prefix: &[u8; GENERATION_PREFIX_BYTES], name: &[u8], value: &[u8], hash: u64) -> u64 {
+    pub(super) fn put_control(
+        &mut self,
+        prefix: &[u8; GENERATION_PREFIX_BYTES],
+        name: &[u8],
+        value: &[u8],
+        hash: u64,
+    ) -> u64 {
         self.put_row(prefix, RowKind::Control, name, (value, &[]), hash)
     }
 

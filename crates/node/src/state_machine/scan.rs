@@ -60,9 +60,13 @@ pub fn run_scan(job: &ScanJob) -> Scanned {
 }
 
 /// Sets `at` to the replica that is being read.
-fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<GroupId>), StoreError> {
+fn scan(
+    job: &ScanJob,
+    at: &mut Option<ReplicaKey>,
+) -> Result<(ScanChunk, Vec<GroupId>), StoreError> {
     let request = &job.request;
-    let rows_ahead = (request.items_max as usize / job.shards.len().max(1)).max(READ_AHEAD_ROWS_MIN) + 1;
+    let rows_ahead =
+        (request.items_max as usize / job.shards.len().max(1)).max(READ_AHEAD_ROWS_MIN) + 1;
     let bytes_ahead = (request.bytes_max as usize / job.shards.len().max(1)).min(READ_AHEAD_BYTES);
     let mut gone = Vec::new();
     let mut sources: Vec<Source> = Vec::new();
@@ -71,9 +75,12 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
         let skips_damage = job.skipping.contains(&replica.group);
         // Check in the same view: rows of an old generation may be partly deleted.
         match clock_in_force(&**view, *replica, filing.generation)? {
-            Some(clock) => {
-                sources.push(Source { clock, slots: *slots, skips_damage, ..Source::new(&**view, *replica, *filing, &request.range) })
-            }
+            Some(clock) => sources.push(Source {
+                clock,
+                slots: *slots,
+                skips_damage,
+                ..Source::new(&**view, *replica, *filing, &request.range)
+            }),
             None => gone.push(replica.group),
         }
     }
@@ -90,7 +97,8 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
         let source = &mut sources[number];
         let Some(row) = source.ahead.front() else { continue };
         let row_bytes = row.bytes(request);
-        let is_full = chunk.items.len() >= request.items_max as usize || bytes + row_bytes > request.bytes_max as usize;
+        let is_full = chunk.items.len() >= request.items_max as usize
+            || bytes + row_bytes > request.bytes_max as usize;
         if is_full && !chunk.items.is_empty() {
             chunk.more = true;
             break;
@@ -105,7 +113,12 @@ fn scan(job: &ScanJob, at: &mut Option<ReplicaKey>) -> Result<(ScanChunk, Vec<Gr
         };
         if !(source.skips_damage && matches!(value, Err(StoreError::Damaged(_)))) {
             bytes += row_bytes;
-            chunk.items.push(ScanItem { key, version: head.version, value: value?, expires_at: head.deadline });
+            chunk.items.push(ScanItem {
+                key,
+                version: head.version,
+                value: value?,
+                expires_at: head.deadline,
+            });
         }
         if source.ahead.is_empty() {
             source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
@@ -143,13 +156,21 @@ pub(super) struct Source<'a> {
 
 impl Row {
     fn bytes(&self, request: &ScanRequest) -> usize {
-        ITEM_BYTES + self.key.as_bytes().len() + if request.keys_only { 0 } else { self.head.value_bytes as usize }
+        ITEM_BYTES
+            + self.key.as_bytes().len()
+            + if request.keys_only { 0 } else { self.head.value_bytes as usize }
     }
 }
 
 impl<'a> Source<'a> {
-    pub(super) fn new(view: &'a dyn StoreView, replica: ReplicaKey, filing: Filing, range: &KeyRange) -> Source<'a> {
-        let row = |rest: &[u8]| layout::data_row(filing.under, filing.generation, RowKind::Key, rest);
+    pub(super) fn new(
+        view: &'a dyn StoreView,
+        replica: ReplicaKey,
+        filing: Filing,
+        range: &KeyRange,
+    ) -> Source<'a> {
+        let row =
+            |rest: &[u8]| layout::data_row(filing.under, filing.generation, RowKind::Key, rest);
         let to = range.end.as_ref().map_or_else(|| layout::prefix_end(&row(&[])), |end| row(end));
         Source {
             view,
@@ -165,7 +186,10 @@ impl<'a> Source<'a> {
     }
 
     /// The keys of one page, and how far the list has come.
-    pub(super) fn list(&self, request: &ListRequest) -> Result<(Vec<KeyChange>, Listed), StoreError> {
+    pub(super) fn list(
+        &self,
+        request: &ListRequest,
+    ) -> Result<(Vec<KeyChange>, Listed), StoreError> {
         let mut keys = Vec::new();
         let add = |Row { key, head, inline }| {
             let value = match (request.filter.keys_only, head.chunks) {
@@ -174,10 +198,17 @@ impl<'a> Source<'a> {
                 (false, _) => read_chunks(self.view, self.filing, &key, head)?,
             };
             let bytes = if head.chunks > 0 { value.len() } else { 0 };
-            keys.push(KeyChange { kind: ChangeKind::Create, key, version: head.version, deadline: head.deadline, value });
+            keys.push(KeyChange {
+                kind: ChangeKind::Create,
+                key,
+                version: head.version,
+                deadline: head.deadline,
+                value,
+            });
             Ok(bytes)
         };
-        let listed = self.walk(request.bytes_max as usize, |slot| request.slots.contains(slot), add)?;
+        let listed =
+            self.walk(request.bytes_max as usize, |slot| request.slots.contains(slot), add)?;
         Ok((keys, listed))
     }
 
@@ -191,7 +222,11 @@ impl<'a> Source<'a> {
         let mut listed = Listed::All;
         if self.from < self.to {
             self.view.try_scan(&self.from, &self.to, &mut |row_key, row| {
-                let cost = if wants(Slot::of(&row_key[KEY_AT..])) { visit(read_row(row_key, row)?)? } else { 0 };
+                let cost = if wants(Slot::of(&row_key[KEY_AT..])) {
+                    visit(read_row(row_key, row)?)?
+                } else {
+                    0
+                };
                 budget = budget.saturating_sub(ROW_BYTES + row_key.len() + row.len() + cost);
                 if budget > 0 {
                     return Ok(ControlFlow::Continue(()));
@@ -204,11 +239,18 @@ impl<'a> Source<'a> {
     }
 
     /// Reads up to `rows_max` rows and `bytes_max` bytes ahead.
-    fn read_ahead(&mut self, reverse: bool, (rows_max, bytes_max): (usize, usize)) -> Result<(), StoreError> {
+    fn read_ahead(
+        &mut self,
+        reverse: bool,
+        (rows_max, bytes_max): (usize, usize),
+    ) -> Result<(), StoreError> {
         let (view, ahead, clock, slots) = (self.view, &mut self.ahead, self.clock, self.slots);
         let (mut failed, mut bytes, mut last) = (None, 0, None);
         let is_own = |row_key: &[u8]| slots.contains(Slot::of(&row_key[KEY_AT..]));
-        let mut visit = |row_key: &[u8], row: &[u8]| match is_own(row_key).then(|| read_row(row_key, row)).transpose() {
+        let mut visit = |row_key: &[u8], row: &[u8]| match is_own(row_key)
+            .then(|| read_row(row_key, row))
+            .transpose()
+        {
             Ok(None) => ControlFlow::Continue(()),
             Ok(Some(found)) if found.head.is_expired(clock) => ControlFlow::Continue(()),
             Ok(Some(found)) => {
@@ -244,10 +286,12 @@ impl<'a> Source<'a> {
 }
 
 fn read_row(row_key: &[u8], row: &[u8]) -> Result<Row, StoreError> {
-    let (head, inline) = KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], Bytes::copy_from_slice(row))?;
+    let (head, inline) =
+        KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], Bytes::copy_from_slice(row))?;
     Ok(Row { key: read_key(row_key)?, head, inline })
 }
 
 fn read_key(row_key: &[u8]) -> Result<Key, StoreError> {
-    Key::new(Bytes::copy_from_slice(&row_key[KEY_AT..])).map_err(|error| StoreError::Damaged(format!("key row: {error}")))
+    Key::new(Bytes::copy_from_slice(&row_key[KEY_AT..]))
+        .map_err(|error| StoreError::Damaged(format!("key row: {error}")))
 }

@@ -87,13 +87,18 @@ pub(super) fn open<V: StoreView>(
     let (index, term) = state.applied;
     if is_open {
         // Everything in the state that follows from the applied entries.
-        let counters = [index.0, term.0, state.version.0, state.clock.0, state.hash, state.keys, state.bytes];
-        let hash = counters.iter().fold(0, |hash, number| xxh3_64_with_seed(&number.to_le_bytes(), hash));
+        let counters =
+            [index.0, term.0, state.version.0, state.clock.0, state.hash, state.keys, state.bytes];
+        let hash =
+            counters.iter().fold(0, |hash, number| xxh3_64_with_seed(&number.to_le_bytes(), hash));
         let Filing { under, generation } = state.filing(replica);
         let prefix = layout::data_prefix(under, generation);
         let from = prefix.to_vec();
         view.keep_only(&prefix);
-        scrubs.insert(replica, Scrub { index, view, prefix, from, hash, keys: 0, keys_counted: state.keys });
+        scrubs.insert(
+            replica,
+            Scrub { index, view, prefix, from, hash, keys: 0, keys_counted: state.keys },
+        );
     }
     ScrubMark { index, term, is_open }
 }
@@ -121,7 +126,10 @@ impl<V: StoreView> Scrub<V> {
         }
         if self.keys != self.keys_counted {
             let (held, counted) = (self.keys, self.keys_counted);
-            return Ok(ScrubStep::Incomplete(format!("{replica} counts {counted} keys at {}, but the store has {held}", self.index)));
+            return Ok(ScrubStep::Incomplete(format!(
+                "{replica} counts {counted} keys at {}, but the store has {held}",
+                self.index
+            )));
         }
         Ok(ScrubStep::Done { bytes, hash: self.hash })
     }
@@ -129,9 +137,16 @@ impl<V: StoreView> Scrub<V> {
 
 impl<S: StateStore> Applier<S> {
     /// Hashes about `bytes_max` bytes, at least one row, of the view at `index`.
-    pub fn scrub(&mut self, replica: ReplicaKey, index: LogIndex, bytes_max: u64) -> Result<ScrubStep, ApplyError> {
+    pub fn scrub(
+        &mut self,
+        replica: ReplicaKey,
+        index: LogIndex,
+        bytes_max: u64,
+    ) -> Result<ScrubStep, ApplyError> {
         self.check()?;
-        let Some(scrub) = self.scrubs.get_mut(&replica).filter(|scrub| scrub.index == index) else { return Ok(ScrubStep::Gone) };
+        let Some(scrub) = self.scrubs.get_mut(&replica).filter(|scrub| scrub.index == index) else {
+            return Ok(ScrubStep::Gone);
+        };
         let step = match scrub.step(replica, bytes_max) {
             Ok(step) => step,
             Err(StoreError::Damaged(detail)) => ScrubStep::Damaged(detail),

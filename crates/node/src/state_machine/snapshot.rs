@@ -145,7 +145,8 @@ impl<V: StoreView> SnapshotReader<V> {
                 last
             },
         );
-        let (mut last, totals, left_out) = (None, &mut self.totals, self.left_out.map(|kind| kind as u8));
+        let (mut last, totals, left_out) =
+            (None, &mut self.totals, self.left_out.map(|kind| kind as u8));
         self.view.try_scan(&from, &layout::prefix_end(&self.prefix), &mut |key, value| {
             let relative_key = &key[GENERATION_PREFIX_BYTES..];
             if left_out == Some(relative_key[0]) {
@@ -179,7 +180,13 @@ pub(super) struct Incoming {
 
 impl Incoming {
     pub(super) fn new(prefix: [u8; GENERATION_PREFIX_BYTES]) -> Incoming {
-        Incoming { prefix, number: 0, last: Bytes::new(), totals: Totals::default(), complete: false }
+        Incoming {
+            prefix,
+            number: 0,
+            last: Bytes::new(),
+            totals: Totals::default(),
+            complete: false,
+        }
     }
 
     /// Verifies the next chunk and returns its rows with the prefix of the new generation.
@@ -209,7 +216,9 @@ impl Incoming {
                 reader.finish()?;
                 if (rows, bytes) != (self.totals.rows, self.totals.bytes) {
                     let Totals { rows: found, bytes: found_bytes, .. } = self.totals;
-                    let what = format!("received {found} rows with {found_bytes} bytes, expected {rows} with {bytes}");
+                    let what = format!(
+                        "received {found} rows with {found_bytes} bytes, expected {rows} with {bytes}"
+                    );
                     return Err(ChunkError::Incomplete(what));
                 }
                 self.complete = true;
@@ -227,9 +236,13 @@ impl Incoming {
             if RowKind::from_byte(kind).is_none() {
                 return Err(ChunkError::Unknown(format!("row kind {kind}")));
             }
-            layout::verify(&relative_key, &value).map_err(|error| ChunkError::Row(error.to_string()))?;
+            layout::verify(&relative_key, &value)
+                .map_err(|error| ChunkError::Row(error.to_string()))?;
             if relative_key <= self.last {
-                return Err(ChunkError::Row(format!("the row \"{}\" is out of order", relative_key.escape_ascii())));
+                return Err(ChunkError::Row(format!(
+                    "the row \"{}\" is out of order",
+                    relative_key.escape_ascii()
+                )));
             }
             self.totals.count(&relative_key, &value);
             let mut key = BytesMut::with_capacity(GENERATION_PREFIX_BYTES + relative_key.len());
@@ -247,7 +260,10 @@ impl Incoming {
             return Err(ChunkError::Incomplete(format!("received only {} chunks", self.number)));
         }
         if self.totals.keys != state.keys {
-            return Err(ChunkError::Incomplete(format!("received {} keys, but the state counts {}", self.totals.keys, state.keys)));
+            return Err(ChunkError::Incomplete(format!(
+                "received {} keys, but the state counts {}",
+                self.totals.keys, state.keys
+            )));
         }
         Ok(())
     }

@@ -100,7 +100,18 @@ impl ReplicaState {
         let (index, hash) = self.checkpoint.unwrap_or_default();
         let (applied, term) = self.applied;
         let under = self.filed_under.map_or(0, |replica| replica.0);
-        for number in [applied.0, term.0, self.version.0, self.clock.0, self.hash, index.0, hash, self.keys, self.bytes, under] {
+        for number in [
+            applied.0,
+            term.0,
+            self.version.0,
+            self.clock.0,
+            self.hash,
+            index.0,
+            hash,
+            self.keys,
+            self.bytes,
+            under,
+        ] {
             out.put_u64_le(number);
         }
         self.membership.encode(out);
@@ -121,7 +132,11 @@ impl ReplicaState {
     pub fn decode_with_control(bytes: Bytes) -> Result<ReplicaState, DecodeError> {
         let mut reader = Reader::new(bytes);
         let state = ReplicaState::decode(reader.bytes("replica state")?)?;
-        let control = if reader.remaining() == 0 { None } else { Some(Arc::new(ControlState::decode(reader.rest())?)) };
+        let control = if reader.remaining() == 0 {
+            None
+        } else {
+            Some(Arc::new(ControlState::decode(reader.rest())?))
+        };
         Ok(ReplicaState { control, ..state })
     }
 
@@ -140,10 +155,12 @@ impl ReplicaState {
             version: Version(r.u64("version")?),
             clock: Timestamp(r.u64("clock")?),
             hash: r.u64("hash")?,
-            checkpoint: Some((LogIndex(r.u64("checkpoint index")?), r.u64("checkpoint hash")?)).filter(|(index, _)| index.0 > 0),
+            checkpoint: Some((LogIndex(r.u64("checkpoint index")?), r.u64("checkpoint hash")?))
+                .filter(|(index, _)| index.0 > 0),
             keys: r.u64("keys")?,
             bytes: r.u64("bytes")?,
-            filed_under: Some(ReplicaId(r.u64("replica id of the rows")?)).filter(|replica| replica.0 != 0),
+            filed_under: Some(ReplicaId(r.u64("replica id of the rows")?))
+                .filter(|replica| replica.0 != 0),
             membership: Membership::decode(r)?,
             ownership: if has_slots { r.value("slots")? } else { Ownership::default() },
             restore: (r.remaining() > 0).then(|| r.value("restore")).transpose()?,

@@ -9,13 +9,18 @@ use super::idempotency::{RESULT_BYTES_MAX, Recorded};
 use super::open_transactions::OpenTransaction;
 use super::work::Work;
 use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::protocol::transaction::{Decision, Part, Prepare, ShardReply, Step, TransactionId, Vote};
+use crate::protocol::transaction::{
+    Decision, Part, Prepare, ShardReply, Step, TransactionId, Vote,
+};
 use flotilla_storage::store::StateStore;
 use flotilla_types::{OperationResult, PlantedFault, TransactionResult};
 
 /// Leaders do not propose writes of locked keys. If one does, it costs a retry, not data.
 pub(super) fn locked() -> Reply {
-    Reply::Failed(Failure::not_applied(FailureReason::Locked, "a transaction has locked the key: try again"))
+    Reply::Failed(Failure::not_applied(
+        FailureReason::Locked,
+        "a transaction has locked the key: try again",
+    ))
 }
 
 /// The refusal of a transaction whose results must be recorded, and are too large for that.
@@ -28,7 +33,12 @@ fn refusal_of_results(part: &Part, results: &[OperationResult]) -> Option<Reply>
 
 impl<S: StateStore> Work<'_, S> {
     /// Without `answers_wanted`, the reply may lack results.
-    pub(super) fn apply_step(&mut self, live: &mut Live, step: Step, answers_wanted: bool) -> Result<Reply, EntryError> {
+    pub(super) fn apply_step(
+        &mut self,
+        live: &mut Live,
+        step: Step,
+        answers_wanted: bool,
+    ) -> Result<Reply, EntryError> {
         match step {
             Step::Run(part) => self.run(live, &part, answers_wanted),
             Step::Prepare(prepare) => {
@@ -41,11 +51,15 @@ impl<S: StateStore> Work<'_, S> {
                 Ok(reply)
             }
             Step::Resolve(id, decision) => self.resolve(live, id, decision).map(Reply::Shard),
-            Step::Restore(step) => self.apply_restore(live, step).map(|()| Reply::Shard(ShardReply::Restored(live.state.restore))),
+            Step::Restore(step) => self
+                .apply_restore(live, step)
+                .map(|()| Reply::Shard(ShardReply::Restored(live.state.restore))),
             Step::Migrate(step) => self.apply_migration(live, step).map(|()| Reply::Absent),
             Step::Forget(ids) => {
                 for id in ids {
-                    if let Some(OpenTransaction::Committed { .. }) = live.state.transactions.get(id).as_deref() {
+                    if let Some(OpenTransaction::Committed { .. }) =
+                        live.state.transactions.get(id).as_deref()
+                    {
                         self.set_transaction(live, id, None);
                     }
                 }
@@ -66,19 +80,33 @@ impl<S: StateStore> Work<'_, S> {
             return Some(locked());
         }
         live.first_reply(
-            part.transaction.request_id.filter(|_| !self.faults.has(PlantedFault::RetryIgnoresRecord))?,
+            part.transaction
+                .request_id
+                .filter(|_| !self.faults.has(PlantedFault::RetryIgnoresRecord))?,
             part.fingerprint,
             Some(&part.transaction),
         )
     }
 
-    fn run(&mut self, live: &mut Live, part: &Part, answers_wanted: bool) -> Result<Reply, EntryError> {
+    fn run(
+        &mut self,
+        live: &mut Live,
+        part: &Part,
+        answers_wanted: bool,
+    ) -> Result<Reply, EntryError> {
         if let Some(reply) = self.early_reply(live, part) {
             return Ok(reply);
         }
         let succeeded = self.checks_hold(live, part)?;
-        let space = if answers_wanted || part.transaction.request_id.is_some() { part.value_bytes_max } else { 0 };
-        let draft = match self.draft(live, part.transaction.branch(succeeded), live.start(), space)?.check_space(part) {
+        let space = if answers_wanted || part.transaction.request_id.is_some() {
+            part.value_bytes_max
+        } else {
+            0
+        };
+        let draft = match self
+            .draft(live, part.transaction.branch(succeeded), live.start(), space)?
+            .check_space(part)
+        {
             Ok(draft) => draft,
             Err(refusal) => return Ok(Reply::Shard(refusal)),
         };
@@ -89,7 +117,12 @@ impl<S: StateStore> Work<'_, S> {
         self.commit(live, part, succeeded, draft).map(Reply::Transaction)
     }
 
-    fn prepare(&mut self, live: &mut Live, prepare: Prepare, answers_wanted: bool) -> Result<Reply, EntryError> {
+    fn prepare(
+        &mut self,
+        live: &mut Live,
+        prepare: Prepare,
+        answers_wanted: bool,
+    ) -> Result<Reply, EntryError> {
         let (id, part) = (prepare.id, &prepare.part);
         let floor = live.state.transactions.floor(id.coordinator);
         if id.number <= floor && !self.faults.has(PlantedFault::LatePrepare) {
@@ -100,34 +133,61 @@ impl<S: StateStore> Work<'_, S> {
         }
         let (start, holds) = (live.start(), self.checks_hold(live, part)?);
         // All replicas must refuse the same parts.
-        let needs_results = answers_wanted || part.transaction.request_id.is_some() || part.transaction.has_gets();
-        let vote = if needs_results { self.vote(live, part, start, holds)? } else { Ok(Vote::default()) };
+        let needs_results =
+            answers_wanted || part.transaction.request_id.is_some() || part.transaction.has_gets();
+        let vote =
+            if needs_results { self.vote(live, part, start, holds)? } else { Ok(Vote::default()) };
         let vote = match vote {
             Ok(vote) => vote,
             Err(refusal) => return Ok(Reply::Shard(refusal)),
         };
-        if let Some(refusal) = refusal_of_results(part, &vote.then).or_else(|| refusal_of_results(part, &vote.otherwise)) {
+        if let Some(refusal) = refusal_of_results(part, &vote.then)
+            .or_else(|| refusal_of_results(part, &vote.otherwise))
+        {
             return Ok(refusal);
         }
         live.reserve_versions(part.transaction.mutations().count());
-        self.set_transaction(live, id, Some(OpenTransaction::Prepared { prepare: Box::new(prepare), start, holds }));
+        self.set_transaction(
+            live,
+            id,
+            Some(OpenTransaction::Prepared { prepare: Box::new(prepare), start, holds }),
+        );
         Ok(Reply::Shard(ShardReply::Prepared(vote)))
     }
 
     /// A forgotten transaction looks like an aborted one, so late decisions may contradict earlier ones. They change nothing.
-    fn resolve(&mut self, live: &mut Live, id: TransactionId, decision: Option<Decision>) -> Result<ShardReply, EntryError> {
+    fn resolve(
+        &mut self,
+        live: &mut Live,
+        id: TransactionId,
+        decision: Option<Decision>,
+    ) -> Result<ShardReply, EntryError> {
         match (live.state.transactions.get(id).as_deref(), decision) {
-            (Some(OpenTransaction::Committed { succeeded, .. }), _) => return Ok(ShardReply::Committed { succeeded: *succeeded }),
+            (Some(OpenTransaction::Committed { succeeded, .. }), _) => {
+                return Ok(ShardReply::Committed { succeeded: *succeeded });
+            }
             (Some(OpenTransaction::Prepared { prepare, start, holds }), None) => {
                 let without_results = Vote { holds: *holds, ..Vote::default() };
-                return Ok(ShardReply::Prepared(self.vote(live, &prepare.part, *start, *holds)?.unwrap_or(without_results)));
+                return Ok(ShardReply::Prepared(
+                    self.vote(live, &prepare.part, *start, *holds)?.unwrap_or(without_results),
+                ));
             }
-            (Some(OpenTransaction::Prepared { prepare, start, .. }), Some(Decision::Commit { succeeded })) => {
+            (
+                Some(OpenTransaction::Prepared { prepare, start, .. }),
+                Some(Decision::Commit { succeeded }),
+            ) => {
                 let Prepare { part, participants, .. } = &**prepare;
                 let space = part.transaction.request_id.map_or(0, |_| part.value_bytes_max);
                 let draft = self.draft(live, part.transaction.branch(succeeded), *start, space)?;
                 self.commit(live, part, succeeded, draft)?;
-                self.set_transaction(live, id, Some(OpenTransaction::Committed { participants: participants.clone(), succeeded }));
+                self.set_transaction(
+                    live,
+                    id,
+                    Some(OpenTransaction::Committed {
+                        participants: participants.clone(),
+                        succeeded,
+                    }),
+                );
                 return Ok(ShardReply::Committed { succeeded });
             }
             (Some(_), Some(Decision::Abort)) => self.set_transaction(live, id, None),
@@ -136,10 +196,21 @@ impl<S: StateStore> Work<'_, S> {
         Ok(ShardReply::Absent { floor: live.state.transactions.floor(id.coordinator) })
     }
 
-    fn commit(&mut self, live: &mut Live, part: &Part, succeeded: bool, draft: Draft) -> Result<TransactionResult, EntryError> {
+    fn commit(
+        &mut self,
+        live: &mut Live,
+        part: &Part,
+        succeeded: bool,
+        draft: Draft,
+    ) -> Result<TransactionResult, EntryError> {
         let result = TransactionResult { succeeded, results: self.write_draft(live, draft)? };
         if let Some(id) = part.transaction.request_id {
-            self.record(live, id, part.fingerprint, Recorded::of_transaction(&part.transaction, &result));
+            self.record(
+                live,
+                id,
+                part.fingerprint,
+                Recorded::of_transaction(&part.transaction, &result),
+            );
         }
         Ok(result)
     }

@@ -60,7 +60,12 @@ impl<'a, S: StateStore> Work<'a, S> {
         }
     }
 
-    pub(super) fn apply_command(&mut self, live: &mut Live, index: LogIndex, data: Bytes) -> Result<ControlAnswer, EntryError> {
+    pub(super) fn apply_command(
+        &mut self,
+        live: &mut Live,
+        index: LogIndex,
+        data: Bytes,
+    ) -> Result<ControlAnswer, EntryError> {
         let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
         let command = ControlCommand::decode(data).map_err(stop)?;
         let Some(control) = &mut live.state.control else {
@@ -69,8 +74,15 @@ impl<'a, S: StateStore> Work<'a, S> {
         let applied = Arc::make_mut(control).apply(&command);
         for row in &applied.rows {
             live.state.hash = match control.encode_row(*row) {
-                Some(value) => self.writer.put_control(&live.prefix, &row.encode(), &value, live.state.hash),
-                None => self.writer.delete_row(&live.prefix, RowKind::Control, &row.encode(), live.state.hash),
+                Some(value) => {
+                    self.writer.put_control(&live.prefix, &row.encode(), &value, live.state.hash)
+                }
+                None => self.writer.delete_row(
+                    &live.prefix,
+                    RowKind::Control,
+                    &row.encode(),
+                    live.state.hash,
+                ),
             };
             // Several commands of a job may change the same row.
             self.seen_twice = true;
@@ -104,7 +116,11 @@ impl<'a, S: StateStore> Work<'a, S> {
     }
 
     /// Applies a mutation with a request id only once.
-    fn apply_mutation(&mut self, live: &mut Live, mut mutation: Mutation) -> Result<Reply, EntryError> {
+    fn apply_mutation(
+        &mut self,
+        live: &mut Live,
+        mut mutation: Mutation,
+    ) -> Result<Reply, EntryError> {
         if !self.owns(live, &mutation.key) {
             return Ok(live.moved());
         }
@@ -112,11 +128,14 @@ impl<'a, S: StateStore> Work<'a, S> {
             return Ok(refusal);
         }
         if live.state.transactions.is_locked(&mutation.key)
-            && !(self.faults.has(PlantedFault::KeyExpiresWhileLocked) && mutation.change == Change::Expire)
+            && !(self.faults.has(PlantedFault::KeyExpiresWhileLocked)
+                && mutation.change == Change::Expire)
         {
             return Ok(locked());
         }
-        let Some(id) = mutation.request_id.take() else { return self.apply_change(live, mutation).map(Reply::Written) };
+        let Some(id) = mutation.request_id.take() else {
+            return self.apply_change(live, mutation).map(Reply::Written);
+        };
         let (fingerprint, slot) = (fingerprint(&mutation), mutation.key.slot());
         if let Some(first) = live.first_reply(id, fingerprint, None) {
             return Ok(first);

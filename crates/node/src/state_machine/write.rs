@@ -29,12 +29,20 @@ fn size_of(key: &Key, head: Option<KeyHead>) -> (u64, u64) {
 }
 
 fn count_down(count: u64, by: u64) -> Result<u64, EntryError> {
-    let damaged = || EntryError::Stop(StopReason::Damaged(format!("the state counts {count}, but its rows have at least {by}")));
+    let damaged = || {
+        EntryError::Stop(StopReason::Damaged(format!(
+            "the state counts {count}, but its rows have at least {by}"
+        )))
+    };
     count.checked_sub(by).ok_or_else(damaged)
 }
 
 impl<S: StateStore> Work<'_, S> {
-    pub(super) fn apply_change(&mut self, live: &mut Live, mutation: Mutation) -> Result<MutationResult, EntryError> {
+    pub(super) fn apply_change(
+        &mut self,
+        live: &mut Live,
+        mutation: Mutation,
+    ) -> Result<MutationResult, EntryError> {
         let mut before = self.find(live, &mutation.key)?;
         if let Some(stored) = before.as_mut().filter(|_| mutation.rewrites_value()) {
             self.load(live, &mutation.key, stored)?;
@@ -43,16 +51,34 @@ impl<S: StateStore> Work<'_, S> {
         let (result, mut effect) = evaluate(&mutation, before.as_ref(), clock, version);
         let before = before.map(|stored| stored.head);
         match &mut effect {
-            Effect::Keep if self.faults.has(PlantedFault::RefusedDeleteDeletes) && mutation.change == Change::Delete => {
+            Effect::Keep
+                if self.faults.has(PlantedFault::RefusedDeleteDeletes)
+                    && mutation.change == Change::Delete =>
+            {
                 effect = Effect::Set(None)
             }
-            Effect::Set(Some(Stored { head, .. })) if self.faults.has(PlantedFault::PutKeepsDeadline) => {
-                head.deadline = before.and_then(|head| head.deadline).filter(|kept| *kept > clock).or(head.deadline);
+            Effect::Set(Some(Stored { head, .. }))
+                if self.faults.has(PlantedFault::PutKeepsDeadline) =>
+            {
+                head.deadline = before
+                    .and_then(|head| head.deadline)
+                    .filter(|kept| *kept > clock)
+                    .or(head.deadline);
             }
             _ => {}
         }
         if let Effect::Set(after) = effect {
-            self.write(live, Write { keeps_value: mutation.keeps_value(), key: mutation.key, before, after, version, clock })?;
+            self.write(
+                live,
+                Write {
+                    keeps_value: mutation.keeps_value(),
+                    key: mutation.key,
+                    before,
+                    after,
+                    version,
+                    clock,
+                },
+            )?;
         }
         Ok(result)
     }
@@ -65,10 +91,15 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// Writes a key with its own version. Watches do not see it.
-    pub(super) fn write_copy(&mut self, live: &mut Live, change: KeyChange) -> Result<(), EntryError> {
+    pub(super) fn write_copy(
+        &mut self,
+        live: &mut Live,
+        change: KeyChange,
+    ) -> Result<(), EntryError> {
         let KeyChange { kind, key, version, deadline, value } = change;
         let before = self.find(live, &key)?.map(|stored| stored.head);
-        let after = (!kind.removes()).then(|| Stored { head: KeyHead::of_value(version, &value, deadline), value });
+        let after = (!kind.removes())
+            .then(|| Stored { head: KeyHead::of_value(version, &value, deadline), value });
         self.write_rows(live, key, before, after)
     }
 
@@ -80,11 +111,16 @@ impl<S: StateStore> Work<'_, S> {
         after: Option<Stored>,
     ) -> Result<(), EntryError> {
         live.state.hash = match (&after, before) {
-            (Some(Stored { head, value }), _) => self.writer.put_key(&live.prefix, &key, *head, value, before, live.state.hash),
+            (Some(Stored { head, value }), _) => {
+                self.writer.put_key(&live.prefix, &key, *head, value, before, live.state.hash)
+            }
             (None, Some(head)) => self.writer.delete_key(&live.prefix, &key, head, live.state.hash),
             (None, None) => return Ok(()),
         };
-        if after.is_some() && before.is_none_or(|head| head.is_expired(live.state.clock)) && live.state.ownership.owns(&key) {
+        if after.is_some()
+            && before.is_none_or(|head| head.is_expired(live.state.clock))
+            && live.state.ownership.owns(&key)
+        {
             live.creations.note(&key, live.state.applied.0.next());
         }
         let head = after.as_ref().map(|stored| stored.head);
@@ -117,10 +153,17 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// Reads the chunks of a value, unless it is complete.
-    pub(super) fn load(&self, live: &Live, key: &Key, stored: &mut Stored) -> Result<(), StoreError> {
+    pub(super) fn load(
+        &self,
+        live: &Live,
+        key: &Key,
+        stored: &mut Stored,
+    ) -> Result<(), StoreError> {
         if stored.value.len() != stored.head.value_bytes as usize {
-            let (under, generation) = layout::parse_generation(&live.prefix).expect("the prefix of a generation");
-            stored.value = read_chunks(&self.store.view()?, Filing { under, generation }, key, stored.head)?;
+            let (under, generation) =
+                layout::parse_generation(&live.prefix).expect("the prefix of a generation");
+            stored.value =
+                read_chunks(&self.store.view()?, Filing { under, generation }, key, stored.head)?;
         }
         Ok(())
     }

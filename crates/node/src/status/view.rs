@@ -1,12 +1,18 @@
 //! Builds the status document, and the evidence of the cluster's health, from the parts of the node.
 
 use super::{
-    ClusterStatus, ControlStatus, GroupView, HotSlot, LastScrubStatus, Location, MigrationStatus, MoveStatus, NodeStatus,
-    RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus, ShardStatus, UpgradeStatus,
+    ClusterStatus, ControlStatus, GroupView, HotSlot, LastScrubStatus, Location, MigrationStatus,
+    MoveStatus, NodeStatus, RebalancingStatus, ReplicaStatus, ScrubProgress, ScrubStatus,
+    ShardStatus, UpgradeStatus,
 };
 use crate::cluster::{Cluster, Led};
-use crate::cluster_health::{Evidence, GroupEvidence, Health, JOIN_TIME, NodeEvidence, SUSPECT_TIME, TRANSITION_TIME, assess};
-use crate::control::{MOVE_BYTES_PER_SECOND, Move, NodeRecord, NodeState, Observed, Rebalancing, Resharding, Stage, moves};
+use crate::cluster_health::{
+    Evidence, GroupEvidence, Health, JOIN_TIME, NodeEvidence, SUSPECT_TIME, TRANSITION_TIME, assess,
+};
+use crate::control::{
+    MOVE_BYTES_PER_SECOND, Move, NodeRecord, NodeState, Observed, Rebalancing, Resharding, Stage,
+    moves,
+};
 use crate::protocol::access::{Rights, TokenHash};
 use crate::protocol::report::{GroupReport, Report, ScrubResult, Sending};
 use crate::protocol::request::Failure;
@@ -14,7 +20,9 @@ use crate::router::Router;
 use crate::shards::Shards;
 use crate::state_machine::REPLICA_MARGIN_BITS;
 use crate::turn::Context;
-use flotilla_types::{GroupId, Key, Membership, NodeId, ReplicaId, Role, ShardId, Slots, Timestamp};
+use flotilla_types::{
+    GroupId, Key, Membership, NodeId, ReplicaId, Role, ShardId, Slots, Timestamp,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster and this node, as of the last event of the node.
@@ -39,7 +47,10 @@ impl View<'_> {
 
     /// The name and the rights of the user with this token.
     pub fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
-        self.cx.control.user_of(token, self.cx.time()).map(|(name, user)| (name.to_owned(), user.rights.clone()))
+        self.cx
+            .control
+            .user_of(token, self.cx.time())
+            .map(|(name, user)| (name.to_owned(), user.rights.clone()))
     }
 
     /// Whether a join token is still valid; `None` if the cluster does not list it.
@@ -54,7 +65,8 @@ impl View<'_> {
 
     /// Whether the control group's leader has not confirmed its list of users lately: it has just started, or is cut off.
     pub fn may_lack_users(&self) -> bool {
-        !self.shards.has_latest_control() && self.cluster.control_copy.confirmed(self.cx.now.instant).is_none()
+        !self.shards.has_latest_control()
+            && self.cluster.control_copy.confirmed(self.cx.now.instant).is_none()
     }
 
     /// The time by the clocks of the nodes; 0 while it is not known.
@@ -90,13 +102,23 @@ impl View<'_> {
     /// The fewest voters that a group has here, or should have.
     pub fn voters_min(&self) -> usize {
         let desired = self.cx.control.groups.values().map(|record| record.voters.len());
-        self.shards.views().map(|view| view.membership.voters.len()).filter(|count| *count > 0).chain(desired).min().unwrap_or(0)
+        self.shards
+            .views()
+            .map(|view| view.membership.voters.len())
+            .filter(|count| *count > 0)
+            .chain(desired)
+            .min()
+            .unwrap_or(0)
     }
 
     /// The leader of a group, as far as this node knows.
     pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         let leads = self.shards.local(group).is_some_and(|replica| replica.is_leader);
-        if leads { Some(self.cx.me) } else { self.router.leader_of(group, &|group| self.shards.local(group), self.cx) }
+        if leads {
+            Some(self.cx.me)
+        } else {
+            self.router.leader_of(group, &|group| self.shards.local(group), self.cx)
+        }
     }
 
     /// Whether this node can serve requests. At first it must know the leaders of all groups, and its replicas must catch up. So a rolling
@@ -106,7 +128,9 @@ impl View<'_> {
         let mut groups = self.cx.control.groups.keys();
         let has_settled = self.cx.now.instant.saturating_since(self.cx.started) >= JOIN_TIME;
         let knows = |group: &GroupId| self.leader_of(*group).is_some();
-        !self.cx.is_shutting_down && self.shards.has_caught_up(self.cx) && if has_settled { groups.any(knows) } else { groups.all(knows) }
+        !self.cx.is_shutting_down
+            && self.shards.has_caught_up(self.cx)
+            && if has_settled { groups.any(knows) } else { groups.all(knows) }
     }
 
     /// The shard of a key, and the nodes that have it.
@@ -117,9 +141,14 @@ impl View<'_> {
         let replica = self.shards.views().find(|view| view.group == group && view.applied.0 > 0);
         let nodes: Vec<NodeId> = match replica {
             Some(replica) => replica.membership.members().into_values().collect(),
-            None => control.groups.get(&group).map(|record| record.wanted().map(|member| member.node).collect()).unwrap_or_default(),
+            None => control
+                .groups
+                .get(&group)
+                .map(|record| record.wanted().map(|member| member.node).collect())
+                .unwrap_or_default(),
         };
-        let mut replicas: Vec<String> = nodes.into_iter().map(|node| control.name_of(node)).collect();
+        let mut replicas: Vec<String> =
+            nodes.into_iter().map(|node| control.name_of(node)).collect();
         replicas.sort_unstable();
         let leader = self.leader_of(group).map(|node| control.name_of(node));
         Location { slot: key.slot().0, shard, leader, replicas }
@@ -137,27 +166,43 @@ impl View<'_> {
         let View { cx, shards, cluster, .. } = *self;
         let now = cx.now.instant;
         let own = shards.report(cx);
-        let report_of = |node: NodeId| if node == cx.me { Some(&own) } else { cluster.reports().fresh(node, now) };
+        let report_of = |node: NodeId| {
+            if node == cx.me { Some(&own) } else { cluster.reports().fresh(node, now) }
+        };
         let led = cluster.reports().led(&own, cx);
         let with_replicas = self.nodes_with_replicas(&led);
         let nodes = cx.control.members().map(|(id, record)| {
             let evidence = NodeEvidence {
                 name: record.profile.name.clone(),
-                unreachable_for: cx.peers.unreachable_since(id, now).map(|since| now.saturating_since(since)),
+                unreachable_for: cx
+                    .peers
+                    .unreachable_since(id, now)
+                    .map(|since| now.saturating_since(since)),
                 unfit: cx.peers.degraded(id, now),
                 takes_replicas: record.state == NodeState::Active && record.profile.weight > 0,
                 has_replicas: with_replicas.contains(&id),
-                links: report_of(id).map(|report: &Report| report.links.clone()).unwrap_or_default(),
+                links: report_of(id)
+                    .map(|report: &Report| report.links.clone())
+                    .unwrap_or_default(),
             };
             (id, evidence)
         });
         let nodes: BTreeMap<NodeId, NodeEvidence> = nodes.collect();
         // The reports of a node that only others reach do not arrive here, but it continues to lead.
-        let is_reached =
-            |node: NodeId| nodes.values().any(|other| other.unreachable_for.is_none() && other.links.get(&node) == Some(&None));
+        let is_reached = |node: NodeId| {
+            nodes.values().any(|other| {
+                other.unreachable_for.is_none() && other.links.get(&node) == Some(&None)
+            })
+        };
         // A new shard matters once it may open.
         let mut in_use = cx.control.layout.groups_in_use();
-        for record in cx.control.layout.migrations.iter().filter(|record| record.stage == Stage::Planned && record.is_split()) {
+        for record in cx
+            .control
+            .layout
+            .migrations
+            .iter()
+            .filter(|record| record.stage == Stage::Planned && record.is_split())
+        {
             in_use.remove(&record.migration.target.group());
         }
         let groups = in_use.iter().map(|group| {
@@ -171,7 +216,9 @@ impl View<'_> {
         let control_leader = self.leader_of(GroupId::CONTROL);
         Evidence {
             seen_by: cx.me,
-            control_has_leader: control_leader.is_some_and(|node| nodes.get(&node).is_some_and(|node| node.unreachable_for.is_none())),
+            control_has_leader: control_leader.is_some_and(|node| {
+                nodes.get(&node).is_some_and(|node| node.unreachable_for.is_none())
+            }),
             replicas_desired: cx.control.replicas_wanted as usize,
             has_shrunk: cx.control.nodes.values().any(|record| record.state == NodeState::Removed),
             groups: groups.collect(),
@@ -183,7 +230,10 @@ impl View<'_> {
         let here: Vec<GroupView> = self.shards.views().collect();
         let reported = led.iter().map(|(group, led)| (*group, &led.report.membership));
         let known = reported.chain(here.iter().map(|view| (view.group, &view.membership)));
-        known.filter(|(group, _)| *group != GroupId::CONTROL).flat_map(|(_, membership)| membership.members().into_values()).collect()
+        known
+            .filter(|(group, _)| *group != GroupId::CONTROL)
+            .flat_map(|(_, membership)| membership.members().into_values())
+            .collect()
     }
 
     fn group_evidence(&self, group: GroupId, led: Option<&Led<'_>>) -> GroupEvidence {
@@ -192,19 +242,26 @@ impl View<'_> {
         let Some(Led { report, lost }) = led else {
             // Only the voters of the control group get reports. The other nodes know their own replicas.
             let is_lost = self.shards.has_reported_outage(group);
-            let must_know = replica.is_none() && self.shards.control_group().leads && now.saturating_since(self.cx.started) >= JOIN_TIME;
-            let leaderless_for = is_lost.then_some(TRANSITION_TIME).or(must_know.then_some(JOIN_TIME));
+            let must_know = replica.is_none()
+                && self.shards.control_group().leads
+                && now.saturating_since(self.cx.started) >= JOIN_TIME;
+            let leaderless_for =
+                is_lost.then_some(TRANSITION_TIME).or(must_know.then_some(JOIN_TIME));
             return GroupEvidence { leaderless_for, ..GroupEvidence::default() };
         };
         // The report of a new leader has not arrived yet.
-        let has_new_leader = replica.is_some_and(|replica| replica.term > report.term && replica.leader.is_some());
+        let has_new_leader =
+            replica.is_some_and(|replica| replica.term > report.term && replica.leader.is_some());
         GroupEvidence {
             membership: Some(report.membership.clone()),
             lagging: report.lagging.iter().copied().collect(),
             lagging_for: self.cluster.reports().lagging_for(group, now),
             leaderless_for: lost.filter(|_| !has_new_leader).map(|at| now.saturating_since(at)),
             is_restoring: report.is_restoring,
-            is_undecided: report.scrub.last.is_some_and(|last| last.result == ScrubResult::Undecided),
+            is_undecided: report
+                .scrub
+                .last
+                .is_some_and(|last| last.result == ScrubResult::Undecided),
         }
     }
 
@@ -222,15 +279,20 @@ impl View<'_> {
             }
         }
         let name = |node: NodeId| control.name_of(node);
-        let shards: Vec<GroupId> = control.layout.slots.iter().map(|(shard, _)| shard.group()).collect();
+        let shards: Vec<GroupId> =
+            control.layout.slots.iter().map(|(shard, _)| shard.group()).collect();
         let (resharding, rules) = (Resharding::new(control, &observed), self.cx.config.shard_rules);
         let hot_slots = resharding.hot_slots(rules.unwrap_or_default()).into_iter();
-        let mut nodes: Vec<NodeStatus> =
-            control.members().map(|(id, record)| self.node_status(id, record, &shards, &observed, &evidence)).collect();
+        let mut nodes: Vec<NodeStatus> = control
+            .members()
+            .map(|(id, record)| self.node_status(id, record, &shards, &observed, &evidence))
+            .collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let control_voters: Vec<NodeId> = match observed.groups.get(&GroupId::CONTROL) {
             Some(report) => report.membership.voters.values().copied().collect(),
-            None => control.groups[&GroupId::CONTROL].voters.iter().map(|member| member.node).collect(),
+            None => {
+                control.groups[&GroupId::CONTROL].voters.iter().map(|member| member.node).collect()
+            }
         };
         ClusterStatus {
             cluster_id: control.cluster,
@@ -241,9 +303,19 @@ impl View<'_> {
             } else {
                 control.layout.planned_slots().shard_count()
             },
-            migrations: control.layout.migrations.iter().map(|record| MigrationStatus::of(record, control, &observed)).collect(),
+            migrations: control
+                .layout
+                .migrations
+                .iter()
+                .map(|record| MigrationStatus::of(record, control, &observed))
+                .collect(),
             hot_slots: hot_slots
-                .map(|(shard, rule, median)| HotSlot { slot: median.slot, shard, by: rule.as_str().into(), percent: median.percent })
+                .map(|(shard, rule, median)| HotSlot {
+                    slot: median.slot,
+                    shard,
+                    by: rule.as_str().into(),
+                    percent: median.percent,
+                })
                 .collect(),
             upgrade: UpgradeStatus::of(control, self.cx.time()),
             last_backup_ms: Some(control.last_backup.0).filter(|ms| *ms > 0),
@@ -253,8 +325,16 @@ impl View<'_> {
                 voters: control_voters.into_iter().map(name).collect(),
             },
             nodes,
-            shards: control.layout.slots.iter().filter_map(|(shard, slots)| self.shard_status(shard, slots, &observed)).collect(),
-            moves: moves(control, &observed).into_iter().map(|moving| self.move_status(&moving, &observed)).collect(),
+            shards: control
+                .layout
+                .slots
+                .iter()
+                .filter_map(|(shard, slots)| self.shard_status(shard, slots, &observed))
+                .collect(),
+            moves: moves(control, &observed)
+                .into_iter()
+                .map(|moving| self.move_status(&moving, &observed))
+                .collect(),
             rebalancing: RebalancingStatus {
                 paused: control.rebalancing == Rebalancing::Paused,
                 bytes_per_second: control.move_bytes_per_second,
@@ -268,12 +348,22 @@ impl View<'_> {
 
     /// The leader of a group by the latest report, if it is reachable.
     fn reported_leader(&self, group: GroupId, observed: &Observed) -> Option<NodeId> {
-        let is_leaderless = self.shards.local(group).is_some_and(|replica| replica.is_initialized && replica.leaderless_since.is_some());
+        let is_leaderless = self
+            .shards
+            .local(group)
+            .is_some_and(|replica| replica.is_initialized && replica.leaderless_since.is_some());
         let leader = observed.groups.get(&group).map(|report| report.leader);
         leader.filter(|node| !is_leaderless && self.cx.is_reachable(*node))
     }
 
-    fn node_status(&self, id: NodeId, record: &NodeRecord, shards: &[GroupId], observed: &Observed, evidence: &Evidence) -> NodeStatus {
+    fn node_status(
+        &self,
+        id: NodeId,
+        record: &NodeRecord,
+        shards: &[GroupId],
+        observed: &Observed,
+        evidence: &Evidence,
+    ) -> NodeStatus {
         let cx = self.cx;
         let has_replica = |group: &&GroupId| match observed.groups.get(group) {
             Some(report) => report.membership.replica_on(id).is_some(),
@@ -286,7 +376,8 @@ impl View<'_> {
             _ if cx.is_reachable(id) => "draining",
             _ => known.map_or("down", |node| node.state()),
         };
-        let down_for = known.and_then(|node| node.unreachable_for).filter(|time| *time >= SUSPECT_TIME);
+        let down_for =
+            known.and_then(|node| node.unreachable_for).filter(|time| *time >= SUSPECT_TIME);
         let last = self.cluster.reports().last(id).map(|(_, report)| report);
         let unfit = known.and_then(|node| node.unfit).filter(|_| cx.is_reachable(id));
         NodeStatus {
@@ -301,9 +392,18 @@ impl View<'_> {
             down_for_ms: down_for.map(|time| time.as_millis() as u64),
             unfit: unfit.map(|reason| reason.as_str().into()),
             replicas: shards.iter().filter(has_replica).count() as u64,
-            leaders: shards.iter().filter(|group| self.reported_leader(**group, observed) == Some(id)).count() as u64,
-            bytes: if id == cx.me { self.shards.bytes() } else { last.map_or(0, |report| report.bytes) },
-            figures: last.filter(|_| id == cx.me || cx.is_reachable(id)).map(|report| report.figures.clone()),
+            leaders: shards
+                .iter()
+                .filter(|group| self.reported_leader(**group, observed) == Some(id))
+                .count() as u64,
+            bytes: if id == cx.me {
+                self.shards.bytes()
+            } else {
+                last.map_or(0, |report| report.bytes)
+            },
+            figures: last
+                .filter(|_| id == cx.me || cx.is_reachable(id))
+                .map(|report| report.figures.clone()),
         }
     }
 
@@ -318,23 +418,42 @@ impl View<'_> {
                 .groups
                 .get(&group)?
                 .wanted()
-                .map(|member| ReplicaStatus { node: control.name_of(member.node), role: "voter".into(), damaged: false })
+                .map(|member| ReplicaStatus {
+                    node: control.name_of(member.node),
+                    role: "voter".into(),
+                    damaged: false,
+                })
                 .collect(),
         };
         for key in observed.damaged.iter().filter(|key| key.group == group) {
-            let node = report.and_then(|report| report.membership.node_of(key.replica)).map(|node| control.name_of(node));
-            replicas.iter_mut().for_each(|replica| replica.damaged |= node.as_ref() == Some(&replica.node));
+            let node = report
+                .and_then(|report| report.membership.node_of(key.replica))
+                .map(|node| control.name_of(node));
+            replicas
+                .iter_mut()
+                .for_each(|replica| replica.damaged |= node.as_ref() == Some(&replica.node));
         }
         let leader = self.reported_leader(group, observed).map(|node| control.name_of(node));
         let term = report.map_or(0, |report| report.term.0);
-        Some(ShardStatus { id, slots: slots.bounds(), bytes, load, leader, term, replicas, scrub: report.map(scrub_status) })
+        Some(ShardStatus {
+            id,
+            slots: slots.bounds(),
+            bytes,
+            load,
+            leader,
+            term,
+            replicas,
+            scrub: report.map(scrub_status),
+        })
     }
 
     fn move_status(&self, moving: &Move, observed: &Observed) -> MoveStatus {
         let name = |node: NodeId| self.cx.control.name_of(node);
         let report = observed.groups.get(&moving.group);
         let bytes_total = report.map_or(0, |report| report.bytes);
-        let sending = report.and_then(|report| report.sending).filter(|sending| Some(sending.to) == moving.to);
+        let sending = report
+            .and_then(|report| report.sending)
+            .filter(|sending| Some(sending.to) == moving.to);
         MoveStatus {
             shard: moving.group.shard(),
             from: moving.from.map(name),
@@ -350,7 +469,8 @@ impl View<'_> {
 /// The time left at the speed so far.
 fn time_left_ms(sending: Sending, bytes_total: u64) -> Option<u64> {
     let bytes_left = bytes_total.saturating_sub(sending.bytes_done);
-    let left = (sending.elapsed.as_millis() * u128::from(bytes_left)).checked_div(u128::from(sending.bytes_done))?;
+    let left = (sending.elapsed.as_millis() * u128::from(bytes_left))
+        .checked_div(u128::from(sending.bytes_done))?;
     Some(left as u64)
 }
 
@@ -362,11 +482,20 @@ fn scrub_status(report: &GroupReport) -> ScrubStatus {
             result: last.result.as_str().into(),
             copies: last.copies,
         }),
-        running: report.scrub.bytes_done.map(|bytes_done| ScrubProgress { bytes_done, bytes_total: report.bytes }),
+        running: report
+            .scrub
+            .bytes_done
+            .map(|bytes_done| ScrubProgress { bytes_done, bytes_total: report.bytes }),
     }
 }
 
 fn replicas_of(membership: &Membership, name: &impl Fn(NodeId) -> String) -> Vec<ReplicaStatus> {
-    let role = |id: ReplicaId| if membership.role_of(id) == Some(Role::Voter) { "voter" } else { "learner" };
-    membership.members().into_iter().map(|(id, node)| ReplicaStatus { node: name(node), role: role(id).into(), damaged: false }).collect()
+    let role = |id: ReplicaId| {
+        if membership.role_of(id) == Some(Role::Voter) { "voter" } else { "learner" }
+    };
+    membership
+        .members()
+        .into_iter()
+        .map(|(id, node)| ReplicaStatus { node: name(node), role: role(id).into(), damaged: false })
+        .collect()
 }

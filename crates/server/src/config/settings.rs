@@ -144,15 +144,19 @@ impl Settings {
     /// If the file cannot be read or has an invalid setting.
     pub fn load(self, flags: &ArgMatches) -> Result<Settings, ConfigError> {
         let Some(path) = &self.config else { return Ok(self) };
-        let invalid = |error: String| ConfigError::File(format!("invalid configuration file {}: {error}", path.display()));
+        let invalid = |error: String| {
+            ConfigError::File(format!("invalid configuration file {}: {error}", path.display()))
+        };
         let text = std::fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?;
-        let mut settings = Settings::from_toml(&text).map_err(|error| invalid(error.to_string()))?;
+        let mut settings =
+            Settings::from_toml(&text).map_err(|error| invalid(error.to_string()))?;
         settings.update_from_arg_matches(flags).expect("the flags are already parsed");
         Ok(settings)
     }
 
     pub(super) fn from_toml(text: &str) -> Result<Settings, ConfigError> {
-        toml::from_str(text).map_err(|error| ConfigError::File(error.to_string().trim_end().to_owned()))
+        toml::from_str(text)
+            .map_err(|error| ConfigError::File(error.to_string().trim_end().to_owned()))
     }
 }
 

@@ -62,7 +62,9 @@ impl Caller {
     }
 
     pub(super) fn is_still_admin<B: Backend>(&self, backend: &B) -> bool {
-        self.user.as_ref().is_none_or(|(_, token)| backend.user_of(*token).is_some_and(|(_, rights)| rights.is_admin))
+        self.user.as_ref().is_none_or(|(_, token)| {
+            backend.user_of(*token).is_some_and(|(_, rights)| rights.is_admin)
+        })
     }
 
     /// Whether the user still exists and may read the range. Long responses check this again.
@@ -88,7 +90,11 @@ pub(super) fn authenticate<B: Backend>(
         return Ok((!server.options.require_credentials).then(|| Rc::clone(&server.anyone)));
     }
     let (mut known, epoch) = (connection.credentials.borrow_mut(), server.backend.epoch());
-    known.take_if(|known| known.header.as_ref() != header || known.epoch != epoch || now - known.since >= REMEMBERED_TIME);
+    known.take_if(|known| {
+        known.header.as_ref() != header
+            || known.epoch != epoch
+            || now - known.since >= REMEMBERED_TIME
+    });
     if known.is_none() {
         let caller = Rc::new(identify(server, header, client_key)?);
         server.connections.note_known(connection);
@@ -97,9 +103,15 @@ pub(super) fn authenticate<B: Backend>(
     Ok(known.as_ref().map(|known| Rc::clone(&known.caller)))
 }
 
-fn identify<B: Backend>(server: &HttpServer<B>, header: Option<&HeaderValue>, client_key: Option<TokenHash>) -> Result<Caller, Problem> {
+fn identify<B: Backend>(
+    server: &HttpServer<B>,
+    header: Option<&HeaderValue>,
+    client_key: Option<TokenHash>,
+) -> Result<Caller, Problem> {
     let unauthorized = |detail: &str| Problem::new(ErrorCode::Unauthorized, detail);
-    let node = |name: String, hash, kind| Ok(Caller { rights: Rights::default(), user: Some((name, hash)), kind });
+    let node = |name: String, hash, kind| {
+        Ok(Caller { rights: Rights::default(), user: Some((name, hash)), kind })
+    };
     let (hash, unknown) = if let (None, Some(key)) = (header, client_key) {
         if let Some(id) = server.backend.member_of(key) {
             return node(format!("(node {id})"), key, CallerKind::Member(id));
@@ -107,7 +119,8 @@ fn identify<B: Backend>(server: &HttpServer<B>, header: Option<&HeaderValue>, cl
         (key, "no user has this client certificate: create one with `flotilla user create --cert`")
     } else {
         let token = header.and_then(|header| parse_credentials(header.as_bytes()));
-        let token = token.ok_or_else(|| unauthorized("invalid Authorization header: expected Bearer TOKEN"))?;
+        let token = token
+            .ok_or_else(|| unauthorized("invalid Authorization header: expected Bearer TOKEN"))?;
         let token = TokenHash(Token::parse(token.trim()).map_err(unauthorized)?.sha256());
         if server.options.local_token == Some(token) {
             return Ok(Caller::with_all_rights());
@@ -118,7 +131,11 @@ fn identify<B: Backend>(server: &HttpServer<B>, header: Option<&HeaderValue>, cl
         (token, "unknown token: it was revoked, or belongs to another cluster")
     };
     let Some((name, rights)) = server.backend.user_of(hash) else {
-        return Err(if server.backend.may_lack_users() { Problem::new(ErrorCode::NotReady, USERS_UNKNOWN) } else { unauthorized(unknown) });
+        return Err(if server.backend.may_lack_users() {
+            Problem::new(ErrorCode::NotReady, USERS_UNKNOWN)
+        } else {
+            unauthorized(unknown)
+        });
     };
     Ok(Caller { rights, user: Some((name, hash)), kind: CallerKind::Client })
 }
@@ -128,7 +145,10 @@ fn parse_credentials(header: &[u8]) -> Option<String> {
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(value.to_owned());
     }
-    let decoded = scheme.eq_ignore_ascii_case("basic").then(|| BASE64_STANDARD.decode(value.trim()).ok()).flatten()?;
+    let decoded = scheme
+        .eq_ignore_ascii_case("basic")
+        .then(|| BASE64_STANDARD.decode(value.trim()).ok())
+        .flatten()?;
     Some(String::from_utf8(decoded).ok()?.split_once(':')?.1.to_owned())
 }
 
@@ -136,7 +156,11 @@ fn parse_credentials(header: &[u8]) -> Option<String> {
 ///
 /// # Errors
 /// If it needs credentials or more rights.
-pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Caller>) -> Result<(), Problem> {
+pub(super) fn check_access(
+    route: Route<'_>,
+    query: &Query,
+    caller: Option<&Caller>,
+) -> Result<(), Problem> {
     let rights = caller.map(|caller| &caller.rights);
     if rights.is_some_and(|rights| rights.is_admin) {
         return Ok(());
@@ -144,16 +168,20 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
     let require = |is_allowed: &dyn Fn(&Rights) -> bool| match rights {
         Some(rights) if is_allowed(rights) => Ok(()),
         Some(_) => Err(forbidden()),
-        None if route == Route::Join => {
-            Err(Problem::new(ErrorCode::Unauthorized, "credentials are required: pass --join-token, from `flotilla cluster join-token`"))
-        }
-        None => {
-            Err(Problem::new(ErrorCode::Unauthorized, "credentials are required: set FLOTILLA_TOKEN, or send Authorization: Bearer TOKEN"))
-        }
+        None if route == Route::Join => Err(Problem::new(
+            ErrorCode::Unauthorized,
+            "credentials are required: pass --join-token, from `flotilla cluster join-token`",
+        )),
+        None => Err(Problem::new(
+            ErrorCode::Unauthorized,
+            "credentials are required: set FLOTILLA_TOKEN, or send Authorization: Bearer TOKEN",
+        )),
     };
     // Each new route needs a decision, so there is no default.
     match route {
-        Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_) => Ok(()),
+        Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_) => {
+            Ok(())
+        }
         Route::WrongMethod(_) | Route::Unknown => Ok(()),
         Route::Cluster | Route::Locate(_) | Route::Stats | Route::Metrics => require(&|_| true),
         Route::Batch | Route::Transaction => require(&|rights| *rights != Rights::default()),
@@ -185,15 +213,26 @@ pub(super) fn check_access(route: Route<'_>, query: &Query, caller: Option<&Call
             require(&|rights| rights.allows_range(KeyAccess::Write, &range))
         }
         Route::Join => require(&|_| caller.is_some_and(|caller| caller.kind != CallerKind::Client)),
-        Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => require(&|_| false),
+        Route::NodeRemove(_)
+        | Route::NodeDrain(_)
+        | Route::ShardLeader(_)
+        | Route::Rebalance
+        | Route::Recover => require(&|_| false),
         Route::ShardSplit(_) | Route::ShardMerge(_) | Route::RequestShards => require(&|_| false),
-        Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => require(&|_| false),
-        Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => require(&|_| false),
+        Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => {
+            require(&|_| false)
+        }
+        Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => {
+            require(&|_| false)
+        }
     }
 }
 
 pub(super) fn forbidden() -> Problem {
-    Problem::new(ErrorCode::Forbidden, "permission denied: ask an administrator for a token with this right")
+    Problem::new(
+        ErrorCode::Forbidden,
+        "permission denied: ask an administrator for a token with this right",
+    )
 }
 
 #[cfg(test)]

@@ -26,7 +26,12 @@ pub trait Backend: 'static {
 
     /// Executes a request. A reply always arrives within `timeout`, so the server needs no timer. Dropping the future does not
     /// cancel the request, which keeps its permit.
-    fn request(&self, request: Request, permit: Permit, timeout: Duration) -> impl Future<Output = Reply>;
+    fn request(
+        &self,
+        request: Request,
+        permit: Permit,
+        timeout: Duration,
+    ) -> impl Future<Output = Reply>;
 
     /// Whether memory for replies that no task has taken is short.
     fn is_crowded(&self) -> bool {

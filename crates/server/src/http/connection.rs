@@ -25,21 +25,38 @@ const HEAD_BYTES_MAX: usize = 80 << 10;
 /// idle connection keeps its buffer.
 const BUFFER_BYTES_MAX: usize = 96 << 10;
 
-pub(super) async fn serve_connection<B: Backend>(server: Rc<HttpServer<B>>, socket: TcpStream, registration: Registration, _place: Place) {
+pub(super) async fn serve_connection<B: Backend>(
+    server: Rc<HttpServer<B>>,
+    socket: TcpStream,
+    registration: Registration,
+    _place: Place,
+) {
     let state = registration.state.clone();
     let mut accept = pin!(async {
         let Some(tls) = &server.options.tls else { return Some(Socket::Plain(socket)) };
-        Socket::accept(socket, tls).await.inspect_err(|error| tracing::debug!("no TLS connection with a client: {error}")).ok()
+        Socket::accept(socket, tls)
+            .await
+            .inspect_err(|error| tracing::debug!("no TLS connection with a client: {error}"))
+            .ok()
     });
     let is_draining = || server.connections.dismisses(&state);
-    let accept = poll_fn(|cx| if is_draining() { Poll::Ready(None) } else { accept.as_mut().poll(cx) });
+    let accept =
+        poll_fn(|cx| if is_draining() { Poll::Ready(None) } else { accept.as_mut().poll(cx) });
     let Some(Some(socket)) = until_closed(&state, accept).await else { return };
     if server.options.requires_tls && matches!(socket, Socket::Plain(_)) {
-        return refuse(socket, &Problem::new(ErrorCode::TlsRequired, "this node needs https:// URLs")).await;
+        return refuse(
+            socket,
+            &Problem::new(ErrorCode::TlsRequired, "this node needs https:// URLs"),
+        )
+        .await;
     }
     state.client_key.set(socket.client_key());
     let mut stream = HttpStream::new(socket, server.connections.clone(), state.clone());
-    let Some(Some(received)) = until_closed(&state, serve_plain_requests(&server, &state, &mut stream)).await else { return };
+    let Some(Some(received)) =
+        until_closed(&state, serve_plain_requests(&server, &state, &mut stream)).await
+    else {
+        return;
+    };
     stream.put_back(received);
     let service = service_fn(|request| {
         let response = handle(server.clone(), state.clone(), request);

@@ -139,7 +139,8 @@ impl Connections {
     pub(super) fn limit_strangers(&self, count_max: usize) {
         let mut strangers = self.strangers.borrow_mut();
         if strangers.len() > count_max
-            && let Some(oldest) = strangers.pop_first().and_then(|id| self.open.borrow().get(&id).cloned())
+            && let Some(oldest) =
+                strangers.pop_first().and_then(|id| self.open.borrow().get(&id).cloned())
         {
             oldest.verdict.set(Some(Verdict::Close));
             oldest.wake();
@@ -152,15 +153,30 @@ impl Connections {
         if self.draining.get() {
             self.drain();
         }
-        let unread_time_max = if is_crowded || self.draining.get() { CROWDED_UNREAD_TIME_MAX } else { options.body_timeout };
-        let past = |since_ms: u64, timeout: Duration| u128::from(now_ms.saturating_sub(since_ms)) > timeout.as_millis();
+        let unread_time_max = if is_crowded || self.draining.get() {
+            CROWDED_UNREAD_TIME_MAX
+        } else {
+            options.body_timeout
+        };
+        let past = |since_ms: u64, timeout: Duration| {
+            u128::from(now_ms.saturating_sub(since_ms)) > timeout.as_millis()
+        };
         for connection in self.open.borrow().values() {
             let progress_ms = connection.progress_ms.get();
             let verdict = match connection.phase.get() {
-                Phase::Head if connection.head_began_ms.get().is_some_and(|began| past(began, options.head_timeout)) => {
+                Phase::Head
+                    if connection
+                        .head_began_ms
+                        .get()
+                        .is_some_and(|began| past(began, options.head_timeout)) =>
+                {
                     Verdict::HeadStalled
                 }
-                Phase::Head if connection.is_watch.get() && connection.awaits_reader.get() && past(progress_ms, unread_time_max) => {
+                Phase::Head
+                    if connection.is_watch.get()
+                        && connection.awaits_reader.get()
+                        && past(progress_ms, unread_time_max) =>
+                {
                     Verdict::Close
                 }
                 Phase::Head if past(progress_ms, options.idle_timeout) => Verdict::Close,
@@ -175,7 +191,11 @@ impl Connections {
 
     /// Whether a connection must stop waiting for a request, because the server shuts down.
     pub(super) fn dismisses(&self, connection: &ConnectionState) -> bool {
-        self.draining.get() && connection.unused_since_ms.get().is_none_or(|since| self.now_ms.get() - since > FIRST_REQUEST_MS)
+        self.draining.get()
+            && connection
+                .unused_since_ms
+                .get()
+                .is_none_or(|since| self.now_ms.get() - since > FIRST_REQUEST_MS)
     }
 
     /// Ends each connection after its current request.

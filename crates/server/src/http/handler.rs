@@ -32,7 +32,10 @@ pub(super) async fn handle<B: Backend>(
     let (parts, body) = request.into_parts();
     let mut body = RequestBody::new(Either::Left(body));
     let response = respond(&server, &connection, &parts, parts.uri.path(), &mut body).await;
-    connection.response_lengths.borrow_mut().push_back(response.sent_length(&parts.method).unwrap_or(u64::MAX));
+    connection
+        .response_lengths
+        .borrow_mut()
+        .push_back(response.sent_length(&parts.method).unwrap_or(u64::MAX));
     // The response reuses the memory of the request's headers.
     let mut headers = parts.headers;
     headers.clear();
@@ -59,7 +62,9 @@ pub(super) async fn respond<B: Backend>(
     let result = match request {
         Ok(request) => routes::respond(route, &request, body).await,
         // `EventSource` reconnects after an empty stream, but never after an error.
-        Err(Problem { code: ErrorCode::NotReady, .. }) if route == Route::Watch && may_start_later(parts) => {
+        Err(Problem { code: ErrorCode::NotReady, .. })
+            if route == Route::Watch && may_start_later(parts) =>
+        {
             Ok(Response::new(StatusCode::OK, "text/event-stream", ": the node is starting\n\n"))
         }
         Err(problem) => Err(problem),
@@ -83,11 +88,16 @@ pub(super) async fn respond<B: Backend>(
     }
     let detail = connection.audit_detail.take();
     if (matches!(status, 401 | 403) || route.is_administrative() || detail.is_some())
-        && let Some(audit) = server.options.audit.as_ref().filter(|_| server.backend.starting().is_none())
+        && let Some(audit) =
+            server.options.audit.as_ref().filter(|_| server.backend.starting().is_none())
     {
         let line = AuditLine {
             at_ms: server.clock.now().wall.0,
-            user: connection.credentials.borrow().as_ref().and_then(|known| known.user(&parts.headers)),
+            user: connection
+                .credentials
+                .borrow()
+                .as_ref()
+                .and_then(|known| known.user(&parts.headers)),
             address: connection.address,
             method: parts.method.to_string(),
             path: path.to_owned(),
@@ -95,7 +105,11 @@ pub(super) async fn respond<B: Backend>(
             status,
             repeated: 0,
         };
-        if is_allowed && route.is_administrative() { audit.add(line) } else { audit.add_refusal(line) }
+        if is_allowed && route.is_administrative() {
+            audit.add(line)
+        } else {
+            audit.add_refusal(line)
+        }
     }
     server.metrics.record(
         if waits { RouteKind::Watch } else { route.kind() },

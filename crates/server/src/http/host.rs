@@ -13,19 +13,35 @@ use std::net::IpAddr;
 ///
 /// # Errors
 /// If there is more than one `Host`, or none in HTTP/1.1.
-pub(super) fn find_host<'a>(target: &'a Uri, version: Version, headers: &'a HeaderMap) -> Result<&'a [u8], Problem> {
+pub(super) fn find_host<'a>(
+    target: &'a Uri,
+    version: Version,
+    headers: &'a HeaderMap,
+) -> Result<&'a [u8], Problem> {
     let mut hosts = headers.get_all(HOST).into_iter();
     let (first, second) = (hosts.next(), hosts.next());
     if second.is_some() || (first.is_none() && version == Version::HTTP_11) {
         // RFC 9112, section 3.2: a proxy might have understood another request.
-        return Err(Problem::new(ErrorCode::MalformedRequest, "an HTTP/1.1 request needs exactly one Host header"));
+        return Err(Problem::new(
+            ErrorCode::MalformedRequest,
+            "an HTTP/1.1 request needs exactly one Host header",
+        ));
     }
     // RFC 9112, section 3.2.2: an absolute target replaces `Host`.
-    Ok(target.authority().map(|authority| authority.as_str().as_bytes()).or(first.map(HeaderValue::as_bytes)).unwrap_or_default())
+    Ok(target
+        .authority()
+        .map(|authority| authority.as_str().as_bytes())
+        .or(first.map(HeaderValue::as_bytes))
+        .unwrap_or_default())
 }
 
 pub(super) fn parse_host(host: &[u8]) -> Result<Authority, Problem> {
-    let invalid = |_| Problem::new(ErrorCode::MalformedRequest, format!("invalid Host \"{}\": expected HOST:PORT", host.escape_ascii()));
+    let invalid = |_| {
+        Problem::new(
+            ErrorCode::MalformedRequest,
+            format!("invalid Host \"{}\": expected HOST:PORT", host.escape_ascii()),
+        )
+    };
     Authority::try_from(host).map_err(invalid)
 }
 
@@ -39,8 +55,17 @@ pub(super) fn check_host(host: &Authority, names: &[String]) -> Result<(), Probl
     let absolute = name.strip_suffix('.').unwrap_or(name);
     let is_own = literal.parse::<IpAddr>().is_ok()
         || absolute.eq_ignore_ascii_case("localhost")
-        || names.iter().any(|own| own.strip_suffix('.').unwrap_or(own).eq_ignore_ascii_case(absolute));
-    if is_own { Ok(()) } else { Err(Problem::new(ErrorCode::UnknownHost, format!("unknown host {name:?}: add it to --host-names"))) }
+        || names
+            .iter()
+            .any(|own| own.strip_suffix('.').unwrap_or(own).eq_ignore_ascii_case(absolute));
+    if is_own {
+        Ok(())
+    } else {
+        Err(Problem::new(
+            ErrorCode::UnknownHost,
+            format!("unknown host {name:?}: add it to --host-names"),
+        ))
+    }
 }
 
 #[cfg(test)]
@@ -49,7 +74,9 @@ mod tests {
 
     fn check(host: &str) -> Result<(), ErrorCode> {
         let names = ["db1.example".to_owned(), "Flotilla_Backend".to_owned()];
-        parse_host(host.as_bytes()).and_then(|host| check_host(&host, &names)).map_err(|problem| problem.code)
+        parse_host(host.as_bytes())
+            .and_then(|host| check_host(&host, &names))
+            .map_err(|problem| problem.code)
     }
 
     #[test]

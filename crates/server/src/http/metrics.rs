@@ -9,11 +9,23 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The labels `status` and `outcome` of finished requests.
-const ENDS: [(&str, &str); 5] = [("2xx", "ok"), ("3xx", "ok"), ("4xx", "not-applied"), ("5xx", "not-applied"), ("5xx", "unknown")];
+const ENDS: [(&str, &str); 5] = [
+    ("2xx", "ok"),
+    ("3xx", "ok"),
+    ("4xx", "not-applied"),
+    ("5xx", "not-applied"),
+    ("5xx", "unknown"),
+];
 
 const READS: [RouteKind; 2] = [RouteKind::KvGet, RouteKind::Scan];
-const WRITES: [RouteKind; 6] =
-    [RouteKind::KvPut, RouteKind::KvDelete, RouteKind::KvIncrement, RouteKind::DeleteRange, RouteKind::Batch, RouteKind::Transaction];
+const WRITES: [RouteKind; 6] = [
+    RouteKind::KvPut,
+    RouteKind::KvDelete,
+    RouteKind::KvIncrement,
+    RouteKind::DeleteRange,
+    RouteKind::Batch,
+    RouteKind::Transaction,
+];
 /// The 5xx entries of [`ENDS`].
 const FAILED: std::ops::Range<usize> = 3..5;
 
@@ -45,7 +57,13 @@ impl HttpMetrics {
         HttpMetrics { redis, ..HttpMetrics::default() }
     }
 
-    pub(super) fn record(&self, route: RouteKind, status: StatusCode, unknown: bool, took: Duration) {
+    pub(super) fn record(
+        &self,
+        route: RouteKind,
+        status: StatusCode,
+        unknown: bool,
+        took: Duration,
+    ) {
         let end = match status.as_u16() {
             _ if unknown => 4,
             ..300 => 0,
@@ -58,18 +76,24 @@ impl HttpMetrics {
     }
 
     pub(super) fn totals(&self) -> Totals {
-        let count = |route: &RouteKind| self.requests[*route as usize].iter().map(Cell::get).sum::<u64>();
-        let failed = |route: &RouteKind| self.requests[*route as usize][FAILED].iter().map(Cell::get).sum::<u64>();
+        let count =
+            |route: &RouteKind| self.requests[*route as usize].iter().map(Cell::get).sum::<u64>();
+        let failed = |route: &RouteKind| {
+            self.requests[*route as usize][FAILED].iter().map(Cell::get).sum::<u64>()
+        };
         let mut durations: Vec<(Option<Duration>, u64)> = self.redis.durations.buckets().collect();
         for route in READS.iter().chain(&WRITES) {
-            for (sum, (_, count)) in durations.iter_mut().zip(self.durations[*route as usize].buckets()) {
+            for (sum, (_, count)) in
+                durations.iter_mut().zip(self.durations[*route as usize].buckets())
+            {
                 sum.1 += count;
             }
         }
         Totals {
             reads: READS.iter().map(count).sum::<u64>() + self.redis.reads.get(),
             writes: WRITES.iter().map(count).sum::<u64>() + self.redis.writes.get(),
-            errors: READS.iter().chain(&WRITES).map(failed).sum::<u64>() + self.redis.failures.get(),
+            errors: READS.iter().chain(&WRITES).map(failed).sum::<u64>()
+                + self.redis.failures.get(),
             durations,
         }
     }
@@ -89,7 +113,12 @@ impl HttpMetrics {
         for route in RouteKind::ALL {
             let name = "flotilla_http_request_duration_seconds";
             let help = "Time from the request headers to the response.";
-            exposition.histogram(name, help, &[("route", route.as_str())], &self.durations[route as usize]);
+            exposition.histogram(
+                name,
+                help,
+                &[("route", route.as_str())],
+                &self.durations[route as usize],
+            );
         }
         exposition.samples([
             Sample::gauge("flotilla_http_connections", "Open HTTP connections.", connections as u64),
@@ -113,8 +142,13 @@ impl HttpMetrics {
 impl Totals {
     /// The difference from `earlier`.
     pub(super) fn since(&self, earlier: &Totals) -> Totals {
-        let earlier_count = |bucket: usize| earlier.durations.get(bucket).map_or(0, |(_, count)| *count);
-        let durations = self.durations.iter().enumerate().map(|(at, (bound, count))| (*bound, count - earlier_count(at)));
+        let earlier_count =
+            |bucket: usize| earlier.durations.get(bucket).map_or(0, |(_, count)| *count);
+        let durations = self
+            .durations
+            .iter()
+            .enumerate()
+            .map(|(at, (bound, count))| (*bound, count - earlier_count(at)));
         Totals {
             reads: self.reads - earlier.reads,
             writes: self.writes - earlier.writes,

@@ -91,7 +91,8 @@ pub async fn serve<B: Backend>(
     shutdown: impl Future<Output = ()>,
 ) {
     let unread = UnreadReplies::new(options.unread_bytes_max);
-    let (metrics, recent, connections) = (HttpMetrics::new(Rc::clone(&options.redis)), RecentStats::default(), Rc::default());
+    let (metrics, recent, connections) =
+        (HttpMetrics::new(Rc::clone(&options.redis)), RecentStats::default(), Rc::default());
     let date = RefCell::new(current_date());
     let anyone = Rc::new(Caller::with_all_rights());
     let server = Rc::new(HttpServer {
@@ -162,13 +163,24 @@ pub async fn serve<B: Backend>(
 
 impl<B: Backend> HttpServer<B> {
     /// Runs long work until the deadline, or until the server shuts down, which wakes all connections.
-    async fn until<T>(&self, deadline: Option<std::time::Instant>, work: impl Future<Output = T>) -> Result<T, Problem> {
-        let (mut work, mut timer) = (pin!(work), deadline.map(|at| Box::pin(tokio::time::sleep_until(at.into()))));
+    async fn until<T>(
+        &self,
+        deadline: Option<std::time::Instant>,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Problem> {
+        let (mut work, mut timer) =
+            (pin!(work), deadline.map(|at| Box::pin(tokio::time::sleep_until(at.into()))));
         poll_fn(|cx| {
             if self.connections.draining.get() {
-                Poll::Ready(Err(Problem::new(ErrorCode::ShuttingDown, "this node is shutting down: try another one")))
+                Poll::Ready(Err(Problem::new(
+                    ErrorCode::ShuttingDown,
+                    "this node is shutting down: try another one",
+                )))
             } else if timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
-                Poll::Ready(Err(Problem::new(ErrorCode::Timeout, "the time of ?timeout= has run out")))
+                Poll::Ready(Err(Problem::new(
+                    ErrorCode::Timeout,
+                    "the time of ?timeout= has run out",
+                )))
             } else {
                 work.as_mut().poll(cx).map(Ok)
             }

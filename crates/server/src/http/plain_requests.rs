@@ -62,7 +62,9 @@ pub(super) async fn serve_plain_requests<B: Backend>(
         if served.is_multiple_of(REQUESTS_PER_POLL) {
             tokio::task::yield_now().await;
         }
-        let Some(request) = PlainRequest::parse(&received, &mut parts) else { return Some(received) };
+        let Some(request) = PlainRequest::parse(&received, &mut parts) else {
+            return Some(received);
+        };
         let mut body = RequestBody::new(Either::Right(Full::new(received.slice_ref(request.body))));
         let mut response = respond(server, connection, &parts, request.path, &mut body).await;
         received = received.slice(request.length..);
@@ -95,7 +97,9 @@ impl PlainRequest<'_> {
             "DELETE" => Method::DELETE,
             _ => return None,
         };
-        let path = request.path.filter(|path| path.starts_with("/v1/kv/") && path.bytes().all(is_path_byte))?;
+        let path = request
+            .path
+            .filter(|path| path.starts_with("/v1/kv/") && path.bytes().all(is_path_byte))?;
         let (mut host, mut credentials, mut body_length) = (None, None, None);
         for header in request.headers.iter().filter(|header| !is_ignored(header)) {
             if header.name.eq_ignore_ascii_case("host") && host.is_none() {
@@ -112,7 +116,9 @@ impl PlainRequest<'_> {
         for (name, value) in [(HOST, Some(host)), (AUTHORIZATION, credentials)] {
             if parts.headers.get(&name).map(HeaderValue::as_bytes) != value {
                 match value {
-                    Some(value) => drop(parts.headers.insert(name, HeaderValue::from_bytes(value).ok()?)),
+                    Some(value) => {
+                        drop(parts.headers.insert(name, HeaderValue::from_bytes(value).ok()?))
+                    }
                     None => drop(parts.headers.remove(name)),
                 }
             }
@@ -129,12 +135,15 @@ fn is_path_byte(byte: u8) -> bool {
 
 fn is_ignored(header: &httparse::Header<'_>) -> bool {
     IGNORED_HEADERS.iter().any(|name| header.name.eq_ignore_ascii_case(name))
-        || header.name.eq_ignore_ascii_case("connection") && header.value.eq_ignore_ascii_case(b"keep-alive")
+        || header.name.eq_ignore_ascii_case("connection")
+            && header.value.eq_ignore_ascii_case(b"keep-alive")
 }
 
 fn parse_length(value: &[u8]) -> Option<usize> {
     // `parse` would accept a sign.
-    let digits = std::str::from_utf8(value).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?;
+    let digits = std::str::from_utf8(value)
+        .ok()
+        .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?;
     digits.parse().ok().filter(|length| *length < REQUEST_BYTES_MAX)
 }
 
@@ -150,22 +159,41 @@ mod tests {
     fn requests_of_common_clients_are_plain() {
         for (client, headers) in [
             ("flotilla bench", ""),
-            ("curl", "User-Agent: curl/8.14.1\r\nAccept: */*\r\nContent-Type: application/x-www-form-urlencoded\r\n"),
+            (
+                "curl",
+                "User-Agent: curl/8.14.1\r\nAccept: */*\r\nContent-Type: application/x-www-form-urlencoded\r\n",
+            ),
             ("Go", "User-Agent: Go-http-client/1.1\r\nAccept-Encoding: gzip\r\n"),
             (
                 "Python requests",
                 "User-Agent: python-requests/2.32.3\r\nAccept-Encoding: gzip, deflate\r\nAccept: */*\r\nConnection: keep-alive\r\n",
             ),
         ] {
-            assert!(is_plain(&format!("GET /v1/kv/a/1 HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n")), "{client}");
-            assert!(is_plain(&format!("PUT /v1/kv/a%20b HTTP/1.1\r\nHost: n1:7070\r\n{headers}Content-Length: 2\r\n\r\nv1")), "{client}");
-            assert!(is_plain(&format!("DELETE /v1/kv/a:1 HTTP/1.1\r\nHost: n1\r\n{headers}\r\n")), "{client}");
+            assert!(
+                is_plain(&format!("GET /v1/kv/a/1 HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n")),
+                "{client}"
+            );
+            assert!(
+                is_plain(&format!(
+                    "PUT /v1/kv/a%20b HTTP/1.1\r\nHost: n1:7070\r\n{headers}Content-Length: 2\r\n\r\nv1"
+                )),
+                "{client}"
+            );
+            assert!(
+                is_plain(&format!("DELETE /v1/kv/a:1 HTTP/1.1\r\nHost: n1\r\n{headers}\r\n")),
+                "{client}"
+            );
         }
     }
 
     #[test]
     fn other_requests_are_left_to_hyper() {
-        for line in ["HEAD /v1/kv/a HTTP/1.1", "GET /v1/kv/a?timeout=1s HTTP/1.1", "GET /v1/kv HTTP/1.1", "GET /v1/kv/a HTTP/1.0"] {
+        for line in [
+            "HEAD /v1/kv/a HTTP/1.1",
+            "GET /v1/kv/a?timeout=1s HTTP/1.1",
+            "GET /v1/kv HTTP/1.1",
+            "GET /v1/kv/a HTTP/1.0",
+        ] {
             assert!(!is_plain(&format!("{line}\r\nHost: n1\r\n\r\n")), "{line}");
         }
         for headers in [
@@ -181,7 +209,10 @@ mod tests {
             "Host: n1\r\nContent-Length: 18446744073709551615\r\n",
             "Host: n1\r\nContent-Length: 8\r\n",
         ] {
-            assert!(!is_plain(&format!("PUT /v1/kv/a HTTP/1.1\r\n{headers}\r\n1234567")), "{headers}");
+            assert!(
+                !is_plain(&format!("PUT /v1/kv/a HTTP/1.1\r\n{headers}\r\n1234567")),
+                "{headers}"
+            );
         }
     }
 }

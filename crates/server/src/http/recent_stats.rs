@@ -75,7 +75,8 @@ impl RecentStats {
     }
 
     pub(super) fn to_json(&self, node: &str) -> Bytes {
-        let answer = StatsAnswer { node, interval_ms: INTERVAL_MS, samples: &self.samples.borrow() };
+        let answer =
+            StatsAnswer { node, interval_ms: INTERVAL_MS, samples: &self.samples.borrow() };
         serde_json::to_vec(&answer).expect("plain data with text keys").into()
     }
 }
@@ -106,12 +107,26 @@ mod tests {
         record(&metrics, RouteKind::Probe, StatusCode::SERVICE_UNAVAILABLE, 40);
         stats.push(1_000, metrics.totals());
         let first = last(&stats);
-        assert_eq!((first.at_ms, first.reads, first.writes, first.errors), (1_000, 2, 1, 1), "probes are neither reads nor writes");
+        assert_eq!(
+            (first.at_ms, first.reads, first.writes, first.errors),
+            (1_000, 2, 1, 1),
+            "probes are neither reads nor writes"
+        );
         record(&metrics, RouteKind::Batch, OK, 40);
         stats.push(2_000, metrics.totals());
         assert_eq!((last(&stats).reads, last(&stats).writes, last(&stats).errors), (0, 1, 0));
         stats.push(3_000, metrics.totals());
-        assert_eq!(last(&stats), StatsSample { at_ms: 3_000, reads: 0, writes: 0, errors: 0, p50_us: None, p99_us: None });
+        assert_eq!(
+            last(&stats),
+            StatsSample {
+                at_ms: 3_000,
+                reads: 0,
+                writes: 0,
+                errors: 0,
+                p50_us: None,
+                p99_us: None
+            }
+        );
     }
 
     #[test]
@@ -139,7 +154,10 @@ mod tests {
         let json: serde_json::Value = serde_json::from_slice(&stats.to_json("n1")).expect("JSON");
         assert_eq!((&json["node"], &json["interval_ms"]), (&"n1".into(), &1_000.into()));
         let samples = json["samples"].as_array().expect("samples");
-        assert_eq!((samples.len(), &samples[0]["at_ms"], &samples[0]["p50_us"]), (SAMPLES_MAX, &8.into(), &serde_json::Value::Null));
+        assert_eq!(
+            (samples.len(), &samples[0]["at_ms"], &samples[0]["p50_us"]),
+            (SAMPLES_MAX, &8.into(), &serde_json::Value::Null)
+        );
     }
 
     #[test]

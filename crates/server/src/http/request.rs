@@ -22,7 +22,8 @@ use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{Condition, RequestId};
 use hyper::Method;
 use hyper::header::{
-    ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, ORIGIN, TRANSFER_ENCODING,
+    ACCEPT, CONTENT_RANGE, EXPECT, HeaderMap, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH,
+    ORIGIN, TRANSFER_ENCODING,
 };
 use hyper::http::request::Parts;
 use std::cell::Cell;
@@ -52,13 +53,22 @@ pub(super) struct HttpRequest<'a, B> {
 
 /// Whether the method may change data. Errors of such requests need an outcome.
 pub(super) fn is_write(method: &Method) -> bool {
-    !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE | Method::CONNECT)
+    !matches!(
+        *method,
+        Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE | Method::CONNECT
+    )
 }
 
 /// Whether a watch misses nothing if it begins with its next request.
 pub(super) fn may_start_later(parts: &Parts) -> bool {
-    let query = Query::parse(parts.uri.query(), Route::Watch.parameters().unwrap_or_default()).unwrap_or_default();
-    let mut ids = parts.headers.get(LAST_EVENT_ID).map(HeaderValue::as_bytes).into_iter().chain(query.value("from"));
+    let query = Query::parse(parts.uri.query(), Route::Watch.parameters().unwrap_or_default())
+        .unwrap_or_default();
+    let mut ids = parts
+        .headers
+        .get(LAST_EVENT_ID)
+        .map(HeaderValue::as_bytes)
+        .into_iter()
+        .chain(query.value("from"));
     matches!(query.switch("initial"), Ok(Some(true))) || ids.any(|id| !id.is_empty())
 }
 
@@ -84,11 +94,24 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
             check_origin(&parts.headers, host)?;
         }
         // Browsers send no `Origin` for scripts and images.
-        if parts.headers.get(SEC_FETCH_SITE).is_some_and(|site| site == "cross-site" || site == "same-site") && !route.is_public() {
-            return Err(Problem::new(ErrorCode::CrossOrigin, "other websites may not use this node"));
+        if parts
+            .headers
+            .get(SEC_FETCH_SITE)
+            .is_some_and(|site| site == "cross-site" || site == "same-site")
+            && !route.is_public()
+        {
+            return Err(Problem::new(
+                ErrorCode::CrossOrigin,
+                "other websites may not use this node",
+            ));
         }
         // hyper removes only the chunks, so the value would be stored compressed.
-        if parts.headers.get_all(TRANSFER_ENCODING).iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked")) {
+        if parts
+            .headers
+            .get_all(TRANSFER_ENCODING)
+            .iter()
+            .any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
+        {
             return Err(not_built("a Transfer-Encoding other than chunked"));
         }
         let query = match (route.parameters(), parts.uri.query()) {
@@ -96,20 +119,44 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
             _ => Query::default(),
         };
         // Ignoring the key could apply a write twice. Requests without a route get a better error later.
-        let supports_ids =
-            matches!(route, Route::KvPut(_) | Route::KvDelete(_) | Route::KvIncrement(_) | Route::Batch | Route::Transaction);
+        let supports_ids = matches!(
+            route,
+            Route::KvPut(_)
+                | Route::KvDelete(_)
+                | Route::KvIncrement(_)
+                | Route::Batch
+                | Route::Transaction
+        );
         let has_route = !matches!(route, Route::WrongMethod(_) | Route::Unknown);
-        if is_write(&parts.method) && has_route && !supports_ids && parts.headers.contains_key(IDEMPOTENCY_KEY) {
+        if is_write(&parts.method)
+            && has_route
+            && !supports_ids
+            && parts.headers.contains_key(IDEMPOTENCY_KEY)
+        {
             return Err(not_built("the header Idempotency-Key on this route"));
         }
-        let needs_node = !matches!(route.kind(), RouteKind::Probe | RouteKind::Other) || route == Route::Readyz;
+        let needs_node =
+            !matches!(route.kind(), RouteKind::Probe | RouteKind::Other) || route == Route::Readyz;
         if let Some(step) = server.backend.starting().filter(|_| needs_node) {
             return Err(Problem::new(ErrorCode::NotReady, step));
         }
-        let caller = if route.is_public() { None } else { authenticate(server, connection, &parts.headers, began)? };
+        let caller = if route.is_public() {
+            None
+        } else {
+            authenticate(server, connection, &parts.headers, began)?
+        };
         check_access(route, &query, caller.as_deref())?;
         let timeout = query.timeout()?;
-        Ok(HttpRequest { server, query, timeout, caller, connection, parts, began, permit: Cell::new(None) })
+        Ok(HttpRequest {
+            server,
+            query,
+            timeout,
+            caller,
+            connection,
+            parts,
+            began,
+            permit: Cell::new(None),
+        })
     }
 
     /// Passes a request to the node, with the remaining time. Not `async`, because the future would keep a copy of the request.
@@ -123,12 +170,18 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         self.permit.take().map_or_else(|| self.server.admission.admit().map_err(problem_of), Ok)
     }
 
-    pub(super) async fn read_body(&self, body: &mut RequestBody, bytes_max: usize) -> Result<Bytes, Problem> {
+    pub(super) async fn read_body(
+        &self,
+        body: &mut RequestBody,
+        bytes_max: usize,
+    ) -> Result<Bytes, Problem> {
         let has_arrived = body.has_arrived();
         let read = pin!(body.read(bytes_max, &self.server.admission, self.connection));
         let read = match has_arrived {
             true => read.await,
-            false => tokio::time::timeout(self.time_left()?, read).await.unwrap_or_else(|_| Err(body_stalled())),
+            false => tokio::time::timeout(self.time_left()?, read)
+                .await
+                .unwrap_or_else(|_| Err(body_stalled())),
         };
         self.connection.phase.set(Phase::Node);
         let (bytes, permit) = read?;
@@ -138,7 +191,10 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
     }
 
     pub(super) fn gateway(&self) -> Result<Rc<dyn Gateway>, Problem> {
-        self.server.backend.gateway().ok_or_else(|| Problem::new(ErrorCode::NotReady, "the node has not started yet"))
+        self.server
+            .backend
+            .gateway()
+            .ok_or_else(|| Problem::new(ErrorCode::NotReady, "the node has not started yet"))
     }
 
     /// The end of a request that has no default timeout.
@@ -148,14 +204,20 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
 
     /// The id after which a stream continues. One that is not base64 becomes empty, which is invalid too.
     pub(super) fn resume_id(&self) -> Option<Vec<u8>> {
-        let id = self.header(LAST_EVENT_ID).chain(self.query.value("from")).find(|id| !id.is_empty())?;
+        let id =
+            self.header(LAST_EVENT_ID).chain(self.query.value("from")).find(|id| !id.is_empty())?;
         Some(BASE64_URL_SAFE_NO_PAD.decode(id).unwrap_or_default())
     }
 
     /// The remaining part of the timeout.
     pub(super) fn time_left(&self) -> Result<Duration, Problem> {
         let left = self.timeout.checked_sub(self.began.elapsed()).filter(|left| !left.is_zero());
-        left.ok_or_else(|| Problem::new(ErrorCode::Timeout, "the request ran out of time before the node received it"))
+        left.ok_or_else(|| {
+            Problem::new(
+                ErrorCode::Timeout,
+                "the request ran out of time before the node received it",
+            )
+        })
     }
 
     /// The caller's token. The control leader checks it again.
@@ -187,7 +249,10 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
     }
 
     pub(super) fn condition(&self) -> Result<Condition, Problem> {
-        Ok(Condition { if_match: parse_if_match(self.header(IF_MATCH))?, if_none_match: parse_if_none_match(self.header(IF_NONE_MATCH))? })
+        Ok(Condition {
+            if_match: parse_if_match(self.header(IF_MATCH))?,
+            if_none_match: parse_if_none_match(self.header(IF_NONE_MATCH))?,
+        })
     }
 
     pub(super) fn request_id(&self) -> Result<Option<RequestId>, Problem> {
@@ -199,11 +264,15 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         let mut fields = self.header(IDEMPOTENCY_KEY);
         let Some(key) = fields.next() else { return Ok(None) };
         if fields.next().is_some() || !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) {
-            let detail = format!("invalid Idempotency-Key: expected one header with 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes");
+            let detail = format!(
+                "invalid Idempotency-Key: expected one header with 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
+            );
             return Err(Problem::new(ErrorCode::BadIdempotencyKey, detail));
         }
         let user = self.caller.as_ref().and_then(|caller| caller.user.as_ref());
-        Ok(Some(user.map_or_else(|| key.to_vec(), |(name, _)| [name.as_bytes(), b"\0", key].concat())))
+        Ok(Some(
+            user.map_or_else(|| key.to_vec(), |(name, _)| [name.as_bytes(), b"\0", key].concat()),
+        ))
     }
 
     fn header(&self, name: HeaderName) -> impl Iterator<Item = &[u8]> {
@@ -215,7 +284,9 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
 fn check_origin(headers: &HeaderMap, host: &[u8]) -> Result<(), Problem> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
     let host = String::from_utf8_lossy(host);
-    let authority = [&b"http://"[..], b"https://"].into_iter().find_map(|scheme| origin.as_bytes().strip_prefix(scheme));
+    let authority = [&b"http://"[..], b"https://"]
+        .into_iter()
+        .find_map(|scheme| origin.as_bytes().strip_prefix(scheme));
     if authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host.as_bytes())) {
         return Ok(());
     }

@@ -63,7 +63,9 @@ impl RequestBody {
             return Err(too_large(bytes_max));
         }
         // Clients with `Expect: 100-continue` have not sent the body yet.
-        announced.map_or(Ok(()), |announced| admission.check_length(announced)).map_err(problem_of)?;
+        announced
+            .map_or(Ok(()), |announced| admission.check_length(announced))
+            .map_err(problem_of)?;
         connection.phase.set(Phase::Body);
         let mut received = Received::default();
         let mut permit: Option<Permit> = None;
@@ -86,7 +88,11 @@ impl RequestBody {
     }
 
     /// The next piece of a body of any length. The time between two calls does not count as a stall of the client.
-    pub(super) async fn read_piece(&mut self, connection: &ConnectionState, now_ms: u64) -> Result<Option<Bytes>, Problem> {
+    pub(super) async fn read_piece(
+        &mut self,
+        connection: &ConnectionState,
+        now_ms: u64,
+    ) -> Result<Option<Bytes>, Problem> {
         connection.progress_ms.set(now_ms);
         connection.phase.set(Phase::Body);
         let piece = self.next(connection).await;
@@ -103,7 +109,12 @@ impl RequestBody {
                 None => Pin::new(&mut self.incoming).poll_frame(cx).map(Ok),
             });
             let Some(frame) = frame.await? else { return Ok(None) };
-            let cut_short = |error| Problem::new(ErrorCode::BodyCutShort, format!("the body is incomplete or malformed: {error}"));
+            let cut_short = |error| {
+                Problem::new(
+                    ErrorCode::BodyCutShort,
+                    format!("the body is incomplete or malformed: {error}"),
+                )
+            };
             // Trailers are ignored.
             if let Ok(data) = frame.map_err(cut_short)?.into_data() {
                 return Ok(Some(data));
@@ -126,7 +137,9 @@ impl Received {
         if self.joined.capacity() - self.joined.len() < data.len() {
             // Double the space, but at once up to an announced length that is trusted, and never beyond it.
             let announced = announced.and_then(|announced| usize::try_from(announced).ok());
-            let capacity = announced.map_or(2 * length, |announced| announced.min((2 * length).max(TRUSTED_LENGTH_MAX)));
+            let capacity = announced.map_or(2 * length, |announced| {
+                announced.min((2 * length).max(TRUSTED_LENGTH_MAX))
+            });
             let mut larger = BytesMut::with_capacity(capacity.max(length + data.len()));
             larger.extend_from_slice(&self.joined);
             self.joined = larger;
@@ -149,5 +162,8 @@ fn too_large(bytes_max: usize) -> Problem {
 }
 
 pub(super) fn body_stalled() -> Problem {
-    Problem::new(ErrorCode::RequestStalled, "the request's body did not arrive in time: for a slow connection, give a longer ?timeout=")
+    Problem::new(
+        ErrorCode::RequestStalled,
+        "the request's body did not arrive in time: for a slow connection, give a longer ?timeout=",
+    )
 }

@@ -4,7 +4,9 @@ use super::connections::ConnectionState;
 use super::response_body::{ResponseBody, StepFuture};
 use bytes::Bytes;
 use flotilla_api::http::write_etag;
-use flotilla_api::{EXPIRES_HEADER, ErrorCode, LAG_HEADER, OUTCOME_HEADER, PROBLEM_CONTENT_TYPE, Problem};
+use flotilla_api::{
+    EXPIRES_HEADER, ErrorCode, LAG_HEADER, OUTCOME_HEADER, PROBLEM_CONTENT_TYPE, Problem,
+};
 use flotilla_node::protocol::request::{Failure, FailureReason};
 use flotilla_types::{Outcome, Timestamp, Version};
 use hyper::header::{HeaderMap, HeaderValue};
@@ -31,7 +33,11 @@ pub(super) struct Response {
 }
 
 impl Response {
-    pub(super) fn new(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
+    pub(super) fn new(
+        status: StatusCode,
+        content_type: &'static str,
+        body: impl Into<Bytes>,
+    ) -> Response {
         Response { content_type: Some(content_type), body: body.into(), ..Response::empty(status) }
     }
 
@@ -55,7 +61,13 @@ impl Response {
     pub(super) fn stream(content_type: &'static str, first: StepFuture) -> Response {
         // Proxies must not buffer it.
         let headers = &[("cache-control", "no-store"), ("x-accel-buffering", "no")];
-        Response { content_type: Some(content_type), stream: Some(first), headers, close: true, ..Response::empty(StatusCode::OK) }
+        Response {
+            content_type: Some(content_type),
+            stream: Some(first),
+            headers,
+            close: true,
+            ..Response::empty(StatusCode::OK)
+        }
     }
 
     pub(super) fn json(status: StatusCode, body: impl Into<Bytes>) -> Response {
@@ -64,12 +76,17 @@ impl Response {
 
     /// An error. If the request is a write, it was not applied.
     pub(super) fn problem(problem: &Problem) -> Response {
-        let status = StatusCode::from_u16(problem.code.status()).expect("all codes have valid statuses");
+        let status =
+            StatusCode::from_u16(problem.code.status()).expect("all codes have valid statuses");
         Response {
             outcome: Some(Outcome::NotApplied),
             retry_after_seconds: problem.retry_after_seconds,
             // Never `Basic`: browsers would then add the credentials to requests of other websites.
-            headers: if status == StatusCode::UNAUTHORIZED { &[("www-authenticate", "Bearer")] } else { &[] },
+            headers: if status == StatusCode::UNAUTHORIZED {
+                &[("www-authenticate", "Bearer")]
+            } else {
+                &[]
+            },
             ..Response::new(status, PROBLEM_CONTENT_TYPE, problem.to_json())
         }
     }
@@ -118,7 +135,10 @@ impl Response {
     ) -> hyper::Response<ResponseBody> {
         debug_assert!(headers.is_empty());
         self.for_each_header(date, |name, value| {
-            headers.insert(name, HeaderValue::from_bytes(value).expect("our headers are visible ASCII"));
+            headers.insert(
+                name,
+                HeaderValue::from_bytes(value).expect("our headers are visible ASCII"),
+            );
         });
         let body = match self.stream {
             Some(first) => ResponseBody::stream(first, connection.clone()),
@@ -170,7 +190,9 @@ impl Response {
 pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
     let code = match reason {
         // Only nodes use `NotLeader`. A client should retry, as without a quorum.
-        FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) => ErrorCode::NoQuorum,
+        FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) => {
+            ErrorCode::NoQuorum
+        }
         FailureReason::Timeout => ErrorCode::Timeout,
         FailureReason::Overloaded => ErrorCode::Overloaded,
         FailureReason::DiskFull => ErrorCode::DiskFull,
@@ -179,7 +201,10 @@ pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
         FailureReason::Forbidden => ErrorCode::Forbidden,
         FailureReason::Restoring => ErrorCode::Restoring,
         FailureReason::Restored(seconds) => {
-            return Problem { retry_after_seconds: Some(seconds), ..Problem::new(ErrorCode::Restoring, detail) };
+            return Problem {
+                retry_after_seconds: Some(seconds),
+                ..Problem::new(ErrorCode::Restoring, detail)
+            };
         }
         FailureReason::Locked => ErrorCode::Locked,
         FailureReason::TooLarge => ErrorCode::TooLarge,
@@ -191,8 +216,13 @@ pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
 /// write.
 pub(super) fn raw_problem(problem: &Problem) -> Vec<u8> {
     let (json, status) = (problem.to_json(), problem.code.status());
-    let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason()).unwrap_or_default();
-    let retry_after = problem.retry_after_seconds.map_or_else(String::new, |seconds| format!("retry-after: {seconds}\r\n"));
+    let reason = StatusCode::from_u16(status)
+        .ok()
+        .and_then(|status| status.canonical_reason())
+        .unwrap_or_default();
+    let retry_after = problem
+        .retry_after_seconds
+        .map_or_else(String::new, |seconds| format!("retry-after: {seconds}\r\n"));
     let head = format!(
         "HTTP/1.1 {status} {reason}\r\ncontent-type: {PROBLEM_CONTENT_TYPE}\r\ncontent-length: {}\r\n{OUTCOME_HEADER}: {}\r\n\
          {retry_after}connection: close\r\n\r\n",

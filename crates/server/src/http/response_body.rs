@@ -63,7 +63,10 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Aborted;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Aborted>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Aborted>>> {
         let stream = match &mut *self {
             ResponseBody::Complete(bytes) => {
                 let bytes = std::mem::take(bytes);
@@ -74,11 +77,15 @@ impl Body for ResponseBody {
         loop {
             stream.connection.awaits_reader.set(false);
             let step = match &mut stream.next {
-                Next::Flush(_) if stream.connection.poll_flushed().is_pending() => return Poll::Pending,
+                Next::Flush(_) if stream.connection.poll_flushed().is_pending() => {
+                    return Poll::Pending;
+                }
                 Next::Step(step) | Next::Flush(step) => std::task::ready!(step.as_mut().poll(cx)),
                 Next::End => return Poll::Ready(None),
                 // The earlier parts must reach the socket first: on an error, hyper drops its buffer.
-                Next::Abort => return stream.connection.poll_flushed().map(|()| Some(Err(Aborted))),
+                Next::Abort => {
+                    return stream.connection.poll_flushed().map(|()| Some(Err(Aborted)));
+                }
             };
             stream.next = step.next;
             if !step.bytes.is_empty() {

@@ -168,7 +168,9 @@ impl<'a> Route<'a> {
             "/v1/cluster" => (Route::Cluster, read, "GET, HEAD"),
             "/v1/cluster/nodes" => (Route::Join, method == Method::POST, "POST"),
             "/v1/cluster/join-tokens" if read => (Route::JoinTokens, true, ""),
-            "/v1/cluster/join-tokens" => (Route::JoinTokenCreate, method == Method::POST, "GET, HEAD, POST"),
+            "/v1/cluster/join-tokens" => {
+                (Route::JoinTokenCreate, method == Method::POST, "GET, HEAD, POST")
+            }
             "/v1/cluster/split" => (Route::RequestShards, method == Method::POST, "POST"),
             "/v1/cluster/rebalance" => (Route::Rebalance, method == Method::POST, "POST"),
             "/v1/cluster/recover" => (Route::Recover, method == Method::POST, "POST"),
@@ -196,21 +198,35 @@ impl<'a> Route<'a> {
             _ => {
                 if let Some(name) = path.strip_prefix("/v1/cluster/nodes/") {
                     match name.split_once('/') {
-                        None if !name.is_empty() => (Route::NodeRemove(name), method == Method::DELETE, "DELETE"),
-                        Some((name, "drain")) if !name.is_empty() => (Route::NodeDrain(name), method == Method::POST, "POST"),
+                        None if !name.is_empty() => {
+                            (Route::NodeRemove(name), method == Method::DELETE, "DELETE")
+                        }
+                        Some((name, "drain")) if !name.is_empty() => {
+                            (Route::NodeDrain(name), method == Method::POST, "POST")
+                        }
                         _ => return Route::Unknown,
                     }
                 } else if let Some(name) = path.strip_prefix("/v1/users/") {
                     match name.split_once('/') {
-                        None if !name.is_empty() => (Route::UserDelete(name), method == Method::DELETE, "DELETE"),
-                        Some((name, "rotate")) if !name.is_empty() => (Route::UserRotate(name), method == Method::POST, "POST"),
+                        None if !name.is_empty() => {
+                            (Route::UserDelete(name), method == Method::DELETE, "DELETE")
+                        }
+                        Some((name, "rotate")) if !name.is_empty() => {
+                            (Route::UserRotate(name), method == Method::POST, "POST")
+                        }
                         _ => return Route::Unknown,
                     }
                 } else if let Some(rest) = path.strip_prefix("/v1/shards/") {
                     match rest.split_once('/') {
-                        Some((id, "leader")) if !id.is_empty() => (Route::ShardLeader(id), method == Method::POST, "POST"),
-                        Some((id, "split")) if !id.is_empty() => (Route::ShardSplit(id), method == Method::POST, "POST"),
-                        Some((id, "merge")) if !id.is_empty() => (Route::ShardMerge(id), method == Method::POST, "POST"),
+                        Some((id, "leader")) if !id.is_empty() => {
+                            (Route::ShardLeader(id), method == Method::POST, "POST")
+                        }
+                        Some((id, "split")) if !id.is_empty() => {
+                            (Route::ShardSplit(id), method == Method::POST, "POST")
+                        }
+                        Some((id, "merge")) if !id.is_empty() => {
+                            (Route::ShardMerge(id), method == Method::POST, "POST")
+                        }
                         _ => return Route::Unknown,
                     }
                 } else {
@@ -223,13 +239,16 @@ impl<'a> Route<'a> {
 
     /// Whether everyone may use the route, whatever credentials they send.
     pub(super) fn is_public(self) -> bool {
-        matches!(self, Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_))
-            || matches!(self, Route::WrongMethod(_) | Route::Unknown)
+        matches!(
+            self,
+            Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_)
+        ) || matches!(self, Route::WrongMethod(_) | Route::Unknown)
     }
 
     /// Whether the request changes the cluster.
     pub(super) fn is_administrative(self) -> bool {
-        self.kind() == RouteKind::Admin && !matches!(self, Route::JoinTokens | Route::Users) || self == Route::Join
+        self.kind() == RouteKind::Admin && !matches!(self, Route::JoinTokens | Route::Users)
+            || self == Route::Join
     }
 
     pub(super) fn kind(self) -> RouteKind {
@@ -245,11 +264,25 @@ impl<'a> Route<'a> {
             Route::Watch => RouteKind::Watch,
             Route::Backup | Route::BackupRecord | Route::Restore => RouteKind::Admin,
             Route::Cluster | Route::Join | Route::Locate(_) | Route::Stats => RouteKind::Cluster,
-            Route::NodeRemove(_) | Route::NodeDrain(_) | Route::ShardLeader(_) | Route::Rebalance | Route::Recover => RouteKind::Admin,
+            Route::NodeRemove(_)
+            | Route::NodeDrain(_)
+            | Route::ShardLeader(_)
+            | Route::Rebalance
+            | Route::Recover => RouteKind::Admin,
             Route::ShardSplit(_) | Route::ShardMerge(_) | Route::RequestShards => RouteKind::Admin,
-            Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => RouteKind::Admin,
-            Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => RouteKind::Admin,
-            Route::Livez | Route::Readyz | Route::Metrics | Route::Authority | Route::OpenApi | Route::Dashboard(_) => RouteKind::Probe,
+            Route::JoinTokens
+            | Route::JoinTokenCreate
+            | Route::AuthorityRotate
+            | Route::Upgrade => RouteKind::Admin,
+            Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => {
+                RouteKind::Admin
+            }
+            Route::Livez
+            | Route::Readyz
+            | Route::Metrics
+            | Route::Authority
+            | Route::OpenApi
+            | Route::Dashboard(_) => RouteKind::Probe,
             Route::WrongMethod(_) | Route::Unknown => RouteKind::Other,
         }
     }
@@ -280,9 +313,18 @@ impl<'a> Route<'a> {
             Route::Cluster => Some(&["timeout", "consistency"]),
             Route::UserRotate(_) => Some(&["timeout", "now"]),
             Route::JoinTokenCreate => Some(&["timeout", "expires", "rotate"]),
-            Route::KvDelete(_) | Route::Join | Route::Locate(_) | Route::Stats => Some(&["timeout"]),
-            Route::JoinTokens | Route::Users | Route::UserCreate | Route::UserDelete(_) => Some(&["timeout"]),
-            Route::Livez | Route::Readyz | Route::Metrics | Route::Authority | Route::OpenApi | Route::Dashboard(_) => Some(&[]),
+            Route::KvDelete(_) | Route::Join | Route::Locate(_) | Route::Stats => {
+                Some(&["timeout"])
+            }
+            Route::JoinTokens | Route::Users | Route::UserCreate | Route::UserDelete(_) => {
+                Some(&["timeout"])
+            }
+            Route::Livez
+            | Route::Readyz
+            | Route::Metrics
+            | Route::Authority
+            | Route::OpenApi
+            | Route::Dashboard(_) => Some(&[]),
             Route::WrongMethod(_) | Route::Unknown => None,
         }
     }
@@ -301,7 +343,11 @@ mod tests {
         assert_eq!(route("GET", "/v1/kv/a/b"), Route::KvGet("a/b"));
         assert_eq!(route("HEAD", "/v1/kv/a"), Route::KvGet("a"));
         assert_eq!(route("PUT", "/v1/kv/a/incr"), Route::KvPut("a/incr"), "a key may end in /incr");
-        assert_eq!(route("DELETE", "/v1/kv/"), Route::KvDelete(""), "decoding refuses the empty key");
+        assert_eq!(
+            route("DELETE", "/v1/kv/"),
+            Route::KvDelete(""),
+            "decoding refuses the empty key"
+        );
         assert_eq!(route("GET", "/v1/kv"), Route::Scan);
         assert_eq!(route("DELETE", "/v1/kv"), Route::DeleteRange);
         assert_eq!(route("POST", "/v1/kv/a/b/incr"), Route::KvIncrement("a/b"));
@@ -314,7 +360,10 @@ mod tests {
         assert_eq!(route("POST", "/v1/cluster/rebalance"), Route::Rebalance);
         assert_eq!(route("POST", "/v1/cluster/recover"), Route::Recover);
         assert_eq!(route("GET", "/v1/locate/x/y"), Route::Locate("x/y"));
-        assert_eq!((route("GET", "/v1/users"), route("POST", "/v1/users")), (Route::Users, Route::UserCreate));
+        assert_eq!(
+            (route("GET", "/v1/users"), route("POST", "/v1/users")),
+            (Route::Users, Route::UserCreate)
+        );
         assert_eq!(route("DELETE", "/v1/users/shop"), Route::UserDelete("shop"));
         assert_eq!(route("POST", "/v1/users/shop/rotate"), Route::UserRotate("shop"));
     }
@@ -322,12 +371,24 @@ mod tests {
     #[test]
     fn other_methods_and_paths_have_no_route() {
         assert_eq!(route("POST", "/v1/kv/a"), Route::WrongMethod("GET, HEAD, PUT, DELETE"));
-        assert_eq!(route("PATCH", "/v1/kv/a/incr"), Route::WrongMethod("GET, HEAD, PUT, DELETE, POST"));
+        assert_eq!(
+            route("PATCH", "/v1/kv/a/incr"),
+            Route::WrongMethod("GET, HEAD, PUT, DELETE, POST")
+        );
         assert_eq!(route("DELETE", "/v1/cluster"), Route::WrongMethod("GET, HEAD"));
         assert_eq!(route("PUT", "/v1/shards/3/leader"), Route::WrongMethod("POST"));
-        for path in
-            ["", "*", "/v1", "/v1/", "/v1/kvx", "/v2/kv/a", "/x/v1/shards/1/leader", "/v1/shards//leader", "/v1/cluster/nodes/", "/livez/"]
-        {
+        for path in [
+            "",
+            "*",
+            "/v1",
+            "/v1/",
+            "/v1/kvx",
+            "/v2/kv/a",
+            "/x/v1/shards/1/leader",
+            "/v1/shards//leader",
+            "/v1/cluster/nodes/",
+            "/livez/",
+        ] {
             assert_eq!(route("GET", path), Route::Unknown, "{path}");
         }
     }

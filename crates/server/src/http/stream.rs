@@ -7,7 +7,10 @@
 //! One case keeps hyper's response: an invalid request pipelined after responses without bodies that the socket has not
 //! taken yet. This is safe; only the outcome is missing.
 
-#![expect(unsafe_code, reason = "hyper's read buffer is uninitialized: filling it without a copy needs unsafe code")]
+#![expect(
+    unsafe_code,
+    reason = "hyper's read buffer is uninitialized: filling it without a copy needs unsafe code"
+)]
 
 use super::connections::{ConnectionState, Connections, Phase, Verdict};
 use super::response::raw_problem;
@@ -60,16 +63,31 @@ enum Framing {
 }
 
 impl HttpStream {
-    pub(super) fn new(socket: Socket, connections: Rc<Connections>, state: Rc<ConnectionState>) -> HttpStream {
+    pub(super) fn new(
+        socket: Socket,
+        connections: Rc<Connections>,
+        state: Rc<ConnectionState>,
+    ) -> HttpStream {
         let framing = Framing::Start;
-        HttpStream { socket, connections, state, received: Bytes::new(), framing, replacement: None, write_is_shut: false }
+        HttpStream {
+            socket,
+            connections,
+            state,
+            received: Bytes::new(),
+            framing,
+            replacement: None,
+            write_is_shut: false,
+        }
     }
 
     /// Reads bytes without hyper. `None` if there are no more, or the server is shutting down.
     pub(super) async fn receive(&mut self, buffer: &mut BytesMut) -> Option<Bytes> {
         let mut read = pin!(self.socket.read_buf(buffer));
         let is_draining = || self.connections.dismisses(&self.state);
-        let count = poll_fn(|cx| if is_draining() { Poll::Ready(Ok(0)) } else { read.as_mut().poll(cx) }).await.ok()?;
+        let count =
+            poll_fn(|cx| if is_draining() { Poll::Ready(Ok(0)) } else { read.as_mut().poll(cx) })
+                .await
+                .ok()?;
         self.note_received(count);
         (count > 0).then(|| buffer.split().freeze())
     }
@@ -111,7 +129,8 @@ impl HttpStream {
     }
 
     fn note_written(&mut self, bytes: &[u8]) {
-        self.framing = self.framing.after(bytes, || self.state.response_lengths.borrow_mut().pop_front());
+        self.framing =
+            self.framing.after(bytes, || self.state.response_lengths.borrow_mut().pop_front());
     }
 
     fn is_between_responses(&self) -> bool {
@@ -124,9 +143,16 @@ impl HttpStream {
             return None;
         }
         let problem = match head.strip_prefix(b"HTTP/1.1 ")?.get(..3)? {
-            b"400" => Problem::new(ErrorCode::MalformedRequest, "the request head is not valid HTTP/1.1"),
-            b"414" => Problem::new(ErrorCode::KeyTooLong, "the path is longer than the path of any key"),
-            b"431" => Problem::new(ErrorCode::HeadersTooLarge, "the request head has too many bytes or too many fields"),
+            b"400" => {
+                Problem::new(ErrorCode::MalformedRequest, "the request head is not valid HTTP/1.1")
+            }
+            b"414" => {
+                Problem::new(ErrorCode::KeyTooLong, "the path is longer than the path of any key")
+            }
+            b"431" => Problem::new(
+                ErrorCode::HeadersTooLarge,
+                "the request head has too many bytes or too many fields",
+            ),
             _ => return None,
         };
         Some(raw_problem(&problem))
@@ -158,10 +184,19 @@ impl HttpStream {
 }
 
 impl Read for HttpStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, mut cursor: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
-        if self.state.verdict.get() == Some(Verdict::HeadStalled) && self.state.phase.get() == Phase::Head {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        mut cursor: ReadBufCursor<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.state.verdict.get() == Some(Verdict::HeadStalled)
+            && self.state.phase.get() == Phase::Head
+        {
             if self.is_between_responses() {
-                let problem = Problem::new(ErrorCode::RequestStalled, "the request head did not arrive in time");
+                let problem = Problem::new(
+                    ErrorCode::RequestStalled,
+                    "the request head did not arrive in time",
+                );
                 // Do not wait for such a slow client to read it.
                 let _ = Pin::new(&mut self.socket).poll_write(cx, &raw_problem(&problem));
             }
@@ -187,7 +222,11 @@ impl Read for HttpStream {
 }
 
 impl Write for HttpStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         if self.replacement.is_none()
             && let Some(text) = self.replacement_for(bytes)
         {
@@ -204,13 +243,21 @@ impl Write for HttpStream {
         Poll::Ready(Ok(count))
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         // Responses without a body are a single slice, for which this call is cheaper.
         if let [bytes] = slices {
             return self.poll_write(cx, bytes);
         }
-        if self.replacement.is_some() || slices.first().is_some_and(|head| self.replacement_for(head).is_some()) {
-            let Some(bytes) = slices.iter().find(|slice| !slice.is_empty()) else { return Poll::Ready(Ok(0)) };
+        if self.replacement.is_some()
+            || slices.first().is_some_and(|head| self.replacement_for(head).is_some())
+        {
+            let Some(bytes) = slices.iter().find(|slice| !slice.is_empty()) else {
+                return Poll::Ready(Ok(0));
+            };
             return self.poll_write(cx, bytes);
         }
         let count = ready!(Pin::new(&mut self.socket).poll_write_vectored(cx, slices))?;
@@ -244,7 +291,9 @@ impl Write for HttpStream {
         if !self.write_is_shut {
             ready!(Pin::new(&mut self.socket).poll_shutdown(cx))?;
             self.write_is_shut = true;
-            self.state.phase.set(Phase::Linger { deadline_ms: self.connections.now_ms.get() + LINGER_MS });
+            self.state
+                .phase
+                .set(Phase::Linger { deadline_ms: self.connections.now_ms.get() + LINGER_MS });
         }
         if self.state.unread.get() {
             let mut scratch = [0; 16 << 10];
@@ -274,7 +323,11 @@ impl Framing {
                     Some(end) => {
                         let interim = bytes.get(9) == Some(&b'1');
                         bytes = &bytes[end + 4..];
-                        if interim { Framing::Start } else { Framing::body(next_body().unwrap_or(u64::MAX)) }
+                        if interim {
+                            Framing::Start
+                        } else {
+                            Framing::body(next_body().unwrap_or(u64::MAX))
+                        }
                     }
                     None => Framing::Head { matched: 0, seen: 0, interim: false },
                 },

@@ -9,8 +9,10 @@ use std::time::Duration;
 pub struct Counter(AtomicU64);
 
 /// The upper bounds of the buckets.
-const BUCKET_MICROS_MAX: [u64; 16] =
-    [50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 10_000_000];
+const BUCKET_MICROS_MAX: [u64; 16] = [
+    50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
+    1_000_000, 2_500_000, 10_000_000,
+];
 
 /// Counts durations in buckets from 50 µs to 10 s.
 #[derive(Debug, Default)]
@@ -36,7 +38,10 @@ impl Counter {
 impl Histogram {
     pub fn record(&self, duration: Duration) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        let bucket = BUCKET_MICROS_MAX.iter().position(|&max| nanos <= max * 1_000).unwrap_or(BUCKET_MICROS_MAX.len());
+        let bucket = BUCKET_MICROS_MAX
+            .iter()
+            .position(|&max| nanos <= max * 1_000)
+            .unwrap_or(BUCKET_MICROS_MAX.len());
         self.buckets[bucket].add(1);
         self.sum_nanos.add(nanos);
     }

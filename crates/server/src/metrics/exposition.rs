@@ -34,12 +34,24 @@ pub struct Sample<'a> {
 impl<'a> Sample<'a> {
     /// Has no labels.
     pub fn counter(name: &'a str, help: &'a str, count: u64) -> Sample<'a> {
-        Sample { name, help, kind: MetricKind::Counter, labels: &[], value: MetricValue::Count(count) }
+        Sample {
+            name,
+            help,
+            kind: MetricKind::Counter,
+            labels: &[],
+            value: MetricValue::Count(count),
+        }
     }
 
     /// Has no labels.
     pub fn gauge(name: &'a str, help: &'a str, count: u64) -> Sample<'a> {
-        Sample { name, help, kind: MetricKind::Gauge, labels: &[], value: MetricValue::Count(count) }
+        Sample {
+            name,
+            help,
+            kind: MetricKind::Gauge,
+            labels: &[],
+            value: MetricValue::Count(count),
+        }
     }
 
     /// A gauge without labels whose value is not an integer.
@@ -73,12 +85,19 @@ impl Exposition {
     }
 
     /// The unit is seconds.
-    pub fn histogram(&mut self, name: &str, help: &str, labels: &[(&str, &str)], histogram: &Histogram) {
+    pub fn histogram(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: &[(&str, &str)],
+        histogram: &Histogram,
+    ) {
         self.family(name, help, "histogram");
         let mut total = 0;
         for (bound, count) in histogram.buckets() {
             total += count;
-            let bound = bound.map_or_else(|| "+Inf".to_owned(), |bound| bound.as_secs_f64().to_string());
+            let bound =
+                bound.map_or_else(|| "+Inf".to_owned(), |bound| bound.as_secs_f64().to_string());
             self.line(name, "_bucket", labels, Some(("le", &bound)), MetricValue::Count(total));
         }
         self.line(name, "_sum", labels, None, MetricValue::Real(histogram.sum().as_secs_f64()));
@@ -91,14 +110,24 @@ impl Exposition {
 
     fn family(&mut self, name: &str, help: &str, kind: &str) {
         if self.family != name {
-            debug_assert!(!self.text.contains(&format!("# TYPE {name} ")), "the samples of {name} must be consecutive");
+            debug_assert!(
+                !self.text.contains(&format!("# TYPE {name} ")),
+                "the samples of {name} must be consecutive"
+            );
             self.family = name.to_owned();
             let help = help.replace('\\', "\\\\").replace('\n', "\\n");
             self.write(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
         }
     }
 
-    fn line(&mut self, name: &str, suffix: &str, labels: &[(&str, &str)], last: Option<(&str, &str)>, value: MetricValue) {
+    fn line(
+        &mut self,
+        name: &str,
+        suffix: &str,
+        labels: &[(&str, &str)],
+        last: Option<(&str, &str)>,
+        value: MetricValue,
+    ) {
         self.write(format_args!("{name}{suffix}"));
         let mut separator = '{';
         for (label, text) in labels.iter().copied().chain(last) {
@@ -126,9 +155,24 @@ mod tests {
     #[test]
     fn metrics_have_one_description_and_escaped_labels() {
         let mut exposition = Exposition::default();
-        let sample = |labels, value| Sample { name: "x_total", help: "Things\nseen.", kind: MetricKind::Counter, labels, value };
-        exposition.samples([sample(&[("a", "q\"\\\n")], MetricValue::Count(1)), sample(&[("a", "b"), ("c", "d")], MetricValue::Count(2))]);
-        exposition.sample(&Sample { name: "y", help: "Y.", kind: MetricKind::Gauge, labels: &[], value: MetricValue::Real(0.5) });
+        let sample = |labels, value| Sample {
+            name: "x_total",
+            help: "Things\nseen.",
+            kind: MetricKind::Counter,
+            labels,
+            value,
+        };
+        exposition.samples([
+            sample(&[("a", "q\"\\\n")], MetricValue::Count(1)),
+            sample(&[("a", "b"), ("c", "d")], MetricValue::Count(2)),
+        ]);
+        exposition.sample(&Sample {
+            name: "y",
+            help: "Y.",
+            kind: MetricKind::Gauge,
+            labels: &[],
+            value: MetricValue::Real(0.5),
+        });
         let expected = "# HELP x_total Things\\nseen.\n# TYPE x_total counter\nx_total{a=\"q\\\"\\\\\\n\"} 1\nx_total{a=\"b\",c=\"d\"} 2\n\
                         # HELP y Y.\n# TYPE y gauge\ny 0.5\n";
         assert_eq!(exposition.into_text(), expected);
@@ -147,6 +191,11 @@ mod tests {
         assert!(text.contains("t_seconds_bucket{route=\"kv\",le=\"0.0001\"} 3\n"), "{text}");
         assert!(text.contains("t_seconds_bucket{route=\"kv\",le=\"10\"} 3\n"), "{text}");
         assert!(text.contains("t_seconds_bucket{route=\"kv\",le=\"+Inf\"} 4\n"), "{text}");
-        assert!(text.contains("t_seconds_sum{route=\"kv\"} 20.000102\nt_seconds_count{route=\"kv\"} 4\n"), "{text}");
+        assert!(
+            text.contains(
+                "t_seconds_sum{route=\"kv\"} 20.000102\nt_seconds_count{route=\"kv\"} 4\n"
+            ),
+            "{text}"
+        );
     }
 }

@@ -32,7 +32,11 @@ pub(super) async fn greet(
 ///
 /// # Errors
 /// With `WouldBlock` if the socket is full.
-pub(super) fn write(stream: &TcpStream, encryption: &mut Encryption, bytes: &[u8]) -> io::Result<usize> {
+pub(super) fn write(
+    stream: &TcpStream,
+    encryption: &mut Encryption,
+    bytes: &[u8],
+) -> io::Result<usize> {
     let Some(encryption) = encryption else { return stream.try_write(bytes) };
     send_encrypted(stream, encryption)?;
     let accepted = encryption.writer().write(bytes)?;

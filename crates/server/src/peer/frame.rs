@@ -159,7 +159,11 @@ impl FrameWriter {
 
     fn reset(&mut self) {
         (self.sent, self.part_end) = (0, 0);
-        if self.buffer.capacity() > IDLE_BYTES_MAX { self.buffer = BytesMut::new() } else { self.buffer.clear() }
+        if self.buffer.capacity() > IDLE_BYTES_MAX {
+            self.buffer = BytesMut::new()
+        } else {
+            self.buffer.clear()
+        }
     }
 
     fn push_parts(&mut self, group: Option<GroupId>, encoded: Bytes) {
@@ -223,7 +227,11 @@ impl FrameReader {
     ///
     /// # Errors
     /// If the frame is invalid. Later bytes cannot be read.
-    pub fn next(&mut self, buffer: &mut BytesMut, into: &mut Vec<PeerMessage>) -> Result<bool, FrameError> {
+    pub fn next(
+        &mut self,
+        buffer: &mut BytesMut,
+        into: &mut Vec<PeerMessage>,
+    ) -> Result<bool, FrameError> {
         let Some((length, rest)) = buffer.split_first_chunk::<4>() else { return Ok(false) };
         let length = u32::from_le_bytes(*length) as usize;
         if length > FRAME_BYTES_MAX {
@@ -274,7 +282,11 @@ mod tests {
 
     fn reply(id: u64, length: usize) -> PeerMessage {
         let value = Bytes::from(vec![id as u8; length]);
-        PeerMessage::Reply { id, reply: Reply::Value { version: Version(id), value, expires_at: None }, leader: None }
+        PeerMessage::Reply {
+            id,
+            reply: Reply::Value { version: Version(id), value, expires_at: None },
+            leader: None,
+        }
     }
 
     fn gone(group: u32) -> PeerMessage {
@@ -283,21 +295,32 @@ mod tests {
 
     fn chunk(group: u32, number: u32, length: usize) -> PeerMessage {
         let bytes = Bytes::from(vec![7; length]);
-        PeerMessage::SnapshotChunk { group: GroupId(group), from: ReplicaId(1), to: ReplicaId(2), transfer: 1, number, bytes, finish: None }
+        PeerMessage::SnapshotChunk {
+            group: GroupId(group),
+            from: ReplicaId(1),
+            to: ReplicaId(2),
+            transfer: 1,
+            number,
+            bytes,
+            finish: None,
+        }
     }
 
     fn name(message: &PeerMessage) -> String {
         match message {
             PeerMessage::Reply { id, .. } => format!("reply {id}"),
             PeerMessage::Gone { group, .. } => format!("gone {}", group.0),
-            PeerMessage::SnapshotChunk { group, number, .. } => format!("chunk {} {number}", group.0),
+            PeerMessage::SnapshotChunk { group, number, .. } => {
+                format!("chunk {} {number}", group.0)
+            }
             other => panic!("unexpected {other:?}"),
         }
     }
 
     /// Reads all bytes of the writer in pieces. Returns the names of the messages.
     fn carry(writer: &mut FrameWriter, piece: usize) -> Vec<String> {
-        let (mut reader, mut buffer, mut messages) = (FrameReader::default(), BytesMut::new(), Vec::new());
+        let (mut reader, mut buffer, mut messages) =
+            (FrameReader::default(), BytesMut::new(), Vec::new());
         loop {
             let count = writer.chunk().len().min(piece);
             if count == 0 {
@@ -316,7 +339,10 @@ mod tests {
         for piece in [1, 7, 4096, usize::MAX] {
             let mut writer = FrameWriter::default();
             (0..40).for_each(|id| writer.push(&reply(id, 100 * id as usize)));
-            assert_eq!(carry(&mut writer, piece), (0..40).map(|id| format!("reply {id}")).collect::<Vec<_>>());
+            assert_eq!(
+                carry(&mut writer, piece),
+                (0..40).map(|id| format!("reply {id}")).collect::<Vec<_>>()
+            );
         }
     }
 
@@ -330,8 +356,15 @@ mod tests {
         writer.push(&reply(1, 10));
         let (pending, parts) = (writer.pending_bytes(), writer.parts_bytes());
         assert!(parts > 3 << 20 && (1..1000).contains(&(pending - parts)), "{pending} {parts}");
-        assert!(writer.must_wait(&chunk(5, 2, 1)) && !writer.must_wait(&chunk(6, 1, 1)) && !writer.must_wait(&gone(5)));
-        assert_eq!(carry(&mut writer, 100_000), ["chunk 6 0", "gone 5", "reply 1", "chunk 5 0", "chunk 5 1"]);
+        assert!(
+            writer.must_wait(&chunk(5, 2, 1))
+                && !writer.must_wait(&chunk(6, 1, 1))
+                && !writer.must_wait(&gone(5))
+        );
+        assert_eq!(
+            carry(&mut writer, 100_000),
+            ["chunk 6 0", "gone 5", "reply 1", "chunk 5 0", "chunk 5 1"]
+        );
         writer.push(&chunk(5, 2, 1));
         assert_eq!(carry(&mut writer, usize::MAX), ["chunk 5 2"]);
     }
@@ -351,14 +384,25 @@ mod tests {
         let mut writer = FrameWriter::default();
         writer.push(&reply(1, 10));
         let frame = writer.chunk().to_vec();
-        let read = |bytes: &[u8]| FrameReader::default().next(&mut BytesMut::from(bytes), &mut Vec::new());
+        let read =
+            |bytes: &[u8]| FrameReader::default().next(&mut BytesMut::from(bytes), &mut Vec::new());
         for position in 4..frame.len() {
             let mut damaged = frame.clone();
             damaged[position] ^= 1;
             assert_eq!(read(&damaged), Err(FrameError::Checksum), "byte {position}");
         }
-        assert_eq!(read(&(FRAME_BYTES_MAX as u32 + 1).to_le_bytes()), Err(FrameError::TooLong(FRAME_BYTES_MAX + 1)));
-        let framed = |payload: &[u8]| [&(payload.len() as u32).to_le_bytes()[..], &crc32c::crc32c(payload).to_le_bytes(), payload].concat();
+        assert_eq!(
+            read(&(FRAME_BYTES_MAX as u32 + 1).to_le_bytes()),
+            Err(FrameError::TooLong(FRAME_BYTES_MAX + 1))
+        );
+        let framed = |payload: &[u8]| {
+            [
+                &(payload.len() as u32).to_le_bytes()[..],
+                &crc32c::crc32c(payload).to_le_bytes(),
+                payload,
+            ]
+            .concat()
+        };
         assert_eq!(read(&framed(&[9])), Err(FrameError::Kind(9)));
         assert!(matches!(read(&framed(&[])), Err(FrameError::Message(_))));
         assert!(matches!(read(&framed(&[KIND_WHOLE, 255])), Err(FrameError::Message(_))));
@@ -367,9 +411,12 @@ mod tests {
     #[test]
     fn length_of_message_in_parts_is_limited() {
         let part = [&[KIND_PART, 0][..], &vec![0; FRAME_BYTES_MAX - 2]].concat();
-        let frame = [&(part.len() as u32).to_le_bytes()[..], &crc32c::crc32c(&part).to_le_bytes(), &part].concat();
+        let frame =
+            [&(part.len() as u32).to_le_bytes()[..], &crc32c::crc32c(&part).to_le_bytes(), &part]
+                .concat();
         let mut reader = FrameReader::default();
-        let outcome = (0..).find_map(|_| reader.next(&mut BytesMut::from(&frame[..]), &mut Vec::new()).err());
+        let outcome =
+            (0..).find_map(|_| reader.next(&mut BytesMut::from(&frame[..]), &mut Vec::new()).err());
         assert_eq!(outcome, Some(FrameError::MessageTooLong));
     }
 }

@@ -85,13 +85,21 @@ impl Hello {
             ));
         }
         if self.cluster != cluster {
-            return Err(format!("node {} belongs to cluster {}, node {node} to cluster {cluster}", self.node, self.cluster));
+            return Err(format!(
+                "node {} belongs to cluster {}, node {node} to cluster {cluster}",
+                self.node, self.cluster
+            ));
         }
         if self.to != node {
-            return Err(format!("node {} expected node {} at this address, but found node {node}", self.node, self.to));
+            return Err(format!(
+                "node {} expected node {} at this address, but found node {node}",
+                self.node, self.to
+            ));
         }
         if self.node == node {
-            return Err(format!("node {node} reached itself, or a second node runs on a copy of its data directory"));
+            return Err(format!(
+                "node {node} reached itself, or a second node runs on a copy of its data directory"
+            ));
         }
         Ok(high)
     }
@@ -110,7 +118,9 @@ impl Hello {
             Channel::Main => 0,
             Channel::Bulk => 1,
         });
-        if let Some(address) = self.address.as_ref().filter(|address| address.len() <= ADDRESS_BYTES_MAX) {
+        if let Some(address) =
+            self.address.as_ref().filter(|address| address.len() <= ADDRESS_BYTES_MAX)
+        {
             body.write_bytes(address.as_bytes());
         }
         body
@@ -134,7 +144,11 @@ impl Hello {
                 1 => Channel::Bulk,
                 other => return Err(DecodeError::Invalid("channel", u64::from(other))),
             },
-            address: if reader.remaining() > 0 { String::from_utf8(reader.bytes("address")?.to_vec()).ok() } else { None },
+            address: if reader.remaining() > 0 {
+                String::from_utf8(reader.bytes("address")?.to_vec()).ok()
+            } else {
+                None
+            },
         })
     }
 }
@@ -149,7 +163,10 @@ impl Answer {
                 body.put_u32_le(*format);
             }
             Answer::Refused { reason } => {
-                let end = (0..=reason.len().min(BODY_BYTES_MAX - 5)).rev().find(|end| reason.is_char_boundary(*end)).unwrap_or(0);
+                let end = (0..=reason.len().min(BODY_BYTES_MAX - 5))
+                    .rev()
+                    .find(|end| reason.is_char_boundary(*end))
+                    .unwrap_or(0);
                 body.put_u8(1);
                 body.write_bytes(&reason.as_bytes()[..end]);
             }
@@ -171,7 +188,12 @@ impl Answer {
             // The reason is logged, so control characters are removed.
             1 => {
                 let reason = reader.bytes("reason")?;
-                Ok(Answer::Refused { reason: String::from_utf8_lossy(&reason).chars().filter(|c| !c.is_control()).collect() })
+                Ok(Answer::Refused {
+                    reason: String::from_utf8_lossy(&reason)
+                        .chars()
+                        .filter(|c| !c.is_control())
+                        .collect(),
+                })
             }
             2 => Ok(Answer::Removed),
             3 => Ok(Answer::Joining),
@@ -187,7 +209,10 @@ impl Answer {
 ///
 /// # Errors
 /// If the connection breaks or the answer is invalid.
-pub async fn dial(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), hello: &Hello) -> Result<Answer, HandshakeError> {
+pub async fn dial(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    hello: &Hello,
+) -> Result<Answer, HandshakeError> {
     send(stream, hello.encode()).await?;
     Ok(Answer::decode(receive(stream).await?)?)
 }
@@ -204,7 +229,10 @@ pub async fn accept(stream: &mut (impl AsyncRead + Unpin)) -> Result<Hello, Hand
 ///
 /// # Errors
 /// If the connection breaks.
-pub async fn answer(stream: &mut (impl AsyncWrite + Unpin), answer: &Answer) -> Result<(), HandshakeError> {
+pub async fn answer(
+    stream: &mut (impl AsyncWrite + Unpin),
+    answer: &Answer,
+) -> Result<(), HandshakeError> {
     Ok(send(stream, answer.encode()).await?)
 }
 

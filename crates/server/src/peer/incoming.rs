@@ -72,7 +72,9 @@ pub async fn listen(links: Links, listener: TcpListener) {
                 {
                     oldest.abort();
                 }
-                greetings.push_back(tokio::task::spawn_local(greet(links.clone(), stream, from)).abort_handle());
+                greetings.push_back(
+                    tokio::task::spawn_local(greet(links.clone(), stream, from)).abort_handle(),
+                );
             }
             Err(error) => {
                 // Usually, the process has run out of file descriptors.
@@ -92,14 +94,28 @@ impl Links {
         }
         match key {
             None if !options.accepts_plain => return Answer::NeedsTls,
-            Some(key) if !self.0.peers.borrow().get(&hello.node).is_some_and(|peer| peer.main.has_key(key)) => {
-                return if self.0.removed.borrow().contains(&hello.node) { Answer::Removed } else { Answer::Unknown };
+            Some(key)
+                if !self
+                    .0
+                    .peers
+                    .borrow()
+                    .get(&hello.node)
+                    .is_some_and(|peer| peer.main.has_key(key)) =>
+            {
+                return if self.0.removed.borrow().contains(&hello.node) {
+                    Answer::Removed
+                } else {
+                    Answer::Unknown
+                };
             }
             _ => {}
         }
         match hello.check(options.cluster, options.node) {
             Ok(_) if self.0.removed.borrow().contains(&hello.node) => Answer::Removed,
-            Ok(_) if self.0.incoming.borrow().len() >= options.connections_max && !self.0.peers.borrow().contains_key(&hello.node) => {
+            Ok(_)
+                if self.0.incoming.borrow().len() >= options.connections_max
+                    && !self.0.peers.borrow().contains_key(&hello.node) =>
+            {
                 Answer::Unknown
             }
             Ok(format) => Answer::Accepted { format },
@@ -118,12 +134,19 @@ async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
         Ok::<_, handshake::HandshakeError>((hello, answer, stream))
     };
     let refusal = match timeout(links.0.options.handshake_time_max, greeting).await {
-        Ok(Ok((hello, Answer::Accepted { .. }, stream))) => return drop(tokio::task::spawn_local(serve(links, hello, stream))),
+        Ok(Ok((hello, Answer::Accepted { .. }, stream))) => {
+            return drop(tokio::task::spawn_local(serve(links, hello, stream)));
+        }
         // The other node tries again, and logs it if that does not help.
         Ok(Ok((_, Answer::NeedsTls | Answer::Unknown, _))) => return,
         Ok(Ok((_, Answer::Refused { reason }, _))) => reason,
-        Ok(Ok((hello, Answer::Removed, _))) => format!("node {} was removed from the cluster", hello.node),
-        Ok(Ok((hello, _, _))) => format!("it has the id of this node, {}: a copy of the data directory runs there", hello.node),
+        Ok(Ok((hello, Answer::Removed, _))) => {
+            format!("node {} was removed from the cluster", hello.node)
+        }
+        Ok(Ok((hello, _, _))) => format!(
+            "it has the id of this node, {}: a copy of the data directory runs there",
+            hello.node
+        ),
         Ok(Err(error)) => error.to_string(),
         Err(_) => "the handshake took too long".to_owned(),
     };
@@ -138,7 +161,9 @@ async fn serve(links: Links, hello: Hello, stream: Socket) {
     let main = hello.channel == Channel::Main;
     let replaced = {
         let mut incoming = links.0.incoming.borrow_mut();
-        if incoming.get(&key).is_some_and(|current| current.incarnation == hello.incarnation && current.number >= hello.number) {
+        if incoming.get(&key).is_some_and(|current| {
+            current.incarnation == hello.incarnation && current.number >= hello.number
+        }) {
             return;
         }
         incoming.remove(&key)
@@ -151,9 +176,19 @@ async fn serve(links: Links, hello: Hello, stream: Socket) {
     }
     let is_current = Rc::new(Cell::new(true));
     // A separate task, which a newer connection can abort.
-    let task = tokio::task::spawn_local(receive(links.clone(), hello.node, stream, Rc::clone(&is_current)));
+    let task = tokio::task::spawn_local(receive(
+        links.clone(),
+        hello.node,
+        stream,
+        Rc::clone(&is_current),
+    ));
     let (incarnation, number) = (hello.incarnation, hello.number);
-    let current = Current { incarnation, number, is_current: Rc::clone(&is_current), task: task.abort_handle() };
+    let current = Current {
+        incarnation,
+        number,
+        is_current: Rc::clone(&is_current),
+        task: task.abort_handle(),
+    };
     links.0.incoming.borrow_mut().insert(key, current);
     links.note_address(hello.node, hello.address);
     if main {
@@ -175,7 +210,12 @@ async fn serve(links: Links, hello: Hello, stream: Socket) {
 }
 
 /// Reads frames until the connection ends. Returns the reason if a frame is invalid.
-async fn receive(links: Links, from: NodeId, mut stream: Socket, is_current: Rc<Cell<bool>>) -> Option<String> {
+async fn receive(
+    links: Links,
+    from: NodeId,
+    mut stream: Socket,
+    is_current: Rc<Cell<bool>>,
+) -> Option<String> {
     let (mut frames, mut buffer, mut turn_bytes) = (FrameReader::default(), BytesMut::new(), 0);
     // Each read allocates space for as many messages as the last one had.
     let mut message_count = 0;

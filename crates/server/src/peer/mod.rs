@@ -166,7 +166,11 @@ impl Links {
     ///
     /// # Errors
     /// If the node's key cannot be used.
-    pub(crate) fn new(options: LinkOptions, inbox: Rc<Inbox>, mut rng: Rng) -> Result<Links, TlsError> {
+    pub(crate) fn new(
+        options: LinkOptions,
+        inbox: Rc<Inbox>,
+        mut rng: Rng,
+    ) -> Result<Links, TlsError> {
         let incarnation = rng.next_u64();
         Ok(Links(Rc::new(Shared {
             acceptor: options.key.acceptor()?,
@@ -199,7 +203,8 @@ impl Links {
     /// Reports a peer's address from its handshake if it is new.
     fn note_address(&self, node: NodeId, address: Option<String>) {
         let Some(address) = address else { return };
-        let is_new = self.0.peers.borrow().get(&node).is_some_and(|peer| !peer.main.is_at(&address));
+        let is_new =
+            self.0.peers.borrow().get(&node).is_some_and(|peer| !peer.main.is_at(&address));
         if is_new {
             self.0.inbox.push(Event::PeerAt { peer: node, address });
         }
@@ -207,19 +212,25 @@ impl Links {
 
     /// Sets the peers and their addresses.
     pub fn set_peers(&self, desired: Vec<(NodeId, PeerAddress)>) {
-        let desired: BTreeMap<NodeId, PeerAddress> = desired.into_iter().filter(|(node, _)| *node != self.0.options.node).collect();
+        let desired: BTreeMap<NodeId, PeerAddress> =
+            desired.into_iter().filter(|(node, _)| *node != self.0.options.node).collect();
         let mut peers = self.0.peers.borrow_mut();
         peers.retain(|node, _| desired.contains_key(node));
         for (node, address) in desired {
             if let Some(peer) = peers.get(&node) {
                 if !peer.main.has_key(&address.security.public_key) {
-                    self.0.incoming.borrow().range((node, 0)..=(node, u8::MAX)).for_each(|(_, current)| current.close());
+                    self.0
+                        .incoming
+                        .borrow()
+                        .range((node, 0)..=(node, u8::MAX))
+                        .for_each(|(_, current)| current.close());
                 }
                 peer.main.set_address(&address);
                 peer.bulk.set_address(&address);
             } else {
                 let count = self.count_of(node);
-                let dial = |channel| Outgoing::start(self, node, channel, &address, Rc::clone(&count));
+                let dial =
+                    |channel| Outgoing::start(self, node, channel, &address, Rc::clone(&count));
                 let (main, bulk) = (dial(Channel::Main), dial(Channel::Bulk));
                 peers.insert(node, Peer { main, bulk, count, reported: Reported::Nothing });
             }
@@ -243,13 +254,16 @@ impl Links {
             Channel::Bulk => peer.bulk.push(message, QueueLimits::of(message, limit)),
         };
         let queued = push(message) || without_data(message).is_some_and(|short| push(&short));
-        count(&peer.count, |stats| *if queued { &mut stats.messages_sent } else { &mut stats.messages_dropped } += 1);
+        count(&peer.count, |stats| {
+            *if queued { &mut stats.messages_sent } else { &mut stats.messages_dropped } += 1
+        });
         if queued {
             self.0.dirty.borrow_mut().insert(to);
             return;
         }
         // If earlier messages of the group are still queued, the follower gets these first and then finds the gap itself.
-        let must_report = !matches!(message, PeerMessage::Raft { .. }) || !peer.main.must_wait(message);
+        let must_report =
+            !matches!(message, PeerMessage::Raft { .. }) || !peer.main.must_wait(message);
         drop(peers);
         if must_report {
             self.refuse(to, message);
@@ -297,7 +311,11 @@ impl Links {
     }
 
     pub fn pending_bytes(&self, peer: NodeId) -> usize {
-        self.0.peers.borrow().get(&peer).map_or(0, |peer| peer.main.pending_bytes() + peer.bulk.pending_bytes())
+        self.0
+            .peers
+            .borrow()
+            .get(&peer)
+            .map_or(0, |peer| peer.main.pending_bytes() + peer.bulk.pending_bytes())
     }
 
     fn count_of(&self, node: NodeId) -> PeerCount {
@@ -308,7 +326,8 @@ impl Links {
     /// use up the memory.
     fn drop_unused_counts(&self) {
         let (peers, incoming) = (self.0.peers.borrow(), self.0.incoming.borrow());
-        let is_connected = |node: &NodeId| incoming.range((*node, 0)..=(*node, u8::MAX)).next().is_some();
+        let is_connected =
+            |node: &NodeId| incoming.range((*node, 0)..=(*node, u8::MAX)).next().is_some();
         self.0.counts.borrow_mut().retain(|node, _| peers.contains_key(node) || is_connected(node));
     }
 
@@ -316,7 +335,9 @@ impl Links {
     fn refuse(&self, to: NodeId, message: &PeerMessage) {
         let answer = match message {
             PeerMessage::Forward(forward) => {
-                let detail = format!("the link to node {to}, which leads the shard, is down or full: try again");
+                let detail = format!(
+                    "the link to node {to}, which leads the shard, is down or full: try again"
+                );
                 PeerMessage::Reply {
                     id: forward.id,
                     reply: Reply::Failed(Failure::not_applied(FailureReason::Overloaded, detail)),
@@ -326,10 +347,18 @@ impl Links {
             // The node asks again, or asks another node.
             PeerMessage::Scan(scan) => {
                 let refused = scan.groups.iter().map(|(group, _)| (*group, None)).collect();
-                PeerMessage::ScanPart { number: scan.number, answer: Ok(ScanPart { refused, ..ScanPart::default() }) }
+                PeerMessage::ScanPart {
+                    number: scan.number,
+                    answer: Ok(ScanPart { refused, ..ScanPart::default() }),
+                }
             }
             PeerMessage::SnapshotChunk { group, transfer, number, .. } => {
-                PeerMessage::SnapshotTaken { group: *group, transfer: *transfer, number: *number, accepted: false }
+                PeerMessage::SnapshotTaken {
+                    group: *group,
+                    transfer: *transfer,
+                    number: *number,
+                    accepted: false,
+                }
             }
             PeerMessage::Raft { group, message } if message.entry_count() > 0 => {
                 return self.0.inbox.push(Event::AppendUnsent { group: *group, to: message.to() });
@@ -341,14 +370,17 @@ impl Links {
 
     /// Reports to the node if a main connection changed the state of the link.
     fn main_changed(&self, node: NodeId, refused: bool) {
-        let incoming = self.0.incoming.borrow().contains_key(&(node, incoming::channel_number(Channel::Main)));
+        let incoming =
+            self.0.incoming.borrow().contains_key(&(node, incoming::channel_number(Channel::Main)));
         let mut peers = self.0.peers.borrow_mut();
         let Some(peer) = peers.get_mut(&node) else { return };
         let up = incoming && peer.main.is_connected();
         let (reported, event) = match (peer.reported, up) {
             (Reported::Up, true) => return,
             (_, true) => (Reported::Up, Event::LinkUp { peer: node }),
-            (Reported::Up, false) => (Reported::Down { refused }, Event::LinkDown { peer: node, refused }),
+            (Reported::Up, false) => {
+                (Reported::Down { refused }, Event::LinkDown { peer: node, refused })
+            }
             // Sometimes the refusal, which means that the process ended, is known only after the link went down.
             (Reported::Nothing | Reported::Down { refused: false }, false) if refused => {
                 (Reported::Down { refused }, Event::LinkDown { peer: node, refused })
@@ -400,13 +432,27 @@ impl QueueLimits {
         // Failures and results of writes are short, and clients wait for them.
         let is_of_client = match message {
             PeerMessage::Reply { reply, .. } => is_long(reply),
-            message => matches!(message, PeerMessage::Forward(_) | PeerMessage::Scan(_) | PeerMessage::ScanPart { answer: Ok(_), .. }),
+            message => matches!(
+                message,
+                PeerMessage::Forward(_)
+                    | PeerMessage::Scan(_)
+                    | PeerMessage::ScanPart { answer: Ok(_), .. }
+            ),
         };
-        let (whole_bytes_max, parts_bytes_max) = if is_of_client { (whole / 4 * 3, parts / 3 * 2) } else { (whole, parts) };
+        let (whole_bytes_max, parts_bytes_max) =
+            if is_of_client { (whole / 4 * 3, parts / 3 * 2) } else { (whole, parts) };
         // Watches repeat their requests, and one change can cause thousands of replies.
-        let share =
-            1 + u64::from(is_of_client && matches!(message, PeerMessage::Reply { reply: Reply::Shard(ShardReply::Watched(_)), .. }));
-        QueueLimits { whole_bytes_max: whole_bytes_max / share, parts_bytes_max: parts_bytes_max / share }
+        let share = 1 + u64::from(
+            is_of_client
+                && matches!(
+                    message,
+                    PeerMessage::Reply { reply: Reply::Shard(ShardReply::Watched(_)), .. }
+                ),
+        );
+        QueueLimits {
+            whole_bytes_max: whole_bytes_max / share,
+            parts_bytes_max: parts_bytes_max / share,
+        }
     }
 }
 
@@ -423,14 +469,19 @@ fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
                 _ if !is_long(reply) => reply.clone(),
                 Reply::Value { .. }
                 | Reply::Stale { .. }
-                | Reply::Shard(ShardReply::Read { .. } | ShardReply::Listed(_) | ShardReply::Watched(_)) => {
-                    Reply::Failed(too_many_unread())
-                }
-                _ => Reply::Failed(Failure::unknown(FailureReason::Timeout, "a link between two nodes had no space for the results")),
+                | Reply::Shard(
+                    ShardReply::Read { .. } | ShardReply::Listed(_) | ShardReply::Watched(_),
+                ) => Reply::Failed(too_many_unread()),
+                _ => Reply::Failed(Failure::unknown(
+                    FailureReason::Timeout,
+                    "a link between two nodes had no space for the results",
+                )),
             };
             Some(PeerMessage::Reply { id: *id, reply, leader: *leader })
         }
-        PeerMessage::ScanPart { number, answer: Ok(_) } => Some(PeerMessage::ScanPart { number: *number, answer: Err(too_many_unread()) }),
+        PeerMessage::ScanPart { number, answer: Ok(_) } => {
+            Some(PeerMessage::ScanPart { number: *number, answer: Err(too_many_unread()) })
+        }
         _ => None,
     }
 }

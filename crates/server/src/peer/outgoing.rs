@@ -82,7 +82,13 @@ impl Drop for Outgoing {
 }
 
 impl Outgoing {
-    pub(super) fn start(links: &Links, peer: NodeId, channel: Channel, address: &PeerAddress, count: PeerCount) -> Outgoing {
+    pub(super) fn start(
+        links: &Links,
+        peer: NodeId,
+        channel: Channel,
+        address: &PeerAddress,
+        count: PeerCount,
+    ) -> Outgoing {
         let state = State {
             address: address.clone(),
             stream: None,
@@ -92,7 +98,13 @@ impl Outgoing {
             frames: FrameWriter::default(),
             transfers: BTreeMap::new(),
         };
-        let shared = Rc::new(Shared { peer, channel, count, state: RefCell::new(state), work: Notify::new() });
+        let shared = Rc::new(Shared {
+            peer,
+            channel,
+            count,
+            state: RefCell::new(state),
+            work: Notify::new(),
+        });
         let task = tokio::task::spawn_local(run(links.clone(), Rc::clone(&shared)));
         Outgoing { shared, task }
     }
@@ -138,7 +150,8 @@ impl Outgoing {
         let mut state = self.shared.state.borrow_mut();
         let may_wait = state.stream.is_some() || self.shared.channel == Channel::Bulk;
         let in_parts = state.frames.parts_bytes();
-        let whole_is_full = (state.frames.pending_bytes() - in_parts) as u64 >= limits.whole_bytes_max;
+        let whole_is_full =
+            (state.frames.pending_bytes() - in_parts) as u64 >= limits.whole_bytes_max;
         let parts_are_full = in_parts as u64 >= limits.parts_bytes_max;
         if !may_wait || whole_is_full || (parts_are_full && state.frames.goes_in_parts(message)) {
             return false;
@@ -268,14 +281,18 @@ async fn run(links: Links, shared: Rc<Shared>) {
                 false
             }
             Err(NotConnected::Rejected(reason)) => {
-                links.warn_once(format!("node {peer} at {} refuses the link: {reason}", address.address));
+                links.warn_once(format!(
+                    "node {peer} at {} refuses the link: {reason}",
+                    address.address
+                ));
                 backoff = BACKOFF_MAX;
                 false
             }
         };
         let aborted = {
             let mut state = shared.state.borrow_mut();
-            (state.stream, state.encryption, state.broken, state.blocked) = (None, None, None, false);
+            (state.stream, state.encryption, state.broken, state.blocked) =
+                (None, None, None, false);
             state.frames.clear();
             std::mem::take(&mut state.transfers)
         };
@@ -303,12 +320,19 @@ enum NotConnected {
     Unknown,
 }
 
-async fn connect(links: &Links, shared: &Shared, address: &PeerAddress) -> Result<(TcpStream, Encryption), NotConnected> {
+async fn connect(
+    links: &Links,
+    shared: &Shared,
+    address: &PeerAddress,
+) -> Result<(TcpStream, Encryption), NotConnected> {
     let options = &links.0.options;
     let slow = || NotConnected::Io(ErrorKind::TimedOut.into());
-    let stream = match timeout(options.connect_time_max, TcpStream::connect(&address.address)).await {
+    let stream = match timeout(options.connect_time_max, TcpStream::connect(&address.address)).await
+    {
         Err(_) => return Err(slow()),
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Err(NotConnected::Refused),
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+            return Err(NotConnected::Refused);
+        }
         Ok(Err(error)) => return Err(NotConnected::Io(error)),
         Ok(Ok(stream)) => stream,
     };
@@ -331,15 +355,21 @@ async fn connect(links: &Links, shared: &Shared, address: &PeerAddress) -> Resul
         Ok(Ok(greeted)) => greeted,
     };
     match answer {
-        Answer::Accepted { format } if (handshake::LINK_FORMATS.0..=handshake::LINK_FORMATS.1).contains(&format) => {
+        Answer::Accepted { format }
+            if (handshake::LINK_FORMATS.0..=handshake::LINK_FORMATS.1).contains(&format) =>
+        {
             Ok((stream, encryption))
         }
-        Answer::Accepted { format } => Err(NotConnected::Rejected(format!("it chose the unknown link format {format}"))),
+        Answer::Accepted { format } => {
+            Err(NotConnected::Rejected(format!("it chose the unknown link format {format}")))
+        }
         Answer::Refused { reason } => Err(NotConnected::Rejected(reason)),
         Answer::Removed => Err(NotConnected::Removed),
         // It is a member, but does not know this yet.
         Answer::Joining => Err(NotConnected::Refused),
-        Answer::Yourself => Err(NotConnected::Rejected("it has this node's own id: a copy of the data directory runs there".to_owned())),
+        Answer::Yourself => Err(NotConnected::Rejected(
+            "it has this node's own id: a copy of the data directory runs there".to_owned(),
+        )),
         Answer::NeedsTls => {
             // Its settings have changed since the cluster last recorded them.
             shared.state.borrow_mut().address.security.accepts_plain = false;
@@ -357,13 +387,16 @@ async fn serve(shared: &Shared, stream: &TcpStream) -> Ended {
             let mut state = shared.state.borrow_mut();
             if let Some(error) = state.broken.take() {
                 return match error.kind() {
-                    ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => Ended::ByPeer(error.to_string()),
+                    ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
+                        Ended::ByPeer(error.to_string())
+                    }
                     _ => Ended::Broken(error),
                 };
             }
             state.blocked
         };
-        let interest = if blocked { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
+        let interest =
+            if blocked { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
         let ready = tokio::select! {
             ready = stream.ready(interest) => ready,
             () = shared.work.notified() => continue,
@@ -381,8 +414,11 @@ async fn serve(shared: &Shared, stream: &TcpStream) -> Ended {
             match stream.try_read(&mut [0; 64]) {
                 Ok(0) => return Ended::ByPeer("closed".to_owned()),
                 Ok(_) => return Ended::ByPeer("unexpected bytes".to_owned()),
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
-                Err(error) if error.kind() == ErrorKind::ConnectionReset => return Ended::ByPeer(error.to_string()),
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+                Err(error) if error.kind() == ErrorKind::ConnectionReset => {
+                    return Ended::ByPeer(error.to_string());
+                }
                 Err(error) => return Ended::Broken(error),
             }
         }
@@ -395,7 +431,8 @@ impl Links {
     }
 
     fn abort_transfer(&self, peer: NodeId, group: GroupId, transfer: u64, number: u32) {
-        let messages = vec![PeerMessage::SnapshotTaken { group, transfer, number, accepted: false }];
+        let messages =
+            vec![PeerMessage::SnapshotTaken { group, transfer, number, accepted: false }];
         self.0.inbox.push(flotilla_node::event::Event::Messages { from: peer, messages });
     }
 }

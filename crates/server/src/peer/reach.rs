@@ -74,15 +74,22 @@ impl Links {
         let NodeProfile { peer, http, security, .. } = profile;
         let address = PeerAddress { address: peer.clone(), security: security.clone() };
         let late = || "no answer".to_owned();
-        let found = timeout(REACH_TIME_MAX, self.reach_peer(node, &address)).await.unwrap_or_else(|_| Err(late()));
+        let found = timeout(REACH_TIME_MAX, self.reach_peer(node, &address))
+            .await
+            .unwrap_or_else(|_| Err(late()));
         found.map_err(|found| format!("{peer} (--advertise-peer, or --peer-addr): {found}"))?;
         // The node's HTTP server already listens, but may not answer yet.
-        let connected = timeout(REACH_TIME_MAX, TcpStream::connect(http)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        connected.map(|_| ()).map_err(|error| format!("{http} (--advertise-http, or --http-addr): {error}"))
+        let connected = timeout(REACH_TIME_MAX, TcpStream::connect(http))
+            .await
+            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        connected
+            .map(|_| ())
+            .map_err(|error| format!("{http} (--advertise-http, or --http-addr): {error}"))
     }
 
     async fn reach_peer(&self, node: NodeId, address: &PeerAddress) -> Result<(), String> {
-        let stream = TcpStream::connect(&address.address).await.map_err(|error| error.to_string())?;
+        let stream =
+            TcpStream::connect(&address.address).await.map_err(|error| error.to_string())?;
         socket::set_options(&stream).map_err(|error| error.to_string())?;
         let options = &self.0.options;
         let hello = Hello {
@@ -96,7 +103,8 @@ impl Links {
             channel: Channel::Main,
             address: None,
         };
-        match connection::greet(options, address, stream, &hello).await.map(|(_, _, answer)| answer) {
+        match connection::greet(options, address, stream, &hello).await.map(|(_, _, answer)| answer)
+        {
             Ok(Answer::Joining) => Ok(()),
             // It is a member: it sent the join request to two members, or has a new address.
             Ok(Answer::Accepted { .. } | Answer::Unknown) => Ok(()),

@@ -6,7 +6,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_node::protocol::message::Forward;
 use flotilla_node::protocol::request::{LinkSecurity, Request};
 use flotilla_types::wire::{Reader, Write};
-use flotilla_types::{EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId, TransactionResult, Version};
+use flotilla_types::{
+    EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId, TransactionResult, Version,
+};
 use std::collections::VecDeque;
 use std::future::Future;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -38,10 +40,17 @@ impl End {
     fn on(node: u64, listener: TcpListener, change: impl FnOnce(&mut LinkOptions)) -> End {
         let node = NodeId(node);
         let key = NodeKey::generate().expect("a key");
-        let mut options = LinkOptions { accepts_plain: true, ..LinkOptions::new(node, CLUSTER, key) };
+        let mut options =
+            LinkOptions { accepts_plain: true, ..LinkOptions::new(node, CLUSTER, key) };
         change(&mut options);
-        let security = LinkSecurity { public_key: options.key.public().to_owned(), accepts_plain: options.accepts_plain };
-        let address = PeerAddress { address: listener.local_addr().expect("an address").to_string(), security };
+        let security = LinkSecurity {
+            public_key: options.key.public().to_owned(),
+            accepts_plain: options.accepts_plain,
+        };
+        let address = PeerAddress {
+            address: listener.local_addr().expect("an address").to_string(),
+            security,
+        };
         let inbox = Rc::new(Inbox::default());
         let links = Links::new(options, Rc::clone(&inbox), Rng::new(node.0)).expect("a usable key");
         let listening = tokio::task::spawn_local(listen(links.clone(), listener));
@@ -94,9 +103,15 @@ impl End {
 fn short(message: &PeerMessage) -> String {
     match message {
         PeerMessage::Gone { group, .. } => format!("gone {}", group.0),
-        PeerMessage::Reply { id, reply: Reply::Value { value, .. }, .. } => format!("value {id} of {}", value.len()),
-        PeerMessage::Reply { id, reply: Reply::Failed(failure), .. } => format!("failed {id} {:?} {}", failure.reason, failure.outcome),
-        PeerMessage::SnapshotTaken { transfer, number, accepted, .. } => format!("taken {transfer}/{number} {accepted}"),
+        PeerMessage::Reply { id, reply: Reply::Value { value, .. }, .. } => {
+            format!("value {id} of {}", value.len())
+        }
+        PeerMessage::Reply { id, reply: Reply::Failed(failure), .. } => {
+            format!("failed {id} {:?} {}", failure.reason, failure.outcome)
+        }
+        PeerMessage::SnapshotTaken { transfer, number, accepted, .. } => {
+            format!("taken {transfer}/{number} {accepted}")
+        }
         PeerMessage::SnapshotChunk { transfer, number, .. } => format!("chunk {transfer}/{number}"),
         other => panic!("unexpected {other:?}"),
     }
@@ -109,19 +124,38 @@ fn gone(group: u32) -> PeerMessage {
 fn value(id: u64, length: usize) -> PeerMessage {
     PeerMessage::Reply {
         id,
-        reply: Reply::Value { version: Version(1), value: Bytes::from(vec![1; length]), expires_at: None },
+        reply: Reply::Value {
+            version: Version(1),
+            value: Bytes::from(vec![1; length]),
+            expires_at: None,
+        },
         leader: None,
     }
 }
 
 fn forward(id: u64) -> PeerMessage {
     let request = Request::Get { key: Key::new("k").expect("a key") };
-    PeerMessage::Forward(Forward { group: flotilla_types::GroupId(1), id, expires_in_ms: 1000, term: None, may_relay: false, request })
+    PeerMessage::Forward(Forward {
+        group: flotilla_types::GroupId(1),
+        id,
+        expires_in_ms: 1000,
+        term: None,
+        may_relay: false,
+        request,
+    })
 }
 
 fn chunk(number: u32) -> PeerMessage {
     let (from, to) = (ReplicaId(1), ReplicaId(2));
-    PeerMessage::SnapshotChunk { group: GroupId(1), from, to, transfer: 9, number, bytes: Bytes::from_static(b"rows"), finish: None }
+    PeerMessage::SnapshotChunk {
+        group: GroupId(1),
+        from,
+        to,
+        transfer: 9,
+        number,
+        bytes: Bytes::from_static(b"rows"),
+        finish: None,
+    }
 }
 
 /// An append of one entry with `length` bytes, to replica 2 of a group.
@@ -146,7 +180,9 @@ async fn blocked_peer(a: &End) -> TcpStream {
     a.links.set_peers(vec![(NodeId(2), PeerAddress { address, ..a.address.clone() })]);
     let (mut stream, _) = listener.accept().await.expect("a dials");
     handshake::accept(&mut stream).await.expect("a says hello");
-    handshake::answer(&mut stream, &Answer::Accepted { format: LINK_FORMATS.1 }).await.expect("a listens");
+    handshake::answer(&mut stream, &Answer::Accepted { format: LINK_FORMATS.1 })
+        .await
+        .expect("a listens");
     while counted(a).messages_sent == 0 {
         a.links.send(NodeId(2), &gone(0));
         tokio::task::yield_now().await;
@@ -156,8 +192,11 @@ async fn blocked_peer(a: &End) -> TcpStream {
 
 /// Runs a test on one thread, as the server does, with a time limit.
 fn run<F: Future<Output = ()>>(test: impl FnOnce() -> F) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let bounded = async { tokio::time::timeout(Duration::from_secs(90), test()).await.expect("the test hangs") };
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let bounded = async {
+        tokio::time::timeout(Duration::from_secs(90), test()).await.expect("the test hangs")
+    };
     LocalSet::new().block_on(&runtime, bounded);
 }
 
@@ -176,7 +215,16 @@ async fn linked_with(change: impl Fn(&mut LinkOptions)) -> (End, End) {
 
 fn hello(to: &End, number: u64) -> Hello {
     let (formats, channel) = (LINK_FORMATS, Channel::Main);
-    Hello { formats, cluster: CLUSTER, node: NodeId(1), to: to.node, incarnation: 5, number, channel, address: None }
+    Hello {
+        formats,
+        cluster: CLUSTER,
+        node: NodeId(1),
+        to: to.node,
+        incarnation: 5,
+        number,
+        channel,
+        address: None,
+    }
 }
 
 async fn dial(end: &End, hello: &Hello) -> (TcpStream, Answer) {
@@ -214,7 +262,10 @@ fn small_and_large_messages_arrive_in_order() {
         a.links.flush();
         assert_eq!(counted(&a).writes, writes + 1, "one write for all of a turn");
         assert_eq!(b.next().await, "from 1: gone 0, gone 1, gone 2");
-        assert_eq!((counted(&a).messages_sent, counted(&a).frames_sent, counted(&a).connects), (3, 1, 1));
+        assert_eq!(
+            (counted(&a).messages_sent, counted(&a).frames_sent, counted(&a).connects),
+            (3, 1, 1)
+        );
         assert_eq!((counted(&b).messages_received, counted(&b).frames_received), (3, 1));
         assert_eq!(counted(&a).bytes_sent, counted(&b).bytes_received);
         a.send(&b, &value(7, 20 << 20));
@@ -244,20 +295,31 @@ fn nodes_prove_their_keys() {
         let (_, plain) = dial(&b, &hello(&b, 1)).await;
         assert_eq!(plain, Answer::NeedsTls);
         let own_number = Hello { node: b.node, ..hello(&b, 1) };
-        assert_eq!(dial(&b, &own_number).await.1, Answer::Yourself, "copies of a data directory are found without TLS");
+        assert_eq!(
+            dial(&b, &own_number).await.1,
+            Answer::Yourself,
+            "copies of a data directory are found without TLS"
+        );
         // It has the id of `a`, but not its key.
         let thief = End::with(1, only_tls);
         let answer = async |hello: &Hello, to: &PeerAddress| {
             let stream = TcpStream::connect(&to.address).await.expect("it listens");
-            connection::greet(&thief.links.0.options, to, stream, hello).await.map(|(_, _, answer)| answer)
+            connection::greet(&thief.links.0.options, to, stream, hello)
+                .await
+                .map(|(_, _, answer)| answer)
         };
         assert_eq!(answer(&hello(&b, 9), &b.address).await.expect("an answer"), Answer::Unknown);
-        let other_key = PeerAddress { security: thief.address.security.clone(), ..b.address.clone() };
-        assert!(answer(&hello(&b, 9), &other_key).await.is_err(), "the dialed node has another key than expected");
+        let other_key =
+            PeerAddress { security: thief.address.security.clone(), ..b.address.clone() };
+        assert!(
+            answer(&hello(&b, 9), &other_key).await.is_err(),
+            "the dialed node has another key than expected"
+        );
 
         b.links.set_removed([a.node].into());
         let stream = TcpStream::connect(&b.address.address).await.expect("it listens");
-        let greeted = connection::greet(&a.links.0.options, &b.address, stream, &hello(&b, 9)).await;
+        let greeted =
+            connection::greet(&a.links.0.options, &b.address, stream, &hello(&b, 9)).await;
         assert_eq!(greeted.expect("an answer").2, Answer::Removed);
     });
 }
@@ -293,7 +355,10 @@ fn queue_for_slow_peer_is_limited() {
             tokio::task::yield_now().await;
         }
         let pending = a.links.pending_bytes(NodeId(2));
-        assert!(((512 << 10)..(700 << 10)).contains(&pending), "half of the queue, and all further replies without their value: {pending}");
+        assert!(
+            ((512 << 10)..(700 << 10)).contains(&pending),
+            "half of the queue, and all further replies without their value: {pending}"
+        );
         // Small requests have a separate limit, which leaves space for Raft.
         let dropped_before = counted(&a).messages_dropped;
         let mut forwards = 0;
@@ -303,14 +368,20 @@ fn queue_for_slow_peer_is_limited() {
         }
         let pending = a.links.pending_bytes(NodeId(2)) - pending;
         assert!(pending < (200 << 10) && forwards > 1000, "{forwards} in {pending} bytes");
-        assert_eq!(a.next().await, format!("from 2: failed {} Overloaded not-applied", forwards - 1));
+        assert_eq!(
+            a.next().await,
+            format!("from 2: failed {} Overloaded not-applied", forwards - 1)
+        );
         let dropped = counted(&a).messages_dropped;
         a.links.send(NodeId(2), &gone(1));
         assert_eq!(counted(&a).messages_dropped, dropped);
         for _ in 0..50_000 {
             a.links.send(NodeId(2), &gone(1));
         }
-        assert!(counted(&a).messages_dropped > dropped && a.links.pending_bytes(NodeId(2)) <= (1 << 20) + 100);
+        assert!(
+            counted(&a).messages_dropped > dropped
+                && a.links.pending_bytes(NodeId(2)) <= (1 << 20) + 100
+        );
     });
 }
 
@@ -326,7 +397,11 @@ fn dropped_append_is_reported_unless_group_has_queued_messages() {
         }
         assert!(counted(&a).messages_dropped > 10);
         a.links.send(NodeId(2), &append(9, 1 << 20));
-        assert_eq!(a.next().await, "unsent 9/2", "group 8 has queued messages, so its follower finds the gap");
+        assert_eq!(
+            a.next().await,
+            "unsent 9/2",
+            "group 8 has queued messages, so its follower finds the gap"
+        );
         let dropped = counted(&a).messages_dropped;
         a.links.send(NodeId(2), &append(9, 10));
         assert_eq!(counted(&a).messages_dropped, dropped, "small messages have a separate limit");
@@ -365,10 +440,25 @@ fn handshake_checks_cluster_formats_and_node() {
     run(|| async {
         let end = End::new(2);
         let usual = hello(&end, 1);
-        assert!(refusal(&end, Hello { cluster: ClusterId(8), ..usual.clone() }).await.contains("belongs to cluster"));
-        assert!(refusal(&end, Hello { formats: (8, 9), ..usual.clone() }).await.contains("supports link formats 8 to 9"));
-        assert!(refusal(&end, Hello { to: NodeId(3), ..usual.clone() }).await.contains("at this address, but found node"));
-        assert_eq!(dial(&end, &Hello { node: end.node, ..usual.clone() }).await.1, Answer::Yourself);
+        assert!(
+            refusal(&end, Hello { cluster: ClusterId(8), ..usual.clone() })
+                .await
+                .contains("belongs to cluster")
+        );
+        assert!(
+            refusal(&end, Hello { formats: (8, 9), ..usual.clone() })
+                .await
+                .contains("supports link formats 8 to 9")
+        );
+        assert!(
+            refusal(&end, Hello { to: NodeId(3), ..usual.clone() })
+                .await
+                .contains("at this address, but found node")
+        );
+        assert_eq!(
+            dial(&end, &Hello { node: end.node, ..usual.clone() }).await.1,
+            Answer::Yourself
+        );
         assert!(matches!(dial(&end, &usual).await.1, Answer::Accepted { format: 5 }));
         assert_eq!(end.links.refused(), 4);
     });
@@ -378,15 +468,20 @@ fn handshake_checks_cluster_formats_and_node() {
 fn invalid_bytes_end_only_their_connection() {
     run(|| async {
         let end = End::new(2);
-        let closed = async |mut stream: TcpStream| stream.read(&mut [0; 16]).await.map_or(0, |count| count);
-        for garbage in [&b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..], &[0; 64], &[255; 4096], b"FLOTLINK\xff\xff"] {
+        let closed =
+            async |mut stream: TcpStream| stream.read(&mut [0; 16]).await.map_or(0, |count| count);
+        for garbage in
+            [&b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..], &[0; 64], &[255; 4096], b"FLOTLINK\xff\xff"]
+        {
             let mut stream = TcpStream::connect(&end.address.address).await.expect("it listens");
             stream.write_all(garbage).await.expect("it reads");
             assert_eq!(closed(stream).await, 0, "{garbage:?}");
         }
         let mut damaged = framed(&gone(1));
         damaged[9] ^= 1;
-        for (number, frame) in [damaged, (1u32 << 30).to_le_bytes().to_vec(), vec![0; 64]].into_iter().enumerate() {
+        for (number, frame) in
+            [damaged, (1u32 << 30).to_le_bytes().to_vec(), vec![0; 64]].into_iter().enumerate()
+        {
             let (mut stream, _) = dial(&end, &hello(&end, number as u64)).await;
             stream.write_all(&framed(&gone(0))).await.expect("it reads");
             assert_eq!(end.next().await, "from 1: gone 0");
@@ -404,10 +499,14 @@ fn silent_connections_are_limited_and_closed() {
             options.connections_max = 1;
         });
         let mut silent = TcpStream::connect(&end.address.address).await.expect("it listens");
-        let mut one_too_many = TcpStream::connect(&end.address.address).await.expect("the kernel accepts");
+        let mut one_too_many =
+            TcpStream::connect(&end.address.address).await.expect("the kernel accepts");
         assert_eq!(one_too_many.read(&mut [0; 1]).await.unwrap_or(0), 0);
         assert_eq!(silent.read(&mut [0; 1]).await.unwrap_or(0), 0);
-        assert!(matches!(dial(&end, &hello(&end, 1)).await.1, Answer::Accepted { .. }), "the limit is free again");
+        assert!(
+            matches!(dial(&end, &hello(&end, 1)).await.1, Answer::Accepted { .. }),
+            "the limit is free again"
+        );
     });
 }
 
@@ -432,7 +531,11 @@ fn newer_connection_of_peer_replaces_older_one() {
         new.write_all(&framed(&gone(2))).await.expect("it reads");
         assert_eq!(end.next().await, "from 1: gone 2");
         let (mut late, _) = dial(&end, &hello(&end, 1)).await;
-        assert_eq!(late.read(&mut [0; 1]).await.unwrap_or(0), 0, "an older connection arrives late");
+        assert_eq!(
+            late.read(&mut [0; 1]).await.unwrap_or(0),
+            0,
+            "an older connection arrives late"
+        );
         new.write_all(&framed(&gone(3))).await.expect("it still reads");
         assert_eq!(end.next().await, "from 1: gone 3");
     });
@@ -440,7 +543,19 @@ fn newer_connection_of_peer_replaces_older_one() {
 
 #[test]
 fn results_without_space_do_not_deny_that_the_transaction_ran() {
-    let reply = Reply::Transaction(TransactionResult { succeeded: true, results: vec![OperationResult::Absent; 100] });
+    let reply = Reply::Transaction(TransactionResult {
+        succeeded: true,
+        results: vec![OperationResult::Absent; 100],
+    });
     let short = without_data(&PeerMessage::Reply { id: 1, reply, leader: None });
-    assert!(matches!(short, Some(PeerMessage::Reply { reply: Reply::Failed(Failure { outcome: Outcome::Unknown, .. }), .. })), "{short:?}");
+    assert!(
+        matches!(
+            short,
+            Some(PeerMessage::Reply {
+                reply: Reply::Failed(Failure { outcome: Outcome::Unknown, .. }),
+                ..
+            })
+        ),
+        "{short:?}"
+    );
 }

@@ -29,23 +29,43 @@ pub(super) struct Access<'a> {
 }
 
 impl<'a> Access<'a> {
-    pub(super) fn new(server: &'a RedisServer, connection: u64, address: IpAddr, client_key: Option<TokenHash>) -> Access<'a> {
-        Access { server, connection, address, client_key, token: None, user: None, checked: None, refusals: 0 }
+    pub(super) fn new(
+        server: &'a RedisServer,
+        connection: u64,
+        address: IpAddr,
+        client_key: Option<TokenHash>,
+    ) -> Access<'a> {
+        Access {
+            server,
+            connection,
+            address,
+            client_key,
+            token: None,
+            user: None,
+            checked: None,
+            refusals: 0,
+        }
     }
 
     /// `None`: the client must authenticate.
     pub(super) fn rights(&mut self) -> Option<&Rights> {
-        let now = (self.server.node.with_node(|node| node.control().epoch), self.server.sweeps.get());
+        let now =
+            (self.server.node.with_node(|node| node.control().epoch), self.server.sweeps.get());
         if self.checked.replace(now) != Some(now) {
             self.user = self.user_of(self.token.or(self.client_key));
             let mut strangers = self.server.strangers.borrow_mut();
-            _ = if self.user.is_some() { strangers.remove(&self.connection) } else { strangers.insert(self.connection) };
+            _ = if self.user.is_some() {
+                strangers.remove(&self.connection)
+            } else {
+                strangers.insert(self.connection)
+            };
         }
         self.user.as_ref().map(|(_, rights)| rights)
     }
 
     pub(super) fn may_count_keys(&mut self) -> bool {
-        self.rights().is_some_and(|rights| rights.allows_range(KeyAccess::Read, &KeyRange::default()))
+        self.rights()
+            .is_some_and(|rights| rights.allows_range(KeyAccess::Read, &KeyRange::default()))
     }
 
     pub(super) fn name(&self) -> &str {
@@ -61,14 +81,21 @@ impl<'a> Access<'a> {
         self.rights();
     }
 
-    pub(super) fn log_in(&mut self, Credentials { user, token }: &Credentials) -> Result<(), Value> {
-        let token = Token::parse(&String::from_utf8_lossy(token)).ok().map(|token| TokenHash(token.sha256()));
+    pub(super) fn log_in(
+        &mut self,
+        Credentials { user, token }: &Credentials,
+    ) -> Result<(), Value> {
+        let token = Token::parse(&String::from_utf8_lossy(token))
+            .ok()
+            .map(|token| TokenHash(token.sha256()));
         // Without required credentials, the default user accepts any password, as in Redis.
         match (self.user_of(token), user) {
             (Some(_), None) if token.is_none() => Err(Value::error(
                 "AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
             )),
-            (Some((name, _)), user) if user.as_ref().is_none_or(|user| *user == name || user == DEFAULT_USER) => {
+            (Some((name, _)), user)
+                if user.as_ref().is_none_or(|user| *user == name || user == DEFAULT_USER) =>
+            {
                 (self.token, self.checked) = (token, None);
                 self.rights();
                 Ok(())
@@ -76,7 +103,11 @@ impl<'a> Access<'a> {
             (None, _) if token.is_some() && self.may_lack_users() => Err(users_unknown()),
             _ => {
                 self.refusals += 1;
-                Err(self.refuse("auth", 401, "WRONGPASS invalid username-password pair or user is disabled."))
+                Err(self.refuse(
+                    "auth",
+                    401,
+                    "WRONGPASS invalid username-password pair or user is disabled.",
+                ))
             }
         }
     }
@@ -98,12 +129,18 @@ impl<'a> Access<'a> {
         let is_allowed = match call {
             Call::Reply(_) | Call::Exec | Call::Connection(_) | Call::Server(_) => true,
             Call::Keys(_) | Call::SetIfAbsent(_) | Call::Watch(_) => {
-                self.rights().is_some_and(|rights| call.operations().iter().all(|operation| rights.allows_operation(operation)))
+                self.rights().is_some_and(|rights| {
+                    call.operations().iter().all(|operation| rights.allows_operation(operation))
+                })
             }
             Call::Keyspace(call) => {
                 let (access, range) = match call {
-                    KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. } => (KeyAccess::Read, pattern.range()),
-                    KeyspaceCall::RandomKey | KeyspaceCall::Count | KeyspaceCall::CountInSlot(_) => (KeyAccess::Read, KeyRange::default()),
+                    KeyspaceCall::Keys(pattern) | KeyspaceCall::Scan { pattern, .. } => {
+                        (KeyAccess::Read, pattern.range())
+                    }
+                    KeyspaceCall::RandomKey
+                    | KeyspaceCall::Count
+                    | KeyspaceCall::CountInSlot(_) => (KeyAccess::Read, KeyRange::default()),
                     KeyspaceCall::Flush => (KeyAccess::Write, KeyRange::default()),
                 };
                 self.rights().is_some_and(|rights| rights.allows_range(access, &range))
@@ -111,7 +148,9 @@ impl<'a> Access<'a> {
         };
         let error = match call {
             _ if is_allowed => return Ok(()),
-            Call::Keyspace(_) => "NOPERM No permissions to access all keys: SCAN and KEYS work with a pattern that begins with your prefix",
+            Call::Keyspace(_) => {
+                "NOPERM No permissions to access all keys: SCAN and KEYS work with a pattern that begins with your prefix"
+            }
             _ => "NOPERM No permissions to access a key",
         };
         Err(self.refuse(command, 403, error))
@@ -119,8 +158,11 @@ impl<'a> Access<'a> {
 
     fn user_of(&self, token: Option<TokenHash>) -> Option<(String, Rights)> {
         match token {
-            None => (!self.server.options.require_credentials).then(|| (DEFAULT_USER.to_owned(), Rights::ADMIN)),
-            Some(_) if token == self.server.options.local_token => Some(("(local)".to_owned(), Rights::ADMIN)),
+            None => (!self.server.options.require_credentials)
+                .then(|| (DEFAULT_USER.to_owned(), Rights::ADMIN)),
+            Some(_) if token == self.server.options.local_token => {
+                Some(("(local)".to_owned(), Rights::ADMIN))
+            }
             Some(token) => self.server.node.with_node(|node| node.view().user_of(token)),
         }
     }

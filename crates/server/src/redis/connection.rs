@@ -21,11 +21,18 @@ const INPUT_BYTES_MAX: usize = 64 << 10;
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
-pub(super) async fn serve(server: Rc<RedisServer>, socket: TcpStream, id: u64, activity: Rc<Activity>, _place: Place) -> io::Result<()> {
+pub(super) async fn serve(
+    server: Rc<RedisServer>,
+    socket: TcpStream,
+    id: u64,
+    activity: Rc<Activity>,
+    _place: Place,
+) -> io::Result<()> {
     let addresses = (socket.peer_addr()?, socket.local_addr()?);
     let socket = accept(&server, socket).await?;
     if server.options.requires_tls && matches!(socket, Socket::Plain(_)) {
-        return close(socket, b"-ERR this node needs TLS: use rediss:// or redis-cli --tls\r\n").await;
+        return close(socket, b"-ERR this node needs TLS: use rediss:// or redis-cli --tls\r\n")
+            .await;
     }
     let mut session = Session::new(&server, id, addresses, socket.client_key());
     let mut stream = Stream::new(socket, &server, &activity);
@@ -36,7 +43,11 @@ pub(super) async fn serve(server: Rc<RedisServer>, socket: TcpStream, id: u64, a
 
 /// Answers a connection over the limit.
 pub(super) async fn refuse(server: Rc<RedisServer>, socket: TcpStream) -> io::Result<()> {
-    close(tokio::time::timeout(CLOSE_TIME_MAX, accept(&server, socket)).await??, b"-ERR max number of clients reached\r\n").await
+    close(
+        tokio::time::timeout(CLOSE_TIME_MAX, accept(&server, socket)).await??,
+        b"-ERR max number of clients reached\r\n",
+    )
+    .await
 }
 
 async fn accept(server: &RedisServer, socket: TcpStream) -> io::Result<Socket> {
@@ -56,15 +67,27 @@ async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
     tokio::time::timeout(CLOSE_TIME_MAX, close).await?.map(drop)
 }
 
-async fn serve_commands(server: &RedisServer, session: &mut Session<'_>, stream: &mut Stream<'_>) -> io::Result<()> {
-    let (mut reader, mut pipeline, mut input) = (Reader::default(), Pipeline::new(server), Vec::with_capacity(INPUT_BYTES_MIN));
+async fn serve_commands(
+    server: &RedisServer,
+    session: &mut Session<'_>,
+    stream: &mut Stream<'_>,
+) -> io::Result<()> {
+    let (mut reader, mut pipeline, mut input) =
+        (Reader::default(), Pipeline::new(server), Vec::with_capacity(INPUT_BYTES_MIN));
     let mut permit = None;
     while !session.has_ended {
         let is_idle = !reader.is_in_array() && reader.bytes() == 0 && permit.is_none();
-        if stream.read(&mut input, if is_idle { Wait::NextCommand } else { Wait::RestOfCommand }).await? == 0 {
+        if stream
+            .read(&mut input, if is_idle { Wait::NextCommand } else { Wait::RestOfCommand })
+            .await?
+            == 0
+        {
             break;
         }
-        let limits = Limits { value_bytes_max: server.options.value_bytes_max, now: server.node.clock().now().wall };
+        let limits = Limits {
+            value_bytes_max: server.options.value_bytes_max,
+            now: server.node.clock().now().wall,
+        };
         let mut rest = &input[..];
 
         while !session.has_ended && !rest.is_empty() {
@@ -73,7 +96,10 @@ async fn serve_commands(server: &RedisServer, session: &mut Session<'_>, stream:
             let alone = pipeline.add(session.accept(frame, limits));
             if alone.is_some() || pipeline.is_full() {
                 // Complete commands count as requests.
-                permit.take_if(|_| matches!(alone, Some(Call::Exec)) || session.multi.bytes() <= UNCOUNTED_BYTES_MAX);
+                permit.take_if(|_| {
+                    matches!(alone, Some(Call::Exec))
+                        || session.multi.bytes() <= UNCOUNTED_BYTES_MAX
+                });
                 pipeline.run(session.protocol, &mut stream.replies).await;
                 if let Some(call) = alone {
                     let reply = match call {
@@ -91,7 +117,10 @@ async fn serve_commands(server: &RedisServer, session: &mut Session<'_>, stream:
             }
         }
         if reader.bytes() > server.data_bytes_max() {
-            reader.discard(Value::error(format_args!("the command is too large: the limit is {} bytes", server.data_bytes_max())));
+            reader.discard(Value::error(format_args!(
+                "the command is too large: the limit is {} bytes",
+                server.data_bytes_max()
+            )));
         }
         drop(permit.take());
         let held = reader.bytes() + session.multi.bytes();

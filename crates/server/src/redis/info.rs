@@ -26,22 +26,39 @@ struct Primary {
 
 pub(super) fn run(call: ServerCall, may_count_keys: bool, server: &RedisServer) -> Value {
     match call {
-        ServerCall::Info(sections) => info(&sections, server.keys.get().and_then(|(keys, _)| keys).filter(|_| may_count_keys), server),
+        ServerCall::Info(sections) => info(
+            &sections,
+            server.keys.get().and_then(|(keys, _)| keys).filter(|_| may_count_keys),
+            server,
+        ),
         ServerCall::Config(patterns) => {
-            let is_asked = |(name, _): &(&str, Value)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes()));
+            let is_asked = |(name, _): &(&str, Value)| {
+                patterns.iter().any(|pattern| pattern.matches(name.as_bytes()))
+            };
             Value::Map(settings(server).into_iter().filter(is_asked).collect())
         }
         ServerCall::Time => {
             let time = UNIX_EPOCH.elapsed().unwrap_or_default();
             Value::Array(vec![Value::bulk(time.as_secs()), Value::bulk(time.subsec_micros())])
         }
-        ServerCall::Wait => Value::Integer(server.node.with_node(|node| node.view().voters_min()) as i64 / 2),
+        ServerCall::Wait => {
+            Value::Integer(server.node.with_node(|node| node.view().voters_min()) as i64 / 2)
+        }
         ServerCall::Slots => {
-            let sorted: BTreeMap<i64, Value> = primaries(server).iter().flat_map(Primary::slots).collect();
+            let sorted: BTreeMap<i64, Value> =
+                primaries(server).iter().flat_map(Primary::slots).collect();
             Value::Array(sorted.into_values().collect())
         }
-        ServerCall::Shards => Value::Array(primaries(server).iter().map(|primary| primary.shard(server)).collect()),
-        ServerCall::Nodes => Value::Text(primaries(server).iter().map(Primary::line).chain(lines_of_unreachable(server)).collect()),
+        ServerCall::Shards => {
+            Value::Array(primaries(server).iter().map(|primary| primary.shard(server)).collect())
+        }
+        ServerCall::Nodes => Value::Text(
+            primaries(server)
+                .iter()
+                .map(Primary::line)
+                .chain(lines_of_unreachable(server))
+                .collect(),
+        ),
         ServerCall::ClusterInfo => cluster_info(server),
         ServerCall::MyId => Value::bulk(long_id(server.node.with_node(|node| node.id()))),
     }
@@ -80,16 +97,31 @@ fn lines(fields: &str) -> String {
 
 fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
     let (metrics, memory) = (&server.options.redis, resident_bytes().unwrap_or_default());
-    let (version, process, uptime) =
-        (env!("CARGO_PKG_VERSION"), std::process::id(), server.node.0.since.elapsed().unwrap_or_default().as_secs());
-    let identity = format!("redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone arch_bits:{}", usize::BITS);
+    let (version, process, uptime) = (
+        env!("CARGO_PKG_VERSION"),
+        std::process::id(),
+        server.node.0.since.elapsed().unwrap_or_default().as_secs(),
+    );
+    let identity = format!(
+        "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone arch_bits:{}",
+        usize::BITS
+    );
     let sections = [
         ("Server", format!("{identity} process_id:{process} uptime_in_seconds:{uptime}")),
         (
             "Clients",
-            format!("connected_clients:{} maxclients:{} blocked_clients:0", metrics.connections.get(), server.options.connections_max),
+            format!(
+                "connected_clients:{} maxclients:{} blocked_clients:0",
+                metrics.connections.get(),
+                server.options.connections_max
+            ),
         ),
-        ("Memory", format!("used_memory:{memory} used_memory_rss:{memory} maxmemory:0 maxmemory_policy:noeviction")),
+        (
+            "Memory",
+            format!(
+                "used_memory:{memory} used_memory_rss:{memory} maxmemory:0 maxmemory_policy:noeviction"
+            ),
+        ),
         ("Persistence", "loading:0".to_owned()),
         (
             "Stats",
@@ -101,17 +133,34 @@ fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
         ),
         ("Replication", "role:master connected_slaves:0".to_owned()),
         ("Cluster", "cluster_enabled:0".to_owned()),
-        ("Keyspace", keys.filter(|keys| *keys > 0).map(|keys| format!("db0:keys={keys},expires=0,avg_ttl=0")).unwrap_or_default()),
+        (
+            "Keyspace",
+            keys.filter(|keys| *keys > 0)
+                .map(|keys| format!("db0:keys={keys},expires=0,avg_ttl=0"))
+                .unwrap_or_default(),
+        ),
     ];
     let is_asked = |name: &str| asked.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let shown = sections.iter().filter(|(name, _)| asked.is_empty() || [name, "all", "default", "everything"].into_iter().any(is_asked));
-    Value::Text(shown.map(|(name, fields)| format!("# {name}\r\n{}", lines(fields))).collect::<Vec<_>>().join("\r\n"))
+    let shown = sections.iter().filter(|(name, _)| {
+        asked.is_empty() || [name, "all", "default", "everything"].into_iter().any(is_asked)
+    });
+    Value::Text(
+        shown
+            .map(|(name, fields)| format!("# {name}\r\n{}", lines(fields)))
+            .collect::<Vec<_>>()
+            .join("\r\n"),
+    )
 }
 
 /// The state is `ok` while any shard has a leader. Otherwise, clients would refuse to use the shards that still serve.
 fn cluster_info(server: &RedisServer) -> Value {
     let nodes = primaries(server).len();
-    let served: u32 = server.slots().iter().filter(|(shard, _)| leader_of(*shard, server).is_some()).map(|(_, slots)| slots.width()).sum();
+    let served: u32 = server
+        .slots()
+        .iter()
+        .filter(|(shard, _)| leader_of(*shard, server).is_some())
+        .map(|(_, slots)| slots.width())
+        .sum();
     let known = nodes + lines_of_unreachable(server).len();
     let (state, failed) = (if served > 0 { "ok" } else { "fail" }, SLOT_COUNT - served);
     Value::Text(lines(&format!(
@@ -121,7 +170,9 @@ fn cluster_info(server: &RedisServer) -> Value {
 }
 
 fn leader_of(shard: ShardId, server: &RedisServer) -> Option<NodeId> {
-    server.node.with_node(|node| node.view().leader_of(shard.group()).filter(|leader| node.view().is_reachable(*leader)))
+    server.node.with_node(|node| {
+        node.view().leader_of(shard.group()).filter(|leader| node.view().is_reachable(*leader))
+    })
 }
 
 /// Clients refuse a map with gaps. So this node takes the shards whose leader is unknown, or has no Redis listener.
@@ -129,9 +180,15 @@ fn primaries(server: &RedisServer) -> Vec<Primary> {
     let me = server.node.with_node(|node| node.id());
     let mut primaries = BTreeMap::from([(me, Primary::new(me, me, &server.advertised))]);
     for (shard, slots) in server.slots().iter() {
-        let with_address = |id| server.node.with_node(|node| Some((id, node.control().nodes.get(&id)?.profile.resp.clone()?)));
-        let (id, address) = leader_of(shard, server).and_then(with_address).unwrap_or((me, String::new()));
-        let ranges = &mut primaries.entry(id).or_insert_with(|| Primary::new(id, me, &address)).ranges;
+        let with_address = |id| {
+            server
+                .node
+                .with_node(|node| Some((id, node.control().nodes.get(&id)?.profile.resp.clone()?)))
+        };
+        let (id, address) =
+            leader_of(shard, server).and_then(with_address).unwrap_or((me, String::new()));
+        let ranges =
+            &mut primaries.entry(id).or_insert_with(|| Primary::new(id, me, &address)).ranges;
         let [first, last] = slots.bounds().map(i64::from);
         let first = ranges.pop_if(|[_, end]| *end + 1 == first).map_or(first, |[start, _]| start);
         ranges.push([first, last]);
@@ -141,9 +198,15 @@ fn primaries(server: &RedisServer) -> Vec<Primary> {
 
 fn lines_of_unreachable(server: &RedisServer) -> Vec<String> {
     server.node.with_node(|node| {
-        let down = node.control().nodes.iter().filter(|(id, record)| record.state != NodeState::Removed && !node.view().is_reachable(**id));
+        let down = node.control().nodes.iter().filter(|(id, record)| {
+            record.state != NodeState::Removed && !node.view().is_reachable(**id)
+        });
         down.filter_map(|(id, record)| {
-            Some(format!("{} {}@0 master,fail - 0 0 0 disconnected\n", long_id(*id), record.profile.resp.as_ref()?))
+            Some(format!(
+                "{} {}@0 master,fail - 0 0 0 disconnected\n",
+                long_id(*id),
+                record.profile.resp.as_ref()?
+            ))
         })
         .collect()
     })
@@ -156,19 +219,30 @@ fn long_id(node: NodeId) -> String {
 impl Primary {
     fn new(id: NodeId, me: NodeId, address: &str) -> Primary {
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
-        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or_default());
+        let (host, port) =
+            (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or_default());
         Primary { id: long_id(id), is_me: id == me, host, port, ranges: Vec::new() }
     }
 
     fn slots(&self) -> impl Iterator<Item = (i64, Value)> {
-        let node = Value::Array(vec![Value::bulk(&self.host), Value::Integer(self.port), Value::bulk(&self.id), Value::Map(Vec::new())]);
-        self.ranges.iter().map(move |&[first, last]| (first, Value::Array(vec![Value::Integer(first), Value::Integer(last), node.clone()])))
+        let node = Value::Array(vec![
+            Value::bulk(&self.host),
+            Value::Integer(self.port),
+            Value::bulk(&self.id),
+            Value::Map(Vec::new()),
+        ]);
+        self.ranges.iter().map(move |&[first, last]| {
+            (first, Value::Array(vec![Value::Integer(first), Value::Integer(last), node.clone()]))
+        })
     }
 
     fn shard(&self, server: &RedisServer) -> Value {
         let node = Value::Map(vec![
             ("id", Value::bulk(&self.id)),
-            (if server.options.requires_tls { "tls-port" } else { "port" }, Value::Integer(self.port)),
+            (
+                if server.options.requires_tls { "tls-port" } else { "port" },
+                Value::Integer(self.port),
+            ),
             ("ip", Value::bulk(&self.host)),
             ("endpoint", Value::bulk(&self.host)),
             ("role", Value::bulk("master")),
@@ -181,7 +255,11 @@ impl Primary {
 
     fn line(&self) -> String {
         let Primary { id, is_me, host, port, ranges } = self;
-        let ranges: String = ranges.iter().map(|[first, last]| format!(" {first}-{last}")).collect();
-        format!("{id} {host}:{port}@0 {}master - 0 0 0 connected{ranges}\n", if *is_me { "myself," } else { "" })
+        let ranges: String =
+            ranges.iter().map(|[first, last]| format!(" {first}-{last}")).collect();
+        format!(
+            "{id} {host}:{port}@0 {}master - 0 0 0 connected{ranges}\n",
+            if *is_me { "myself," } else { "" }
+        )
     }
 }

@@ -9,7 +9,9 @@ use flotilla_api::redis::{KeyspaceCall, Pattern, Value};
 use flotilla_node::protocol::scan::{ITEM_BYTES, PageFill, ScanRequest};
 use flotilla_node::protocol::transaction::{CURSOR_BITS, ShardRead, ShardReply};
 use flotilla_node::{Failure, FailureReason, Reply, Request};
-use flotilla_types::{Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot, Slots};
+use flotilla_types::{
+    Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot, Slots,
+};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,8 +46,17 @@ impl Pages<'_> {
     async fn next(&mut self, count: u64) -> Result<Option<Vec<Key>>, Value> {
         let Some(range) = self.rest.take() else { return Ok(None) };
         let items_max = count.min(PAGE_KEYS_MAX) as u32;
-        let request = ScanRequest { range, reverse: false, keys_only: true, items_max, bytes_max: PAGE_BYTES_MAX, fill: self.fill };
-        let Reply::Page(page) = self.server.request(Request::Scan(request)).await? else { return Err(unexpected()) };
+        let request = ScanRequest {
+            range,
+            reverse: false,
+            keys_only: true,
+            items_max,
+            bytes_max: PAGE_BYTES_MAX,
+            fill: self.fill,
+        };
+        let Reply::Page(page) = self.server.request(Request::Scan(request)).await? else {
+            return Err(unexpected());
+        };
         self.rest = page.rest;
         Ok(Some(page.items.into_iter().map(|item| item.key).collect()))
     }
@@ -56,20 +67,29 @@ pub(super) async fn run(call: KeyspaceCall, server: &RedisServer) -> Result<Valu
         KeyspaceCall::Keys(pattern) => keys(&pattern, server).await,
         KeyspaceCall::Scan { cursor, pattern, count } => {
             let mut found = Vec::new();
-            let cursor = scan(cursor, &pattern, count.min(SCAN_KEYS_MAX), &mut found, server).await?;
+            let cursor =
+                scan(cursor, &pattern, count.min(SCAN_KEYS_MAX), &mut found, server).await?;
             Ok(Value::Array(vec![Value::bulk(cursor), Value::Array(found)]))
         }
         KeyspaceCall::RandomKey => random_key(server).await,
         KeyspaceCall::Count => Ok(Value::Integer(counts(server).await?.iter().sum::<u64>() as i64)),
-        KeyspaceCall::CountInSlot(slot) => Ok(Value::Integer(count_by_scan(Slots::only(slot), server).await? as i64)),
+        KeyspaceCall::CountInSlot(slot) => {
+            Ok(Value::Integer(count_by_scan(Slots::only(slot), server).await? as i64))
+        }
         KeyspaceCall::Flush => flush(server).await.map_err(|error| match error {
-            Value::Error(cause) => Value::error(format_args!("outcome unknown: some keys may be deleted ({cause})")),
+            Value::Error(cause) => {
+                Value::error(format_args!("outcome unknown: some keys may be deleted ({cause})"))
+            }
             other => other,
         }),
     }
 }
 
-fn read_shard(shard: ShardId, read: ShardRead, server: &RedisServer) -> impl Future<Output = Result<Reply, Value>> {
+fn read_shard(
+    shard: ShardId,
+    read: ShardRead,
+    server: &RedisServer,
+) -> impl Future<Output = Result<Reply, Value>> {
     server.request(Request::ReadShard(shard.group(), Arc::new(read)))
 }
 
@@ -92,8 +112,10 @@ async fn add_matches(keys: &[Key], pattern: &Pattern, found: &mut Vec<Value>) ->
 }
 
 async fn keys(pattern: &Pattern, server: &RedisServer) -> Result<Value, Value> {
-    let (mut pages, mut found, mut bytes) = (Pages::new(server, None, pattern.range()), Vec::new(), 0);
-    let mut permit = server.node.0.admission.admit().map_err(|failure| server.failure_reply(failure))?;
+    let (mut pages, mut found, mut bytes) =
+        (Pages::new(server, None, pattern.range()), Vec::new(), 0);
+    let mut permit =
+        server.node.0.admission.admit().map_err(|failure| server.failure_reply(failure))?;
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
         let added = add_matches(&keys, pattern, &mut found).await;
         permit.grow(added).map_err(|failure| server.failure_reply(failure))?;
@@ -106,21 +128,32 @@ async fn keys(pattern: &Pattern, server: &RedisServer) -> Result<Value, Value> {
 }
 
 /// Returns the next cursor.
-async fn scan(cursor: u64, pattern: &Pattern, mut count: u64, found: &mut Vec<Value>, server: &RedisServer) -> Result<u64, Value> {
-    let (range, slot, mut number) = (pattern.range(), cursor >> CURSOR_BITS, cursor & ((1 << CURSOR_BITS) - 1));
+async fn scan(
+    cursor: u64,
+    pattern: &Pattern,
+    mut count: u64,
+    found: &mut Vec<Value>,
+    server: &RedisServer,
+) -> Result<u64, Value> {
+    let (range, slot, mut number) =
+        (pattern.range(), cursor >> CURSOR_BITS, cursor & ((1 << CURSOR_BITS) - 1));
     let rest = Slots { start: slot.min(SLOT_COUNT.into()) as u16, ..Slots::ALL };
-    let mut open = rest.intersection(range.slot().map_or(Slots::ALL, Slots::only)).unwrap_or_default();
-    let (mut permit, mut bytes) = (server.node.0.admission.admit().map_err(|failure| server.failure_reply(failure))?, 0);
+    let mut open =
+        rest.intersection(range.slot().map_or(Slots::ALL, Slots::only)).unwrap_or_default();
+    let (mut permit, mut bytes) =
+        (server.node.0.admission.admit().map_err(|failure| server.failure_reply(failure))?, 0);
     while !open.is_empty() {
         let start = u64::from(open.start) << CURSOR_BITS;
         if count == 0 {
             return Ok(start);
         }
         let (shard, owned) = server.slots().find(Slot(open.start));
-        let (mut slots, mut unread) = (Slots { end: owned.end.min(open.end), ..open }, range.clone());
+        let (mut slots, mut unread) =
+            (Slots { end: owned.end.min(open.end), ..open }, range.clone());
         if number != 0
             && let Reply::Shard(ShardReply::Position(Some((saved, last)))) =
-                read_shard(shard, ShardRead::LoadCursor(std::mem::take(&mut number)), server).await?
+                read_shard(shard, ShardRead::LoadCursor(std::mem::take(&mut number)), server)
+                    .await?
             && saved.start == open.start
         {
             // The cursor may be from another pattern, even from another user.
@@ -134,9 +167,16 @@ async fn scan(cursor: u64, pattern: &Pattern, mut count: u64, found: &mut Vec<Va
             count = if bytes < SCAN_BYTES_MAX { count - keys.len() as u64 } else { 0 };
             add_matches(&keys, pattern, found).await;
             if count == 0 && pages.rest.is_some() {
-                let last = keys.last().and_then(|key| Key::new(key.as_bytes().to_vec()).ok()).ok_or_else(unexpected)?;
+                let last = keys
+                    .last()
+                    .and_then(|key| Key::new(key.as_bytes().to_vec()).ok())
+                    .ok_or_else(unexpected)?;
                 let saved = read_shard(shard, ShardRead::SaveCursor(slots, last), server).await?;
-                return if let Reply::Shard(ShardReply::Cursor(number)) = saved { Ok(start | number) } else { Err(unexpected()) };
+                return if let Reply::Shard(ShardReply::Cursor(number)) = saved {
+                    Ok(start | number)
+                } else {
+                    Err(unexpected())
+                };
             }
         }
         open.start = slots.end;
@@ -149,7 +189,9 @@ async fn counts(server: &RedisServer) -> Result<Vec<u64>, Value> {
     let mut tries = 0;
     let known = loop {
         match count_once(server).await {
-            Err(Reply::Failed(Failure { reason: FailureReason::Moved(_), .. })) if tries < MOVED_TRIES => {
+            Err(Reply::Failed(Failure { reason: FailureReason::Moved(_), .. }))
+                if tries < MOVED_TRIES =>
+            {
                 tokio::time::sleep(MOVED_PAUSE).await
             }
             Err(Reply::Failed(failure)) => return Err(server.failure_reply(failure)),
@@ -159,7 +201,11 @@ async fn counts(server: &RedisServer) -> Result<Vec<u64>, Value> {
     };
     let mut counts = Vec::new();
     for (slots, count) in known {
-        counts.push(if let Some(count) = count { count } else { count_by_scan(slots, server).await? });
+        counts.push(if let Some(count) = count {
+            count
+        } else {
+            count_by_scan(slots, server).await?
+        });
     }
     Ok(counts)
 }
@@ -177,7 +223,11 @@ async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<u64>)>, R
     let _permit = server.node.0.admission.admit().map_err(Reply::Failed)?;
     let (shards, mut counts): (Vec<_>, _) = (server.slots().iter().collect(), Vec::new());
     let ask = |(shard, slots): &(ShardId, Slots)| {
-        server.node.request(Request::ReadShard(shard.group(), Arc::new(ShardRead::Count(*slots))), None, TIMEOUT_DEFAULT)
+        server.node.request(
+            Request::ReadShard(shard.group(), Arc::new(ShardRead::Count(*slots))),
+            None,
+            TIMEOUT_DEFAULT,
+        )
     };
     for shards in shards.chunks(COUNTS_MAX) {
         for ((_, slots), reply) in shards.iter().zip(shards.iter().map(ask).collect::<Vec<_>>()) {
@@ -196,7 +246,8 @@ pub(super) async fn refresh_count(server: &RedisServer) {
     let (last, sweep) = (server.keys.get(), server.sweeps.get());
     if last.is_none_or(|(_, at)| at != sweep) {
         server.keys.set(Some((last.and_then(|(keys, _)| keys), sweep)));
-        let counts = tokio::time::timeout(INFO_TIME_MAX, counts(server)).await.ok().and_then(Result::ok);
+        let counts =
+            tokio::time::timeout(INFO_TIME_MAX, counts(server)).await.ok().and_then(Result::ok);
         server.keys.set(Some((counts.map(|counts| counts.iter().sum()), sweep)));
     }
 }
@@ -205,11 +256,14 @@ pub(super) async fn refresh_count(server: &RedisServer) {
 async fn random_key(server: &RedisServer) -> Result<Value, Value> {
     let counts = counts(server).await?;
     let mut rest = server.rng.borrow_mut().below(counts.iter().sum::<u64>().max(1));
-    let chosen = counts.iter().position(|count| rest.checked_sub(*count).map(|left| rest = left).is_none());
+    let chosen =
+        counts.iter().position(|count| rest.checked_sub(*count).map(|left| rest = left).is_none());
     // The keys of that shard may have expired.
     for slots in [chosen.and_then(|at| Some(server.slots().iter().nth(at)?.1)), None] {
-        if let Some(key) =
-            Pages::new(server, slots, KeyRange::default()).next(rest % PAGE_KEYS_MAX + 1).await?.and_then(|mut keys| keys.pop())
+        if let Some(key) = Pages::new(server, slots, KeyRange::default())
+            .next(rest % PAGE_KEYS_MAX + 1)
+            .await?
+            .and_then(|mut keys| keys.pop())
         {
             return Ok(Value::Bulk(key.to_bytes()));
         }
@@ -222,9 +276,16 @@ async fn flush(server: &RedisServer) -> Result<Value, Value> {
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
         let mut deletes = BTreeMap::<ShardId, Vec<Operation>>::new();
         for key in keys {
-            deletes.entry(server.slots().shard_of(&key)).or_default().push(Operation::Write(Mutation::new(key, Change::Delete)));
+            deletes
+                .entry(server.slots().shard_of(&key))
+                .or_default()
+                .push(Operation::Write(Mutation::new(key, Change::Delete)));
         }
-        for reply in deletes.into_values().map(|operations| server.request(request_of(operations))).collect::<Vec<_>>() {
+        for reply in deletes
+            .into_values()
+            .map(|operations| server.request(request_of(operations)))
+            .collect::<Vec<_>>()
+        {
             reply.await?;
         }
     }

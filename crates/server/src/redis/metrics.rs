@@ -18,8 +18,16 @@ pub struct RedisMetrics {
 impl RedisMetrics {
     pub(crate) fn write(&self, exposition: &mut Exposition) {
         exposition.samples([
-            Sample::gauge("flotilla_redis_connections", "Open Redis connections.", self.connections.get()),
-            Sample::counter("flotilla_redis_commands_total", "Redis commands received.", self.commands.get()),
+            Sample::gauge(
+                "flotilla_redis_connections",
+                "Open Redis connections.",
+                self.connections.get(),
+            ),
+            Sample::counter(
+                "flotilla_redis_commands_total",
+                "Redis commands received.",
+                self.commands.get(),
+            ),
             Sample::counter(
                 "flotilla_redis_failures_total",
                 "Requests of Redis clients that the cluster could not serve.",

@@ -101,7 +101,18 @@ pub(crate) async fn serve(
     let (open, strangers, sweeps, is_draining, keys) = Default::default();
     // At the limit, connections are closed. Refusals begin long before.
     let unread = UnreadReplies::new(2 * options.unread_bytes_max);
-    let server = Rc::new(RedisServer { node, advertised, options, unread, open, strangers, sweeps, is_draining, keys, rng: rng.into() });
+    let server = Rc::new(RedisServer {
+        node,
+        advertised,
+        options,
+        unread,
+        open,
+        strangers,
+        sweeps,
+        is_draining,
+        keys,
+        rng: rng.into(),
+    });
     let (mut connections, mut refusals, mut last_id) = (JoinSet::new(), JoinSet::new(), 0);
     let (mut listener, mut shutdown) = (Some(listener), pin!(shutdown));
     let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
@@ -154,7 +165,8 @@ impl RedisServer {
     /// Closes stalled connections, so that a command needs no timer.
     fn sweep(&self) {
         self.sweeps.set(self.sweeps.get() + 1);
-        let unread_time_max = if self.unread.is_crowded() { CROWDED_UNREAD_TIME_MAX } else { UNREAD_TIME_MAX };
+        let unread_time_max =
+            if self.unread.is_crowded() { CROWDED_UNREAD_TIME_MAX } else { UNREAD_TIME_MAX };
         let must_close = |_: &u64, (activity, task): &mut (Rc<Activity>, AbortHandle)| {
             let (wait, since) = activity.get();
             let waited = SWEEP_INTERVAL * (self.sweeps.get() - since);
@@ -162,7 +174,9 @@ impl RedisServer {
                 || match wait {
                     Wait::Node => false,
                     Wait::NextCommand => self.is_draining.get(),
-                    Wait::RestOfCommand => self.is_draining.get() || waited > self.options.body_timeout,
+                    Wait::RestOfCommand => {
+                        self.is_draining.get() || waited > self.options.body_timeout
+                    }
                     Wait::ClientToRead => waited > unread_time_max,
                 }
         };
@@ -180,14 +194,22 @@ impl RedisServer {
     fn request(&self, request: Request) -> impl Future<Output = Result<Reply, Value>> {
         let is_read = !request.may_change_something();
         let permit = match &request {
-            Request::Transaction(transaction) if !is_read && self.unread.is_crowded() && transaction.has_gets() => Err(too_many_unread()),
+            Request::Transaction(transaction)
+                if !is_read && self.unread.is_crowded() && transaction.has_gets() =>
+            {
+                Err(too_many_unread())
+            }
             request => self.node.0.admission.admit_bytes(request.bytes()),
         };
         let reply = permit.map(|permit| self.node.request(request, Some(permit), TIMEOUT_DEFAULT));
         async move {
             match reply.map_err(|failure| self.failure_reply(failure))?.await {
                 Reply::Failed(failure) => Err(self.failure_reply(failure)),
-                reply if is_read && self.unread.is_crowded() && reply.value_bytes() > SMALL_BYTES_MAX => {
+                reply
+                    if is_read
+                        && self.unread.is_crowded()
+                        && reply.value_bytes() > SMALL_BYTES_MAX =>
+                {
                     Err(self.failure_reply(too_many_unread()))
                 }
                 reply => Ok(reply),
@@ -198,7 +220,9 @@ impl RedisServer {
     async fn transact(&self, transaction: Transaction) -> Result<TransactionResult, Value> {
         let (bytes, limit) = (transaction.data_bytes(), self.data_bytes_max());
         if bytes > limit {
-            return Err(Value::error(format_args!("the keys and values have {bytes} bytes: the limit is {limit}")));
+            return Err(Value::error(format_args!(
+                "the keys and values have {bytes} bytes: the limit is {limit}"
+            )));
         }
         self.request(Request::Transaction(Box::new(transaction))).await.and_then(result_of)
     }
@@ -212,8 +236,13 @@ impl RedisServer {
         increment(&self.options.redis.failures);
         let code = match reason {
             _ if outcome == Outcome::Unknown => "ERR outcome unknown:",
-            FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Moved(_) | FailureReason::ShuttingDown => "CLUSTERDOWN",
-            FailureReason::Overloaded | FailureReason::Locked | FailureReason::Timeout => "TRYAGAIN",
+            FailureReason::NoQuorum
+            | FailureReason::NotLeader
+            | FailureReason::Moved(_)
+            | FailureReason::ShuttingDown => "CLUSTERDOWN",
+            FailureReason::Overloaded | FailureReason::Locked | FailureReason::Timeout => {
+                "TRYAGAIN"
+            }
             FailureReason::Restoring | FailureReason::Restored(_) => "LOADING",
             FailureReason::DiskFull => DISK_FULL,
             FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => "ERR",
@@ -226,7 +255,9 @@ impl RedisServer {
 fn result_of(reply: Reply) -> Result<TransactionResult, Value> {
     let result = match reply {
         Reply::Transaction(result) => return Ok(result),
-        Reply::Value { version, value, expires_at } => OperationResult::Value { version, value, expires_at },
+        Reply::Value { version, value, expires_at } => {
+            OperationResult::Value { version, value, expires_at }
+        }
         Reply::Absent => OperationResult::Absent,
         Reply::Written(result) => OperationResult::Written(result),
         _ => return Err(unexpected()),

@@ -47,34 +47,62 @@ impl Multi {
 
     /// Takes the transaction. Afterwards, no key is watched.
     pub(super) fn end(&mut self, command: &str) -> Result<Multi, Value> {
-        if self.is_open() { Ok(std::mem::take(self)) } else { Err(Value::error(format_args!("{command} without MULTI"))) }
+        if self.is_open() {
+            Ok(std::mem::take(self))
+        } else {
+            Err(Value::error(format_args!("{command} without MULTI")))
+        }
     }
 
     /// A client may send `EXEC` before it reads that `WATCH` has failed. The commands must not run unguarded.
     pub(super) fn note_failed_watch(&mut self) {
         if !self.is_open() {
-            self.error = Some(Value::Error("EXECABORT Transaction discarded because WATCH failed.".to_owned()));
+            self.error = Some(Value::Error(
+                "EXECABORT Transaction discarded because WATCH failed.".to_owned(),
+            ));
         }
     }
 
     /// Frees the commands and watched keys, if there are any. The next `EXEC` then fails.
     pub(super) fn abandon(&mut self, error: Value) {
         if self.is_open() || !self.watched.is_empty() {
-            *self = Multi { queue: self.is_open().then(Vec::new), error: self.error.take().or(Some(error)), ..Multi::default() };
+            *self = Multi {
+                queue: self.is_open().then(Vec::new),
+                error: self.error.take().or(Some(error)),
+                ..Multi::default()
+            };
         }
     }
 
-    pub(super) fn queue(&mut self, command: &Command, words: &[Bytes], call: Call, server: &RedisServer) -> Result<(), Value> {
+    pub(super) fn queue(
+        &mut self,
+        command: &Command,
+        words: &[Bytes],
+        call: Call,
+        server: &RedisServer,
+    ) -> Result<(), Value> {
         if command.has_flag("no_multi") {
             return Err(Value::error("Command not allowed inside a transaction"));
         }
-        if matches!(&call, Call::SetIfAbsent(puts) if puts.iter().any(|put| self.written.contains(put.key()))) {
-            return Err(Value::error("MSETNX must come before other writes of its keys in a transaction"));
+        if matches!(&call, Call::SetIfAbsent(puts) if puts.iter().any(|put| self.written.contains(put.key())))
+        {
+            return Err(Value::error(
+                "MSETNX must come before other writes of its keys in a transaction",
+            ));
         }
         if self.error.is_none() {
             let bytes = words.iter().map(Bytes::len).sum::<usize>();
-            self.grow(call.operations().len().max(1), if command.is_verbose() { VERBOSE_BYTES + 32 * bytes } else { bytes }, server)?;
-            self.written.extend(call.operations().iter().filter_map(Operation::mutation).map(|mutation| mutation.key.clone()));
+            self.grow(
+                call.operations().len().max(1),
+                if command.is_verbose() { VERBOSE_BYTES + 32 * bytes } else { bytes },
+                server,
+            )?;
+            self.written.extend(
+                call.operations()
+                    .iter()
+                    .filter_map(Operation::mutation)
+                    .map(|mutation| mutation.key.clone()),
+            );
             self.queue.get_or_insert_default().push(call);
         }
         Ok(())
@@ -92,7 +120,11 @@ impl Multi {
         Ok(())
     }
 
-    pub(super) async fn watch(&mut self, mut heads: Vec<Operation>, server: &RedisServer) -> Result<Value, Value> {
+    pub(super) async fn watch(
+        &mut self,
+        mut heads: Vec<Operation>,
+        server: &RedisServer,
+    ) -> Result<Value, Value> {
         if self.is_open() {
             return Err(Value::error("WATCH inside MULTI is not allowed"));
         }
@@ -115,25 +147,43 @@ impl Multi {
             .collect();
         for _ in 0..TRIES_MAX {
             // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks confirm that.
-            let found =
-                if conditional.is_empty() { watched.clone() } else { read_versions(watched.keys().chain(&conditional), server).await? };
+            let found = if conditional.is_empty() {
+                watched.clone()
+            } else {
+                read_versions(watched.keys().chain(&conditional), server).await?
+            };
             if watched.iter().any(|(key, expected)| found[key] != *expected) {
                 return Ok(None);
             }
             let exists = |key: &Key| found[key] != Expected::Exists(false);
             let runs = |call: &Call| !matches!(call, Call::SetIfAbsent(puts) if puts.iter().any(|put| exists(put.key())));
-            let check =
-                |key: &Key| Check { key: key.clone(), expected: watched.get(key).cloned().unwrap_or(Expected::Exists(exists(key))) };
-            let then = calls.iter().filter(|call| runs(call)).flat_map(Call::operations).cloned().collect();
-            let result = server.transact(Transaction { checks: found.keys().map(check).collect(), ..Transaction::of(then) }).await?;
+            let check = |key: &Key| Check {
+                key: key.clone(),
+                expected: watched.get(key).cloned().unwrap_or(Expected::Exists(exists(key))),
+            };
+            let then = calls
+                .iter()
+                .filter(|call| runs(call))
+                .flat_map(Call::operations)
+                .cloned()
+                .collect();
+            let result = server
+                .transact(Transaction {
+                    checks: found.keys().map(check).collect(),
+                    ..Transaction::of(then)
+                })
+                .await?;
             if result.succeeded {
                 let mut rest = &result.results[..];
                 let answer = |call: Call| {
                     let own;
-                    (own, rest) = rest.split_at(if runs(&call) { call.operations().len() } else { 0 });
+                    (own, rest) =
+                        rest.split_at(if runs(&call) { call.operations().len() } else { 0 });
                     match call {
                         Call::Keys(plan) => Call::Reply(plan.shape.reply(own)),
-                        Call::SetIfAbsent(_) => Call::Reply(Value::Integer((!own.is_empty()).into())),
+                        Call::SetIfAbsent(_) => {
+                            Call::Reply(Value::Integer((!own.is_empty()).into()))
+                        }
                         call => call,
                     }
                 };
@@ -143,19 +193,39 @@ impl Multi {
                 return Ok(None);
             }
         }
-        Err(Value::Error("TRYAGAIN other clients keep creating and deleting the keys of MSETNX".to_owned()))
+        Err(Value::Error(
+            "TRYAGAIN other clients keep creating and deleting the keys of MSETNX".to_owned(),
+        ))
     }
 }
 
-async fn read_versions(keys: impl Iterator<Item = &Key> + Clone, server: &RedisServer) -> Result<BTreeMap<Key, Expected>, Value> {
-    let result = server.transact(Transaction::of(keys.clone().cloned().map(Operation::Head).collect())).await?;
-    let expected =
-        |result| if let OperationResult::Head(head) = result { Expected::Version(head.version) } else { Expected::Exists(false) };
+async fn read_versions(
+    keys: impl Iterator<Item = &Key> + Clone,
+    server: &RedisServer,
+) -> Result<BTreeMap<Key, Expected>, Value> {
+    let result = server
+        .transact(Transaction::of(keys.clone().cloned().map(Operation::Head).collect()))
+        .await?;
+    let expected = |result| {
+        if let OperationResult::Head(head) = result {
+            Expected::Version(head.version)
+        } else {
+            Expected::Exists(false)
+        }
+    };
     Ok(keys.cloned().zip(result.results.into_iter().map(expected)).collect())
 }
 
 /// `MSETNX` outside of `MULTI`.
-pub(super) async fn set_if_absent(puts: Vec<Operation>, server: &RedisServer) -> Result<Value, Value> {
-    let checks = puts.iter().map(|put| Check { key: put.key().clone(), expected: Expected::Exists(false) }).collect();
-    Ok(Value::Integer(server.transact(Transaction { checks, ..Transaction::of(puts) }).await?.succeeded.into()))
+pub(super) async fn set_if_absent(
+    puts: Vec<Operation>,
+    server: &RedisServer,
+) -> Result<Value, Value> {
+    let checks = puts
+        .iter()
+        .map(|put| Check { key: put.key().clone(), expected: Expected::Exists(false) })
+        .collect();
+    Ok(Value::Integer(
+        server.transact(Transaction { checks, ..Transaction::of(puts) }).await?.succeeded.into(),
+    ))
 }

@@ -55,7 +55,13 @@ struct Place {
 
 impl<'a> Pipeline<'a> {
     pub(super) fn new(server: &'a RedisServer) -> Pipeline<'a> {
-        Pipeline { server, commands: Vec::new(), slots: server.slots(), size: Size::default(), reads_max: READS_FIRST }
+        Pipeline {
+            server,
+            commands: Vec::new(),
+            slots: server.slots(),
+            size: Size::default(),
+            reads_max: READS_FIRST,
+        }
     }
 
     /// Returns a call that must run alone, after the earlier ones.
@@ -65,10 +71,15 @@ impl<'a> Pipeline<'a> {
             self.slots = self.server.slots();
         }
         let operations = &plan.operations;
-        let (shard, bytes) = (self.slots.shard_of(operations[0].key()), operations.iter().map(Operation::data_bytes).sum::<usize>());
+        let (shard, bytes) = (
+            self.slots.shard_of(operations[0].key()),
+            operations.iter().map(Operation::data_bytes).sum::<usize>(),
+        );
         let gets = operations.iter().filter(|operation| operation.is_get()).count();
         let is_large = bytes > BYTES_MAX || operations.len() > OPERATIONS_MAX || gets > 1;
-        if is_large || operations[1..].iter().any(|operation| self.slots.shard_of(operation.key()) != shard) {
+        if is_large
+            || operations[1..].iter().any(|operation| self.slots.shard_of(operation.key()) != shard)
+        {
             return Some(Call::Keys(plan));
         }
         let of_shard = &mut self.size.gets[shard.0 as usize % 32];
@@ -77,9 +88,13 @@ impl<'a> Pipeline<'a> {
         self.size.needs_space |= needs_space(operations);
         self.size.bytes += bytes;
         self.size.operations += operations.len();
-        self.size.reads += operations.iter().filter(|operation| operation.mutation().is_none()).count();
-        self.size.rewrites +=
-            operations.iter().filter_map(Operation::mutation).filter(|mutation| matches!(mutation.change, Change::Edit(_))).count();
+        self.size.reads +=
+            operations.iter().filter(|operation| operation.mutation().is_none()).count();
+        self.size.rewrites += operations
+            .iter()
+            .filter_map(Operation::mutation)
+            .filter(|mutation| matches!(mutation.change, Change::Edit(_)))
+            .count();
         self.commands.push((shard, plan));
         None
     }
@@ -98,7 +113,8 @@ impl<'a> Pipeline<'a> {
         if self.commands.is_empty() {
             return;
         }
-        let (server, began, size, mut read) = (self.server, Instant::now(), std::mem::take(&mut self.size), 1);
+        let (server, began, size, mut read) =
+            (self.server, Instant::now(), std::mem::take(&mut self.size), 1);
         let mut reply = |shape: Shape, results: &[OperationResult]| {
             read += results.iter().map(OperationResult::bytes).sum::<usize>();
             shape.reply(results)
@@ -107,11 +123,20 @@ impl<'a> Pipeline<'a> {
             && let Some((_, Plan { operations, shape })) = self.commands.pop()
         {
             let result = server.request(request_of(operations)).await.and_then(result_of);
-            result.map_or_else(|error| error, |result| reply(shape, &result.results)).write(protocol, out);
+            result
+                .map_or_else(|error| error, |result| reply(shape, &result.results))
+                .write(protocol, out);
         }
         while !self.commands.is_empty() {
-            let (requests, places) = combine(&mut self.commands, &size, RETURNED_BYTES_MAX / server.options.value_bytes_max);
-            let replies: Vec<_> = requests.into_iter().map(|operations| server.request(request_of(operations))).collect();
+            let (requests, places) = combine(
+                &mut self.commands,
+                &size,
+                RETURNED_BYTES_MAX / server.options.value_bytes_max,
+            );
+            let replies: Vec<_> = requests
+                .into_iter()
+                .map(|operations| server.request(request_of(operations)))
+                .collect();
             let mut results = Vec::with_capacity(replies.len());
             for reply in replies {
                 results.push(reply.await.and_then(result_of));
@@ -119,8 +144,11 @@ impl<'a> Pipeline<'a> {
             for Place { request, operations, shape, fallback } in places {
                 let value = match (&results[request], fallback) {
                     (Ok(result), _) => reply(shape, &result.results[operations]),
-                    (Err(Value::Error(error)), Some(operations)) if error.starts_with(DISK_FULL) => {
-                        let result = server.request(request_of(operations)).await.and_then(result_of);
+                    (Err(Value::Error(error)), Some(operations))
+                        if error.starts_with(DISK_FULL) =>
+                    {
+                        let result =
+                            server.request(request_of(operations)).await.and_then(result_of);
                         result.map_or_else(|error| error, |result| reply(shape, &result.results))
                     }
                     (Err(error), _) => error.clone(),
@@ -129,36 +157,65 @@ impl<'a> Pipeline<'a> {
             }
         }
         if size.reads > 0 && read > 1 {
-            self.reads_max = (READ_BYTES * size.reads / read).clamp(1, READS_MAX.min(self.reads_max.max(4 * size.reads)));
+            self.reads_max = (READ_BYTES * size.reads / read)
+                .clamp(1, READS_MAX.min(self.reads_max.max(4 * size.reads)));
         }
         server.options.redis.durations.record(began.elapsed());
     }
 }
 
 fn needs_space(operations: &[Operation]) -> bool {
-    operations.iter().filter_map(Operation::mutation).any(|mutation| mutation.change != Change::Delete)
+    operations
+        .iter()
+        .filter_map(Operation::mutation)
+        .any(|mutation| mutation.change != Change::Delete)
 }
 
 /// Takes the commands that can run together. Returns the operations of each request, and the place of each command.
 ///
 /// With more than `gets_max` gets in transactions, the last ones could wait for the memory that the results of the first ones hold.
-fn combine(commands: &mut Vec<(ShardId, Plan)>, size: &Size, gets_max: usize) -> (Vec<Vec<Operation>>, Vec<Place>) {
+fn combine(
+    commands: &mut Vec<(ShardId, Plan)>,
+    size: &Size,
+    gets_max: usize,
+) -> (Vec<Vec<Operation>>, Vec<Place>) {
     let has_reads = size.reads > 0;
-    let mut keys: Vec<&Key> = commands.iter().filter(|_| has_reads).flat_map(|(_, plan)| &plan.operations).map(Operation::key).collect();
+    let mut keys: Vec<&Key> = commands
+        .iter()
+        .filter(|_| has_reads)
+        .flat_map(|(_, plan)| &plan.operations)
+        .map(Operation::key)
+        .collect();
     keys.sort_unstable();
-    let repeated: BTreeSet<Key> = keys.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone()).collect();
-    let (mut requests, mut of_shard) = (Vec::<Vec<Operation>>::with_capacity(commands.len()), BTreeMap::new());
+    let repeated: BTreeSet<Key> =
+        keys.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone()).collect();
+    let (mut requests, mut of_shard) =
+        (Vec::<Vec<Operation>>::with_capacity(commands.len()), BTreeMap::new());
     let is_ordered = |operations: &[Operation]| {
-        !has_reads || operations.iter().any(|operation| operation.mutation().is_some() || repeated.contains(operation.key()))
+        !has_reads
+            || operations.iter().any(|operation| {
+                operation.mutation().is_some() || repeated.contains(operation.key())
+            })
     };
-    let has_joined_get =
-        |(_, (_, plan)): &(usize, &(ShardId, Plan))| plan.operations.iter().any(Operation::is_get) && is_ordered(&plan.operations);
-    let count = commands.iter().enumerate().filter(has_joined_get).nth(gets_max.max(1)).map_or(commands.len(), |(at, _)| at);
+    let has_joined_get = |(_, (_, plan)): &(usize, &(ShardId, Plan))| {
+        plan.operations.iter().any(Operation::is_get) && is_ordered(&plan.operations)
+    };
+    let count = commands
+        .iter()
+        .enumerate()
+        .filter(has_joined_get)
+        .nth(gets_max.max(1))
+        .map_or(commands.len(), |(at, _)| at);
     let place = |(shard, Plan { operations, shape }): (ShardId, Plan)| {
         let is_ordered = is_ordered(&operations);
-        let request = if is_ordered { *of_shard.entry(shard).or_insert(requests.len()) } else { requests.len() };
+        let request = if is_ordered {
+            *of_shard.entry(shard).or_insert(requests.len())
+        } else {
+            requests.len()
+        };
         let start = requests.get(request).map_or(0, Vec::len);
-        let fallback = (is_ordered && size.needs_space && !needs_space(&operations)).then(|| operations.clone());
+        let fallback = (is_ordered && size.needs_space && !needs_space(&operations))
+            .then(|| operations.clone());
         match requests.get_mut(request) {
             Some(earlier) => earlier.extend(operations),
             None => requests.push(operations),

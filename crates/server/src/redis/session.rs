@@ -5,7 +5,9 @@ use super::multi::{Multi, set_if_absent};
 use super::{RedisServer, info, keyspace, unexpected};
 use crate::metrics::increment;
 use bytes::Bytes;
-use flotilla_api::redis::{Call, Command, ConnectionCall, Frame, KeyspaceCall, Limits, Plan, Protocol, ServerCall, Value};
+use flotilla_api::redis::{
+    Call, Command, ConnectionCall, Frame, KeyspaceCall, Limits, Plan, Protocol, ServerCall, Value,
+};
 use flotilla_node::protocol::access::TokenHash;
 use flotilla_types::Transaction;
 use std::net::SocketAddr;
@@ -28,10 +30,28 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(server: &'a RedisServer, id: u64, addresses: (SocketAddr, SocketAddr), client_key: Option<TokenHash>) -> Session<'a> {
-        let (access, since) = (Access::new(server, id, addresses.0.ip(), client_key), Instant::now());
+    pub(super) fn new(
+        server: &'a RedisServer,
+        id: u64,
+        addresses: (SocketAddr, SocketAddr),
+        client_key: Option<TokenHash>,
+    ) -> Session<'a> {
+        let (access, since) =
+            (Access::new(server, id, addresses.0.ip(), client_key), Instant::now());
         let (multi, protocol, name, library, library_version) = Default::default();
-        Session { access, multi, protocol, has_ended: false, server, id, addresses, since, name, library, library_version }
+        Session {
+            access,
+            multi,
+            protocol,
+            has_ended: false,
+            server,
+            id,
+            addresses,
+            since,
+            name,
+            library,
+            library_version,
+        }
     }
 
     /// Checks and parses a command. After `MULTI`, it queues the command.
@@ -56,7 +76,9 @@ impl<'a> Session<'a> {
             _ => {}
         }
         if self.multi.is_open() {
-            self.multi.abandon(Value::Error("EXECABORT Transaction discarded because of previous errors.".to_owned()));
+            self.multi.abandon(Value::Error(
+                "EXECABORT Transaction discarded because of previous errors.".to_owned(),
+            ));
         }
         Call::Reply(error)
     }
@@ -73,23 +95,32 @@ impl<'a> Session<'a> {
         self.access.check_call(command.name, &call)?;
         match call.operations() {
             [] => {}
-            operations if operations.iter().any(|operation| operation.mutation().is_some()) => increment(&self.server.options.redis.writes),
+            operations if operations.iter().any(|operation| operation.mutation().is_some()) => {
+                increment(&self.server.options.redis.writes)
+            }
             _ => increment(&self.server.options.redis.reads),
         }
         if !self.multi.is_open() || command.skips_queue() {
             return Ok(call);
         }
-        self.multi.queue(command, words, call, self.server).map(|()| Call::Reply(Value::Status("QUEUED")))
+        self.multi
+            .queue(command, words, call, self.server)
+            .map(|()| Call::Reply(Value::Status("QUEUED")))
     }
 
     pub(super) async fn run(&mut self, call: Call) -> Result<Value, Value> {
         let (server, began) = (self.server, Instant::now());
         let reply = match call {
-            Call::Keys(Plan { operations, shape }) => {
-                server.transact(Transaction::of(operations)).await.map(|result| shape.reply(&result.results))
-            }
+            Call::Keys(Plan { operations, shape }) => server
+                .transact(Transaction::of(operations))
+                .await
+                .map(|result| shape.reply(&result.results)),
             Call::SetIfAbsent(puts) => set_if_absent(puts, server).await,
-            Call::Watch(heads) => self.multi.watch(heads, server).await.inspect_err(|_| self.multi.note_failed_watch()),
+            Call::Watch(heads) => self
+                .multi
+                .watch(heads, server)
+                .await
+                .inspect_err(|_| self.multi.note_failed_watch()),
             Call::Exec => self.exec().await,
             Call::Keyspace(KeyspaceCall::Flush) => {
                 let reply = keyspace::run(KeyspaceCall::Flush, server).await;
@@ -110,9 +141,17 @@ impl<'a> Session<'a> {
     async fn exec(&mut self) -> Result<Value, Value> {
         let multi = self.multi.end("EXEC")?;
         // The rights may have changed since the commands were queued.
-        multi.calls().iter().try_for_each(|call| self.access.check_call("exec", call)).map_err(exec_abort)?;
+        multi
+            .calls()
+            .iter()
+            .try_for_each(|call| self.access.check_call("exec", call))
+            .map_err(exec_abort)?;
         let Some(rest) = multi.exec(self.server).await? else { return Ok(Value::NullArray) };
-        Ok(Value::Array(rest.into_iter().map(|call| self.run_here(call).unwrap_or_else(|error| error)).collect()))
+        Ok(Value::Array(
+            rest.into_iter()
+                .map(|call| self.run_here(call).unwrap_or_else(|error| error))
+                .collect(),
+        ))
     }
 
     /// Runs a call without keys.
@@ -120,8 +159,12 @@ impl<'a> Session<'a> {
         match call {
             Call::Reply(reply) => Ok(reply),
             Call::Server(call) => Ok(info::run(call, self.access.may_count_keys(), self.server)),
-            Call::Connection(_) if self.access.has_failed_too_often() => Err(Value::error("too many wrong passwords")),
-            Call::Connection(call) => self.change(call).inspect_err(|_| self.has_ended = self.access.has_failed_too_often()),
+            Call::Connection(_) if self.access.has_failed_too_often() => {
+                Err(Value::error("too many wrong passwords"))
+            }
+            Call::Connection(call) => self
+                .change(call)
+                .inspect_err(|_| self.has_ended = self.access.has_failed_too_often()),
             _ => Err(unexpected()),
         }
     }
@@ -147,7 +190,9 @@ impl<'a> Session<'a> {
             ConnectionCall::Unwatch => self.multi = Multi::default(),
             ConnectionCall::Id => return Ok(Value::Integer(self.id as i64)),
             ConnectionCall::Info => return Ok(self.info()),
-            ConnectionCall::GetName => return Ok(if self.name.is_empty() { Value::Null } else { Value::bulk(&self.name) }),
+            ConnectionCall::GetName => {
+                return Ok(if self.name.is_empty() { Value::Null } else { Value::bulk(&self.name) });
+            }
             ConnectionCall::SetName(name) => self.name = name,
             ConnectionCall::SetLibrary(name) => self.library = name,
             ConnectionCall::SetLibraryVersion(version) => self.library_version = version,
@@ -157,8 +202,10 @@ impl<'a> Session<'a> {
 
     /// Some clients need all fields of Redis. Those for its buffers are 0.
     fn info(&self) -> Value {
-        let Session { id, addresses: (client, listener), name, library, library_version, .. } = self;
-        let (age, user, protocol) = (self.since.elapsed().as_secs(), self.access.name(), self.protocol as u8);
+        let Session { id, addresses: (client, listener), name, library, library_version, .. } =
+            self;
+        let (age, user, protocol) =
+            (self.since.elapsed().as_secs(), self.access.name(), self.protocol as u8);
         Value::Text(format!(
             "id={id} addr={client} laddr={listener} fd=-1 name={name} age={age} idle=0 flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \
              qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=client|info user={user} redir=-1 \
@@ -169,5 +216,8 @@ impl<'a> Session<'a> {
 
 fn exec_abort(error: Value) -> Value {
     let Value::Error(text) = error else { return error };
-    Value::Error(format!("EXECABORT Transaction discarded because of: {}", text.trim_start_matches("ERR ")))
+    Value::Error(format!(
+        "EXECABORT Transaction discarded because of: {}",
+        text.trim_start_matches("ERR ")
+    ))
 }

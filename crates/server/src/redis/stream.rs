@@ -30,8 +30,19 @@ pub(super) struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    pub(super) fn new(socket: Socket, server: &'a RedisServer, activity: &'a Activity) -> Stream<'a> {
-        Stream { socket, replies: Vec::new(), pieces: VecDeque::new(), piece_bytes: 0, server, activity }
+    pub(super) fn new(
+        socket: Socket,
+        server: &'a RedisServer,
+        activity: &'a Activity,
+    ) -> Stream<'a> {
+        Stream {
+            socket,
+            replies: Vec::new(),
+            pieces: VecDeque::new(),
+            piece_bytes: 0,
+            server,
+            activity,
+        }
     }
 
     /// Sends replies until there is more input. Returns 0 at its end, or if the server shuts down.
@@ -57,10 +68,18 @@ impl<'a> Stream<'a> {
         }
         self.piece_bytes += self.replies.len();
         self.replies.shrink_to_fit();
-        self.pieces.push_back(self.server.unread.add(std::mem::take(&mut self.replies).into()).ok_or(io::ErrorKind::OutOfMemory)?);
+        self.pieces.push_back(
+            self.server
+                .unread
+                .add(std::mem::take(&mut self.replies).into())
+                .ok_or(io::ErrorKind::OutOfMemory)?,
+        );
         poll_fn(|cx| {
             let _ = self.poll_flush(cx)?;
-            self.note(Wait::ClientToRead, if self.is_full() { Poll::Pending } else { Poll::Ready(Ok(())) })
+            self.note(
+                Wait::ClientToRead,
+                if self.is_full() { Poll::Pending } else { Poll::Ready(Ok(())) },
+            )
         })
         .await
     }
@@ -74,12 +93,18 @@ impl<'a> Stream<'a> {
     }
 
     fn is_full(&self) -> bool {
-        self.piece_bytes > if self.server.unread.is_crowded() { CROWDED_UNSENT_BYTES_MAX } else { UNSENT_BYTES_MAX }
+        self.piece_bytes
+            > if self.server.unread.is_crowded() {
+                CROWDED_UNSENT_BYTES_MAX
+            } else {
+                UNSENT_BYTES_MAX
+            }
     }
 
     /// Only progress of the socket wakes the task, so each call restarts the time.
     fn note<T>(&self, wait: Wait, poll: Poll<T>) -> Poll<T> {
-        self.activity.set((if poll.is_ready() { Wait::Node } else { wait }, self.server.sweeps.get()));
+        self.activity
+            .set((if poll.is_ready() { Wait::Node } else { wait }, self.server.sweeps.get()));
         poll
     }
 
@@ -89,7 +114,10 @@ impl<'a> Stream<'a> {
             if next.is_empty() {
                 return Pin::new(&mut self.socket).poll_flush(cx);
             }
-            match (ready!(Pin::new(&mut self.socket).poll_write(cx, next))?, self.pieces.front_mut()) {
+            match (
+                ready!(Pin::new(&mut self.socket).poll_write(cx, next))?,
+                self.pieces.front_mut(),
+            ) {
                 (0, _) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 (written, Some(piece)) => {
                     piece.advance(written);

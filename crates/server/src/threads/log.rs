@@ -57,7 +57,8 @@ impl LogThread {
 impl LogNumbers {
     fn record_sync(&self, time: Duration) {
         self.sync_time.record(time);
-        let (average, nanos) = (self.sync_nanos_recent.get(), u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
+        let (average, nanos) =
+            (self.sync_nanos_recent.get(), u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
         self.sync_nanos_recent.set(average - average / SYNCS_AVERAGED + nanos / SYNCS_AVERAGED);
     }
 
@@ -149,7 +150,10 @@ fn run(
 }
 
 fn describe(error: &LogError) -> String {
-    format!("{}: exiting because writes may be lost; check the disk, then start the node again", crate::error::chain(error))
+    format!(
+        "{}: exiting because writes may be lost; check the disk, then start the node again",
+        crate::error::chain(error)
+    )
 }
 
 #[cfg(test)]

@@ -41,7 +41,9 @@ impl Watch {
 
     /// The current job, if there is one, counts as begun now.
     pub(crate) fn restart(&self, now: Instant) {
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |since| (since != 0).then_some(now.as_nanos().max(1)));
+        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |since| {
+            (since != 0).then_some(now.as_nanos().max(1))
+        });
     }
 
     /// The duration of the current job; zero without one.
@@ -111,11 +113,18 @@ pub(crate) fn lower_priority() {
 
 /// Starts a thread. If it panics, the node stops, because the thread's state is unknown. `flotilla serve` has already ended in its
 /// panic hook then, but tests run nodes without that hook.
-pub(crate) fn spawn(name: &'static str, mailbox: Arc<Mailbox>, body: impl FnOnce(&Mailbox) + Send + 'static) -> JoinHandle<()> {
+pub(crate) fn spawn(
+    name: &'static str,
+    mailbox: Arc<Mailbox>,
+    body: impl FnOnce(&Mailbox) + Send + 'static,
+) -> JoinHandle<()> {
     let guarded = move || {
         if catch_unwind(AssertUnwindSafe(|| body(&mailbox))).is_err() {
             mailbox.post(Report::Fatal(format!("the {name} thread panicked: this is a bug")));
         }
     };
-    std::thread::Builder::new().name(name.to_owned()).spawn(guarded).expect("threads can be started while the process starts")
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(guarded)
+        .expect("threads can be started while the process starts")
 }

@@ -63,7 +63,9 @@ impl<S: StateStore> Readers<S> {
             let (scans, unread) = (scans.clone(), unread.clone());
             spawn("scan", Arc::clone(mailbox), move |mailbox| {
                 while let Some(job) = scans.take_one() {
-                    run_range(job).into_iter().for_each(|event| mailbox.post(Report::Event(unread.add_event(event))));
+                    run_range(job)
+                        .into_iter()
+                        .for_each(|event| mailbox.post(Report::Event(unread.add_event(event))));
                 }
             })
         }));

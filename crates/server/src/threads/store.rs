@@ -71,9 +71,12 @@ impl StoreThread {
         });
         let to = Arc::clone(&mailbox);
         Worker::spawn("apply", mailbox, numbers, move |jobs, watch, mailbox, numbers| {
-            let (checkpoints, merges, own_numbers) = (Arc::clone(&background), Arc::clone(&background), Arc::clone(numbers));
+            let (checkpoints, merges, own_numbers) =
+                (Arc::clone(&background), Arc::clone(&background), Arc::clone(numbers));
             let threads = [
-                spawn("checkpoint", Arc::clone(&to), move |mailbox| checkpoints.run_checkpoints(&clock, &own_numbers, mailbox)),
+                spawn("checkpoint", Arc::clone(&to), move |mailbox| {
+                    checkpoints.run_checkpoints(&clock, &own_numbers, mailbox)
+                }),
                 spawn("merge", to, move |mailbox| merges.run_merges(mailbox)),
             ];
             run(worker, &background, jobs, watch, &clock, numbers, mailbox);
@@ -179,7 +182,9 @@ fn run<S: StateStore>(
                 while runs.len() < MERGED_RUNS_MAX
                     && let Some(StoreJob::Apply(_)) = jobs.front()
                 {
-                    let Some(StoreJob::Apply(more)) = jobs.pop_front() else { unreachable!("just seen") };
+                    let Some(StoreJob::Apply(more)) = jobs.pop_front() else {
+                        unreachable!("just seen")
+                    };
                     more.into_iter().for_each(|run| StoreJob::add_run(runs, run));
                 }
             }
@@ -190,7 +195,11 @@ fn run<S: StateStore>(
             if is_persist {
                 continue;
             }
-            let entries = if let StoreJob::Apply(runs) = &job { runs.iter().map(|run| run.entries.len() as u64).sum() } else { 0 };
+            let entries = if let StoreJob::Apply(runs) = &job {
+                runs.iter().map(|run| run.entries.len() as u64).sum()
+            } else {
+                0
+            };
             let adds_tables = matches!(job, StoreJob::FinishInstall { .. } | StoreJob::Recover(_));
             let began = watch.begin(clock);
             let event = worker.run(job);
@@ -211,7 +220,10 @@ fn run<S: StateStore>(
                 published = ended;
                 numbers.disk_bytes.set(worker.store().disk_bytes());
             }
-            event.into_iter().chain(worker.take_damage()).for_each(|event| background.post(event, mailbox));
+            event
+                .into_iter()
+                .chain(worker.take_damage())
+                .for_each(|event| background.post(event, mailbox));
         }
     }
 }

@@ -36,20 +36,30 @@ impl Acceptor {
             lower_priority();
             runtime.block_on(stopped)
         };
-        std::thread::Builder::new().name("handshake".to_owned()).spawn(run).map_err(TlsError::Thread)?;
+        std::thread::Builder::new()
+            .name("handshake".to_owned())
+            .spawn(run)
+            .map_err(TlsError::Thread)?;
         Ok(Acceptor { choose_config, thread, _stop: Arc::new(stop) })
     }
 
     /// Dropping the future cancels the handshake.
-    pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(&self, stream: S) -> io::Result<Box<TlsStream<S>>> {
+    pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+        &self,
+        stream: S,
+    ) -> io::Result<Box<TlsStream<S>>> {
         let choose_config = Arc::clone(&self.choose_config);
         let handshake = async move {
-            let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
-            let config = choose_config(start.client_hello().server_name()).ok_or_else(|| io::Error::other("no certificate yet"))?;
+            let start =
+                LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+            let config = choose_config(start.client_hello().server_name())
+                .ok_or_else(|| io::Error::other("no certificate yet"))?;
             start.into_stream(config).await.map(Box::new)
         };
         let mut task = JoinSet::new();
         task.spawn_on(handshake, &self.thread);
-        tokio::time::timeout(HANDSHAKE_TIME_MAX, task.join_next()).await?.expect("there is one task")?
+        tokio::time::timeout(HANDSHAKE_TIME_MAX, task.join_next())
+            .await?
+            .expect("there is one task")?
     }
 }

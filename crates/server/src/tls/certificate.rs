@@ -13,7 +13,10 @@ use flotilla_node::protocol::access::Authority;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest};
 use flotilla_node::protocol::request::Request;
 use flotilla_types::{ClusterId, Timestamp};
-use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, date_time_ymd,
+};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -63,12 +66,14 @@ pub struct CertificateFiles {
 
 impl Current {
     fn choose(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
-        let read = |key: &RwLock<Option<Arc<CertifiedKey>>>| key.read().expect("no thread panics with this lock").clone();
+        let read = |key: &RwLock<Option<Arc<CertifiedKey>>>| {
+            key.read().expect("no thread panics with this lock").clone()
+        };
         match name {
             Some(CLUSTER_NAME) => read(&self.own),
-            _ => {
-                read(&self.users).or_else(|| read(&self.own)).or_else(|| read(&self.starting).filter(|_| self.since.elapsed() > SLOW_START))
-            }
+            _ => read(&self.users)
+                .or_else(|| read(&self.own))
+                .or_else(|| read(&self.starting).filter(|_| self.since.elapsed() > SLOW_START)),
         }
     }
 }
@@ -82,19 +87,35 @@ impl ResolvesServerCert for Current {
 impl Certificate {
     pub(crate) fn new() -> Result<Certificate, TlsError> {
         let (own, users, starting, asks_clients) = Default::default();
-        let certificate =
-            Certificate(Arc::new(Current { provider: provider(), own, users, starting, asks_clients, since: Instant::now() }));
-        let rcgen::CertifiedKey { cert, signing_key } = rcgen::generate_simple_self_signed(["starting.flotilla.internal".to_owned()])?;
-        certificate.set(&certificate.0.starting, vec![cert.der().clone()], PrivatePkcs8KeyDer::from(signing_key.serialize_der()).into())?;
+        let certificate = Certificate(Arc::new(Current {
+            provider: provider(),
+            own,
+            users,
+            starting,
+            asks_clients,
+            since: Instant::now(),
+        }));
+        let rcgen::CertifiedKey { cert, signing_key } =
+            rcgen::generate_simple_self_signed(["starting.flotilla.internal".to_owned()])?;
+        certificate.set(
+            &certificate.0.starting,
+            vec![cert.der().clone()],
+            PrivatePkcs8KeyDer::from(signing_key.serialize_der()).into(),
+        )?;
         Ok(certificate)
     }
 
     /// Accepts TLS connections with the certificate that the node has then.
     pub(crate) fn acceptor(&self) -> Result<Acceptor, TlsError> {
-        let builder = rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        let verifiers: [Arc<dyn ClientCertVerifier>; 2] = [Arc::new(NoClientAuth), Arc::new(AnyClient { provider: provider() })];
+        let builder = rustls::ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?;
+        let verifiers: [Arc<dyn ClientCertVerifier>; 2] =
+            [Arc::new(NoClientAuth), Arc::new(AnyClient { provider: provider() })];
         let [usual, asking] = verifiers.map(|verifier| {
-            let mut config = builder.clone().with_client_cert_verifier(verifier).with_cert_resolver(self.0.clone());
+            let mut config = builder
+                .clone()
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(self.0.clone());
             config.alpn_protocols = vec![b"http/1.1".to_vec()];
             config.ignore_client_order = true;
             Arc::new(config)
@@ -124,35 +145,51 @@ impl Certificate {
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
         // Clocks of clients may be slow.
-        let date = |time: SystemTime| date_time_ymd(1970, 1, 1) + time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let date = |time: SystemTime| {
+            date_time_ymd(1970, 1, 1) + time.duration_since(UNIX_EPOCH).unwrap_or_default()
+        };
         (params.not_before, params.not_after) = (date(earlier - DAY), date(later + lifetime));
         let own = KeyPair::generate()?;
         let certificate = params.signed_by(&own, &issuer)?;
         let own = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.serialize_der()));
-        let chain = vec![certificate.der().clone(), CertificateDer::from(authority.certificate.to_vec())];
+        let chain =
+            vec![certificate.der().clone(), CertificateDer::from(authority.certificate.to_vec())];
         self.set(&self.0.own, chain, own)?;
         Ok(earlier - DAY..later + lifetime * 2 / 3)
     }
 
     /// Uses the user's certificate. The previous one stays if the files do not belong together.
     pub(crate) fn load(&self, files: &CertificateFiles) -> Result<(), TlsError> {
-        let chain = CertificateDer::pem_file_iter(&files.certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let chain = CertificateDer::pem_file_iter(&files.certificate)
+            .and_then(Iterator::collect::<Result<Vec<_>, _>>);
         let chain = chain.map_err(|error| TlsError::of_file(&files.certificate, error))?;
-        let key = PrivateKeyDer::from_pem_file(&files.private_key).map_err(|error| TlsError::of_file(&files.private_key, error))?;
+        let key = PrivateKeyDer::from_pem_file(&files.private_key)
+            .map_err(|error| TlsError::of_file(&files.private_key, error))?;
         self.set(&self.0.users, chain, key)
     }
 
     /// How long the certificate that clients see is still valid. `None` if there is none yet.
     pub(crate) fn remaining(&self) -> Option<Duration> {
-        let key = [&self.0.users, &self.0.own].into_iter().find_map(|key| key.read().expect("no thread panics with this lock").clone())?;
+        let key = [&self.0.users, &self.0.own]
+            .into_iter()
+            .find_map(|key| key.read().expect("no thread panics with this lock").clone())?;
         let certificate = ParsedCertificate::try_from(key.end_entity_cert().ok()?).ok()?;
         // The verifier tells the date only as an error.
         let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
         let algorithms = self.0.provider.signature_verification_algorithms.all;
-        match verify_server_cert_signed_by_trust_anchor(&certificate, &RootCertStore::empty(), &[], never, algorithms) {
-            Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-                Some(Duration::from_secs(not_after.as_secs().saturating_sub(UnixTime::now().as_secs())))
-            }
+        match verify_server_cert_signed_by_trust_anchor(
+            &certificate,
+            &RootCertStore::empty(),
+            &[],
+            never,
+            algorithms,
+        ) {
+            Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
+                not_after,
+                ..
+            })) => Some(Duration::from_secs(
+                not_after.as_secs().saturating_sub(UnixTime::now().as_secs()),
+            )),
             _ => None,
         }
     }
@@ -182,24 +219,39 @@ pub(crate) async fn maintain(
     loop {
         let (authorities, cluster, has_clients, time) = handle.with_node(|node| {
             let control = node.control();
-            (control.authorities.clone(), control.cluster, control.users.values().any(|user| user.has_certificate), node.view().time())
+            (
+                control.authorities.clone(),
+                control.cluster,
+                control.users.values().any(|user| user.has_certificate),
+                node.view().time(),
+            )
         });
         // Either clock may be wrong: this machine's, or the cluster's, which never goes back.
         let here = SystemTime::now();
-        let clocks = [here, if time == Timestamp(0) { here } else { UNIX_EPOCH + Duration::from_millis(time.0) }];
+        let clocks = [
+            here,
+            if time == Timestamp(0) { here } else { UNIX_EPOCH + Duration::from_millis(time.0) },
+        ];
         certificate.0.asks_clients.store(has_clients, Ordering::Relaxed);
         if authorities.is_empty()
             && let Ok(authority) = new_authority(cluster)
         {
-            let request =
-                AdminRequest { action: AdminAction::AddAuthority { authority, is_successor: false }, dry_run: false, token: None };
+            let request = AdminRequest {
+                action: AdminAction::AddAuthority { authority, is_successor: false },
+                dry_run: false,
+                token: None,
+            };
             handle.request(Request::Admin(request), None, AUTHORITY_TIME_MAX).await;
         }
         let own = match (authorities.first(), &issued) {
-            (Some(authority), Some((of, valid))) if of == authority && clocks.iter().all(|now| Range::contains(valid, now)) => Ok(()),
-            (Some(authority), _) => {
-                certificate.issue(authority, cluster, &names, clocks, lifetime).map(|valid| issued = Some((authority.clone(), valid)))
+            (Some(authority), Some((of, valid)))
+                if of == authority && clocks.iter().all(|now| Range::contains(valid, now)) =>
+            {
+                Ok(())
             }
+            (Some(authority), _) => certificate
+                .issue(authority, cluster, &names, clocks, lifetime)
+                .map(|valid| issued = Some((authority.clone(), valid))),
             (None, _) => Ok(()),
         };
         if let (Some(access), Some(_)) = (&mut local_access, &issued) {
@@ -211,14 +263,22 @@ pub(crate) async fn maintain(
             tracing::error!("{error}: HTTPS continues with the last certificate, if there is one");
         }
         last_error = error;
-        tokio::time::sleep(if issued.is_some() { CHECK_INTERVAL } else { Duration::from_millis(200) }).await;
+        tokio::time::sleep(if issued.is_some() {
+            CHECK_INTERVAL
+        } else {
+            Duration::from_millis(200)
+        })
+        .await;
     }
 }
 
 pub(crate) fn new_authority(cluster: ClusterId) -> Result<Authority, TlsError> {
     let key = KeyPair::generate()?;
     let certificate = authority_params(cluster).self_signed(&key)?;
-    Ok(Authority { certificate: Bytes::copy_from_slice(certificate.der()), private_key: key.serialize_der().into() })
+    Ok(Authority {
+        certificate: Bytes::copy_from_slice(certificate.der()),
+        private_key: key.serialize_der().into(),
+    })
 }
 
 fn authority_params(cluster: ClusterId) -> CertificateParams {
@@ -228,7 +288,8 @@ fn authority_params(cluster: ClusterId) -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     // Independent of the clock of the node that creates it.
-    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2049, 12, 31));
+    (params.not_before, params.not_after) =
+        (date_time_ymd(2020, 1, 1), date_time_ymd(2049, 12, 31));
     params
 }
 
@@ -236,7 +297,11 @@ fn authority_params(cluster: ClusterId) -> CertificateParams {
 pub(crate) fn to_pem(authorities: &[Authority]) -> String {
     let certificate = |authority: &Authority| {
         let text = BASE64_STANDARD.encode(&authority.certificate);
-        let lines: Vec<&str> = text.as_bytes().chunks(64).map(|line| std::str::from_utf8(line).expect("base64 is ASCII")).collect();
+        let lines: Vec<&str> = text
+            .as_bytes()
+            .chunks(64)
+            .map(|line| std::str::from_utf8(line).expect("base64 is ASCII"))
+            .collect();
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
     };
     authorities.iter().map(certificate).collect()
@@ -249,40 +314,71 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio_rustls::TlsConnector;
 
-    async fn connect(certificate: &Certificate, authority: &Authority, name: &'static str) -> std::io::Result<u8> {
+    async fn connect(
+        certificate: &Certificate,
+        authority: &Authority,
+        name: &'static str,
+    ) -> std::io::Result<u8> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(authority.certificate.to_vec())).expect("a certificate");
-        let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&certificate.0.provider));
-        let config = config.with_safe_default_protocol_versions().expect("versions").with_root_certificates(roots).with_no_client_auth();
+        let config =
+            rustls::ClientConfig::builder_with_provider(Arc::clone(&certificate.0.provider));
+        let config = config
+            .with_safe_default_protocol_versions()
+            .expect("versions")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let (client, server) = tokio::io::duplex(1 << 14);
         let accept = async {
-            if let Ok(mut stream) = certificate.acceptor().expect("a configuration").accept(server).await {
+            if let Ok(mut stream) =
+                certificate.acceptor().expect("a configuration").accept(server).await
+            {
                 let _ = stream.write_u8(7).await;
                 let _ = stream.shutdown().await;
             }
         };
         let name = ServerName::try_from(name).expect("a name");
-        let dial = async { TlsConnector::from(Arc::new(config)).connect(name, client).await?.read_u8().await };
+        let dial = async {
+            TlsConnector::from(Arc::new(config)).connect(name, client).await?.read_u8().await
+        };
         tokio::join!(dial, accept).0
     }
 
     #[tokio::test]
     async fn clients_trust_only_the_authority_and_the_names() {
         let cluster = ClusterId(5);
-        let (authority, other) = (new_authority(cluster).expect("keys"), new_authority(cluster).expect("keys"));
+        let (authority, other) =
+            (new_authority(cluster).expect("keys"), new_authority(cluster).expect("keys"));
         let certificate = Certificate::new().expect("a key");
-        assert!(connect(&certificate, &authority, "localhost").await.is_err(), "there is no certificate yet");
+        assert!(
+            connect(&certificate, &authority, "localhost").await.is_err(),
+            "there is no certificate yet"
+        );
         assert_eq!(certificate.remaining(), None);
         let names = ["localhost".to_owned(), "10.0.0.1".to_owned()];
-        certificate.issue(&authority, cluster, &names, [SystemTime::now(); 2], 9 * DAY).expect("a certificate");
-        assert!(certificate.remaining().is_some_and(|time| time.abs_diff(9 * DAY) < Duration::from_secs(100)));
+        certificate
+            .issue(&authority, cluster, &names, [SystemTime::now(); 2], 9 * DAY)
+            .expect("a certificate");
+        assert!(
+            certificate
+                .remaining()
+                .is_some_and(|time| time.abs_diff(9 * DAY) < Duration::from_secs(100))
+        );
         for name in ["localhost", "10.0.0.1"] {
             assert_eq!(connect(&certificate, &authority, name).await.expect("a connection"), 7);
         }
         assert!(connect(&certificate, &authority, "10.0.0.2").await.is_err());
         assert!(connect(&certificate, &other, "localhost").await.is_err());
         // The cluster's time stays ahead after all clocks were wrong.
-        certificate.issue(&authority, cluster, &names, [SystemTime::now(), SystemTime::now() + 365 * DAY], DAY).expect("a certificate");
+        certificate
+            .issue(
+                &authority,
+                cluster,
+                &names,
+                [SystemTime::now(), SystemTime::now() + 365 * DAY],
+                DAY,
+            )
+            .expect("a certificate");
         assert!(connect(&certificate, &authority, "localhost").await.is_ok());
     }
 }

@@ -10,12 +10,18 @@ use base64::prelude::BASE64_STANDARD;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer,
+    UnixTime,
+};
 use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, ServerConfig, SignatureScheme};
+use rustls::{
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, ServerConfig,
+    SignatureScheme,
+};
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -35,7 +41,10 @@ pub struct NodeKey {
 
 impl NodeKey {
     /// Reads the private key from `file`. If there is none, or it is damaged, creates one with `write`.
-    pub(crate) fn load(file: &Path, write: impl FnOnce(&[u8]) -> io::Result<()>) -> Result<NodeKey, TlsError> {
+    pub(crate) fn load(
+        file: &Path,
+        write: impl FnOnce(&[u8]) -> io::Result<()>,
+    ) -> Result<NodeKey, TlsError> {
         let failed = |error: io::Error| TlsError::of_file(file, error);
         match std::fs::read(file) {
             Ok(bytes) => match bytes.split(|byte| *byte == b'\n').find_map(decode_line) {
@@ -49,7 +58,8 @@ impl NodeKey {
             Err(error) => return Err(failed(error)),
         }
         let private = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519)?.serialize_der();
-        let line = BASE64_STANDARD.encode([&private[..], &crc32c::crc32c(&private).to_le_bytes()].concat());
+        let line = BASE64_STANDARD
+            .encode([&private[..], &crc32c::crc32c(&private).to_le_bytes()].concat());
         // The second copy is for damage to the first one. So no single byte belongs to both.
         write(format!("{line}\n\n{line}\n").as_bytes()).map_err(failed)?;
         NodeKey::decode(private)
@@ -63,12 +73,23 @@ impl NodeKey {
 
     /// `private` is PKCS #8 in DER.
     fn decode(private: Vec<u8>) -> Result<NodeKey, TlsError> {
-        let certificate = rcgen::CertificateParams::default().self_signed(&rcgen::KeyPair::try_from(&private[..])?)?;
-        let key = aws_lc_rs::sign::any_supported_type(&PrivateKeyDer::from(PrivatePkcs8KeyDer::from(private)))?;
-        let public = key.public_key().ok_or_else(|| Error::General("it has no public key".to_owned()))?.into_owned();
+        let certificate = rcgen::CertificateParams::default()
+            .self_signed(&rcgen::KeyPair::try_from(&private[..])?)?;
+        let key = aws_lc_rs::sign::any_supported_type(&PrivateKeyDer::from(
+            PrivatePkcs8KeyDer::from(private),
+        ))?;
+        let public = key
+            .public_key()
+            .ok_or_else(|| Error::General("it has no public key".to_owned()))?
+            .into_owned();
         let public = CertificateDer::from(public.as_ref().to_vec());
-        let certified = Arc::new(CertifiedKey::new(vec![certificate.der().clone()], Arc::clone(&key)));
-        Ok(NodeKey { certified, public: BASE64_STANDARD.encode(&public), key: Arc::new(CertifiedKey::new(vec![public], key)) })
+        let certified =
+            Arc::new(CertifiedKey::new(vec![certificate.der().clone()], Arc::clone(&key)));
+        Ok(NodeKey {
+            certified,
+            public: BASE64_STANDARD.encode(&public),
+            key: Arc::new(CertifiedKey::new(vec![public], key)),
+        })
     }
 
     /// As base64 of a SubjectPublicKeyInfo.
@@ -82,14 +103,25 @@ impl NodeKey {
     }
 
     /// Connects to the node with the public key `peer`, and to no other.
-    pub(crate) async fn connect(&self, stream: TcpStream, peer: &str) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn connect(
+        &self,
+        stream: TcpStream,
+        peer: &str,
+    ) -> io::Result<TlsStream<TcpStream>> {
         let provider = provider();
-        let verifier = KeyVerifier { expected: Some(peer.to_owned()), algorithms: provider.signature_verification_algorithms };
-        let config = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]).map_err(io::Error::other)?;
+        let verifier = KeyVerifier {
+            expected: Some(peer.to_owned()),
+            algorithms: provider.signature_verification_algorithms,
+        };
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
+            .map_err(io::Error::other)?;
         let mut config = config
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&self.key))));
+            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
+                Arc::clone(&self.key),
+            )));
         config.resumption = Resumption::disabled();
         config.enable_sni = false;
         let unused = ServerName::try_from("node").expect("a name");
@@ -99,11 +131,14 @@ impl NodeKey {
     /// Accepts nodes with any key. [`super::Socket::peer_key`] returns it.
     pub(crate) fn acceptor(&self) -> Result<Acceptor, TlsError> {
         let provider = provider();
-        let verifier = KeyVerifier { expected: None, algorithms: provider.signature_verification_algorithms };
+        let verifier =
+            KeyVerifier { expected: None, algorithms: provider.signature_verification_algorithms };
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&self.key))));
+            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(
+                &self.key,
+            ))));
         // The accepting side sends nothing after its answer.
         config.send_tls13_tickets = 0;
         let config = Arc::new(config);
@@ -149,7 +184,12 @@ impl KeyVerifier {
         public: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature_with_raw_key(message, &SubjectPublicKeyInfoDer::from(public.as_ref()), signature, &self.algorithms)
+        verify_tls13_signature_with_raw_key(
+            message,
+            &SubjectPublicKeyInfoDer::from(public.as_ref()),
+            signature,
+            &self.algorithms,
+        )
     }
 }
 
@@ -240,12 +280,21 @@ mod tests {
     #[tokio::test]
     async fn public_key_alone_proves_nothing() {
         let [node, victim, thief] = [(); 3].map(|()| NodeKey::generate().expect("a key"));
-        let forged = NodeKey { key: Arc::new(CertifiedKey::new(victim.key.cert.clone(), Arc::clone(&thief.key.key))), ..victim.clone() };
+        let forged = NodeKey {
+            key: Arc::new(CertifiedKey::new(victim.key.cert.clone(), Arc::clone(&thief.key.key))),
+            ..victim.clone()
+        };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        for (from, to, is_accepted) in [(&victim, &node, true), (&forged, &node, false), (&node, &forged, false)] {
-            let dialed = TcpStream::connect(listener.local_addr().expect("an address")).await.expect("it listens");
-            let (acceptor, (stream, _)) = (to.acceptor().expect("a thread"), listener.accept().await.expect("a connection"));
-            let (dialed, accepted) = tokio::join!(from.connect(dialed, to.public()), acceptor.accept(stream));
+        for (from, to, is_accepted) in
+            [(&victim, &node, true), (&forged, &node, false), (&node, &forged, false)]
+        {
+            let dialed = TcpStream::connect(listener.local_addr().expect("an address"))
+                .await
+                .expect("it listens");
+            let (acceptor, (stream, _)) =
+                (to.acceptor().expect("a thread"), listener.accept().await.expect("a connection"));
+            let (dialed, accepted) =
+                tokio::join!(from.connect(dialed, to.public()), acceptor.accept(stream));
             assert_eq!(dialed.is_ok() && accepted.is_ok(), is_accepted);
         }
     }
@@ -254,7 +303,12 @@ mod tests {
     fn key_survives_damage_to_one_copy() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let file = folder.path().join("node-key");
-        let load = || NodeKey::load(&file, |bytes| std::fs::write(&file, bytes)).expect("a key").public().to_owned();
+        let load = || {
+            NodeKey::load(&file, |bytes| std::fs::write(&file, bytes))
+                .expect("a key")
+                .public()
+                .to_owned()
+        };
         let key = load();
         let content = std::fs::read(&file).expect("a file");
         for at in 0..content.len() {

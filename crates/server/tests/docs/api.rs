@@ -31,30 +31,44 @@ fn curl_commands_have_documented_status() {
             let own_path = command.target.split('?').next().unwrap_or_default().to_owned();
             for header in command.headers.iter_mut().filter(|header| header.ends_with("\"42\"")) {
                 let present = server.send("GET", &own_path, &[], b"").await;
-                *header = header.replace("\"42\"", present.header("etag").expect("an earlier command wrote the key"));
+                *header = header.replace(
+                    "\"42\"",
+                    present.header("etag").expect("an earlier command wrote the key"),
+                );
             }
             let headers: Vec<&str> = command.headers.iter().map(String::as_str).collect();
-            let response = server.send(&command.method, &command.target, &headers, &command.body).await;
+            let response =
+                server.send(&command.method, &command.target, &headers, &command.body).await;
             assert_eq!(response.status, command.status, "{command:?}: {response:?}");
             let errors = document.errors(&command.method, &command.target, &response);
             assert!(errors.is_empty(), "{command:?}: {errors:#?}");
-            let (template, _) = document.operation(&command.method, &command.target).expect("the operation is documented");
+            let (template, _) = document
+                .operation(&command.method, &command.target)
+                .expect("the operation is documented");
             shown.insert(format!("{} {template}", command.method));
             if command.method == "GET" {
                 let head = server.send("HEAD", &command.target, &headers, b"").await;
-                assert_eq!((head.status, head.header("etag")), (response.status, response.header("etag")), "{command:?}");
+                assert_eq!(
+                    (head.status, head.header("etag")),
+                    (response.status, response.header("etag")),
+                    "{command:?}"
+                );
                 let errors = document.errors("HEAD", &command.target, &head);
                 assert!(errors.is_empty(), "HEAD of {command:?}: {errors:#?}");
             }
         }
         let rebalancing = server.send("POST", "/v1/cluster/rebalance", &[], b"").await;
-        let rebalancing: serde_json::Value = serde_json::from_slice(&rebalancing.body).expect("JSON");
+        let rebalancing: serde_json::Value =
+            serde_json::from_slice(&rebalancing.body).expect("JSON");
         assert_eq!(rebalancing["paused"], false, "the last example resumes rebalancing");
         for (template, item) in document.0["paths"].as_object().expect("paths") {
             for method in ["get", "put", "delete", "post"] {
                 if item.get(method).is_some() {
                     let operation = format!("{} {template}", method.to_uppercase());
-                    assert!(shown.contains(&operation), "docs/api.md has no curl command for {operation}");
+                    assert!(
+                        shown.contains(&operation),
+                        "docs/api.md has no curl command for {operation}"
+                    );
                 }
             }
         }
@@ -101,7 +115,13 @@ fn all_responses_match_openapi_document() {
             ("GET", "/v1/kv?cursor=x", &[], "", 400),
             ("DELETE", "/v1/kv", &[], "", 400),
             ("DELETE", "/v1/kv?prefix=none", &["Idempotency-Key: 1"], "", 501),
-            ("POST", "/v1/batch", &[], "{\"ops\":[{\"get\":{\"key\":\"none\"}},{\"delete\":{\"key\":\"text\",\"if_version\":0}}]}", 200),
+            (
+                "POST",
+                "/v1/batch",
+                &[],
+                "{\"ops\":[{\"get\":{\"key\":\"none\"}},{\"delete\":{\"key\":\"text\",\"if_version\":0}}]}",
+                200,
+            ),
             ("PUT", "/v1/kv/brief?ttl=1h", &[], "v", 201),
             ("GET", "/v1/kv/brief", &[], "", 200),
             ("GET", "/v1/kv?prefix=brief", &[], "", 200),
@@ -138,10 +158,18 @@ fn expiry_of_read_can_be_written() {
     with_server(async |server| {
         assert_eq!(server.send("PUT", "/v1/kv/a?ttl=1h", &[], b"v").await.status, 201);
         let response = server.send("GET", "/v1/kv/a", &[], b"").await;
-        let deadline: u64 = response.header("flotilla-expires-at-ms").expect("the key expires").parse().expect("a number");
-        assert_eq!(server.send("HEAD", "/v1/kv/a", &[], b"").await.header("flotilla-expires-at-ms"), Some(&*deadline.to_string()));
+        let deadline: u64 = response
+            .header("flotilla-expires-at-ms")
+            .expect("the key expires")
+            .parse()
+            .expect("a number");
+        assert_eq!(
+            server.send("HEAD", "/v1/kv/a", &[], b"").await.header("flotilla-expires-at-ms"),
+            Some(&*deadline.to_string())
+        );
         let json = async |method: &str, target: &str, body: String| -> serde_json::Value {
-            serde_json::from_slice(&server.send(method, target, &[], body.as_bytes()).await.body).expect("JSON")
+            serde_json::from_slice(&server.send(method, target, &[], body.as_bytes()).await.body)
+                .expect("JSON")
         };
         let ops = format!(
             r#"{{"ops":[{{"put":{{"key":"b","value":"v","expires_at_ms":{deadline}}}}},{{"get":{{"key":"b"}}}},
@@ -152,7 +180,12 @@ fn expiry_of_read_can_be_written() {
         assert_eq!(results["results"][2], serde_json::json!({"status": 200, "expired": true}));
         assert_eq!(results["results"][3]["status"], 404);
         let page = json("GET", "/v1/kv", String::new()).await;
-        let keys: Vec<_> = page["items"].as_array().expect("items").iter().map(|item| (&item["key"], &item["expires_at_ms"])).collect();
+        let keys: Vec<_> = page["items"]
+            .as_array()
+            .expect("items")
+            .iter()
+            .map(|item| (&item["key"], &item["expires_at_ms"]))
+            .collect();
         assert_eq!(keys, [(&"b".into(), &deadline.into())]);
     });
 }

@@ -27,14 +27,25 @@ pub(crate) fn curl_commands(document: &str) -> Vec<CurlCommand> {
 }
 
 fn parse(command: &str) -> CurlCommand {
-    let (command, status) = command.rsplit_once(" # ").unwrap_or_else(|| panic!("no status after {command}"));
-    let status =
-        status.split(' ').next().and_then(|status| status.parse().ok()).unwrap_or_else(|| panic!("invalid status after {command}"));
-    let mut line = CurlCommand { method: String::new(), target: String::new(), headers: Vec::new(), body: String::new(), status };
+    let (command, status) =
+        command.rsplit_once(" # ").unwrap_or_else(|| panic!("no status after {command}"));
+    let status = status
+        .split(' ')
+        .next()
+        .and_then(|status| status.parse().ok())
+        .unwrap_or_else(|| panic!("invalid status after {command}"));
+    let mut line = CurlCommand {
+        method: String::new(),
+        target: String::new(),
+        headers: Vec::new(),
+        body: String::new(),
+        status,
+    };
     let mut words = words(command).into_iter().skip(1);
     let (mut method, mut default) = (None, "GET");
     while let Some(word) = words.next() {
-        let mut argument = || words.next().unwrap_or_else(|| panic!("{word} needs an argument: {command}"));
+        let mut argument =
+            || words.next().unwrap_or_else(|| panic!("{word} needs an argument: {command}"));
         match word.as_str() {
             "-i" | "-N" | "-s" => {}
             "-I" => default = "HEAD",
@@ -42,7 +53,9 @@ fn parse(command: &str) -> CurlCommand {
             "-H" => line.headers.push(argument()),
             "-d" | "--data-binary" => (line.body, default) = (argument(), "POST"),
             target => {
-                let target = target.strip_prefix("$E").unwrap_or_else(|| panic!("invalid target {target} in {command}"));
+                let target = target
+                    .strip_prefix("$E")
+                    .unwrap_or_else(|| panic!("invalid target {target} in {command}"));
                 assert!(line.target.is_empty(), "two targets: {command}");
                 line.target = target.to_owned();
             }

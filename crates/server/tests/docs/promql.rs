@@ -47,7 +47,10 @@ pub(crate) fn read_rules(yaml: &str) -> Vec<Rule> {
     for line in yaml.lines().filter(|line| !line.trim().is_empty()) {
         let depth = line.len() - line.trim_start().len();
         if let Some(from) = folded.filter(|from| depth > *from) {
-            let (_, text) = rules.last_mut().and_then(|rule| rule.keys.last_mut()).expect("folded text follows a key");
+            let (_, text) = rules
+                .last_mut()
+                .and_then(|rule| rule.keys.last_mut())
+                .expect("folded text follows a key");
             assert!(depth == from + 2, "wrong indentation: {line}");
             text.push_str(if text.is_empty() { "" } else { " " });
             text.push_str(line.trim());
@@ -67,10 +70,17 @@ pub(crate) fn read_rules(yaml: &str) -> Vec<Rule> {
         if text == ">-" {
             folded = Some(depth);
         }
-        let plain = text.strip_prefix('\'').and_then(|text| text.strip_suffix('\'')).unwrap_or(text);
-        assert!(!plain.starts_with(['"', '|', '[']) && (plain == ">-" || !plain.starts_with('>')), "unsupported: {line}");
+        let plain =
+            text.strip_prefix('\'').and_then(|text| text.strip_suffix('\'')).unwrap_or(text);
+        assert!(
+            !plain.starts_with(['"', '|', '[']) && (plain == ">-" || !plain.starts_with('>')),
+            "unsupported: {line}"
+        );
         if let Some(rule) = rules.last_mut() {
-            rule.keys.push((key.to_owned(), if folded.is_some() { String::new() } else { plain.to_owned() }));
+            rule.keys.push((
+                key.to_owned(),
+                if folded.is_some() { String::new() } else { plain.to_owned() },
+            ));
         }
     }
     rules
@@ -105,7 +115,8 @@ pub(crate) fn read_expression(text: &str) -> Expression {
             "and" | "or" | "unless" | "bool" | "offset" => {}
             _ if sign(place) == '(' => {}
             // An aggregation with labels: `sum by (job) (…)`.
-            _ if matches!(tokens.get(place), Some(Token::Word(next)) if next == "by" || next == "without") => {}
+            _ if matches!(tokens.get(place), Some(Token::Word(next)) if next == "by" || next == "without") =>
+                {}
             _ => {
                 let mut matchers = Vec::new();
                 if sign(place) == '{' {
@@ -114,8 +125,10 @@ pub(crate) fn read_expression(text: &str) -> Expression {
                             .iter()
                             .position(|token| *token == Token::Sign('}'))
                             .unwrap_or_else(|| panic!("missing brace: {text}"));
-                    matchers =
-                        tokens[place + 1..end].split(|token| *token == Token::Sign(',')).map(|tokens| matcher(tokens, text)).collect();
+                    matchers = tokens[place + 1..end]
+                        .split(|token| *token == Token::Sign(','))
+                        .map(|tokens| matcher(tokens, text))
+                        .collect();
                     place = end + 1;
                 }
                 expression.selectors.push(Selector { metric: word.clone(), matchers });
@@ -126,9 +139,15 @@ pub(crate) fn read_expression(text: &str) -> Expression {
 }
 
 fn matcher(tokens: &[Token], text: &str) -> (String, String, String) {
-    let [Token::Word(label), signs @ .., Token::Text(value)] = tokens else { panic!("invalid matcher {tokens:?}: {text}") };
-    let signs: String = signs.iter().map(|sign| if let Token::Sign(sign) = sign { *sign } else { ' ' }).collect();
-    assert!(["=", "!=", "=~", "!~"].contains(&signs.as_str()), "invalid matcher {tokens:?}: {text}");
+    let [Token::Word(label), signs @ .., Token::Text(value)] = tokens else {
+        panic!("invalid matcher {tokens:?}: {text}")
+    };
+    let signs: String =
+        signs.iter().map(|sign| if let Token::Sign(sign) = sign { *sign } else { ' ' }).collect();
+    assert!(
+        ["=", "!=", "=~", "!~"].contains(&signs.as_str()),
+        "invalid matcher {tokens:?}: {text}"
+    );
     (label.clone(), signs, value.clone())
 }
 
@@ -147,7 +166,8 @@ fn tokens(text: &str) -> Vec<Token> {
             '0'..='9' | '.' => end_of(&|c| c.is_ascii_alphanumeric() || c == '.'),
             '[' => rest.find(']').unwrap_or_else(|| panic!("missing bracket: {text}")) + 1,
             '"' => {
-                let length = rest[1..].find('"').unwrap_or_else(|| panic!("missing quote: {text}")) + 2;
+                let length =
+                    rest[1..].find('"').unwrap_or_else(|| panic!("missing quote: {text}")) + 2;
                 tokens.push(Token::Text(rest[1..length - 1].to_owned()));
                 length
             }
@@ -168,9 +188,21 @@ fn metrics_and_labels_are_found() {
     );
     let of = |metric: &str, matchers: &[(&str, &str, &str)]| Selector {
         metric: metric.to_owned(),
-        matchers: matchers.iter().map(|(label, sign, value)| ((*label).to_owned(), (*sign).to_owned(), (*value).to_owned())).collect(),
+        matchers: matchers
+            .iter()
+            .map(|(label, sign, value)| {
+                ((*label).to_owned(), (*sign).to_owned(), (*value).to_owned())
+            })
+            .collect(),
     };
-    assert_eq!(read.selectors, [of("a_bucket", &[("x", "=~", "p|q"), ("y", "!=", "$z")]), of("b", &[]), of("c_total", &[])]);
+    assert_eq!(
+        read.selectors,
+        [
+            of("a_bucket", &[("x", "=~", "p|q"), ("y", "!=", "$z")]),
+            of("b", &[]),
+            of("c_total", &[])
+        ]
+    );
     assert_eq!(read.grouping.into_iter().collect::<Vec<_>>(), ["job", "le", "peer"]);
 }
 
@@ -181,6 +213,12 @@ fn folded_text_is_joined() {
          \x20       annotations:\n          summary: '{{ $value }}: b'\n      - alert: B\n        expr: c == 1\n",
     );
     assert_eq!(rules.len(), 2);
-    assert_eq!((rules[0].text("expr"), rules[0].text("for"), rules[0].text("summary")), ("a > 1", "1m", "{{ $value }}: b"));
-    assert_eq!((rules[1].text("alert"), rules[1].text("expr"), rules[1].text("summary")), ("B", "c == 1", ""));
+    assert_eq!(
+        (rules[0].text("expr"), rules[0].text("for"), rules[0].text("summary")),
+        ("a > 1", "1m", "{{ $value }}: b")
+    );
+    assert_eq!(
+        (rules[1].text("alert"), rules[1].text("expr"), rules[1].text("summary")),
+        ("B", "c == 1", "")
+    );
 }

@@ -21,18 +21,25 @@ impl Document {
                 let (name, suffix) = rest.split_once('}').expect("a closing brace");
                 let value = path.strip_prefix(before).and_then(|rest| rest.strip_suffix(suffix));
                 // Only keys can contain slashes.
-                value.is_some_and(|value| !value.is_empty() && (name == "key" || !value.contains('/')))
+                value.is_some_and(|value| {
+                    !value.is_empty() && (name == "key" || !value.contains('/'))
+                })
             }
         };
         let paths = self.0["paths"].as_object().expect("paths");
-        let found = paths.iter().filter(|(template, item)| fits(template) && item.get(&method).is_some());
-        found.max_by_key(|(template, _)| template.len()).map(|(template, item)| (template.as_str(), &item[method.as_str()]))
+        let found =
+            paths.iter().filter(|(template, item)| fits(template) && item.get(&method).is_some());
+        found
+            .max_by_key(|(template, _)| template.len())
+            .map(|(template, item)| (template.as_str(), &item[method.as_str()]))
     }
 
     /// Lists the differences between a response and its documentation.
     pub(crate) fn errors(&self, method: &str, path: &str, response: &Response) -> Vec<String> {
         let mut errors = Vec::new();
-        let Some((_, operation)) = self.operation(method, path) else { return vec![format!("{method} {path} is not documented")] };
+        let Some((_, operation)) = self.operation(method, path) else {
+            return vec![format!("{method} {path} is not documented")];
+        };
         let Some(documented) = operation["responses"].get(response.status.to_string()) else {
             return vec![format!("status {} is not documented", response.status)];
         };
@@ -40,8 +47,12 @@ impl Document {
         for (name, header) in documented["headers"].as_object().into_iter().flatten() {
             let header = self.resolve(header);
             match response.header(name) {
-                Some(value) => self.check(&header["schema"], &Value::from(value), name, &mut errors),
-                None if header["required"] == true => errors.push(format!("the header {name} is missing")),
+                Some(value) => {
+                    self.check(&header["schema"], &Value::from(value), name, &mut errors)
+                }
+                None if header["required"] == true => {
+                    errors.push(format!("the header {name} is missing"))
+                }
                 None => {}
             }
         }
@@ -55,21 +66,33 @@ impl Document {
             }
             return errors;
         };
-        let content_type = response.header("content-type").unwrap_or_default().split(';').next().unwrap_or_default();
+        let content_type = response
+            .header("content-type")
+            .unwrap_or_default()
+            .split(';')
+            .next()
+            .unwrap_or_default();
         let Some(content) = contents.get(content_type) else {
             errors.push(format!("content type {content_type:?} is not documented"));
             return errors;
         };
         match content_type {
             _ if method == "HEAD" => {}
-            "application/json" | "application/problem+json" => match serde_json::from_slice(&response.body) {
-                Ok(json) => self.check(&content["schema"], &json, "the body", &mut errors),
-                Err(error) => errors.push(format!("the body is not JSON: {error}")),
-            },
+            "application/json" | "application/problem+json" => {
+                match serde_json::from_slice(&response.body) {
+                    Ok(json) => self.check(&content["schema"], &json, "the body", &mut errors),
+                    Err(error) => errors.push(format!("the body is not JSON: {error}")),
+                }
+            }
             "application/x-ndjson" => {
                 for line in response.body.split_inclusive(|&byte| byte == b'\n') {
                     let item = serde_json::from_slice(line).expect("a line of JSON");
-                    self.check(&self.0["components"]["schemas"]["Item"], &item, "a line", &mut errors);
+                    self.check(
+                        &self.0["components"]["schemas"]["Item"],
+                        &item,
+                        "a line",
+                        &mut errors,
+                    );
                 }
             }
             _ => {}
@@ -80,7 +103,10 @@ impl Document {
     fn resolve<'a>(&'a self, value: &'a Value) -> &'a Value {
         match value.get("$ref") {
             Some(reference) => {
-                let pointer = reference.as_str().and_then(|text| text.strip_prefix('#')).expect("a reference into the document");
+                let pointer = reference
+                    .as_str()
+                    .and_then(|text| text.strip_prefix('#'))
+                    .expect("a reference into the document");
                 self.0.pointer(pointer).unwrap_or_else(|| panic!("missing {reference}"))
             }
             None => value,
@@ -94,7 +120,9 @@ impl Document {
     }
 
     fn check(&self, schema: &Value, value: &Value, place: &str, errors: &mut Vec<String>) {
-        let Some(keywords) = schema.as_object() else { return assert!(schema.is_null(), "invalid schema {schema}") };
+        let Some(keywords) = schema.as_object() else {
+            return assert!(schema.is_null(), "invalid schema {schema}");
+        };
         for (keyword, rule) in keywords {
             let list = || rule.as_array().expect("a list");
             let bound = || rule.as_f64().expect("a number");
@@ -103,19 +131,28 @@ impl Document {
                     self.check(self.resolve(schema), value, place, errors);
                     true
                 }
-                "type" => rule.as_array().map_or_else(|| is_of_type(value, rule), |types| types.iter().any(|rule| is_of_type(value, rule))),
+                "type" => rule.as_array().map_or_else(
+                    || is_of_type(value, rule),
+                    |types| types.iter().any(|rule| is_of_type(value, rule)),
+                ),
                 "const" => value == rule,
                 "enum" => list().contains(value),
                 "minimum" => value.as_f64().is_none_or(|number| number >= bound()),
                 "maximum" => value.as_f64().is_none_or(|number| number <= bound()),
-                "minLength" => value.as_str().is_none_or(|text| text.chars().count() as f64 >= bound()),
-                "maxLength" => value.as_str().is_none_or(|text| text.chars().count() as f64 <= bound()),
+                "minLength" => {
+                    value.as_str().is_none_or(|text| text.chars().count() as f64 >= bound())
+                }
+                "maxLength" => {
+                    value.as_str().is_none_or(|text| text.chars().count() as f64 <= bound())
+                }
                 "minItems" => value.as_array().is_none_or(|items| items.len() as f64 >= bound()),
                 "maxItems" => value.as_array().is_none_or(|items| items.len() as f64 <= bound()),
-                "required" => {
-                    value.as_object().is_none_or(|fields| list().iter().all(|name| fields.contains_key(name.as_str().expect("a name"))))
+                "required" => value.as_object().is_none_or(|fields| {
+                    list().iter().all(|name| fields.contains_key(name.as_str().expect("a name")))
+                }),
+                "contentEncoding" => {
+                    value.as_str().is_none_or(|text| BASE64_STANDARD.decode(text).is_ok())
                 }
-                "contentEncoding" => value.as_str().is_none_or(|text| BASE64_STANDARD.decode(text).is_ok()),
                 "allOf" => {
                     list().iter().for_each(|schema| self.check(schema, value, place, errors));
                     true
@@ -131,7 +168,9 @@ impl Document {
                 }
                 "additionalProperties" => {
                     assert_eq!(*rule, false);
-                    value.as_object().is_none_or(|fields| fields.keys().all(|name| schema["properties"].get(name).is_some()))
+                    value.as_object().is_none_or(|fields| {
+                        fields.keys().all(|name| schema["properties"].get(name).is_some())
+                    })
                 }
                 "items" => {
                     for (index, item) in value.as_array().into_iter().flatten().enumerate() {
@@ -140,7 +179,10 @@ impl Document {
                     true
                 }
                 unchecked => {
-                    assert!(UNCHECKED.contains(&unchecked), "the keyword {unchecked} is not supported");
+                    assert!(
+                        UNCHECKED.contains(&unchecked),
+                        "the keyword {unchecked} is not supported"
+                    );
                     true
                 }
             };

@@ -20,12 +20,21 @@ fn each_operation_has_its_own_result() {
         let ops = json!([{"get":{"key":"a"}}, {"put":{"key":"a","value":"1"}}, {"put":{"key":"b","value":"2","if_version":7}},
             {"get":{"key":"a"}}, {"put":{"key":"a","value":"3","if_version":0}}, {"delete":{"key":"a"}}, {"get":{"key":"a"}}]);
         let results = batch(&server, ops).await;
-        assert_eq!((&results[0]["status"], &results[0]["code"], &results[0]["outcome"]), (&json!(404), &json!("key_absent"), &Value::Null));
+        assert_eq!(
+            (&results[0]["status"], &results[0]["code"], &results[0]["outcome"]),
+            (&json!(404), &json!("key_absent"), &Value::Null)
+        );
         assert_eq!(results[1], json!({"status":201,"version":1}));
-        assert_eq!((&results[2]["status"], &results[2]["outcome"]), (&json!(412), &json!("not-applied")));
+        assert_eq!(
+            (&results[2]["status"], &results[2]["outcome"]),
+            (&json!(412), &json!("not-applied"))
+        );
         assert_eq!(results[2]["version"], Value::Null);
         assert_eq!(results[3], json!({"status":200,"value":"1","version":1}));
-        assert_eq!((&results[4]["code"], &results[4]["version"]), (&json!("condition_failed"), &json!(1)));
+        assert_eq!(
+            (&results[4]["code"], &results[4]["version"]),
+            (&json!("condition_failed"), &json!(1))
+        );
         assert_eq!(results[5], json!({"status":200,"deleted":true}));
         assert_eq!(results[6]["status"], 404);
     });
@@ -35,13 +44,18 @@ fn each_operation_has_its_own_result() {
 fn different_keys_are_written_in_parallel() {
     with_server(HttpOptions::default(), |server| async move {
         server.node.awaited.set(500);
-        let puts: Vec<Value> = (0..500).map(|n| json!({"put":{"key":format!("k{n}"),"value":"v"}})).collect();
+        let puts: Vec<Value> =
+            (0..500).map(|n| json!({"put":{"key":format!("k{n}"),"value":"v"}})).collect();
         let results = batch(&server, json!(puts)).await;
         let (rows, seen) = (server.node.rows.borrow(), server.node.seen.borrow());
         assert_eq!((results.len(), seen.len()), (500, 500));
         for (n, (result, request)) in results.iter().zip(&*seen).enumerate() {
             let key = format!("k{n}");
-            assert_eq!(request.key().map(Key::as_bytes), Some(key.as_bytes()), "requests are sent in order");
+            assert_eq!(
+                request.key().map(Key::as_bytes),
+                Some(key.as_bytes()),
+                "requests are sent in order"
+            );
             assert_eq!(result["version"], json!(rows[key.as_bytes()].0.0));
         }
     });
@@ -53,9 +67,20 @@ fn reads_in_parallel_and_their_bytes_are_limited() {
         let gets: Vec<Value> = (0..300).map(|n| json!({"get":{"key":format!("k{n}")}})).collect();
         assert_eq!(batch(&server, json!(gets)).await.len(), 300);
         assert_eq!(server.node.in_flight_max.get(), 64);
-        server.node.rows.borrow_mut().insert(b"big".to_vec(), (Version(1), Bytes::from(vec![b'v'; 9 << 20])));
-        let results = batch(&server, json!([{"get":{"key":"big"}}, {"get":{"key":"big"}}, {"get":{"key":"k"}}])).await;
-        assert_eq!((&results[0]["status"], &results[1]["status"], &results[2]["status"]), (&json!(200), &json!(413), &json!(404)));
+        server
+            .node
+            .rows
+            .borrow_mut()
+            .insert(b"big".to_vec(), (Version(1), Bytes::from(vec![b'v'; 9 << 20])));
+        let results = batch(
+            &server,
+            json!([{"get":{"key":"big"}}, {"get":{"key":"big"}}, {"get":{"key":"k"}}]),
+        )
+        .await;
+        assert_eq!(
+            (&results[0]["status"], &results[1]["status"], &results[2]["status"]),
+            (&json!(200), &json!(413), &json!(404))
+        );
     });
 }
 
@@ -64,11 +89,20 @@ fn key_is_not_written_after_unknown_outcome() {
     with_server(HttpOptions::default(), |server| async move {
         let put = |key: &str| json!({"put":{"key":key,"value":"1"}});
         let get = json!({"get":{"key":"fail-timeout"}});
-        let results = batch(&server, json!([put("fail-timeout"), put("fail-timeout"), get, put("other")])).await;
-        assert_eq!((&results[0]["outcome"], &results[1]["outcome"]), (&json!("unknown"), &json!("not-applied")));
+        let results =
+            batch(&server, json!([put("fail-timeout"), put("fail-timeout"), get, put("other")]))
+                .await;
+        assert_eq!(
+            (&results[0]["outcome"], &results[1]["outcome"]),
+            (&json!("unknown"), &json!("not-applied"))
+        );
         assert_eq!(results[3]["status"], 201);
         let seen = server.node.seen.borrow();
-        assert_eq!((seen.len(), seen.iter().filter(|request| request.is_write()).count()), (3, 2), "the key is still read");
+        assert_eq!(
+            (seen.len(), seen.iter().filter(|request| request.is_write()).count()),
+            (3, 2),
+            "the key is still read"
+        );
     });
 }
 
@@ -78,7 +112,11 @@ fn retry_cannot_reorder_the_writes_of_a_key() {
         let (key, other) = ("fail-disk-full", "other");
         let ops = json!({"ops": [{"put":{"key":key,"value":"1"}}, {"delete":{"key":key}}, {"put":{"key":other,"value":"1","if_version":7}}, {"delete":{"key":other}}]});
         server.request("POST", "/v1/batch", &["Idempotency-Key: x"], &ops.to_string()).await;
-        assert_eq!(server.node.seen.borrow().len(), 3, "only a false condition lets the delete run");
+        assert_eq!(
+            server.node.seen.borrow().len(),
+            3,
+            "only a false condition lets the delete run"
+        );
     });
 }
 
@@ -89,7 +127,9 @@ fn each_write_has_its_own_id() {
         for _ in 0..2 {
             server.request("POST", "/v1/batch", &["Idempotency-Key: x"], &ops.to_string()).await;
         }
-        let id_of = |request: &Request| if let Request::Write(mutation) = request { mutation.request_id } else { None };
+        let id_of = |request: &Request| {
+            if let Request::Write(mutation) = request { mutation.request_id } else { None }
+        };
         let ids: Vec<_> = server.node.seen.borrow().iter().filter_map(id_of).collect();
         assert_eq!(ids.len(), 4);
         assert_eq!(ids[..2], ids[2..], "a retry has the same ids");

@@ -31,7 +31,13 @@ pub(crate) struct Response {
 }
 
 /// Sends a request on a new connection.
-pub(crate) async fn request(address: SocketAddr, method: &str, target: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
+pub(crate) async fn request(
+    address: SocketAddr,
+    method: &str,
+    target: &str,
+    headers: &[&str],
+    body: impl AsRef<[u8]>,
+) -> Response {
     let (mut client, body) = (Client(TcpStream::connect(address).await.unwrap()), body.as_ref());
     let mut text = format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\n");
     for header in headers {
@@ -45,15 +51,24 @@ pub(crate) async fn request(address: SocketAddr, method: &str, target: &str, hea
 }
 
 /// Runs a test with a server and a fake node.
-pub(crate) fn with_server<F: Future<Output = ()>>(options: HttpOptions, test: impl FnOnce(Server) -> F) {
+pub(crate) fn with_server<F: Future<Output = ()>>(
+    options: HttpOptions,
+    test: impl FnOnce(Server) -> F,
+) {
     with_limits(AdmissionLimits { requests_max: 1_000, bytes_max: 256 << 20 }, options, test);
 }
 
 /// Runs a test with limits for requests in flight. The time of all tests is limited.
-pub(crate) fn with_limits<F: Future<Output = ()>>(limits: AdmissionLimits, options: HttpOptions, test: impl FnOnce(Server) -> F) {
+pub(crate) fn with_limits<F: Future<Output = ()>>(
+    limits: AdmissionLimits,
+    options: HttpOptions,
+    test: impl FnOnce(Server) -> F,
+) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let test = async { test(Server::start(Admission::new(limits), options).await).await };
-    let limited = async { tokio::time::timeout(Duration::from_secs(300), test).await.expect("the test hangs") };
+    let limited = async {
+        tokio::time::timeout(Duration::from_secs(300), test).await.expect("the test hangs")
+    };
     LocalSet::new().block_on(&runtime, limited);
 }
 
@@ -63,8 +78,13 @@ impl Server {
         let address = listener.local_addr().unwrap();
         let (node, shutdown) = (Rc::new(FakeNode::default()), Rc::new(Notify::new()));
         let signal = shutdown.clone();
-        let task =
-            tokio::task::spawn_local(serve(listener, node.clone(), admission.clone(), options, async move { signal.notified().await }));
+        let task = tokio::task::spawn_local(serve(
+            listener,
+            node.clone(),
+            admission.clone(),
+            options,
+            async move { signal.notified().await },
+        ));
         Server { address, node, admission, shutdown, task }
     }
 
@@ -72,7 +92,13 @@ impl Server {
         Client(TcpStream::connect(self.address).await.unwrap())
     }
 
-    pub(crate) async fn request(&self, method: &str, target: &str, headers: &[&str], body: &str) -> Response {
+    pub(crate) async fn request(
+        &self,
+        method: &str,
+        target: &str,
+        headers: &[&str],
+        body: &str,
+    ) -> Response {
         request(self.address, method, target, headers, body).await
     }
 
@@ -100,7 +126,11 @@ impl Client {
         if response.header("transfer-encoding").is_some() {
             response.is_complete = self.read_chunks(&mut response.body).await;
         } else if has_body {
-            response.body = vec![0; response.header("content-length").map_or(0, |length| length.parse().unwrap())];
+            response.body =
+                vec![
+                    0;
+                    response.header("content-length").map_or(0, |length| length.parse().unwrap())
+                ];
             self.0.read_exact(&mut response.body).await.unwrap();
         }
         Some(response)

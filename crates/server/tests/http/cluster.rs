@@ -14,11 +14,18 @@ fn join_request(name: &str) -> String {
 fn cluster_is_shown() {
     with_server(HttpOptions::default(), |server| async move {
         assert_eq!(server.get("/v1/cluster").await.text(), "{\"nodes\":[]}");
-        assert_eq!(server.get("/v1/cluster?consistency=stale").await.text(), "{\"nodes\":[],\"authoritative\":false}");
+        assert_eq!(
+            server.get("/v1/cluster?consistency=stale").await.text(),
+            "{\"nodes\":[],\"authoritative\":false}"
+        );
         let located = server.get("/v1/locate/foo").await.json();
         assert_eq!(located, json!({"slot": 12182, "shard": 3, "leader": null, "replicas": ["n1"]}));
         let stats = server.get("/v1/stats").await;
-        assert_eq!((stats.status, stats.header("access-control-allow-origin")), (200, None), "no website may read it");
+        assert_eq!(
+            (stats.status, stats.header("access-control-allow-origin")),
+            (200, None),
+            "no website may read it"
+        );
         assert_eq!(stats.json()["node"], "n1");
         let metrics = server.get("/metrics").await;
         for line in [
@@ -26,7 +33,11 @@ fn cluster_is_shown() {
             "flotilla_http_requests_total{route=\"cluster\",status=\"2xx\",outcome=\"ok\"} 4",
             "flotilla_http_request_duration_seconds_count{route=\"cluster\"} 4",
         ] {
-            assert!(metrics.text().lines().any(|found| found == line), "{line} is missing in:\n{}", metrics.text());
+            assert!(
+                metrics.text().lines().any(|found| found == line),
+                "{line} is missing in:\n{}",
+                metrics.text()
+            );
         }
     });
 }
@@ -34,11 +45,23 @@ fn cluster_is_shown() {
 #[test]
 fn nodes_join() {
     with_server(HttpOptions::default(), |server| async move {
-        let joined = server.request("POST", "/v1/cluster/nodes", &["Origin: http://localhost"], &join_request("n4")).await;
-        assert_eq!((joined.status, join::decode_answer(&joined.body).as_deref()), (200, Some(&b"state\xff"[..])));
+        let joined = server
+            .request(
+                "POST",
+                "/v1/cluster/nodes",
+                &["Origin: http://localhost"],
+                &join_request("n4"),
+            )
+            .await;
+        assert_eq!(
+            (joined.status, join::decode_answer(&joined.body).as_deref()),
+            (200, Some(&b"state\xff"[..]))
+        );
         let taken = server.request("POST", "/v1/cluster/nodes", &[], &join_request("taken")).await;
         assert_eq!(taken.problem(), (409, "name_taken".to_owned(), Some("not-applied")));
-        let silent = server.request("POST", "/v1/cluster/nodes?timeout=20ms", &[], &join_request("silent")).await;
+        let silent = server
+            .request("POST", "/v1/cluster/nodes?timeout=20ms", &[], &join_request("silent"))
+            .await;
         assert_eq!(silent.problem(), (504, "timeout".to_owned(), Some("not-applied")));
     });
 }
@@ -51,12 +74,25 @@ fn probes_and_dashboard_are_served() {
         server.node.paused.set(true);
         assert_eq!(server.get("/readyz").await.problem(), (503, "not_ready".to_owned(), None));
         let page = server.get("/").await;
-        assert!(page.header("content-type").unwrap().starts_with("text/html") && page.text().starts_with("<!doctype html>"));
-        assert!(page.header("content-security-policy").unwrap().starts_with("default-src 'none'; script-src 'self';"));
-        for (path, content_type) in [("/dashboard.js", "text/javascript"), ("/style.css", "text/css")] {
+        assert!(
+            page.header("content-type").unwrap().starts_with("text/html")
+                && page.text().starts_with("<!doctype html>")
+        );
+        assert!(
+            page.header("content-security-policy")
+                .unwrap()
+                .starts_with("default-src 'none'; script-src 'self';")
+        );
+        for (path, content_type) in
+            [("/dashboard.js", "text/javascript"), ("/style.css", "text/css")]
+        {
             assert!(page.text().contains(&format!("\"{}\"", &path[1..])), "{path}");
             let file = server.get(path).await;
-            assert!(file.status == 200 && file.header("content-type").unwrap().starts_with(content_type), "{path}");
+            assert!(
+                file.status == 200
+                    && file.header("content-type").unwrap().starts_with(content_type),
+                "{path}"
+            );
         }
     });
 }
@@ -64,9 +100,16 @@ fn probes_and_dashboard_are_served() {
 #[test]
 fn shutdown_waits_for_requests_in_flight() {
     with_server(HttpOptions::default(), |server| async move {
-        let (mut idle, mut idle_plain, mut busy) = (server.connect().await, server.connect().await, server.connect().await);
-        assert_eq!(idle.request("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.status, 200);
-        assert_eq!(idle_plain.request("GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").await.status, 404);
+        let (mut idle, mut idle_plain, mut busy) =
+            (server.connect().await, server.connect().await, server.connect().await);
+        assert_eq!(
+            idle.request("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.status,
+            200
+        );
+        assert_eq!(
+            idle_plain.request("GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").await.status,
+            404
+        );
         server.node.paused.set(true);
         busy.send(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx").await;
         server.node.has_seen(2).await;

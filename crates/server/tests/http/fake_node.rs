@@ -8,7 +8,9 @@ use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
 use flotilla_server::admission::Permit;
 use flotilla_server::http::Backend;
 use flotilla_server::metrics::Exposition;
-use flotilla_types::{Change, Key, Mutation, MutationResult, NodeId, RequestId, ShardId, Version, WriteRefusal};
+use flotilla_types::{
+    Change, Key, Mutation, MutationResult, NodeId, RequestId, ShardId, Version, WriteRefusal,
+};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -87,7 +89,12 @@ impl Backend for FakeNode {
     }
 
     fn locate(&self, key: &Key) -> Location {
-        Location { slot: key.slot().0, shard: ShardId(3), leader: None, replicas: vec!["n1".into()] }
+        Location {
+            slot: key.slot().0,
+            shard: ShardId(3),
+            leader: None,
+            replicas: vec!["n1".into()],
+        }
     }
 
     fn ready(&self) -> Result<(), String> {
@@ -113,17 +120,25 @@ impl FakeNode {
     fn reply(&self, request: Request) -> Reply {
         if let Some(reason) = request.key().and_then(|key| failure(key.as_bytes())) {
             let is_unknown = request.is_write() && reason == FailureReason::Timeout;
-            return Reply::Failed(if is_unknown { Failure::unknown(reason, "no reply") } else { Failure::not_applied(reason, "refused") });
+            return Reply::Failed(if is_unknown {
+                Failure::unknown(reason, "no reply")
+            } else {
+                Failure::not_applied(reason, "refused")
+            });
         }
         match request {
             Request::Get { key } => match self.rows.borrow().get(key.as_bytes()) {
-                Some((version, value)) => Reply::Value { version: *version, value: value.clone(), expires_at: None },
+                Some((version, value)) => {
+                    Reply::Value { version: *version, value: value.clone(), expires_at: None }
+                }
                 None => Reply::Absent,
             },
             Request::GetStale { .. } => Reply::Stale { lag_ms: 17, reply: Box::new(Reply::Absent) },
             Request::Write(mutation) => Reply::Written(self.write(mutation)),
             Request::Scan(scan) => self.page(&scan),
-            Request::Join(join) if join.profile.name == "taken" => Reply::NameTaken { holder: NodeId(7), alive: false },
+            Request::Join(join) if join.profile.name == "taken" => {
+                Reply::NameTaken { holder: NodeId(7), alive: false }
+            }
             Request::Join(_) => Reply::Joined { state: Bytes::from_static(b"state\xff") },
             Request::ClusterStatus => Reply::Status(Bytes::from_static(b"{\"nodes\":[]}")),
             other => panic!("tests with real nodes cover {other:?}"),
@@ -132,7 +147,8 @@ impl FakeNode {
 
     fn write(&self, Mutation { key, change, condition, request_id }: Mutation) -> MutationResult {
         // The node detects repeated ids, not the server.
-        for (id, refusal) in [("reused", WriteRefusal::IdReused), ("full", WriteRefusal::TableFull)] {
+        for (id, refusal) in [("reused", WriteRefusal::IdReused), ("full", WriteRefusal::TableFull)]
+        {
             if request_id == Some(RequestId::of(id.as_bytes())) {
                 return MutationResult::Refused(refusal);
             }
@@ -149,15 +165,25 @@ impl FakeNode {
             version
         };
         match change {
-            Change::Put { value, .. } => MutationResult::Put { version: insert(&mut rows, value), created: present.is_none() },
-            Change::Delete | Change::Expire => MutationResult::Deleted { deleted: rows.remove(key.as_bytes()).is_some() },
+            Change::Put { value, .. } => MutationResult::Put {
+                version: insert(&mut rows, value),
+                created: present.is_none(),
+            },
+            Change::Delete | Change::Expire => {
+                MutationResult::Deleted { deleted: rows.remove(key.as_bytes()).is_some() }
+            }
             Change::Edit(_) => panic!("only Redis commands edit"),
             Change::Increment { by } => {
-                let before = rows.get(key.as_bytes()).map_or("0".into(), |(_, value)| String::from_utf8_lossy(value).into_owned());
+                let before = rows
+                    .get(key.as_bytes())
+                    .map_or("0".into(), |(_, value)| String::from_utf8_lossy(value).into_owned());
                 match before.parse::<i64>().map(|before| before.checked_add(by)) {
                     Err(_) => MutationResult::Refused(WriteRefusal::NotAnInteger),
                     Ok(None) => MutationResult::Refused(WriteRefusal::Overflow),
-                    Ok(Some(value)) => MutationResult::Incremented { value, version: insert(&mut rows, value.to_string().into()) },
+                    Ok(Some(value)) => MutationResult::Incremented {
+                        value,
+                        version: insert(&mut rows, value.to_string().into()),
+                    },
                 }
             }
         }
@@ -169,7 +195,9 @@ impl FakeNode {
         if scan.reverse {
             rows.reverse();
         }
-        if let Some(reason) = rows.first().filter(|_| !scan.keys_only).and_then(|(key, _)| failure(key)) {
+        if let Some(reason) =
+            rows.first().filter(|_| !scan.keys_only).and_then(|(key, _)| failure(key))
+        {
             return Reply::Failed(Failure::not_applied(reason, "refused"));
         }
         let items_max = self.page_items_max.get().filter(|_| scan.fill == PageFill::Shares);
@@ -183,7 +211,10 @@ impl FakeNode {
         };
         let items: Vec<ScanItem> = rows.into_iter().take(count).map(item).collect();
         let last = items.last().filter(|_| !is_last).map(|item| item.key.as_bytes());
-        let rest = last.map(|last| if scan.reverse { scan.range.before(last) } else { scan.range.behind(last) });
+        let rest =
+            last.map(
+                |last| if scan.reverse { scan.range.before(last) } else { scan.range.behind(last) },
+            );
         Reply::Page(ScanPage { items, rest })
     }
 }

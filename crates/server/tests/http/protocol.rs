@@ -17,9 +17,11 @@ async fn statuses(server: &Server, text: &str) -> Vec<u16> {
 
 #[test]
 fn unread_bodies_are_not_parsed_as_requests() {
-    with_server(HttpOptions { value_bytes_max: 16, ..HttpOptions::default() }, |server| async move {
-        let inner = "PUT /v1/kv/evil HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx";
-        for (head, status) in [
+    with_server(
+        HttpOptions { value_bytes_max: 16, ..HttpOptions::default() },
+        |server| async move {
+            let inner = "PUT /v1/kv/evil HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx";
+            for (head, status) in [
             (format!("PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", inner.len()), 413),
             (format!("PUT /v1/kv/a?x HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", inner.len()), 400),
             (format!("POST /v1/nothing HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", inner.len()), 404),
@@ -27,8 +29,9 @@ fn unread_bodies_are_not_parsed_as_requests() {
         ] {
             assert_eq!(statuses(&server, &format!("{head}{inner}")).await, [status], "{head}");
         }
-        assert_eq!(*server.node.seen.borrow(), []);
-    });
+            assert_eq!(*server.node.seen.borrow(), []);
+        },
+    );
 }
 
 #[test]
@@ -52,15 +55,23 @@ fn ambiguous_framing_ends_the_connection() {
             "X: a\rTransfer-Encoding: chunked",
             "X: a\0",
         ] {
-            let text = format!("PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n{head}\r\n\r\n0\r\n\r\n{next}");
+            let text = format!(
+                "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n{head}\r\n\r\n0\r\n\r\n{next}"
+            );
             assert_eq!(statuses(&server, &text).await, [400], "{head}");
         }
-        let old = format!("PUT /v1/kv/a HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n{next}");
+        let old =
+            format!("PUT /v1/kv/a HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n{next}");
         assert_eq!(statuses(&server, &old).await, [400]);
         assert_eq!(*server.node.seen.borrow(), []);
         // RFC 9112, section 6.3: the transfer encoding overrides the length, and the connection ends.
-        for head in ["Content-Length: 5\r\nTransfer-Encoding: chunked", "Transfer-Encoding: chunked\r\nContent-Length: 5"] {
-            let text = format!("PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n{head}\r\n\r\n1\r\nx\r\n0\r\n\r\n{next}");
+        for head in [
+            "Content-Length: 5\r\nTransfer-Encoding: chunked",
+            "Transfer-Encoding: chunked\r\nContent-Length: 5",
+        ] {
+            let text = format!(
+                "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n{head}\r\n\r\n1\r\nx\r\n0\r\n\r\n{next}"
+            );
             assert!(matches!(statuses(&server, &text).await[..], [200 | 201]), "{head}");
         }
         assert_eq!(server.node.seen.borrow().len(), 2);
@@ -73,9 +84,14 @@ fn ambiguous_framing_ends_the_connection() {
 #[test]
 fn requests_have_one_host() {
     with_server(HttpOptions::default(), |server| async move {
-        for head in ["GET /v1/kv/a HTTP/1.1\r\n", "PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nHost: b\r\n"] {
+        for head in ["GET /v1/kv/a HTTP/1.1\r\n", "PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nHost: b\r\n"]
+        {
             let refused = server.connect().await.request(&format!("{head}\r\n")).await;
-            assert_eq!((refused.status, refused.problem().1.as_str()), (400, "malformed_request"), "{head}");
+            assert_eq!(
+                (refused.status, refused.problem().1.as_str()),
+                (400, "malformed_request"),
+                "{head}"
+            );
         }
         assert_eq!(*server.node.seen.borrow(), []);
     });
@@ -87,8 +103,14 @@ fn all_request_forms_are_supported() {
         server.request("PUT", "/v1/kv/a", &[], "v").await;
         for (text, status) in [
             // A proxy may send an absolute target, which replaces Host.
-            ("GET http://localhost:1/v1/kv/a?timeout=1s HTTP/1.1\r\nHost: elsewhere\r\nConnection: close\r\n\r\n", 200),
-            ("GET http://elsewhere:1/v1/kv/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n", 421),
+            (
+                "GET http://localhost:1/v1/kv/a?timeout=1s HTTP/1.1\r\nHost: elsewhere\r\nConnection: close\r\n\r\n",
+                200,
+            ),
+            (
+                "GET http://elsewhere:1/v1/kv/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n",
+                421,
+            ),
             // HTTP/1.0 closes the connection by default and needs no Host. nginx sends one.
             ("GET /v1/kv/a HTTP/1.0\r\n\r\n", 200),
             ("GET /v1/kv/a HTTP/1.0\r\nHost: 127.0.0.1:7070\r\nConnection: close\r\n\r\n", 200),
@@ -108,7 +130,8 @@ fn all_request_forms_are_supported() {
         }
         let mut old = server.connect().await;
         for _ in 0..2 {
-            let response = old.request("GET /v1/kv/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n").await;
+            let response =
+                old.request("GET /v1/kv/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n").await;
             assert_eq!((response.status, response.header("connection")), (200, Some("keep-alive")));
         }
         // HTTP/2 without negotiation is not supported.
@@ -123,12 +146,16 @@ fn all_request_forms_are_supported() {
 fn pipelined_requests_are_answered_in_order() {
     with_server(HttpOptions::default(), |server| async move {
         let mut client = server.connect().await;
-        let put =
-            "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 44\r\n\r\nHTTP/1.1 431 as a value\r\ncontent-length: 0\r\n\r\n";
+        let put = "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 44\r\n\r\nHTTP/1.1 431 as a value\r\ncontent-length: 0\r\n\r\n";
         let get = "GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n";
-        client.send(format!("{put}{get}HEAD{}{get}P T / HTTP/1.1\r\n\r\n", &get[3..]).as_bytes()).await;
+        client
+            .send(format!("{put}{get}HEAD{}{get}P T / HTTP/1.1\r\n\r\n", &get[3..]).as_bytes())
+            .await;
         assert_eq!(client.response(true).await.unwrap().status, 201);
-        assert!(client.response(true).await.unwrap().body.starts_with(b"HTTP/1.1 431"), "the value only looks like a response");
+        assert!(
+            client.response(true).await.unwrap().body.starts_with(b"HTTP/1.1 431"),
+            "the value only looks like a response"
+        );
         assert_eq!(client.response(false).await.unwrap().header("content-length"), Some("44"));
         assert_eq!(client.response(true).await.unwrap().body.len(), 44);
         assert_eq!(client.response(true).await.unwrap().problem().1, "malformed_request");

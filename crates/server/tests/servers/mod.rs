@@ -51,7 +51,13 @@ impl Server {
         self.ended.await.expect("no panic").expect_err("the node ends with an error").to_string()
     }
 
-    pub(crate) async fn send(&self, method: &str, path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
+    pub(crate) async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[&str],
+        body: impl AsRef<[u8]>,
+    ) -> Response {
         request(self.started.http, method, path, headers, body).await
     }
 
@@ -62,7 +68,13 @@ impl Server {
     }
 
     /// Repeats a request until the response has this status. Only for what takes time; to read a key, use [`Server::read`].
-    pub(crate) async fn ask_until(&self, desired: u16, method: &str, path: &str, body: &str) -> String {
+    pub(crate) async fn ask_until(
+        &self,
+        desired: u16,
+        method: &str,
+        path: &str,
+        body: &str,
+    ) -> String {
         loop {
             let (status, response) = self.ask(method, path, body).await;
             if status == desired {
@@ -99,8 +111,10 @@ impl Server {
     /// Creates a user that reads `r/`, writes `w/`, and does both with `rw/`. Returns its token.
     pub(crate) async fn create_user(&self, name: &str) -> String {
         let user = serde_json::json!({"name": name, "read": ["r/", "rw/"], "write": ["w/", "rw/"]});
-        let response: serde_json::Value =
-            serde_json::from_str(&self.ask_until(200, "POST", "/v1/users", &user.to_string()).await).expect("JSON");
+        let response: serde_json::Value = serde_json::from_str(
+            &self.ask_until(200, "POST", "/v1/users", &user.to_string()).await,
+        )
+        .expect("JSON");
         response["token"].as_str().expect("a token").to_owned()
     }
 
@@ -111,8 +125,13 @@ impl Server {
 
 /// Runs a test on one thread, as the server does, with a time limit.
 pub(crate) fn on_one_thread<F: Future<Output = ()>>(test: impl FnOnce(tempfile::TempDir) -> F) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let limited = async { tokio::time::timeout(Duration::from_secs(90), test(directory)).await.expect("the test hangs") };
+    let limited = async {
+        tokio::time::timeout(Duration::from_secs(90), test(directory))
+            .await
+            .expect("the test hangs")
+    };
     LocalSet::new().block_on(&runtime, limited);
 }

@@ -33,21 +33,32 @@ pub struct DesiredMembers {
 }
 
 /// Differences from the desired state. Empty if the cluster has converged.
-pub fn problems(desired: &BTreeMap<GroupId, DesiredMembers>, replicas: &[ReplicaStatus]) -> Vec<String> {
+pub fn problems(
+    desired: &BTreeMap<GroupId, DesiredMembers>,
+    replicas: &[ReplicaStatus],
+) -> Vec<String> {
     find(desired, replicas, true)
 }
 
 /// As [`problems`], but replicas may lag.
-pub fn placement_problems(desired: &BTreeMap<GroupId, DesiredMembers>, replicas: &[ReplicaStatus]) -> Vec<String> {
+pub fn placement_problems(
+    desired: &BTreeMap<GroupId, DesiredMembers>,
+    replicas: &[ReplicaStatus],
+) -> Vec<String> {
     find(desired, replicas, false)
 }
 
-fn find(desired: &BTreeMap<GroupId, DesiredMembers>, all: &[ReplicaStatus], lag_counts: bool) -> Vec<String> {
+fn find(
+    desired: &BTreeMap<GroupId, DesiredMembers>,
+    all: &[ReplicaStatus],
+    lag_counts: bool,
+) -> Vec<String> {
     let mut problems = Vec::new();
     for (group, desired) in desired {
         let replicas: Vec<&ReplicaStatus> = all.iter().filter(|r| r.group == *group).collect();
         let term = replicas.iter().map(|r| r.term).max();
-        let leaders: Vec<&&ReplicaStatus> = replicas.iter().filter(|r| r.leads && Some(r.term) == term).collect();
+        let leaders: Vec<&&ReplicaStatus> =
+            replicas.iter().filter(|r| r.leads && Some(r.term) == term).collect();
         let [leader] = leaders[..] else {
             problems.push(format!("{group} has {} leaders in {term:?}", leaders.len()));
             continue;
@@ -67,7 +78,10 @@ fn find(desired: &BTreeMap<GroupId, DesiredMembers>, all: &[ReplicaStatus], lag_
         if members != present {
             problems.push(format!("{group} is on {present:?}; desired: {members:?}"));
         }
-        for replica in replicas.iter().filter(|r| lag_counts && (r.applied != leader.commit || r.term != leader.term)) {
+        for replica in replicas
+            .iter()
+            .filter(|r| lag_counts && (r.applied != leader.commit || r.term != leader.term))
+        {
             let (applied, term) = (replica.applied, replica.term);
             problems.push(format!(
                 "{group}/{} on {} is at {applied} in {term}, the leader's commit is {} in {}",
@@ -80,7 +94,14 @@ fn find(desired: &BTreeMap<GroupId, DesiredMembers>, all: &[ReplicaStatus], lag_
 
 /// The violation of a cluster that has not converged at the time limit.
 pub fn violation(problems: &[String], waited: Duration) -> Violation {
-    Violation::new(PROPERTY, format!("not converged {} s after the end of the faults:\n    {}", waited.as_secs(), problems.join("\n    ")))
+    Violation::new(
+        PROPERTY,
+        format!(
+            "not converged {} s after the end of the faults:\n    {}",
+            waited.as_secs(),
+            problems.join("\n    ")
+        ),
+    )
 }
 
 #[cfg(test)]
@@ -104,13 +125,20 @@ mod tests {
 
     #[test]
     fn each_difference_is_reported() {
-        let desired = BTreeMap::from([(GroupId(1), DesiredMembers { voters: [NodeId(1), NodeId(2)].into(), learners: BTreeSet::new() })]);
+        let desired = BTreeMap::from([(
+            GroupId(1),
+            DesiredMembers { voters: [NodeId(1), NodeId(2)].into(), learners: BTreeSet::new() },
+        )]);
         let problems = |replicas: &[ReplicaStatus]| problems(&desired, replicas);
         assert_eq!(problems(&[replica(1, true, 9), replica(2, false, 9)]), Vec::<String>::new());
         assert_eq!(problems(&[replica(1, false, 9), replica(2, false, 9)]).len(), 1, "no leader");
         assert_eq!(problems(&[replica(1, true, 9), replica(2, false, 8)]).len(), 1, "behind");
         assert_eq!(problems(&[replica(1, true, 9)]).len(), 1, "missing");
-        assert_eq!(problems(&[replica(1, true, 9), replica(2, false, 9), replica(3, false, 9)]).len(), 1, "not removed");
+        assert_eq!(
+            problems(&[replica(1, true, 9), replica(2, false, 9), replica(3, false, 9)]).len(),
+            1,
+            "not removed"
+        );
         let joint = |r: ReplicaStatus| ReplicaStatus { joint: true, ..r };
         assert_eq!(problems(&[joint(replica(1, true, 9)), replica(2, false, 9)]).len(), 1, "joint");
         assert_eq!(problems(&[]).len(), 1, "no replicas");

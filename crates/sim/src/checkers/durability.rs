@@ -32,18 +32,28 @@ pub fn check(operations: &[Operation], survivors: &Survivors) -> Result<(), Viol
     for (key, (version, write)) in &newest {
         let replaced = match survivors.get(key) {
             Some((present, _)) => present >= version,
-            None => operations.iter().any(|o| o.key == *key && may_have_deleted(o) && !precedes(o, write)),
+            None => operations
+                .iter()
+                .any(|o| o.key == *key && may_have_deleted(o) && !precedes(o, write)),
         };
         if !replaced {
-            let found = survivors.get(key).map_or("nothing".to_owned(), |(version, value)| format!("version {version}, value {}", value.0));
+            let found = survivors.get(key).map_or("nothing".to_owned(), |(version, value)| {
+                format!("version {version}, value {}", value.0)
+            });
             return Err(Violation::new(PROPERTY, format!("lost: {write}; found {found}")));
         }
     }
     for (key, (version, value)) in survivors {
-        let wrong =
-            |detail: String| Err(Violation::new(PROPERTY, format!("key {} has value {} at version {version}: {detail}", key.0, value.0)));
+        let wrong = |detail: String| {
+            Err(Violation::new(
+                PROPERTY,
+                format!("key {} has value {} at version {version}: {detail}", key.0, value.0),
+            ))
+        };
         match writer.get(value) {
-            Some(write) if write.key != *key => return wrong(format!("the value belongs to another key: {write}")),
+            Some(write) if write.key != *key => {
+                return wrong(format!("the value belongs to another key: {write}"));
+            }
             Some(write) => {
                 if let Answer::Put { version: given, .. } = write.answer
                     && given != *version
@@ -53,8 +63,11 @@ pub fn check(operations: &[Operation], survivors: &Survivors) -> Result<(), Viol
             }
             None => return wrong("no client wrote this value".to_owned()),
         }
-        let deleted =
-            operations.iter().find(|o| o.key == *key && o.answer == Answer::Deleted { deleted: true } && precedes(writer[value], o));
+        let deleted = operations.iter().find(|o| {
+            o.key == *key
+                && o.answer == Answer::Deleted { deleted: true }
+                && precedes(writer[value], o)
+        });
         if let Some(delete) = deleted {
             return wrong(format!("a later delete removed it: {delete}"));
         }
@@ -63,12 +76,14 @@ pub fn check(operations: &[Operation], survivors: &Survivors) -> Result<(), Viol
 }
 
 fn may_have_deleted(operation: &Operation) -> bool {
-    matches!(operation.call, Call::Delete { .. }) && matches!(operation.answer, Answer::Deleted { deleted: true } | Answer::Unknown)
+    matches!(operation.call, Call::Delete { .. })
+        && matches!(operation.answer, Answer::Deleted { deleted: true } | Answer::Unknown)
 }
 
 /// Whether `first` certainly ended before `second` started.
 fn precedes(first: &Operation, second: &Operation) -> bool {
-    first.answer != Answer::Unknown && first.returned.is_some_and(|returned| returned < second.invoked)
+    first.answer != Answer::Unknown
+        && first.returned.is_some_and(|returned| returned < second.invoked)
 }
 
 #[cfg(test)]
@@ -77,7 +92,10 @@ mod tests {
     use super::*;
 
     fn holds(operations: &[Operation], survivor: Option<(u64, u64)>) -> bool {
-        let survivors = survivor.map(|(version, value)| (KeyNumber(0), (version, ValueNumber(value)))).into_iter().collect();
+        let survivors = survivor
+            .map(|(version, value)| (KeyNumber(0), (version, ValueNumber(value))))
+            .into_iter()
+            .collect();
         check(operations, &survivors).is_ok()
     }
 
@@ -88,10 +106,16 @@ mod tests {
         assert!(!holds(&[write], None), "lost");
         assert!(holds(&[write, put(2, 2, false, 2, 3)], Some((2, 2))));
         assert!(!holds(&[write, put(2, 2, false, 2, 3)], Some((1, 1))), "the later write is lost");
-        assert!(holds(&[write, lost_put(2, 2, 3)], Some((2, 2))), "an unknown write may take effect");
+        assert!(
+            holds(&[write, lost_put(2, 2, 3)], Some((2, 2))),
+            "an unknown write may take effect"
+        );
         assert!(holds(&[write, lost_put(2, 2, 3)], Some((1, 1))), "or may not");
         assert!(holds(&[write, delete(true, 2, 3)], None));
-        assert!(!holds(&[delete(true, 0, 1), put(1, 1, true, 2, 3)], None), "deleted before it was written");
+        assert!(
+            !holds(&[delete(true, 0, 1), put(1, 1, true, 2, 3)], None),
+            "deleted before it was written"
+        );
     }
 
     #[test]

@@ -45,12 +45,19 @@ pub fn check_never_back(operations: &[Operation]) -> Result<(), Violation> {
                 *first = (*first).min(returned);
             }
         }
-        let absent: Vec<&&Operation> = operations.iter().filter(|o| o.answer == Answer::Absent).collect();
+        let absent: Vec<&&Operation> =
+            operations.iter().filter(|o| o.answer == Answer::Absent).collect();
         for read in &operations {
             let Answer::Value { value, .. } = read.answer else { continue };
-            let expired = absent.iter().find(|a| a.invoked > existed[&value] && a.returned.is_some_and(|returned| returned < read.invoked));
+            let expired = absent.iter().find(|a| {
+                a.invoked > existed[&value]
+                    && a.returned.is_some_and(|returned| returned < read.invoked)
+            });
             if let Some(expired) = expired {
-                return Err(Violation::new(PROPERTY, format!("an expired value returned: {expired}, then {read}")));
+                return Err(Violation::new(
+                    PROPERTY,
+                    format!("an expired value returned: {expired}, then {read}"),
+                ));
             }
         }
     }
@@ -66,18 +73,31 @@ pub fn check_not_early(operations: &[Operation]) -> Result<(), Violation> {
         for write in operations.iter().filter(|o| matches!(o.answer, Answer::Put { .. })) {
             let Call::PutWithTtl { ttl_ms, .. } = write.call else { continue };
             let end = write.invoked + Duration::from_millis(ttl_ms);
-            let precedes = |a: &Operation, b: &Operation| a.answer != Answer::Unknown && a.returned.is_some_and(|r| r < b.invoked);
+            let precedes = |a: &Operation, b: &Operation| {
+                a.answer != Answer::Unknown && a.returned.is_some_and(|r| r < b.invoked)
+            };
             let early = operations.iter().find(|read| {
-                let is_early = read.answer == Answer::Absent && precedes(write, read) && read.returned.is_some_and(|r| r + EARLY_MAX < end);
+                let is_early = read.answer == Answer::Absent
+                    && precedes(write, read)
+                    && read.returned.is_some_and(|r| r + EARLY_MAX < end);
                 let another = || {
-                    let mut others = operations.iter().filter(|o| o.written().is_some() && o.written() != write.written());
-                    let is_over = |o: &Operation| precedes(o, write) || o.invoked + UNKNOWN_MAX < write.invoked;
-                    others.any(|o| o.answer != Answer::NotApplied && !is_over(o) && !precedes(read, o))
+                    let mut others = operations
+                        .iter()
+                        .filter(|o| o.written().is_some() && o.written() != write.written());
+                    let is_over = |o: &Operation| {
+                        precedes(o, write) || o.invoked + UNKNOWN_MAX < write.invoked
+                    };
+                    others.any(|o| {
+                        o.answer != Answer::NotApplied && !is_over(o) && !precedes(read, o)
+                    })
                 };
                 is_early && !another()
             });
             if let Some(read) = early {
-                return Err(Violation::new(PROPERTY, format!("expired early: {write}, then {read}")));
+                return Err(Violation::new(
+                    PROPERTY,
+                    format!("expired early: {write}, then {read}"),
+                ));
             }
         }
     }
@@ -90,10 +110,12 @@ pub fn check_not_early(operations: &[Operation]) -> Result<(), Violation> {
 /// The first value that expired late.
 pub fn check_not_late(operations: &[Operation], late_max: Duration) -> Result<(), Violation> {
     for operations in expiring_by_key(operations).into_values() {
-        let ends = operations.iter().filter(|o| matches!(o.answer, Answer::Put { .. })).filter_map(|write| {
-            let Call::PutWithTtl { value, ttl_ms } = write.call else { return None };
-            Some((value, write.returned? + Duration::from_millis(ttl_ms) + late_max))
-        });
+        let ends = operations.iter().filter(|o| matches!(o.answer, Answer::Put { .. })).filter_map(
+            |write| {
+                let Call::PutWithTtl { value, ttl_ms } = write.call else { return None };
+                Some((value, write.returned? + Duration::from_millis(ttl_ms) + late_max))
+            },
+        );
         let ends: BTreeMap<ValueNumber, Moment> = ends.collect();
         let late = |read: &&&Operation| matches!(read.answer, Answer::Value { value, .. } if ends.get(&value).is_some_and(|end| read.invoked > *end));
         if let Some(read) = operations.iter().find(late) {
@@ -124,11 +146,25 @@ mod tests {
         assert!(holds(&[acknowledged(1, 1, 0, 1), get(1, 1, 2, 3), absent(4, 5), absent(6, 7)]));
         assert!(!holds(&[acknowledged(1, 1, 0, 1), absent(4, 5), get(1, 1, 6, 7)]));
         assert!(holds(&[acknowledged(1, 1, 0, 1), absent(4, 7), get(1, 1, 5, 6)]), "concurrent");
-        assert!(holds(&[acknowledged(1, 1, 0, 6), absent(4, 5), get(1, 1, 7, 8)]), "written after the read");
+        assert!(
+            holds(&[acknowledged(1, 1, 0, 6), absent(4, 5), get(1, 1, 7, 8)]),
+            "written after the read"
+        );
         let unknown = put(1, Answer::Unknown, 0, 1);
-        assert!(holds(&[unknown, absent(4, 5), get(1, 1, 6, 7)]), "an unknown write may take effect late");
+        assert!(
+            holds(&[unknown, absent(4, 5), get(1, 1, 6, 7)]),
+            "an unknown write may take effect late"
+        );
         assert!(!holds(&[unknown, get(1, 1, 2, 3), absent(4, 5), get(1, 1, 6, 7)]));
-        assert!(holds(&[acknowledged(1, 1, 0, 1), absent(4, 5), acknowledged(2, 2, 6, 7), get(2, 2, 8, 9)]), "another value");
+        assert!(
+            holds(&[
+                acknowledged(1, 1, 0, 1),
+                absent(4, 5),
+                acknowledged(2, 2, 6, 7),
+                get(2, 2, 8, 9)
+            ]),
+            "another value"
+        );
     }
 
     #[test]
@@ -146,7 +182,13 @@ mod tests {
 
     #[test]
     fn value_is_not_visible_long_after_its_deadline() {
-        let holds = |read: u64| check_not_late(&[acknowledged(1, 1, 0, MS), get(1, 1, read, read + 1)], Duration::from_secs(3)).is_ok();
+        let holds = |read: u64| {
+            check_not_late(
+                &[acknowledged(1, 1, 0, MS), get(1, 1, read, read + 1)],
+                Duration::from_secs(3),
+            )
+            .is_ok()
+        };
         assert!(holds(8_000 * MS));
         assert!(!holds(8_002 * MS));
     }

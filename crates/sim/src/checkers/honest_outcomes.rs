@@ -17,7 +17,9 @@ pub fn check(operations: &[Operation], survivors: &Survivors) -> Result<(), Viol
         .filter(|o| matches!(o.answer, Answer::NotApplied | Answer::GuardFailed { .. }))
         .filter_map(|o| Some((o.written()?, o)))
         .collect();
-    let wrong = |write: &Operation, place: String| Err(Violation::new(PROPERTY, format!("{write}, but its value was {place}")));
+    let wrong = |write: &Operation, place: String| {
+        Err(Violation::new(PROPERTY, format!("{write}, but its value was {place}")))
+    };
     for operation in operations {
         if let Answer::Value { value, .. } = operation.answer
             && let Some(write) = refused.get(&value)
@@ -43,12 +45,16 @@ mod tests {
     fn refused_write_has_no_effect() {
         let none = Survivors::new();
         for answer in [Answer::NotApplied, Answer::GuardFailed { present: None }] {
-            let refused = op(Call::Put { value: ValueNumber(1), guard: Guard::Present }, answer, 0, 1);
+            let refused =
+                op(Call::Put { value: ValueNumber(1), guard: Guard::Present }, answer, 0, 1);
             assert!(check(&[refused], &none).is_ok());
             assert!(check(&[refused, get(1, 1, 2, 3)], &none).is_err());
-            assert!(check(&[refused], &Survivors::from([(KeyNumber(0), (1, ValueNumber(1)))])).is_err());
+            assert!(
+                check(&[refused], &Survivors::from([(KeyNumber(0), (1, ValueNumber(1)))])).is_err()
+            );
         }
-        let unknown = op(Call::Put { value: ValueNumber(1), guard: Guard::Always }, Answer::Unknown, 0, 1);
+        let unknown =
+            op(Call::Put { value: ValueNumber(1), guard: Guard::Always }, Answer::Unknown, 0, 1);
         assert!(check(&[unknown, get(1, 1, 2, 3)], &none).is_ok());
     }
 }

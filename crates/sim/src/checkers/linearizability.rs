@@ -15,7 +15,10 @@
 use super::Violation;
 use crate::history::{Answer, Call, Guard, KeyNumber, Operation, ValueNumber};
 use std::collections::BTreeMap;
-#[expect(clippy::disallowed_types, reason = "used only for lookups, in the hottest loop: its order has no effect")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "used only for lookups, in the hottest loop: its order has no effect"
+)]
 use std::collections::HashSet;
 
 pub(crate) const PROPERTY: &str = "linearizability";
@@ -28,7 +31,8 @@ const STEPS_MAX: u64 = 2_000_000;
 pub fn check(operations: &[Operation]) -> Result<(), Violation> {
     let mut by_key: BTreeMap<KeyNumber, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
-        let is_irrelevant = operation.answer == Answer::NotApplied || (operation.call == Call::Get && operation.answer == Answer::Unknown);
+        let is_irrelevant = operation.answer == Answer::NotApplied
+            || (operation.call == Call::Get && operation.answer == Answer::Unknown);
         if !is_irrelevant {
             by_key.entry(operation.key).or_default().push(operation);
         }
@@ -92,10 +96,13 @@ impl<'a> Search<'a> {
         let writer: BTreeMap<ValueNumber, usize> = operations
             .iter()
             .enumerate()
-            .filter_map(|(i, o)| if let Call::Put { value, .. } = o.call { Some((value, i)) } else { None })
+            .filter_map(
+                |(i, o)| if let Call::Put { value, .. } = o.call { Some((value, i)) } else { None },
+            )
             .collect();
         let mut version: Vec<Option<u64>> = vec![None; count];
-        let wrong = |detail: String| Err(Violation::new(PROPERTY, format!("key {}: {detail}", key.0)));
+        let wrong =
+            |detail: String| Err(Violation::new(PROPERTY, format!("key {}: {detail}", key.0)));
         for (i, operation) in operations.iter().enumerate() {
             let (writer, seen) = match operation.answer {
                 Answer::Put { version, .. } => (i, version),
@@ -106,16 +113,26 @@ impl<'a> Search<'a> {
                 _ => continue,
             };
             match version[writer] {
-                Some(known) if known != seen => return wrong(format!("one write has versions {known} and {seen}: {}", operations[writer])),
+                Some(known) if known != seen => {
+                    return wrong(format!(
+                        "one write has versions {known} and {seen}: {}",
+                        operations[writer]
+                    ));
+                }
                 _ => version[writer] = Some(seen),
             }
         }
         let mut ordered: Vec<usize> = (0..count).filter(|i| version[*i].is_some()).collect();
         ordered.sort_by_key(|i| version[*i]);
         if let Some(pair) = ordered.windows(2).find(|pair| version[pair[0]] == version[pair[1]]) {
-            return wrong(format!("two writes have one version: {} and {}", operations[pair[0]], operations[pair[1]]));
+            return wrong(format!(
+                "two writes have one version: {} and {}",
+                operations[pair[0]], operations[pair[1]]
+            ));
         }
-        let required: Vec<bool> = (0..count).map(|i| operations[i].answer != Answer::Unknown || version[i].is_some()).collect();
+        let required: Vec<bool> = (0..count)
+            .map(|i| operations[i].answer != Answer::Unknown || version[i].is_some())
+            .collect();
         Ok(Search {
             key,
             required_left: required.iter().filter(|r| **r).count(),
@@ -134,7 +151,10 @@ impl<'a> Search<'a> {
 
     fn run(mut self) -> Result<(), Violation> {
         let mut stack: Vec<Frame> = Vec::new();
-        #[expect(clippy::disallowed_types, reason = "used only for lookups: its order has no effect")]
+        #[expect(
+            clippy::disallowed_types,
+            reason = "used only for lookups: its order has no effect"
+        )]
         let mut seen: HashSet<(u128, State, usize)> = HashSet::new();
         let mut furthest = (0, String::new());
         for _ in 0..STEPS_MAX {
@@ -145,13 +165,17 @@ impl<'a> Search<'a> {
             if self.done.len() >= furthest.0 {
                 furthest = (self.done.len() + 1, self.describe());
             }
-            let optional_in_a_row = self.done.iter().rev().take_while(|i| !self.required[**i]).count();
+            let optional_in_a_row =
+                self.done.iter().rev().take_while(|i| !self.required[**i]).count();
             let fresh = seen.insert((self.fingerprint, self.state, optional_in_a_row));
             let choices = if fresh { self.choices(optional_in_a_row < 2) } else { Vec::new() };
             stack.push(Frame { before: self.state, done_before: self.done.len(), choices });
             loop {
                 let Some(frame) = stack.last_mut() else {
-                    return Err(Violation::new(PROPERTY, format!("key {}: there is no valid order of {}", self.key.0, furthest.1)));
+                    return Err(Violation::new(
+                        PROPERTY,
+                        format!("key {}: there is no valid order of {}", self.key.0, furthest.1),
+                    ));
                 };
                 self.state = frame.before;
                 let done_before = frame.done_before;
@@ -165,7 +189,13 @@ impl<'a> Search<'a> {
                 stack.pop();
             }
         }
-        Err(Violation::new(PROPERTY, format!("key {}: the search stopped after {STEPS_MAX} steps at {}", self.key.0, furthest.1)))
+        Err(Violation::new(
+            PROPERTY,
+            format!(
+                "key {}: the search stopped after {STEPS_MAX} steps at {}",
+                self.key.0, furthest.1
+            ),
+        ))
     }
 
     fn take(&mut self, operation: usize) {
@@ -214,7 +244,8 @@ impl<'a> Search<'a> {
 
     fn take_reads(&mut self) {
         loop {
-            let reads: Vec<usize> = self.candidates().into_iter().filter(|i| self.is_correct_read(*i)).collect();
+            let reads: Vec<usize> =
+                self.candidates().into_iter().filter(|i| self.is_correct_read(*i)).collect();
             if reads.is_empty() {
                 return;
             }
@@ -226,10 +257,16 @@ impl<'a> Search<'a> {
         let operation = self.operations[i];
         let present = self.state.present;
         match operation.answer {
-            Answer::Value { version, value } => present == Present::Known(version) && self.state.value == value,
+            Answer::Value { version, value } => {
+                present == Present::Known(version) && self.state.value == value
+            }
             Answer::Absent | Answer::Deleted { deleted: false } => present == Present::Absent,
-            Answer::GuardFailed { present: None } => present == Present::Absent && guard(operation.call) != Guard::Absent,
-            Answer::GuardFailed { present: Some(version) } => present == Present::Known(version) && fails(guard(operation.call), version),
+            Answer::GuardFailed { present: None } => {
+                present == Present::Absent && guard(operation.call) != Guard::Absent
+            }
+            Answer::GuardFailed { present: Some(version) } => {
+                present == Present::Known(version) && fails(guard(operation.call), version)
+            }
             _ => false,
         }
     }
@@ -254,7 +291,10 @@ impl<'a> Search<'a> {
         // Required operations first, and among them the one that returned first.
         steps.sort_by_key(|s| {
             let o = self.operations[s.operation];
-            (self.required[s.operation], std::cmp::Reverse(o.returned.filter(|_| o.answer != Answer::Unknown)))
+            (
+                self.required[s.operation],
+                std::cmp::Reverse(o.returned.filter(|_| o.answer != Answer::Unknown)),
+            )
         });
         steps
     }
@@ -306,9 +346,13 @@ impl<'a> Search<'a> {
 
     fn apply_guard(&self, guard: Guard, state: &mut State) -> Option<()> {
         let holds = match (guard, state.present) {
-            (Guard::Always, _) | (Guard::Absent, Present::Absent) | (Guard::Present, Present::Known(_) | Present::Unassigned) => true,
+            (Guard::Always, _)
+            | (Guard::Absent, Present::Absent)
+            | (Guard::Present, Present::Known(_) | Present::Unassigned) => true,
             (Guard::Version(expected), Present::Known(version)) => expected == version,
-            (Guard::Version(expected), Present::Unassigned) => return self.assign_version(expected, state),
+            (Guard::Version(expected), Present::Unassigned) => {
+                return self.assign_version(expected, state);
+            }
             _ => false,
         };
         holds.then_some(())
@@ -325,12 +369,20 @@ impl<'a> Search<'a> {
     }
 
     fn describe(&self) -> String {
-        let mut text = format!("these, with the key at {:?} after {} operations:", self.state, self.done.len());
+        let mut text = format!(
+            "these, with the key at {:?} after {} operations:",
+            self.state,
+            self.done.len()
+        );
         for i in self.done.iter().rev().take(3).rev() {
             text += &format!("\n    done      {}", self.operations[*i]);
         }
         for i in self.candidates().into_iter().take(12) {
-            text += &format!("\n    {} {}", if self.required[i] { "required  " } else { "optional  " }, self.operations[i]);
+            text += &format!(
+                "\n    {} {}",
+                if self.required[i] { "required  " } else { "optional  " },
+                self.operations[i]
+            );
         }
         text
     }
@@ -401,7 +453,10 @@ mod tests {
         assert!(with(&[get(1, 1, 4, 5)]));
         assert!(with(&[get(1, 1, 4, 5), get(9, 2, 6, 7)]));
         assert!(with(&[put(2, 3, false, 4, 5), get(2, 3, 6, 7)]));
-        assert!(!with(&[get(9, 2, 4, 5), put(2, 3, false, 6, 7), get(9, 4, 8, 9)]), "it cannot take effect twice");
+        assert!(
+            !with(&[get(9, 2, 4, 5), put(2, 3, false, 6, 7), get(9, 4, 8, 9)]),
+            "it cannot take effect twice"
+        );
         assert!(!with(&[get(9, 2, 4, 5), get(1, 1, 6, 7)]), "it cannot disappear");
     }
 
@@ -410,10 +465,21 @@ mod tests {
         let lost = lost_put(9, 0, 1);
         assert!(holds(&[lost, put(1, 5, false, 2, 3)]), "the unknown write was replaced");
         assert!(!holds(&[put(1, 5, false, 2, 3)]));
-        let refused = |present| op(Call::Put { value: ValueNumber(3), guard: Guard::Absent }, Answer::GuardFailed { present }, 2, 3);
+        let refused = |present| {
+            op(
+                Call::Put { value: ValueNumber(3), guard: Guard::Absent },
+                Answer::GuardFailed { present },
+                2,
+                3,
+            )
+        };
         assert!(holds(&[lost, refused(Some(4))]));
         assert!(!holds(&[lost, refused(None)]));
-        assert!(!holds(&[lost, refused(Some(4)), op(Call::Delete { guard: Guard::Version(5) }, Answer::Deleted { deleted: true }, 4, 5)]));
+        assert!(!holds(&[
+            lost,
+            refused(Some(4)),
+            op(Call::Delete { guard: Guard::Version(5) }, Answer::Deleted { deleted: true }, 4, 5)
+        ]));
     }
 
     #[test]
@@ -427,7 +493,10 @@ mod tests {
             )
         };
         assert!(holds(&[put(1, 1, true, 0, 1), swap(2, 1, 2, 2), swap(3, 2, 3, 4)]));
-        assert!(!holds(&[put(1, 1, true, 0, 1), swap(2, 1, 2, 2), swap(3, 1, 3, 2)]), "two writers cannot both replace version 1");
+        assert!(
+            !holds(&[put(1, 1, true, 0, 1), swap(2, 1, 2, 2), swap(3, 1, 3, 2)]),
+            "two writers cannot both replace version 1"
+        );
     }
 
     #[test]
@@ -440,12 +509,20 @@ mod tests {
 
     #[test]
     fn dead_end_is_left_without_trying_all_unknown_writes() {
-        let mut operations = vec![put(1, 1, true, 0, 1), put(2, 2, false, 2, 3), get(1, 1, 500, 501)];
-        for (i, guard) in (10..310).zip([Guard::Always, Guard::Absent, Guard::Present].into_iter().cycle()) {
-            operations
-                .extend([Call::Put { value: ValueNumber(i), guard }, Call::Delete { guard }].map(|call| op(call, Answer::Unknown, i, i)));
+        let mut operations =
+            vec![put(1, 1, true, 0, 1), put(2, 2, false, 2, 3), get(1, 1, 500, 501)];
+        for (i, guard) in
+            (10..310).zip([Guard::Always, Guard::Absent, Guard::Present].into_iter().cycle())
+        {
+            operations.extend(
+                [Call::Put { value: ValueNumber(i), guard }, Call::Delete { guard }]
+                    .map(|call| op(call, Answer::Unknown, i, i)),
+            );
         }
-        assert!(check(&operations).is_err_and(|violation| violation.to_string().contains("no valid order")));
+        assert!(
+            check(&operations)
+                .is_err_and(|violation| violation.to_string().contains("no valid order"))
+        );
     }
 
     #[test]
@@ -453,10 +530,16 @@ mod tests {
         let mut operations = vec![put(1, 1, true, 0, 1)];
         for i in 0..60 {
             operations.push(lost_put(100 + i, 2 + i, 3 + i));
-            operations.push(Operation { returned: None, ..op(Call::Delete { guard: Guard::Always }, Answer::Unknown, 2 + i, 0) });
+            operations.push(Operation {
+                returned: None,
+                ..op(Call::Delete { guard: Guard::Always }, Answer::Unknown, 2 + i, 0)
+            });
         }
         for i in 0..300 {
-            operations.push(Operation { invoked: Moment(1000 + 10 * i), ..put(1000 + i, 1000 + i, i % 7 == 3, 0, 1010 + 10 * i) });
+            operations.push(Operation {
+                invoked: Moment(1000 + 10 * i),
+                ..put(1000 + i, 1000 + i, i % 7 == 3, 0, 1010 + 10 * i)
+            });
         }
         assert!(holds(&operations));
     }

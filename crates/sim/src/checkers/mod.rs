@@ -43,7 +43,9 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         PurgeBeforeCheckpoint => (Family::PowerCuts, "recovery"),
         VoteNotPersisted => (Family::Elections, one_leader::PROPERTY),
         LoneVoterSendsBeforeSync => (Family::LoneVoter, replica_agreement::PROPERTY),
-        ReadBeforeOwnTermEntry | ReadAnsweredByEarlierRound | ReadFromFormerLeader => (Family::Reads, linearizability::PROPERTY),
+        ReadBeforeOwnTermEntry | ReadAnsweredByEarlierRound | ReadFromFormerLeader => {
+            (Family::Reads, linearizability::PROPERTY)
+        }
         CutBelowSyncMark => (Family::Damage, "recovery"),
         RowLost | RowChanged => (Family::Damage, "scrub"),
         ReseedUnderOldReplicaId => (Family::Wipes, "log"),
@@ -64,14 +66,13 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         | RetryIgnoresRecord => (Family::Transactions, serializability::PROPERTY),
         RowsNotInSnapshot => (Family::Transactions, replica_agreement::PROPERTY),
         UnorderedWaits => (Family::Transactions, crate::tellers::LOCKS),
-        WaitWithoutCheck | StartNotConfirmed | ListedChangesSkipped | PageBeforeChanges | HistoryClaimsMore | IdAheadOfEvents => {
-            (Family::Feeds, crate::feeds::WATCH)
-        }
-        OneReading | PreparedIgnored | ExpiredKeysKept | ChangesAfterPoint | BlocksNotChecked | WriteDuringRestore | VersionNotRaised => {
-            (Family::Feeds, crate::feeds::BACKUP)
-        }
+        WaitWithoutCheck | StartNotConfirmed | ListedChangesSkipped | PageBeforeChanges
+        | HistoryClaimsMore | IdAheadOfEvents => (Family::Feeds, crate::feeds::WATCH),
+        OneReading | PreparedIgnored | ExpiredKeysKept | ChangesAfterPoint | BlocksNotChecked
+        | WriteDuringRestore | VersionNotRaised => (Family::Feeds, crate::feeds::BACKUP),
         OpenWithoutRelease | OpenWithFewerVoters => (Family::Split, crate::splits::SLOTS),
-        VersionNotCopied | OldRowsKept | SlotsNotChecked | ReleaseIgnoresLocks | WatchSkipsToTarget => (Family::Split, crate::feeds::WATCH),
+        VersionNotCopied | OldRowsKept | SlotsNotChecked | ReleaseIgnoresLocks
+        | WatchSkipsToTarget => (Family::Split, crate::feeds::WATCH),
         ScanShowsForeignRows => (Family::Split, "answers"),
         ResultsNotCopied => (Family::Split, serializability::PROPERTY),
         RemovedKeyAccepted => (Family::Keys, "keys"),
@@ -89,11 +90,23 @@ pub(crate) mod sample {
     use crate::history::{Answer, Call, Guard, KeyNumber, Moment, Operation, ValueNumber};
 
     pub(crate) fn op(call: Call, answer: Answer, from: u64, to: u64) -> Operation {
-        Operation { client: 0, key: KeyNumber(0), call, invoked: Moment(from), returned: Some(Moment(to)), answer }
+        Operation {
+            client: 0,
+            key: KeyNumber(0),
+            call,
+            invoked: Moment(from),
+            returned: Some(Moment(to)),
+            answer,
+        }
     }
 
     pub(crate) fn put(value: u64, version: u64, created: bool, from: u64, to: u64) -> Operation {
-        op(Call::Put { value: ValueNumber(value), guard: Guard::Always }, Answer::Put { version, created }, from, to)
+        op(
+            Call::Put { value: ValueNumber(value), guard: Guard::Always },
+            Answer::Put { version, created },
+            from,
+            to,
+        )
     }
 
     pub(crate) fn lost_put(value: u64, from: u64, to: u64) -> Operation {

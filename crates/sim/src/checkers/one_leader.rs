@@ -16,14 +16,22 @@ impl Leaders {
     ///
     /// # Errors
     /// If another replica led in the same term.
-    pub fn observe(&mut self, group: GroupId, term: Term, replica: ReplicaId) -> Result<bool, Violation> {
+    pub fn observe(
+        &mut self,
+        group: GroupId,
+        term: Term,
+        replica: ReplicaId,
+    ) -> Result<bool, Violation> {
         let mut is_new = false;
         let first = *self.0.entry((group, term)).or_insert_with(|| {
             is_new = true;
             replica
         });
         if first != replica {
-            return Err(Violation::new(PROPERTY, format!("{group}, {term}: {first} and {replica} both lead")));
+            return Err(Violation::new(
+                PROPERTY,
+                format!("{group}, {term}: {first} and {replica} both lead"),
+            ));
         }
         Ok(is_new)
     }
@@ -38,7 +46,10 @@ mod tests {
         let mut leaders = Leaders::default();
         assert_eq!(leaders.observe(GroupId(1), Term(1), ReplicaId(1)), Ok(true));
         assert_eq!(leaders.observe(GroupId(1), Term(1), ReplicaId(1)), Ok(false));
-        assert!(leaders.observe(GroupId(1), Term(2), ReplicaId(2)).is_ok() && leaders.observe(GroupId(2), Term(1), ReplicaId(2)).is_ok());
+        assert!(
+            leaders.observe(GroupId(1), Term(2), ReplicaId(2)).is_ok()
+                && leaders.observe(GroupId(2), Term(1), ReplicaId(2)).is_ok()
+        );
         assert!(leaders.observe(GroupId(1), Term(1), ReplicaId(2)).is_err());
     }
 }

@@ -18,10 +18,21 @@ impl Hashes {
     ///
     /// # Errors
     /// If the hash at this index was different before.
-    pub fn observe(&mut self, group: GroupId, replica: ReplicaId, index: LogIndex, hash: u64) -> Result<(), Violation> {
+    pub fn observe(
+        &mut self,
+        group: GroupId,
+        replica: ReplicaId,
+        index: LogIndex,
+        hash: u64,
+    ) -> Result<(), Violation> {
         let (known, first) = *self.0.entry((group, index)).or_insert((hash, replica));
         if known != hash {
-            return Err(Violation::new(PROPERTY, format!("{group} at {index}: {first} has hash {known:016x}, {replica} has {hash:016x}")));
+            return Err(Violation::new(
+                PROPERTY,
+                format!(
+                    "{group} at {index}: {first} has hash {known:016x}, {replica} has {hash:016x}"
+                ),
+            ));
         }
         Ok(())
     }
@@ -46,9 +57,16 @@ pub fn check_rows(group: GroupId, replicas: &[ReplicaRows]) -> Result<(), Violat
         if first.rows == replica.rows {
             continue;
         }
-        let place = first.rows.iter().zip(&replica.rows).position(|(a, b)| a != b).unwrap_or(first.rows.len().min(replica.rows.len()));
+        let place = first
+            .rows
+            .iter()
+            .zip(&replica.rows)
+            .position(|(a, b)| a != b)
+            .unwrap_or(first.rows.len().min(replica.rows.len()));
         let show = |rows: &ReplicaRows| {
-            rows.rows.get(place).map_or("nothing".to_owned(), |(k, v)| format!("{} -> {} bytes", k.escape_ascii(), v.len()))
+            rows.rows.get(place).map_or("nothing".to_owned(), |(k, v)| {
+                format!("{} -> {} bytes", k.escape_ascii(), v.len())
+            })
         };
         let (a, b) = (show(first), show(replica));
         let counts = (first.rows.len(), replica.rows.len());
@@ -84,8 +102,13 @@ mod tests {
             rows: rows.iter().map(|(k, v)| (Bytes::from(*k), Bytes::from(*v))).collect(),
         };
         let whole = of(1, 5, &[("a", "1"), ("b", "2")]);
-        assert!(check_rows(GroupId(1), &[whole.clone(), of(2, 5, &[("a", "1"), ("b", "2")])]).is_ok());
-        assert!(check_rows(GroupId(1), &[whole.clone(), of(2, 4, &[("a", "1")])]).is_ok(), "another index may differ");
+        assert!(
+            check_rows(GroupId(1), &[whole.clone(), of(2, 5, &[("a", "1"), ("b", "2")])]).is_ok()
+        );
+        assert!(
+            check_rows(GroupId(1), &[whole.clone(), of(2, 4, &[("a", "1")])]).is_ok(),
+            "another index may differ"
+        );
         assert!(check_rows(GroupId(1), &[whole.clone(), of(2, 5, &[("a", "1")])]).is_err());
         assert!(check_rows(GroupId(1), &[whole, of(2, 5, &[("a", "1"), ("b", "3")])]).is_err());
     }

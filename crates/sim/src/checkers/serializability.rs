@@ -49,7 +49,8 @@ pub fn item(number: usize, amount: i64) -> String {
 
 fn items(list: &[u8]) -> impl Iterator<Item = (usize, i64)> {
     let parse = |item: &[u8]| {
-        let (number, amount) = std::str::from_utf8(item).ok()?.strip_suffix(';')?.split_at_checked(8)?;
+        let (number, amount) =
+            std::str::from_utf8(item).ok()?.strip_suffix(';')?.split_at_checked(8)?;
         number.parse().ok().zip(amount.parse().ok())
     };
     list.chunks(ITEM_BYTES).map(move |item| parse(item).unwrap_or((usize::MAX, 0)))
@@ -65,24 +66,38 @@ pub fn balance(list: &[u8]) -> i64 {
 /// If a transaction took effect partly, twice or against its answer, or if no serial order exists.
 pub fn check(records: &[Record], lists: &BTreeMap<Key, Bytes>) -> Result<(), Violation> {
     let wrong = |detail: String| Violation::new(PROPERTY, detail);
-    let writers: BTreeMap<&Key, Vec<usize>> =
-        lists.iter().map(|(key, list)| (key, items(list).map(|(number, _)| number).collect())).collect();
-    let (mut before, mut found) = (vec![Vec::new(); records.len()], vec![Vec::new(); records.len()]);
+    let writers: BTreeMap<&Key, Vec<usize>> = lists
+        .iter()
+        .map(|(key, list)| (key, items(list).map(|(number, _)| number).collect()))
+        .collect();
+    let (mut before, mut found) =
+        (vec![Vec::new(); records.len()], vec![Vec::new(); records.len()]);
     for (key, writers) in &writers {
         for (at, writer) in writers.iter().enumerate() {
-            found.get_mut(*writer).ok_or_else(|| wrong(format!("{key} has an item that no client wrote")))?.push((*key).clone());
+            found
+                .get_mut(*writer)
+                .ok_or_else(|| wrong(format!("{key} has an item that no client wrote")))?
+                .push((*key).clone());
             before[*writer].extend(writers[..at].last());
         }
     }
     for (number, (record, found)) in records.iter().zip(&found).enumerate() {
-        let mut expected = if record.has_appended.unwrap_or(!found.is_empty()) { record.appends.clone() } else { Vec::new() };
+        let mut expected = if record.has_appended.unwrap_or(!found.is_empty()) {
+            record.appends.clone()
+        } else {
+            Vec::new()
+        };
         expected.sort();
         if *found != expected {
             return Err(wrong(format!("transaction {number} appended to {found:?}: {record:?}")));
         }
-        for (key, seen) in record.reads.iter().filter(|_| record.returned.is_some() || !found.is_empty()) {
+        for (key, seen) in
+            record.reads.iter().filter(|_| record.returned.is_some() || !found.is_empty())
+        {
             if lists[key].get(..seen.items * ITEM_BYTES).map(Seen::of) != Some(*seen) {
-                return Err(wrong(format!("transaction {number} read items of {key} that were lost: {record:?}")));
+                return Err(wrong(format!(
+                    "transaction {number} read items of {key} that were lost: {record:?}"
+                )));
             }
             before[number].extend(writers[key][..seen.items].last());
             if let Some(next) = writers[key].get(seen.items).filter(|next| **next != number) {
@@ -92,18 +107,28 @@ pub fn check(records: &[Record], lists: &BTreeMap<Key, Bytes>) -> Result<(), Vio
     }
     add_real_time(records, &mut before);
     let Some(cycle) = find_cycle(&before) else { return Ok(()) };
-    let lines: String =
-        cycle.into_iter().filter_map(|number| Some(format!("\n    {number}: {:?}", records.get(number)?))).take(8).collect();
+    let lines: String = cycle
+        .into_iter()
+        .filter_map(|number| Some(format!("\n    {number}: {:?}", records.get(number)?)))
+        .take(8)
+        .collect();
     Err(wrong(format!("each of these transactions must come after the next one:{lines}")))
 }
 
 /// Adds a chain of the moments at which transactions ended. That needs fewer edges than all pairs.
 fn add_real_time(records: &[Record], before: &mut Vec<Vec<usize>>) {
-    let mut ends: Vec<(Moment, usize)> =
-        records.iter().enumerate().filter_map(|(number, record)| Some((record.returned?, number))).collect();
+    let mut ends: Vec<(Moment, usize)> = records
+        .iter()
+        .enumerate()
+        .filter_map(|(number, record)| Some((record.returned?, number)))
+        .collect();
     ends.sort_unstable();
     let last_of = |count: usize| count.checked_sub(1).map(|at| records.len() + at);
-    before.extend(ends.iter().enumerate().map(|(at, (_, number))| last_of(at).into_iter().chain([*number]).collect()));
+    before.extend(
+        ends.iter()
+            .enumerate()
+            .map(|(at, (_, number))| last_of(at).into_iter().chain([*number]).collect()),
+    );
     for (number, record) in records.iter().enumerate() {
         before[number].extend(last_of(ends.partition_point(|(end, _)| *end < record.invoked)));
     }
@@ -111,13 +136,16 @@ fn add_real_time(records: &[Record], before: &mut Vec<Vec<usize>>) {
 
 /// A depth-first search without recursion.
 fn find_cycle(edges: &[Vec<usize>]) -> Option<Vec<usize>> {
-    let (mut unvisited, mut is_on_path): (Vec<_>, _) = (edges.iter().map(|edges| edges.iter()).collect(), vec![false; edges.len()]);
+    let (mut unvisited, mut is_on_path): (Vec<_>, _) =
+        (edges.iter().map(|edges| edges.iter()).collect(), vec![false; edges.len()]);
     for start in 0..edges.len() {
         let mut path = vec![start];
         while let Some(&last) = path.last() {
             is_on_path[last] = true;
             match unvisited[last].next() {
-                Some(next) if is_on_path[*next] => return Some(path.into_iter().skip_while(|node| node != next).collect()),
+                Some(next) if is_on_path[*next] => {
+                    return Some(path.into_iter().skip_while(|node| node != next).collect());
+                }
                 Some(next) => path.push(*next),
                 None => is_on_path[path.pop()?] = false,
             }
@@ -133,7 +161,8 @@ mod tests {
     #[test]
     fn write_skew_and_stale_reads_are_cycles() {
         let [a, b] = ["a", "b"].map(|name| Key::new(name).expect("a key"));
-        let lists = BTreeMap::from([(a.clone(), item(0, 0).into()), (b.clone(), item(1, 0).into())]);
+        let lists =
+            BTreeMap::from([(a.clone(), item(0, 0).into()), (b.clone(), item(1, 0).into())]);
         // It appends to one key, and sees the others empty.
         let record = |key: &Key, empty: &[&Key], invoked| Record {
             invoked: Moment(invoked),

@@ -25,7 +25,10 @@ pub fn check(operations: &[Operation]) -> Result<(), Violation> {
         }
         let (known, first) = *values.entry((operation.key, version)).or_insert((value, operation));
         if known != value {
-            return Err(Violation::new(PROPERTY, format!("one version has two values: {first} and {operation}")));
+            return Err(Violation::new(
+                PROPERTY,
+                format!("one version has two values: {first} and {operation}"),
+            ));
         }
     }
     check_increasing(operations)
@@ -46,7 +49,9 @@ fn check_increasing(operations: &[Operation]) -> Result<(), Violation> {
         let mut returned = by_return.into_iter().peekable();
         let mut highest: Option<(&Operation, u64)> = None;
         for (operation, version) in answers {
-            while let Some(earlier) = returned.next_if(|(o, _)| o.returned.is_some_and(|r| r < operation.invoked)) {
+            while let Some(earlier) =
+                returned.next_if(|(o, _)| o.returned.is_some_and(|r| r < operation.invoked))
+            {
                 if highest.is_none_or(|(_, h)| earlier.1 > h) {
                     highest = Some(earlier);
                 }
@@ -55,7 +60,10 @@ fn check_increasing(operations: &[Operation]) -> Result<(), Violation> {
             if let Some((earlier, highest)) = highest
                 && (version < highest || (writes && version == highest))
             {
-                return Err(Violation::new(PROPERTY, format!("does not increase: {earlier}, then {operation}")));
+                return Err(Violation::new(
+                    PROPERTY,
+                    format!("does not increase: {earlier}, then {operation}"),
+                ));
             }
         }
     }
@@ -70,11 +78,20 @@ mod tests {
     #[test]
     fn versions_increase_and_have_one_value() {
         assert!(check(&[put(1, 1, true, 0, 1), get(1, 1, 2, 3), put(2, 2, false, 4, 5)]).is_ok());
-        assert!(check(&[put(2, 2, false, 0, 9), put(1, 1, true, 1, 8)]).is_ok(), "concurrent writes can have any order");
+        assert!(
+            check(&[put(2, 2, false, 0, 9), put(1, 1, true, 1, 8)]).is_ok(),
+            "concurrent writes can have any order"
+        );
         assert!(check(&[put(1, 1, true, 0, 1), get(2, 1, 2, 3)]).is_err(), "two values");
         assert!(check(&[put(1, 2, true, 0, 1), put(2, 1, false, 2, 3)]).is_err(), "decreases");
-        assert!(check(&[put(1, 2, true, 0, 1), delete(true, 2, 3), put(2, 2, true, 4, 5)]).is_err(), "reused after a delete");
-        assert!(check(&[put(1, 2, true, 0, 1), get(1, 2, 2, 3), get(0, 1, 4, 5)]).is_err(), "a read returns an old version");
+        assert!(
+            check(&[put(1, 2, true, 0, 1), delete(true, 2, 3), put(2, 2, true, 4, 5)]).is_err(),
+            "reused after a delete"
+        );
+        assert!(
+            check(&[put(1, 2, true, 0, 1), get(1, 2, 2, 3), get(0, 1, 4, 5)]).is_err(),
+            "a read returns an old version"
+        );
         assert!(check(&[put(1, 1 << 53, true, 0, 1)]).is_err(), "out of range");
     }
 }

@@ -20,7 +20,10 @@ use std::time::Duration;
 
 const RESTORE_FAULT_TIME: Duration = Duration::from_secs(8);
 
-pub(super) async fn back_up(port: Rc<Port>, longest: Rc<RefCell<Vec<Block>>>) -> Result<(), String> {
+pub(super) async fn back_up(
+    port: Rc<Port>,
+    longest: Rc<RefCell<Vec<Block>>>,
+) -> Result<(), String> {
     while !port.is_ending.get() || longest.borrow().is_empty() {
         if let Some((blocks, end, places)) = take(&port).await? {
             check(&keys_of(&blocks)?, &end, &places, &port.truth.borrow())?;
@@ -59,7 +62,10 @@ async fn take(port: &Rc<Port>) -> Result<Option<(Vec<Block>, End, Vec<Place>)>, 
 fn keys_of(blocks: &[Block]) -> Result<Keys, String> {
     let mut keys = Keys::new();
     for block in blocks {
-        block.discarded.iter().for_each(|range| keys.retain(|key, _| shard_of(key, block.ranges_total).0 != *range));
+        block
+            .discarded
+            .iter()
+            .for_each(|range| keys.retain(|key, _| shard_of(key, block.ranges_total).0 != *range));
         block.changes.iter().try_for_each(|change| apply(&mut keys, change))?;
     }
     Ok(keys)
@@ -67,21 +73,45 @@ fn keys_of(blocks: &[Block]) -> Result<Keys, String> {
 
 fn check(keys: &Keys, end: &End, places: &[Place], truth: &Truth) -> Result<(), String> {
     let shards = || places.iter().map(|place| (place.slots, place.position));
-    compare(keys, &shards().flat_map(|(slots, position)| truth.keys_at(slots, position)).collect())?;
-    let included = shards().filter_map(|(slots, end)| Some(truth.after(slots, Position(0)).rfind(|(at, ..)| *at <= end)?.2)).max();
-    let excluded = shards().filter_map(|(slots, end)| Some(truth.after(slots, end).next()?.2)).min();
-    if excluded.is_some_and(|excluded| Some(excluded) < included || excluded < Moment(end.point.0 * 1_000_000)) {
-        return Err(format!("the backup of {:?} has a change of {included:?}, but not one of {excluded:?}", end.point));
+    compare(
+        keys,
+        &shards().flat_map(|(slots, position)| truth.keys_at(slots, position)).collect(),
+    )?;
+    let included = shards()
+        .filter_map(|(slots, end)| {
+            Some(truth.after(slots, Position(0)).rfind(|(at, ..)| *at <= end)?.2)
+        })
+        .max();
+    let excluded =
+        shards().filter_map(|(slots, end)| Some(truth.after(slots, end).next()?.2)).min();
+    if excluded.is_some_and(|excluded| {
+        Some(excluded) < included || excluded < Moment(end.point.0 * 1_000_000)
+    }) {
+        return Err(format!(
+            "the backup of {:?} has a change of {included:?}, but not one of {excluded:?}",
+            end.point
+        ));
     }
-    let is_account = |key: &Key| key.as_bytes().strip_prefix(bank::PREFIX.as_bytes()).is_some_and(|rest| rest[0].is_ascii_digit());
-    match keys.values().filter(|row| is_account(&row.key)).map(|account| balance(&account.value)).sum() {
+    let is_account = |key: &Key| {
+        key.as_bytes()
+            .strip_prefix(bank::PREFIX.as_bytes())
+            .is_some_and(|rest| rest[0].is_ascii_digit())
+    };
+    match keys
+        .values()
+        .filter(|row| is_account(&row.key))
+        .map(|account| balance(&account.value))
+        .sum()
+    {
         0i64 => Ok(()),
         total => Err(format!("the balances in the backup add up to {total}")),
     }
 }
 
 async fn restore(port: Rc<Port>, blocks: Vec<Block>) -> Result<(), String> {
-    let Some(Sequel::End(end)) = blocks.last().map(|last| last.sequel.clone()) else { return Err("no backup is complete".to_owned()) };
+    let Some(Sequel::End(end)) = blocks.last().map(|last| last.sequel.clone()) else {
+        return Err("no backup is complete".to_owned());
+    };
     // The time of this world begins again.
     let (end, mut may_be_open) = (End { point: Timestamp(0), ..end }, false);
     loop {
@@ -114,7 +144,11 @@ async fn restore(port: Rc<Port>, blocks: Vec<Block>) -> Result<(), String> {
     found.remove(&intruder());
     expected.retain(|key, row| row.deadline.is_none() || found.contains_key(key));
     compare(&found, &expected)?;
-    if new_end.positions.iter().min() > end.positions.iter().max() { Ok(()) } else { Err("versions go back after a restore".to_owned()) }
+    if new_end.positions.iter().min() > end.positions.iter().max() {
+        Ok(())
+    } else {
+        Err("versions go back after a restore".to_owned())
+    }
 }
 
 fn intruder() -> Key {
@@ -122,7 +156,11 @@ fn intruder() -> Key {
 }
 
 async fn expect_closed(port: &Port) -> Result<(), FeedError> {
-    let request = if port.below(2) == 0 { Request::Get { key: intruder() } } else { Request::Write(Mutation::put(intruder(), "")) };
+    let request = if port.below(2) == 0 {
+        Request::Get { key: intruder() }
+    } else {
+        Request::Write(Mutation::put(intruder(), ""))
+    };
     match port.send(request, Duration::from_secs(1)).await {
         Reply::Failed(_) => Ok(()),
         reply => Err(FeedError::Invalid(format!("a client got {reply:?} during a restore"))),
@@ -133,7 +171,8 @@ impl World {
     pub(super) fn restore_elsewhere(&mut self) -> Result<(), Violation> {
         let (seed, blocks) = (self.rng.faults.next_u64(), self.feeds.backup.take());
         let mut scenario = Scenario::draw(seed, self.scenario.plant, Some(self.scenario.family));
-        (scenario.workload.clients, scenario.tellers, scenario.fault_time) = (0, 0, RESTORE_FAULT_TIME);
+        (scenario.workload.clients, scenario.tellers, scenario.fault_time) =
+            (0, 0, RESTORE_FAULT_TIME);
         (scenario.workload.value_bytes_max, scenario.fault_interval) =
             (self.scenario.workload.value_bytes_max, scenario.fault_interval / 2);
         let mut world = World::new(seed, scenario, Lines::Dropped);

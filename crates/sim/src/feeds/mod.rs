@@ -84,26 +84,39 @@ impl Port {
     /// Drops the work at a random moment, unless it ends before.
     async fn interrupt<T>(&self, ms_max: u64, work: impl Future<Output = T>) -> Option<T> {
         let (mut work, mut timer) = (std::pin::pin!(work), self.sleep(ms_max));
-        poll_fn(|cx| if timer.as_mut().poll(cx).is_ready() { Poll::Ready(None) } else { work.as_mut().poll(cx).map(Some) }).await
+        poll_fn(|cx| {
+            if timer.as_mut().poll(cx).is_ready() {
+                Poll::Ready(None)
+            } else {
+                work.as_mut().poll(cx).map(Some)
+            }
+        })
+        .await
     }
 }
 
 impl Gateway for Port {
     fn send(&self, request: Request, timeout: Duration) -> Pending<Reply> {
-        let (slot, mut outbox, mut steps) = (ReplySlot::default(), self.outbox.borrow_mut(), self.steps.borrow_mut());
+        let (slot, mut outbox, mut steps) =
+            (ReplySlot::default(), self.outbox.borrow_mut(), self.steps.borrow_mut());
         if let Request::Step(..) = request {
             steps.push(request.clone());
             let late = steps.get(self.below(3 * steps.len() as u64) as usize);
             outbox.extend(late.map(|late| (late.clone(), timeout, ReplySlot::default())));
         }
         // A restore point must be correct without the pause too.
-        let request = if matches!(request, Request::Pause(_)) && self.below(4) == 0 { Request::Pause(0) } else { request };
+        let request = if matches!(request, Request::Pause(_)) && self.below(4) == 0 {
+            Request::Pause(0)
+        } else {
+            request
+        };
         outbox.push((request, timeout, Rc::clone(&slot)));
         Box::pin(poll_fn(move |_| slot.take().map_or(Poll::Pending, Poll::Ready)))
     }
 
     fn sleep_until(&self, instant: Instant) -> Pending<()> {
-        let (at, now, timer) = (Moment(instant.as_nanos()), Rc::clone(&self.now), Rc::clone(&self.timer));
+        let (at, now, timer) =
+            (Moment(instant.as_nanos()), Rc::clone(&self.now), Rc::clone(&self.timer));
         Box::pin(poll_fn(move |_| {
             if now.get() >= at {
                 return Poll::Ready(());
@@ -153,11 +166,23 @@ impl World {
         self.spawn(BACKUP, |port| backups::back_up(port, longest));
     }
 
-    fn spawn<F: Future<Output = Result<(), String>> + 'static>(&mut self, property: &'static str, task: impl FnOnce(Rc<Port>) -> F) {
+    fn spawn<F: Future<Output = Result<(), String>> + 'static>(
+        &mut self,
+        property: &'static str,
+        task: impl FnOnce(Rc<Port>) -> F,
+    ) {
         let (now, timer, host, routes, outbox, steps, dropped) = Default::default();
-        let (truth, is_ending, mut rng) = (Rc::clone(&self.feeds.truth), Rc::clone(&self.feeds.is_ending), self.rng.clients.fork());
-        let (hosts, slots, page_bytes, plant) =
-            (self.hosts.len() as u64, Arc::new(SlotMap::even(self.scenario.shards)).into(), 1 << rng.between(8, 13), self.scenario.plant);
+        let (truth, is_ending, mut rng) = (
+            Rc::clone(&self.feeds.truth),
+            Rc::clone(&self.feeds.is_ending),
+            self.rng.clients.fork(),
+        );
+        let (hosts, slots, page_bytes, plant) = (
+            self.hosts.len() as u64,
+            Arc::new(SlotMap::even(self.scenario.shards)).into(),
+            1 << rng.between(8, 13),
+            self.scenario.plant,
+        );
         let port = Rc::new(Port {
             truth,
             is_ending,
@@ -175,7 +200,12 @@ impl World {
             plant,
         });
         self.schedule(Duration::from_millis(1_500), SimEvent::Poll(self.feeds.tasks.len()));
-        self.feeds.tasks.push(Some(Task { property, future: Box::pin(task(Rc::clone(&port))), port, due: Moment(0) }));
+        self.feeds.tasks.push(Some(Task {
+            property,
+            future: Box::pin(task(Rc::clone(&port))),
+            port,
+            due: Moment(0),
+        }));
     }
 
     pub(crate) fn poll_task(&mut self, number: usize) {
@@ -185,22 +215,35 @@ impl World {
         if let Some(node) = self.hosts[host].running().map(|running| &running.node) {
             let shards = (0..node.control().layout.next_shard).map(ShardId);
             port.routes.replace(shards.clone().map(|shard| node.route_of(shard.group())).collect());
-            port.dropped.replace(shards.filter(|shard| node.control().is_dropped(shard.group())).collect());
+            port.dropped
+                .replace(shards.filter(|shard| node.control().is_dropped(shard.group())).collect());
             port.slots.replace(Arc::clone(node.slots()));
         }
         port.now.set(self.now);
-        if let Poll::Ready(result) = task.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        if let Poll::Ready(result) =
+            task.future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+        {
             return result.unwrap_or_else(|detail| self.fail(task.property, detail));
         }
         for (request, timeout, slot) in port.outbox.take() {
             let ticket = self.add_waiter(Waiter::Task(number, slot), host);
-            self.trace.note(self.now, "task", &[number as u64, ticket], || format!("task {number} asks n{}: {request:?}", host + 1));
+            self.trace.note(self.now, "task", &[number as u64, ticket], || {
+                format!("task {number} asks n{}: {request:?}", host + 1)
+            });
             self.deliver(
                 host,
-                Event::Request { ticket: Ticket(ticket), request, expires: self.hosts[host].clock.now(self.now).instant + timeout },
+                Event::Request {
+                    ticket: Ticket(ticket),
+                    request,
+                    expires: self.hosts[host].clock.now(self.now).instant + timeout,
+                },
             );
             self.schedule(
-                if self.is_member(host) { timeout + Duration::from_secs(1) } else { Duration::from_millis(1) },
+                if self.is_member(host) {
+                    timeout + Duration::from_secs(1)
+                } else {
+                    Duration::from_millis(1)
+                },
                 SimEvent::TimeOut(ticket),
             );
         }
@@ -212,8 +255,12 @@ impl World {
     }
 
     pub(crate) fn answer_task(&mut self, number: usize, slot: &ReplySlot, reply: Option<&Reply>) {
-        self.trace.note(self.now, "task answer", &[number as u64], || format!("task {number}: {reply:?}"));
-        slot.replace(Some(reply.cloned().unwrap_or_else(|| Reply::Failed(Failure::unknown(FailureReason::Timeout, "no reply")))));
+        self.trace.note(self.now, "task answer", &[number as u64], || {
+            format!("task {number}: {reply:?}")
+        });
+        slot.replace(Some(reply.cloned().unwrap_or_else(|| {
+            Reply::Failed(Failure::unknown(FailureReason::Timeout, "no reply"))
+        })));
         self.schedule(Duration::ZERO, SimEvent::Poll(number));
     }
 
@@ -221,7 +268,9 @@ impl World {
     pub(crate) fn finish_tasks(&mut self) {
         let deadline = self.now + FINISH_TIME_MAX;
         self.feeds.is_ending.set(true);
-        while let Some(task) = self.feeds.tasks.iter().flatten().next().filter(|_| self.violation.is_none()) {
+        while let Some(task) =
+            self.feeds.tasks.iter().flatten().next().filter(|_| self.violation.is_none())
+        {
             if self.now > deadline {
                 self.fail(task.property, "a client does not reach the final state without faults");
             }
@@ -240,6 +289,10 @@ impl World {
         }
         self.check_truth().map_err(|detail| Violation::new(WATCH, detail))?;
         // It takes as long as the run itself.
-        if self.scenario.family == Family::Split && self.rng.faults.chance(3, 4) { Ok(()) } else { self.restore_elsewhere() }
+        if self.scenario.family == Family::Split && self.rng.faults.chance(3, 4) {
+            Ok(())
+        } else {
+            self.restore_elsewhere()
+        }
     }
 }

@@ -25,12 +25,14 @@ pub(crate) struct Truth {
 pub(super) fn apply(keys: &mut Keys, change: &KeyChange) -> Result<(), String> {
     let before = match change.kind.removes() {
         true => keys.remove(&change.key),
-        false => keys.insert(change.key.clone(), KeyChange { kind: ChangeKind::Create, ..change.clone() }),
+        false => keys
+            .insert(change.key.clone(), KeyChange { kind: ChangeKind::Create, ..change.clone() }),
     };
     let fits = before.is_none() == (change.kind == ChangeKind::Create)
-        && before
-            .as_ref()
-            .is_none_or(|old| old.version <= change.version && (change.kind != ChangeKind::Deadline || old.value == change.value));
+        && before.as_ref().is_none_or(|old| {
+            old.version <= change.version
+                && (change.kind != ChangeKind::Deadline || old.value == change.value)
+        });
     if fits { Ok(()) } else { Err(format!("{change:?} follows {before:?}")) }
 }
 
@@ -43,7 +45,11 @@ pub(super) fn compare(found: &Keys, expected: &Keys) -> Result<(), String> {
 
 impl Truth {
     /// The changes after a position.
-    pub(super) fn after(&self, slots: Slots, position: Position) -> impl DoubleEndedIterator<Item = (Position, &KeyChange, Moment)> {
+    pub(super) fn after(
+        &self,
+        slots: Slots,
+        position: Position,
+    ) -> impl DoubleEndedIterator<Item = (Position, &KeyChange, Moment)> {
         self.between(slots, position, Position(u64::MAX - 1))
     }
 
@@ -53,26 +59,43 @@ impl Truth {
         after: Position,
         last: Position,
     ) -> impl DoubleEndedIterator<Item = (Position, &KeyChange, Moment)> {
-        let all = self.changes.range((Position(after.0 + 1), 0)..(Position(last.max(after).0 + 1), 0));
-        all.filter(move |((_, slot), _)| slots.contains(Slot(*slot))).map(|((at, _), (change, time))| (*at, change, *time))
+        let all =
+            self.changes.range((Position(after.0 + 1), 0)..(Position(last.max(after).0 + 1), 0));
+        all.filter(move |((_, slot), _)| slots.contains(Slot(*slot)))
+            .map(|((at, _), (change, time))| (*at, change, *time))
     }
 
-    pub(super) fn keys_at(&self, slots: Slots, position: Position) -> impl Iterator<Item = (Key, KeyChange)> {
-        self.positions.range(slots.start..slots.end).flat_map(|(_, keys)| keys).filter_map(move |(key, positions)| {
-            let (last, _) = &self.changes[&(*positions.iter().rfind(|at| **at <= position)?, key.slot().0)];
-            (!last.kind.removes()).then(|| (key.clone(), KeyChange { kind: ChangeKind::Create, ..last.clone() }))
-        })
+    pub(super) fn keys_at(
+        &self,
+        slots: Slots,
+        position: Position,
+    ) -> impl Iterator<Item = (Key, KeyChange)> {
+        self.positions.range(slots.start..slots.end).flat_map(|(_, keys)| keys).filter_map(
+            move |(key, positions)| {
+                let (last, _) =
+                    &self.changes[&(*positions.iter().rfind(|at| **at <= position)?, key.slot().0)];
+                (!last.kind.removes())
+                    .then(|| (key.clone(), KeyChange { kind: ChangeKind::Create, ..last.clone() }))
+            },
+        )
     }
 
     fn add(&mut self, position: Position, change: &KeyChange, now: Moment) -> bool {
         let (first, _) = self.changes.entry((position, change.key.slot().0)).or_insert_with(|| {
-            let positions = self.positions.entry(change.key.slot().0).or_default().entry(change.key.clone()).or_default();
+            let positions = self
+                .positions
+                .entry(change.key.slot().0)
+                .or_default()
+                .entry(change.key.clone())
+                .or_default();
             positions.insert(positions.partition_point(|at| *at < position), position);
             (change.clone(), now)
         });
         // A lease is written once. If it returns, its expiry was false.
         first == change
-            && (change.kind != ChangeKind::Create || change.deadline.is_some() || !change.key.as_bytes().starts_with(b"bank/lease"))
+            && (change.kind != ChangeKind::Create
+                || change.deadline.is_some()
+                || !change.key.as_bytes().starts_with(b"bank/lease"))
     }
 }
 
@@ -84,8 +107,18 @@ impl World {
         self.observe_slots(applied);
         for run in applied.changes.iter().flatten() {
             for change in run.changes().filter(|change| change.position <= applied.position) {
-                if !self.feeds.truth.borrow_mut().add(change.position, &run.expand(&change, false), self.now) {
-                    self.fail(super::WATCH, format!("{} has an unexpected change at {:?}", applied.replica, change.position));
+                if !self.feeds.truth.borrow_mut().add(
+                    change.position,
+                    &run.expand(&change, false),
+                    self.now,
+                ) {
+                    self.fail(
+                        super::WATCH,
+                        format!(
+                            "{} has an unexpected change at {:?}",
+                            applied.replica, change.position
+                        ),
+                    );
                 }
             }
         }
@@ -94,21 +127,36 @@ impl World {
     pub(super) fn check_truth(&self) -> Result<(), String> {
         let map = self.slot_map();
         for (host, view) in views(self) {
-            let (Some(slots), store) = (view.group.shard().and_then(|shard| map.slots_of(shard)), &self.hosts[host].store) else {
+            let (Some(slots), store) =
+                (view.group.shard().and_then(|shard| map.slots_of(shard)), &self.hosts[host].store)
+            else {
                 continue;
             };
-            let state = read_state(store, ReplicaKey { group: view.group, replica: view.replica })?.ok_or("a replica has no state")?;
-            let expected: Keys = self.feeds.truth.borrow().keys_at(slots, Position::of(state.version)).collect();
+            let state = read_state(store, ReplicaKey { group: view.group, replica: view.replica })?
+                .ok_or("a replica has no state")?;
+            let expected: Keys =
+                self.feeds.truth.borrow().keys_at(slots, Position::of(state.version)).collect();
             let row = |key: &Key| {
                 let (head, value) = read::get_at(store, view.filing, key, Timestamp(0)).ok()??;
                 Some((
                     key.clone(),
-                    KeyChange { kind: ChangeKind::Create, key: key.clone(), version: head.version, deadline: head.deadline, value },
+                    KeyChange {
+                        kind: ChangeKind::Create,
+                        key: key.clone(),
+                        version: head.version,
+                        deadline: head.deadline,
+                        value,
+                    },
                 ))
             };
             compare(&expected.keys().filter_map(row).collect(), &expected)?;
             if state.keys != expected.len() as u64 {
-                return Err(format!("{} has {} keys, but its changes lead to {}", view.group, state.keys, expected.len()));
+                return Err(format!(
+                    "{} has {} keys, but its changes lead to {}",
+                    view.group,
+                    state.keys,
+                    expected.len()
+                ));
             }
         }
         Ok(())

@@ -22,7 +22,11 @@ struct Client {
 
 fn new_client(port: &Port) -> Client {
     let filter = match port.below(3) {
-        0 => Filter { prefix: Workload::key(KeyNumber(0)).to_bytes(), is_exact: true, keys_only: false },
+        0 => Filter {
+            prefix: Workload::key(KeyNumber(0)).to_bytes(),
+            is_exact: true,
+            keys_only: false,
+        },
         1 => Filter { prefix: bank::PREFIX.into(), ..Filter::default() },
         _ => Filter::default(),
     };
@@ -50,16 +54,35 @@ impl Client {
         let (is_new, began) = (self.id.is_none(), port.now.get());
         let opened = match self.has_list {
             true => Ok(Watch::with_list(port.clone(), self.filter.clone(), self.id.as_deref())),
-            false => Watch::of_changes(port.clone(), self.filter.clone(), self.id.as_deref(), Duration::from_secs(2)).await,
+            false => {
+                Watch::of_changes(
+                    port.clone(),
+                    self.filter.clone(),
+                    self.id.as_deref(),
+                    Duration::from_secs(2),
+                )
+                .await
+            }
         };
-        let Ok(mut watch) = opened.inspect_err(|error| _ = self.id.take_if(|_| *error == FeedError::Expired)) else { return Ok(()) };
+        let Ok(mut watch) =
+            opened.inspect_err(|error| _ = self.id.take_if(|_| *error == FeedError::Expired))
+        else {
+            return Ok(());
+        };
         while let Ok(event) = watch.next().await {
             if let Some(place) = watch.places().iter().find(|place| {
                 place.listed != Listed::None
                     && is_new
-                    && port.truth.borrow().after(place.slots, place.position).next().is_some_and(|(.., applied)| applied < began)
+                    && port
+                        .truth
+                        .borrow()
+                        .after(place.slots, place.position)
+                        .next()
+                        .is_some_and(|(.., applied)| applied < began)
             }) {
-                return Err(format!("a watch starts at {place:?}, before changes that were applied earlier"));
+                return Err(format!(
+                    "a watch starts at {place:?}, before changes that were applied earlier"
+                ));
             }
             self.handle(&event, &watch, &port.truth.borrow())?;
             match port.below(200) {
@@ -79,33 +102,54 @@ impl Client {
             return Ok(());
         }
         let pairs = || {
-            before
-                .iter()
-                .flat_map(|old| self.places.iter().filter(|new| new.slots.intersection(old.slots).is_some()).map(move |new| (old, new)))
+            before.iter().flat_map(|old| {
+                self.places
+                    .iter()
+                    .filter(|new| new.slots.intersection(old.slots).is_some())
+                    .map(move |new| (old, new))
+            })
         };
-        let passed: Vec<&KeyChange> = pairs().flat_map(|(old, new)| self.changes(old, new, truth)).collect();
+        let passed: Vec<&KeyChange> =
+            pairs().flat_map(|(old, new)| self.changes(old, new, truth)).collect();
         let has_listed = pairs().any(|(old, new)| old.listed != new.listed);
         match event {
             WatchEvent::Change(change) if passed == [change] => apply(&mut self.keys, change),
             // A key of the list, or one after its end. `check_keys` finds a wrong one.
-            WatchEvent::Change(change) if has_listed && passed.is_empty() => apply(&mut self.keys, change),
-            WatchEvent::Synced | WatchEvent::Progress { .. } if passed.is_empty() => self.check_keys(truth),
-            _ => Err(format!("{event:?} instead of {passed:?}, from {before:?} to {:?}", self.places)),
+            WatchEvent::Change(change) if has_listed && passed.is_empty() => {
+                apply(&mut self.keys, change)
+            }
+            WatchEvent::Synced | WatchEvent::Progress { .. } if passed.is_empty() => {
+                self.check_keys(truth)
+            }
+            _ => Err(format!(
+                "{event:?} instead of {passed:?}, from {before:?} to {:?}",
+                self.places
+            )),
         }
     }
 
-    fn changes<'a>(&self, from: &Place, to: &Place, truth: &'a Truth) -> impl Iterator<Item = &'a KeyChange> {
+    fn changes<'a>(
+        &self,
+        from: &Place,
+        to: &Place,
+        truth: &'a Truth,
+    ) -> impl Iterator<Item = &'a KeyChange> {
         let changes = truth
-            .between(from.slots.intersection(to.slots).unwrap_or_default(), from.position, to.position)
+            .between(
+                from.slots.intersection(to.slots).unwrap_or_default(),
+                from.position,
+                to.position,
+            )
             .take_while(|_| from.listed != Listed::None);
-        changes
-            .map(|(_, change, _)| change)
-            .filter(|change| self.filter.matches(change.key.as_bytes()) && from.listed.contains(&change.key))
+        changes.map(|(_, change, _)| change).filter(|change| {
+            self.filter.matches(change.key.as_bytes()) && from.listed.contains(&change.key)
+        })
     }
 
     fn expected_keys(&self, truth: &Truth) -> Keys {
-        let listed =
-            self.places.iter().flat_map(|place| truth.keys_at(place.slots, place.position).filter(|(key, _)| place.listed.contains(key)));
+        let listed = self.places.iter().flat_map(|place| {
+            truth.keys_at(place.slots, place.position).filter(|(key, _)| place.listed.contains(key))
+        });
         listed.filter(|(key, _)| self.filter.matches(key.as_bytes())).collect()
     }
 
@@ -115,6 +159,9 @@ impl Client {
 
     fn is_current(&self, truth: &Truth) -> bool {
         self.id.is_some()
-            && self.places.iter().all(|place| place.listed == Listed::All && truth.after(place.slots, place.position).next().is_none())
+            && self.places.iter().all(|place| {
+                place.listed == Listed::All
+                    && truth.after(place.slots, place.position).next().is_none()
+            })
     }
 }

@@ -92,7 +92,11 @@ pub struct IncidentResult {
 ///
 /// # Panics
 /// If a change of a shard's members breaks a rule (see [`super`]).
-pub fn run(seed: u64, size: FleetSize, mut done: impl FnMut(&IncidentResult)) -> Result<(), String> {
+pub fn run(
+    seed: u64,
+    size: FleetSize,
+    mut done: impl FnMut(&IncidentResult),
+) -> Result<(), String> {
     let mut fleet = Fleet::new(seed, size.shards, size.zones);
     let (mut moved, mut moved_min) = (0, 0);
     for incident in Incident::ALL {
@@ -110,13 +114,21 @@ pub fn run(seed: u64, size: FleetSize, mut done: impl FnMut(&IncidentResult)) ->
 }
 
 impl Fleet {
-    fn run_incident(&mut self, incident: Incident, size: FleetSize) -> Result<IncidentResult, String> {
+    fn run_incident(
+        &mut self,
+        incident: Incident,
+        size: FleetSize,
+    ) -> Result<IncidentResult, String> {
         let replace_after = self.limits.replace_after;
         // Nodes use these limits while groups are small (see `cluster`).
         self.limits = match incident {
-            Incident::Growth => {
-                PlanLimits { splits_first: false, motions_max: 128, motions_per_node_max: 128, commands_max: 256, replace_after }
-            }
+            Incident::Growth => PlanLimits {
+                splits_first: false,
+                motions_max: 128,
+                motions_per_node_max: 128,
+                commands_max: 256,
+                replace_after,
+            },
             _ => PlanLimits { replace_after, ..PlanLimits::default() },
         };
         let (began, moved, plans) = (self.now, self.replicas_created, self.plans);
@@ -160,7 +172,8 @@ impl Fleet {
                     moved_min += self.loads()[node].0 as u64;
                     self.set_up(*node, false);
                 }
-                let wait = replace_after.map_or(0, |time| time.as_millis() / STEP.as_millis()) as u64;
+                let wait =
+                    replace_after.map_or(0, |time| time.as_millis() / STEP.as_millis()) as u64;
                 self.steps(wait + 10);
                 self.converge()?;
                 self.start_all();
@@ -169,7 +182,11 @@ impl Fleet {
             }
             Incident::ZoneDown => {
                 let zone = self.state.nodes[&self.holders()[0]].profile.zone.clone();
-                let inside: Vec<NodeId> = self.holders().into_iter().filter(|node| self.state.nodes[node].profile.zone == zone).collect();
+                let inside: Vec<NodeId> = self
+                    .holders()
+                    .into_iter()
+                    .filter(|node| self.state.nodes[node].profile.zone == zone)
+                    .collect();
                 inside.iter().for_each(|node| self.set_up(*node, false));
                 self.steps(60);
                 self.start_all();
@@ -258,7 +275,12 @@ impl Fleet {
     }
 
     fn start_all(&mut self) {
-        let down: Vec<NodeId> = self.machines.iter().filter(|(_, machine)| !machine.up).map(|(node, _)| *node).collect();
+        let down: Vec<NodeId> = self
+            .machines
+            .iter()
+            .filter(|(_, machine)| !machine.up)
+            .map(|(node, _)| *node)
+            .collect();
         down.into_iter().for_each(|node| self.set_up(node, true));
     }
 
@@ -270,7 +292,11 @@ impl Fleet {
             let problems = self.problems();
             stable = if problems.is_empty() { stable + 1 } else { 0 };
             if STEP * (self.now - began) as u32 > CONVERGENCE_TIME_MAX {
-                return Err(format!("not converged after {} s:\n    {}", CONVERGENCE_TIME_MAX.as_secs(), problems.join("\n    ")));
+                return Err(format!(
+                    "not converged after {} s:\n    {}",
+                    CONVERGENCE_TIME_MAX.as_secs(),
+                    problems.join("\n    ")
+                ));
             }
         }
         Ok(())

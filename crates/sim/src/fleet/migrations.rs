@@ -34,10 +34,17 @@ impl Weights {
     }
 
     fn median(&self, slots: Slots) -> Option<Median> {
-        let (sums, total) = (&self.0[usize::from(slots.start)..], Some(self.of(slots)).filter(|total| *total > 0)? as f64);
+        let (sums, total) = (
+            &self.0[usize::from(slots.start)..],
+            Some(self.of(slots)).filter(|total| *total > 0)? as f64,
+        );
         let at = sums.partition_point(|sum| sum - sums[0] <= total / 2.0) - 1;
         let percent = |from: usize, to: usize| (100.0 * (sums[to] - sums[from]) / total) as u8;
-        Some(Median { slot: slots.start + at as u16, percent_below: percent(0, at), percent: percent(at, at + 1) })
+        Some(Median {
+            slot: slots.start + at as u16,
+            percent_below: percent(0, at),
+            percent: percent(at, at + 1),
+        })
     }
 }
 
@@ -45,7 +52,8 @@ impl Fleet {
     /// Adds size and load to a report.
     pub(super) fn measure(&self, shard: &Shard, report: GroupReport) -> GroupReport {
         let load = (shard.led_for >= LOAD_KNOWN_AFTER).then(|| self.load.of(shard.slots));
-        let (by_size, by_load) = (self.bytes.median(shard.slots), load.and_then(|_| self.load.median(shard.slots)));
+        let (by_size, by_load) =
+            (self.bytes.median(shard.slots), load.and_then(|_| self.load.median(shard.slots)));
         let slots = SlotReport {
             finished: shard.finished,
             released: shard.finished,
@@ -54,7 +62,12 @@ impl Fleet {
             by_load,
             ..report.slots
         };
-        GroupReport { bytes: self.bytes.of(shard.slots) + shard.foreign_bytes, load, slots, ..report }
+        GroupReport {
+            bytes: self.bytes.of(shard.slots) + shard.foreign_bytes,
+            load,
+            slots,
+            ..report
+        }
     }
 
     /// One step of each migration whose shards have leaders.
@@ -62,19 +75,30 @@ impl Fleet {
         for record in &self.state.layout.migrations {
             let Migration { number, source, target, slots } = record.migration;
             let groups = [source.group(), target.group()];
-            let [mut source, mut target] = groups.map(|group| self.shards.remove(&group).expect("a shard in a migration is not dropped"));
+            let [mut source, mut target] = groups.map(|group| {
+                self.shards.remove(&group).expect("a shard in a migration is not dropped")
+            });
             let bytes = self.bytes.of(slots);
             match record.stage {
                 _ if source.leader.is_none() || target.leader.is_none() => {}
                 Stage::Copying if target.finished == number => {}
-                Stage::Copying if target.foreign_bytes + BYTES_PER_STEP < bytes => target.foreign_bytes += BYTES_PER_STEP,
+                Stage::Copying if target.foreign_bytes + BYTES_PER_STEP < bytes => {
+                    target.foreign_bytes += BYTES_PER_STEP
+                }
                 Stage::Copying => {
-                    assert!(source.slots.covers(slots), "the source has only the slots {}: {record:?}", source.slots);
+                    assert!(
+                        source.slots.covers(slots),
+                        "the source has only the slots {}: {record:?}",
+                        source.slots
+                    );
                     (source.slots, source.foreign_bytes) = (source.slots.before(slots), bytes);
-                    (target.slots, target.foreign_bytes, target.finished) = (target.slots.with(slots), 0, number);
+                    (target.slots, target.foreign_bytes, target.finished) =
+                        (target.slots.with(slots), 0, number);
                     self.copied_bytes += bytes * target.membership.members().len() as u64;
                 }
-                Stage::Cleaning if source.foreign_bytes > BYTES_PER_STEP => source.foreign_bytes -= BYTES_PER_STEP,
+                Stage::Cleaning if source.foreign_bytes > BYTES_PER_STEP => {
+                    source.foreign_bytes -= BYTES_PER_STEP
+                }
                 Stage::Cleaning => (source.foreign_bytes, source.finished) = (0, number),
                 Stage::Planned => {}
             }

@@ -13,12 +13,14 @@ pub mod resharding;
 mod shard;
 
 use flotilla_node::control::{
-    ControlAnswer, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeState, Observed, PlanLimits, Resharder, ShardRules, Step,
-    next_step, plan,
+    ControlAnswer, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeState, Observed,
+    PlanLimits, Resharder, ShardRules, Step, next_step, plan,
 };
 use flotilla_node::protocol::report::GroupReport;
 use flotilla_node::protocol::request::NodeProfile;
-use flotilla_types::{ClusterId, GroupId, Instant, MemberStep, MembershipChange, NodeId, ReplicaId, Rng, Slots};
+use flotilla_types::{
+    ClusterId, GroupId, Instant, MemberStep, MembershipChange, NodeId, ReplicaId, Rng, Slots,
+};
 use migrations::Weights;
 use shard::{MachineView, Shard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -91,16 +93,26 @@ impl Fleet {
     /// A fleet of one node with all replicas.
     pub fn new(seed: u64, shards: u32, zones: u64) -> Fleet {
         let state = ControlState::genesis(ClusterId(1), NodeId(1), profile(1, zones), shards, 3);
-        let slots = |group: &GroupId| group.shard().and_then(|shard| state.layout.slots.slots_of(shard)).unwrap_or_default();
-        let single = |(group, record): (&GroupId, &GroupRecord)| (*group, Shard::new(record, slots(group)));
+        let slots = |group: &GroupId| {
+            group.shard().and_then(|shard| state.layout.slots.slots_of(shard)).unwrap_or_default()
+        };
+        let single =
+            |(group, record): (&GroupId, &GroupRecord)| (*group, Shard::new(record, slots(group)));
         let mut fleet = Fleet {
             rng: Rng::new(seed),
             now: 0,
             shards: state.groups.iter().map(single).collect(),
-            records: state.groups.iter().map(|(group, record)| (*group, VecDeque::from([(0, record.clone())]))).collect(),
+            records: state
+                .groups
+                .iter()
+                .map(|(group, record)| (*group, VecDeque::from([(0, record.clone())])))
+                .collect(),
             state,
             machines: BTreeMap::new(),
-            limits: PlanLimits { replace_after: Some(Duration::from_secs(60)), ..PlanLimits::default() },
+            limits: PlanLimits {
+                replace_after: Some(Duration::from_secs(60)),
+                ..PlanLimits::default()
+            },
             watching_since: 0,
             next_node: 2,
             zones,
@@ -115,7 +127,9 @@ impl Fleet {
             load: Weights::even(0),
             copied_bytes: 0,
         };
-        fleet.machines.insert(NodeId(1), Machine { up: true, since: 0, lag: 0, epoch: 0, report: None });
+        fleet
+            .machines
+            .insert(NodeId(1), Machine { up: true, since: 0, lag: 0, epoch: 0, report: None });
         fleet
     }
 
@@ -149,7 +163,10 @@ impl Fleet {
         for (group, shard) in &self.shards {
             let Some(leader) = shard.leader_node() else { continue };
             let record_epoch = self.known_record(*group, leader).epoch;
-            reports.entry(leader).or_default().insert(*group, self.measure(shard, shard.report(leader, record_epoch)));
+            reports
+                .entry(leader)
+                .or_default()
+                .insert(*group, self.measure(shard, shard.report(leader, record_epoch)));
         }
         for (node, machine) in self.machines.iter_mut().filter(|(_, machine)| machine.up) {
             if !self.rng.chance(REPORTS_LOST_PERCENT, 100) {
@@ -166,23 +183,32 @@ impl Fleet {
     fn known_record(&self, group: GroupId, node: NodeId) -> &GroupRecord {
         let lag = self.machines.get(&node).map_or(0, |machine| machine.lag);
         let records = &self.records[&group];
-        let known = records.iter().rev().find(|(since, _)| since + lag <= self.now).or(records.front());
+        let known =
+            records.iter().rev().find(|(since, _)| since + lag <= self.now).or(records.front());
         &known.expect("each group has a record").1
     }
 
     fn observed(&self) -> Observed {
         let mut observed = Observed { epoch_min: self.state.epoch, ..Observed::default() };
         for node in self.state.nodes.keys() {
-            let last = self.machines.get(node).and_then(|machine| machine.report.as_ref()).map_or(0, |(at, _)| *at);
+            let last = self
+                .machines
+                .get(node)
+                .and_then(|machine| machine.report.as_ref())
+                .map_or(0, |(at, _)| *at);
             let for_time = STEP * (self.now - last.max(self.watching_since)) as u32;
             let is_up = last > 0 && self.now - last < REPORT_STEPS_MAX;
             if is_up {
                 observed.epoch_min = observed.epoch_min.min(self.machines[node].epoch);
             }
-            observed.nodes.insert(*node, if is_up { NodeHealth::Up } else { NodeHealth::Down { for_time } });
+            observed
+                .nodes
+                .insert(*node, if is_up { NodeHealth::Up } else { NodeHealth::Down { for_time } });
         }
         for (_, groups) in self.machines.values().filter_map(|machine| machine.report.as_ref()) {
-            for (group, report) in groups.iter().filter(|(group, _)| !self.state.is_dropped(**group)) {
+            for (group, report) in
+                groups.iter().filter(|(group, _)| !self.state.is_dropped(**group))
+            {
                 if observed.groups.get(group).is_none_or(|known| known.term < report.term) {
                     observed.groups.insert(*group, report.clone());
                 }
@@ -194,7 +220,11 @@ impl Fleet {
     fn plan(&mut self) {
         let observed = self.observed();
         let members = self.state.members().count();
-        let up = self.state.members().filter(|(node, _)| observed.nodes.get(node) == Some(&NodeHealth::Up)).count();
+        let up = self
+            .state
+            .members()
+            .filter(|(node, _)| observed.nodes.get(node) == Some(&NodeHealth::Up))
+            .count();
         // Without a leader or a majority, the control group declares no node dead.
         if self.shards[&GroupId::CONTROL].leader_node().is_none() {
             (self.watching_since, self.resharder) = (self.now, Resharder::default());
@@ -215,10 +245,15 @@ impl Fleet {
     fn apply(&mut self, command: &ControlCommand) -> ControlAnswer {
         if let ControlCommand::ConfirmLeft { group, replicas, .. } = command {
             let membership = &self.shards[group].membership;
-            assert!(!replicas.iter().any(|replica| membership.contains(*replica)), "{group}: {replicas:?} are still in {membership:?}");
+            assert!(
+                !replicas.iter().any(|replica| membership.contains(*replica)),
+                "{group}: {replicas:?} are still in {membership:?}"
+            );
         }
         let applied = self.state.apply(command);
-        if let ControlCommand::SetGroup { group, .. } | ControlCommand::ConfirmLeft { group, .. } = command {
+        if let ControlCommand::SetGroup { group, .. } | ControlCommand::ConfirmLeft { group, .. } =
+            command
+        {
             let records = self.records.get_mut(group).expect("the group exists");
             records.push_back((self.now, self.state.groups[group].clone()));
             while records.len() > LAG_STEPS_MAX as usize + 2 {
@@ -226,13 +261,18 @@ impl Fleet {
             }
         }
         match (command, self.state.groups.last_key_value()) {
-            (ControlCommand::StartMigration(_), Some((group, record))) if !self.shards.contains_key(group) => {
+            (ControlCommand::StartMigration(_), Some((group, record)))
+                if !self.shards.contains_key(group) =>
+            {
                 self.shards.insert(*group, Shard::new(record, Slots::NONE));
                 self.records.insert(*group, VecDeque::from([(self.now, record.clone())]));
             }
             (ControlCommand::DropShard { shard }, _) => {
                 let dropped = self.shards.remove(&shard.group()).expect("the group exists");
-                assert!(dropped.slots.is_empty() && dropped.foreign_bytes == 0, "{shard} still has rows");
+                assert!(
+                    dropped.slots.is_empty() && dropped.foreign_bytes == 0,
+                    "{shard} still has rows"
+                );
             }
             _ => {}
         }
@@ -251,15 +291,28 @@ impl Fleet {
             shard.advance(&record, &machines, &mut self.rng);
             let Some(leading) = shard.leader else { continue };
             let caught_up = |replica: ReplicaId| shard.is_in_sync(replica, &machines);
-            match next_step(&record, &shard.membership, leading, caught_up, |_| true, shard.pending.is_some()) {
+            match next_step(
+                &record,
+                &shard.membership,
+                leading,
+                caught_up,
+                |_| true,
+                shard.pending.is_some(),
+            ) {
                 Some(Step::Propose(change)) => {
                     let is_new =
                         change.steps.iter().any(|step| matches!(step, MemberStep::AddLearner(m) if !shard.membership.contains(m.replica)));
                     self.replicas_created += u64::from(is_new && group != GroupId::CONTROL);
-                    self.copied_bytes += u64::from(is_new) * (self.bytes.of(shard.slots) + shard.foreign_bytes);
+                    self.copied_bytes +=
+                        u64::from(is_new) * (self.bytes.of(shard.slots) + shard.foreign_bytes);
                     shard.propose(change, &record, &machines, &mut self.rng);
                 }
-                Some(Step::LeaveJoint) => shard.propose(MembershipChange::leave_joint(), &record, &machines, &mut self.rng),
+                Some(Step::LeaveJoint) => shard.propose(
+                    MembershipChange::leave_joint(),
+                    &record,
+                    &machines,
+                    &mut self.rng,
+                ),
                 Some(Step::TransferLeadership(to)) => {
                     let count = transfers.entry(leader).or_default();
                     if *count < TRANSFERS_MAX {
@@ -275,9 +328,14 @@ impl Fleet {
     fn join(&mut self) -> NodeId {
         let node = NodeId(self.next_node);
         self.next_node += 1;
-        let answer = self.apply(&ControlCommand::AddNode { node, profile: profile(node.0, self.zones), replaces: None });
+        let answer = self.apply(&ControlCommand::AddNode {
+            node,
+            profile: profile(node.0, self.zones),
+            replaces: None,
+        });
         assert_eq!(answer, ControlAnswer::Accepted);
-        self.machines.insert(node, Machine { up: true, since: self.now, lag: 0, epoch: 0, report: None });
+        self.machines
+            .insert(node, Machine { up: true, since: self.now, lag: 0, epoch: 0, report: None });
         node
     }
 
@@ -288,19 +346,28 @@ impl Fleet {
         if !up {
             let machines = &self.machines;
             for shard in self.shards.values_mut() {
-                shard.node_down(node, &mut self.rng, |voter| machines.get(&voter).is_some_and(|machine| machine.up));
+                shard.node_down(node, &mut self.rng, |voter| {
+                    machines.get(&voter).is_some_and(|machine| machine.up)
+                });
             }
         }
     }
 
     fn members_in(&self, state: NodeState) -> Vec<NodeId> {
-        self.state.members().filter(|(_, record)| record.state == state).map(|(node, _)| node).collect()
+        self.state
+            .members()
+            .filter(|(_, record)| record.state == state)
+            .map(|(node, _)| node)
+            .collect()
     }
 
     /// The desired number of replicas and leaders per node.
     fn loads(&self) -> BTreeMap<NodeId, (usize, usize)> {
-        let mut loads: BTreeMap<NodeId, (usize, usize)> = self.holders().into_iter().map(|node| (node, (0, 0))).collect();
-        for record in self.state.layout.slots.iter().map(|(shard, _)| &self.state.groups[&shard.group()]) {
+        let mut loads: BTreeMap<NodeId, (usize, usize)> =
+            self.holders().into_iter().map(|node| (node, (0, 0))).collect();
+        for record in
+            self.state.layout.slots.iter().map(|(shard, _)| &self.state.groups[&shard.group()])
+        {
             for member in record.wanted() {
                 loads.entry(member.node).or_default().0 += 1;
             }
@@ -330,18 +397,33 @@ impl Fleet {
         let zone = |node: NodeId| self.state.nodes[&node].profile.zone.clone();
         let zones: BTreeSet<String> = holders.iter().map(|node| zone(*node)).collect();
         for (group, record) in &self.state.groups {
-            let replicas = if *group == GroupId::CONTROL { control_replicas(holders.len()) } else { holders.len().min(3) };
+            let replicas = if *group == GroupId::CONTROL {
+                control_replicas(holders.len())
+            } else {
+                holders.len().min(3)
+            };
             let nodes: BTreeSet<NodeId> = record.wanted().map(|member| member.node).collect();
             let spread: BTreeSet<String> = nodes.iter().map(|node| zone(*node)).collect();
             let shard = &self.shards[group];
             if nodes.len() != replicas || spread.len() < replicas.min(zones.len()) {
                 problems.push(format!("{group} should be on {nodes:?} in zones {spread:?}"));
-            } else if record.going().next().is_some() || !flotilla_node::control::reconcile::is_settled(record, &shard.membership) {
-                problems.push(format!("{group} should be {record:?} and is {:?}", shard.membership));
+            } else if record.going().next().is_some()
+                || !flotilla_node::control::reconcile::is_settled(record, &shard.membership)
+            {
+                problems
+                    .push(format!("{group} should be {record:?} and is {:?}", shard.membership));
             } else if nodes.iter().any(|node| !holders.contains(node)) {
-                problems.push(format!("{group} is on {nodes:?}, but some of them should have no replicas"));
-            } else if shard.leader_node().is_none() || record.preferred_leader != shard.leader_node() {
-                problems.push(format!("the leader of {group} is {:?}, preferred is {:?}", shard.leader_node(), record.preferred_leader));
+                problems.push(format!(
+                    "{group} is on {nodes:?}, but some of them should have no replicas"
+                ));
+            } else if shard.leader_node().is_none()
+                || record.preferred_leader != shard.leader_node()
+            {
+                problems.push(format!(
+                    "the leader of {group} is {:?}, preferred is {:?}",
+                    shard.leader_node(),
+                    record.preferred_leader
+                ));
             }
             if problems.len() > 4 {
                 return problems;
@@ -365,7 +447,13 @@ impl Fleet {
         let (mut replicas, mut spread) = (shards * zones.len().min(3), 0);
         loop {
             let nodes: usize = zones.values().map(Vec::len).sum();
-            let Some(full) = zones.iter().find(|(_, loads)| loads.len() * replicas > shards * nodes).map(|(zone, _)| *zone) else { break };
+            let Some(full) = zones
+                .iter()
+                .find(|(_, loads)| loads.len() * replicas > shards * nodes)
+                .map(|(zone, _)| *zone)
+            else {
+                break;
+            };
             let loads = zones.remove(full).expect("just found");
             spread = spread.max(spread_of(loads.into_iter()));
             replicas -= shards;

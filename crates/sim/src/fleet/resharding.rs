@@ -63,7 +63,10 @@ fn join_and_leave(seed: u64) -> Vec<Figure> {
     for minutes in [10, 10, 10, 10, 10, 10, 120] {
         fleet.visit(minutes);
     }
-    vec![Figure("splits", fleet.ended(Rule::Nodes), 12.0..=12.0), Figure("merges", fleet.ended(Rule::Merge), 0.0..=0.0)]
+    vec![
+        Figure("splits", fleet.ended(Rule::Nodes), 12.0..=12.0),
+        Figure("merges", fleet.ended(Rule::Merge), 0.0..=0.0),
+    ]
 }
 
 /// Each day has other popular keys, and a node that comes and goes. The limit is that of [`zipf`] for each day.
@@ -75,14 +78,21 @@ fn day_and_night(seed: u64) -> Vec<Figure> {
         fleet.load = Weights::even(LOAD / 200);
         fleet.wait(12 * 60);
     }
-    vec![Figure("migrations in 3 days", Rule::ALL.map(|rule| fleet.ended(rule)).iter().sum(), 0.0..=12.0)]
+    vec![Figure(
+        "migrations in 3 days",
+        Rule::ALL.map(|rule| fleet.ended(rule)).iter().sum(),
+        0.0..=12.0,
+    )]
 }
 
 fn zipf(seed: u64, nodes: u64) -> Vec<Figure> {
     let mut fleet = Fleet::with_rules(seed, nodes);
     fleet.set_zipf_load();
     fleet.wait(120);
-    vec![Figure("splits", fleet.ended(Rule::Load), 0.0..=4.0), Figure("busiest node / mean", fleet.busiest(), ANY)]
+    vec![
+        Figure("splits", fleet.ended(Rule::Load), 0.0..=4.0),
+        Figure("busiest node / mean", fleet.busiest(), ANY),
+    ]
 }
 
 /// One shard has half of the load, on many slots.
@@ -90,22 +100,31 @@ fn busy_range(seed: u64) -> Vec<Figure> {
     let mut fleet = Fleet::with_rules(seed, 6);
     fleet.load = Weights::new(LOAD, |slot| if slot < 1_000 { 15.0 } else { 1.0 });
     fleet.wait(120);
-    vec![Figure("splits", fleet.ended(Rule::Load), 1.0..=12.0), Figure("busiest node / mean", fleet.busiest(), 0.0..=1.31)]
+    vec![
+        Figure("splits", fleet.ended(Rule::Load), 1.0..=12.0),
+        Figure("busiest node / mean", fleet.busiest(), 0.0..=1.31),
+    ]
 }
 
 /// One slot has a third of the load. Two splits are enough to isolate it.
 fn hot_slot(seed: u64) -> Vec<Figure> {
     let mut fleet = Fleet::with_rules(seed, 6);
     let hot = fleet.rng.below(SLOT_COUNT.into()) as usize;
-    fleet.load = Weights::new(LOAD, |slot| if slot == hot { f64::from(SLOT_COUNT / 2) } else { 1.0 });
+    fleet.load =
+        Weights::new(LOAD, |slot| if slot == hot { f64::from(SLOT_COUNT / 2) } else { 1.0 });
     let mut is_named_after = |minutes| {
         fleet.wait(minutes);
-        let named = Resharding::new(&fleet.state, &fleet.observed()).hot_slots(ShardRules::default());
+        let named =
+            Resharding::new(&fleet.state, &fleet.observed()).hot_slots(ShardRules::default());
         named.iter().map(|(.., median)| usize::from(median.slot)).eq([hot])
     };
     // The name is missing while a new leader measures the load.
     vec![
-        Figure("named within 2 minutes", (is_named_after(1) || is_named_after(1)).into(), 1.0..=1.0),
+        Figure(
+            "named within 2 minutes",
+            (is_named_after(1) || is_named_after(1)).into(),
+            1.0..=1.0,
+        ),
         Figure("after 3 hours", is_named_after(180).into(), 1.0..=1.0),
         Figure("splits", fleet.ended(Rule::Load), 0.0..=2.0),
     ]
@@ -141,7 +160,11 @@ fn shrink(seed: u64) -> Vec<Figure> {
         Figure("empty shards", (fleet.shards.len() - 1) as f64 - fleet.shard_count(), 0.0..=0.0),
         Figure("splits", fleet.ended(Rule::Nodes) + fleet.ended(Rule::Size), 0.0..=0.0),
         Figure("fullest node / mean", fleet.fullest(), 0.0..=1.2),
-        Figure("copies per row", (fleet.copied_bytes - moved) as f64 / (3 * fleet.bytes.of(Slots::ALL)) as f64, ANY),
+        Figure(
+            "copies per row",
+            (fleet.copied_bytes - moved) as f64 / (3 * fleet.bytes.of(Slots::ALL)) as f64,
+            ANY,
+        ),
     ]
 }
 
@@ -149,7 +172,8 @@ impl Fleet {
     /// A balanced fleet in one zone that began with 6 shards. Its counters are zero.
     fn with_rules(seed: u64, nodes: u64) -> Fleet {
         let mut fleet = Fleet::new(seed, 6, 1);
-        (fleet.rules, fleet.limits.splits_first, fleet.bytes) = (Some(ShardRules::default()), true, Weights::even(3 * GIB));
+        (fleet.rules, fleet.limits.splits_first, fleet.bytes) =
+            (Some(ShardRules::default()), true, Weights::even(3 * GIB));
         fleet.grow(nodes - 1);
         (fleet.copied_bytes, fleet.state.layout.ended) = Default::default();
         fleet
@@ -160,12 +184,19 @@ impl Fleet {
         let began = self.now;
         while !self.is_idle() {
             self.step();
-            assert!(self.now - began < SETTLE_STEPS_MAX, "not settled: {:?}, {:?}", self.problems(), self.state.layout.migrations);
+            assert!(
+                self.now - began < SETTLE_STEPS_MAX,
+                "not settled: {:?}, {:?}",
+                self.problems(),
+                self.state.layout.migrations
+            );
         }
     }
 
     fn is_idle(&self) -> bool {
-        self.now >= self.changed_at + IDLE_AFTER_STEPS && self.state.layout.migrations.is_empty() && self.problems().is_empty()
+        self.now >= self.changed_at + IDLE_AFTER_STEPS
+            && self.state.layout.migrations.is_empty()
+            && self.problems().is_empty()
     }
 
     fn wait(&mut self, minutes: u64) {
@@ -191,7 +222,9 @@ impl Fleet {
     /// A million keys with the exponent 0.99, in random slots.
     fn set_zipf_load(&mut self) {
         let mut weights = vec![0.0; SLOT_COUNT as usize];
-        (1..=1_000_000).for_each(|rank| weights[self.rng.below(SLOT_COUNT.into()) as usize] += f64::from(rank).powf(-0.99));
+        (1..=1_000_000).for_each(|rank| {
+            weights[self.rng.below(SLOT_COUNT.into()) as usize] += f64::from(rank).powf(-0.99)
+        });
         self.load = Weights::new(LOAD, |slot| weights[slot]);
     }
 
@@ -204,17 +237,24 @@ impl Fleet {
     }
 
     fn fullest(&self) -> f64 {
-        self.peak(self.shards.values().flat_map(|shard| shard.membership.voters.values().map(|node| (*node, self.bytes.of(shard.slots)))))
+        self.peak(self.shards.values().flat_map(|shard| {
+            shard.membership.voters.values().map(|node| (*node, self.bytes.of(shard.slots)))
+        }))
     }
 
     fn busiest(&self) -> f64 {
-        self.peak(self.shards.values().filter_map(|shard| Some((shard.leader_node()?, self.load.of(shard.slots)))))
+        self.peak(
+            self.shards
+                .values()
+                .filter_map(|shard| Some((shard.leader_node()?, self.load.of(shard.slots)))),
+        )
     }
 
     /// The highest sum of a node, relative to the mean.
     fn peak(&self, amounts: impl Iterator<Item = (NodeId, u64)>) -> f64 {
         let mut sums = BTreeMap::<NodeId, u64>::new();
         amounts.for_each(|(node, amount)| *sums.entry(node).or_default() += amount);
-        (sums.values().max().unwrap_or(&0) * self.state.members().count() as u64) as f64 / sums.values().sum::<u64>() as f64
+        (sums.values().max().unwrap_or(&0) * self.state.members().count() as u64) as f64
+            / sums.values().sum::<u64>() as f64
     }
 }

@@ -23,7 +23,9 @@ impl MachineView<'_> {
 
     /// Whether the node is up and has caught up.
     fn is_caught_up(&self, node: NodeId) -> bool {
-        self.machines.get(&node).is_some_and(|machine| machine.up && self.now >= machine.since + CATCH_UP_STEPS)
+        self.machines
+            .get(&node)
+            .is_some_and(|machine| machine.up && self.now >= machine.since + CATCH_UP_STEPS)
     }
 }
 
@@ -70,7 +72,8 @@ impl Shard {
     }
 
     pub(super) fn is_in_sync(&self, replica: ReplicaId, machines: &MachineView) -> bool {
-        self.with_data.contains(&replica) && self.membership.node_of(replica).is_some_and(|node| machines.is_caught_up(node))
+        self.with_data.contains(&replica)
+            && self.membership.node_of(replica).is_some_and(|node| machines.is_caught_up(node))
     }
 
     pub(super) fn report(&self, leader: NodeId, record_epoch: u64) -> GroupReport {
@@ -104,8 +107,10 @@ impl Shard {
             return;
         }
         let voters = self.membership.voters.iter().chain(&self.membership.outgoing);
-        let candidates: Vec<ReplicaId> =
-            voters.filter(|(r, n)| self.with_data.contains(r) && machines.is_up(**n)).map(|(r, _)| *r).collect();
+        let candidates: Vec<ReplicaId> = voters
+            .filter(|(r, n)| self.with_data.contains(r) && machines.is_up(**n))
+            .map(|(r, _)| *r)
+            .collect();
         if let Some(next) = rng.pick(&candidates) {
             self.lead(*next);
         }
@@ -118,7 +123,12 @@ impl Shard {
         self.receiving.clear();
     }
 
-    pub(super) fn node_down(&mut self, node: NodeId, rng: &mut Rng, is_up: impl Fn(NodeId) -> bool) {
+    pub(super) fn node_down(
+        &mut self,
+        node: NodeId,
+        rng: &mut Rng,
+        is_up: impl Fn(NodeId) -> bool,
+    ) {
         if let Some(replica) = self.membership.replica_on(node) {
             self.receiving.remove(&replica);
         }
@@ -133,17 +143,30 @@ impl Shard {
     }
 
     /// Proposes a change. With the nodes that are up now, it must not cost the shard its majority or reduce the number of tolerated failures.
-    pub(super) fn propose(&mut self, change: MembershipChange, desired: &GroupRecord, machines: &MachineView, rng: &mut Rng) {
+    pub(super) fn propose(
+        &mut self,
+        change: MembershipChange,
+        desired: &GroupRecord,
+        machines: &MachineView,
+        rng: &mut Rng,
+    ) {
         let (before, next) = (&self.membership, self.membership.after(&change));
-        let majority = |membership: &Membership| membership.is_quorum(|_, node| machines.is_up(node));
-        assert!(majority(&next) || !majority(before), "the change loses the majority: {before:?} to {next:?}, desired {desired:?}");
+        let majority =
+            |membership: &Membership| membership.is_quorum(|_, node| machines.is_up(node));
+        assert!(
+            majority(&next) || !majority(before),
+            "the change loses the majority: {before:?} to {next:?}, desired {desired:?}"
+        );
         let tolerated = |membership: &Membership| {
             let up = membership.voters.values().filter(|node| machines.is_up(**node)).count();
             up.saturating_sub(membership.voters.len() / 2 + 1)
         };
         let keeps_size = next.voters.len() == before.voters.len();
         let tolerates_failures = !keeps_size || tolerated(&next) >= tolerated(before).min(1);
-        assert!(tolerates_failures, "the shard tolerates fewer failures: {before:?} to {next:?}, desired {desired:?}");
+        assert!(
+            tolerates_failures,
+            "the shard tolerates fewer failures: {before:?} to {next:?}, desired {desired:?}"
+        );
         self.pending = Some((change, rng.between(0, 2)));
     }
 
@@ -172,15 +195,23 @@ impl Shard {
         self.membership = before.after(change);
         let now = &self.membership;
         let show = || format!("{before:?} to {now:?}, desired {desired:?}");
-        assert!(now.voters.keys().all(|replica| self.with_data.contains(replica)), "a voter lacks the data: {}", show());
-        assert!(now.voters.len() >= before.voters.len().min(desired.voters.len()), "fewer voters: {}", show());
+        assert!(
+            now.voters.keys().all(|replica| self.with_data.contains(replica)),
+            "a voter lacks the data: {}",
+            show()
+        );
+        assert!(
+            now.voters.len() >= before.voters.len().min(desired.voters.len()),
+            "fewer voters: {}",
+            show()
+        );
         let members = self.membership.members();
         self.with_data.retain(|replica| members.contains_key(replica));
         self.receiving.retain(|replica, _| members.contains_key(replica));
-        if self
-            .leader
-            .is_some_and(|leader| !self.membership.voters.contains_key(&leader) && !self.membership.outgoing.contains_key(&leader))
-        {
+        if self.leader.is_some_and(|leader| {
+            !self.membership.voters.contains_key(&leader)
+                && !self.membership.outgoing.contains_key(&leader)
+        }) {
             self.leader = None;
             self.election = 1;
         }

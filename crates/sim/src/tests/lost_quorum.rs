@@ -55,15 +55,24 @@ impl Test {
     }
 
     /// Sends a recovery request. Returns the status and the plan, or `None` if the request is refused.
-    fn recover(&mut self, host: HostNumber, plan: Option<&str>) -> Option<(AdminStatus, serde_json::Value)> {
+    fn recover(
+        &mut self,
+        host: HostNumber,
+        plan: Option<&str>,
+    ) -> Option<(AdminStatus, serde_json::Value)> {
         self.world.operator_reply = None;
         let action = AdminAction::Recover { plan: plan.map(str::to_owned) };
-        self.world.send_operator_request(host, AdminRequest { action, dry_run: plan.is_none(), token: None });
+        self.world.send_operator_request(
+            host,
+            AdminRequest { action, dry_run: plan.is_none(), token: None },
+        );
         while self.world.operator_reply.is_none() {
             self.run(Duration::from_millis(20));
         }
         match self.world.operator_reply.take()? {
-            Reply::Admin(reply) if matches!(reply.status, AdminStatus::Done | AdminStatus::InProgress) => {
+            Reply::Admin(reply)
+                if matches!(reply.status, AdminStatus::Done | AdminStatus::InProgress) =>
+            {
                 Some((reply.status, serde_json::from_slice(&reply.body).expect("JSON")))
             }
             _ => None,
@@ -75,9 +84,15 @@ impl Test {
         for (host, view) in views(&self.world) {
             let Some(shard) = view.group.shard() else { continue };
             let replica = ReplicaKey { group: view.group, replica: view.replica };
-            let keys = (0..self.world.workload.key_count()).filter(|key| shard_of(&Workload::key(KeyNumber(*key)), 6) == shard);
+            let keys = (0..self.world.workload.key_count())
+                .filter(|key| shard_of(&Workload::key(KeyNumber(*key)), 6) == shard);
             let value = |key: u32| {
-                let found = read::get(&self.world.hosts[host].store, replica, view.filing, &Workload::key(KeyNumber(key)));
+                let found = read::get(
+                    &self.world.hosts[host].store,
+                    replica,
+                    view.filing,
+                    &Workload::key(KeyNumber(key)),
+                );
                 Some((key, found.expect("it can be read")?))
             };
             rows.insert((view.group, host), keys.filter_map(value).collect());
@@ -89,7 +104,11 @@ impl Test {
     fn damage(&mut self, host: HostNumber, key: &Key) {
         self.world.persist_store(host);
         let store = self.world.hosts[host].store.engine();
-        let (key, good) = store.rows().into_iter().find(|(row, _)| row.ends_with(key.as_bytes())).expect("it was written");
+        let (key, good) = store
+            .rows()
+            .into_iter()
+            .find(|(row, _)| row.ends_with(key.as_bytes()))
+            .expect("it was written");
         let bad = Bytes::from_static(b"damaged");
         store.tamper(&key, Some(bad.clone()));
         self.world.hosts[host].flipped_rows.push(FlippedRow { key, good, bad });
@@ -100,7 +119,10 @@ impl Test {
         let host = *self.rng.pick(&self.survivors).expect("some are left");
         self.world.kill(host, true);
         self.run(Duration::from_millis(200));
-        self.world.schedule(Duration::from_millis(1), SimEvent::Start(host, self.world.hosts[host].incarnation));
+        self.world.schedule(
+            Duration::from_millis(1),
+            SimEvent::Start(host, self.world.hosts[host].incarnation),
+        );
     }
 }
 
@@ -138,11 +160,18 @@ fn replace_lost_machines(test: &mut Test, hosts: Vec<HostNumber>) {
     // The lost machines return one by one. Their nodes learn that they were removed, and their data directories are emptied.
     for victim in hosts {
         test.world.hosts[victim].removal_requested = Some(test.world.now);
-        test.world.schedule(Duration::from_millis(1), SimEvent::Start(victim, test.world.hosts[victim].incarnation));
+        test.world.schedule(
+            Duration::from_millis(1),
+            SimEvent::Start(victim, test.world.hosts[victim].incarnation),
+        );
         let began = test.world.now;
         while !test.world.hosts[victim].replaces {
             test.run(Duration::from_millis(100));
-            assert!(test.world.now.since(began) < Duration::from_secs(20), "n{} does not learn of its removal", victim + 1);
+            assert!(
+                test.world.now.since(began) < Duration::from_secs(20),
+                "n{} does not learn of its removal",
+                victim + 1
+            );
         }
         test.run(Duration::from_secs(5));
     }
@@ -157,7 +186,8 @@ fn replace_lost_machines(test: &mut Test, hosts: Vec<HostNumber>) {
 fn recover_lost_quorum(seed: u64) {
     let mut rng = Rng::new(seed);
     let mut hosts: Vec<HostNumber> = (0..HOSTS).collect();
-    let survivors: Vec<HostNumber> = (0..2).map(|_| hosts.remove(rng.below(hosts.len() as u64) as usize)).collect();
+    let survivors: Vec<HostNumber> =
+        (0..2).map(|_| hosts.remove(rng.below(hosts.len() as u64) as usize)).collect();
     let mut test = Test { world: World::new(seed, scenario(seed), Lines::Dropped), rng, survivors };
     test.world.run_until(Moment(0) + Duration::from_secs(20));
     test.check();
@@ -172,7 +202,11 @@ fn recover_lost_quorum(seed: u64) {
     let began = test.world.now;
     while test.world.requests_in_flight > 0 {
         test.run(Duration::from_secs(1));
-        assert!(test.world.now.since(began) < Duration::from_secs(60), "seed {seed}: {} clients wait", test.world.requests_in_flight);
+        assert!(
+            test.world.now.since(began) < Duration::from_secs(60),
+            "seed {seed}: {} clients wait",
+            test.world.requests_in_flight
+        );
     }
 
     let host = test.survivors[0];
@@ -180,7 +214,10 @@ fn recover_lost_quorum(seed: u64) {
     assert_eq!(status, AdminStatus::Done);
     let lost = plan["lost"].as_array().expect("a list").clone();
     assert!(!lost.is_empty() && !plan["gone"].as_array().expect("a list").is_empty(), "{plan}");
-    assert!(test.recover(host, Some("0000000000000000")).is_none(), "the id of another plan is refused");
+    assert!(
+        test.recover(host, Some("0000000000000000")).is_none(),
+        "the id of another plan is refused"
+    );
     let before = test.rows();
     test.run(Duration::from_secs(1));
     assert_eq!(test.rows(), before, "a plan changes nothing");
@@ -192,9 +229,16 @@ fn recover_lost_quorum(seed: u64) {
     for group in lost {
         let Some(shard) = group["shard"].as_u64() else { continue };
         let group_id = GroupId(shard as u32 + 1);
-        let host = names.iter().position(|name| group["node"].as_str() == Some(name)).expect("a name");
-        let Some(Process::Running(running)) = &test.world.hosts[host].process else { panic!("it runs") };
-        let view = running.node.inspect().find(|view| view.group == group_id).expect("the group was recovered there");
+        let host =
+            names.iter().position(|name| group["node"].as_str() == Some(name)).expect("a name");
+        let Some(Process::Running(running)) = &test.world.hosts[host].process else {
+            panic!("it runs")
+        };
+        let view = running
+            .node
+            .inspect()
+            .find(|view| view.group == group_id)
+            .expect("the group was recovered there");
         let now = &after[&(group_id, host)];
         if group["keeps"].is_null() {
             assert!(now.is_empty(), "it starts empty");
@@ -211,13 +255,23 @@ fn recover_lost_quorum(seed: u64) {
                 );
             }
         }
-        let state = crate::threads::read_state(&test.world.hosts[host].store, ReplicaKey { group: group_id, replica: view.replica });
-        assert!(state.expect("a state").expect("a state").version.0 >= VERSION_MARGIN, "{group_id}: versions continue above all old ones");
+        let state = crate::threads::read_state(
+            &test.world.hosts[host].store,
+            ReplicaKey { group: group_id, replica: view.replica },
+        );
+        assert!(
+            state.expect("a state").expect("a state").version.0 >= VERSION_MARGIN,
+            "{group_id}: versions continue above all old ones"
+        );
     }
     assert!(compared > 0, "seed {seed}: no group had keys");
 
     replace_lost_machines(&mut test, hosts);
-    let leads = |group: GroupId| views(&test.world).iter().any(|(_, view)| view.group == group && view.membership.voters.len() >= 3);
+    let leads = |group: GroupId| {
+        views(&test.world)
+            .iter()
+            .any(|(_, view)| view.group == group && view.membership.voters.len() >= 3)
+    };
     assert!((0..=6).all(|group| leads(GroupId(group))), "each group has three voters again");
 }
 
@@ -233,11 +287,18 @@ fn groups_continue_after_recovery_of_lost_quorum() {
 fn each_slot_has_one_owner_after_recovery_during_migrations() {
     for seed in 0..MIGRATION_SEEDS {
         let (mut rng, mut scenario) = (Rng::new(seed), scenario(seed));
-        (scenario.family, scenario.shards, scenario.node.snapshot_chunk_bytes) = (Family::Split, 2, 256);
-        scenario.node.shard_rules = Some(ShardRules { merge_delay: Duration::from_secs(2), ..ShardRules::default() });
+        (scenario.family, scenario.shards, scenario.node.snapshot_chunk_bytes) =
+            (Family::Split, 2, 256);
+        scenario.node.shard_rules =
+            Some(ShardRules { merge_delay: Duration::from_secs(2), ..ShardRules::default() });
         let mut hosts: Vec<HostNumber> = (0..HOSTS).collect();
-        let survivors: Vec<HostNumber> = (0..2).map(|_| hosts.remove(rng.below(hosts.len() as u64) as usize)).collect();
-        let mut test = Test { world: World::new(seed, scenario, Lines::Dropped), rng, survivors: survivors.clone() };
+        let survivors: Vec<HostNumber> =
+            (0..2).map(|_| hosts.remove(rng.below(hosts.len() as u64) as usize)).collect();
+        let mut test = Test {
+            world: World::new(seed, scenario, Lines::Dropped),
+            rng,
+            survivors: survivors.clone(),
+        };
         println!("seed {seed}");
         test.world.schedule(Duration::from_secs(8), SimEvent::Reshard);
         test.run(Duration::from_secs(12));
@@ -248,7 +309,12 @@ fn each_slot_has_one_owner_after_recovery_during_migrations() {
         }
         hosts.iter().for_each(|victim| test.world.kill(*victim, true));
         (test.world.load, test.world.healed) = (Load::Nothing, true);
-        survivors.iter().for_each(|host| test.world.schedule(Duration::ZERO, SimEvent::Start(*host, test.world.hosts[*host].incarnation)));
+        survivors.iter().for_each(|host| {
+            test.world.schedule(
+                Duration::ZERO,
+                SimEvent::Start(*host, test.world.hosts[*host].incarnation),
+            )
+        });
         test.run(Duration::from_secs(10));
         recover_with_power_cuts(&mut test);
         hosts.iter().for_each(|victim| test.world.empty_data_dir(*victim));
@@ -260,10 +326,15 @@ fn each_slot_has_one_owner_after_recovery_during_migrations() {
 #[test]
 fn recovered_source_serves_the_keys_that_it_cannot_hand_over() {
     let mut test = Test { world: three_voters(1, None), rng: Rng::new(1), survivors: vec![0, 0] };
-    let keys = Vec::from_iter((0..20).map(|number| Key::new(format!("{{moving}}{number:02}")).expect("a short key")));
+    let keys = Vec::from_iter(
+        (0..20).map(|number| Key::new(format!("{{moving}}{number:02}")).expect("a short key")),
+    );
     let ask = |test: &mut Test, what| request(&mut test.world, 0, what, seconds(2));
     for key in &keys {
-        assert!(matches!(ask(&mut test, Request::Write(Mutation::put(key.clone(), "v"))), Some(Reply::Written(_))));
+        assert!(matches!(
+            ask(&mut test, Request::Write(Mutation::put(key.clone(), "v"))),
+            Some(Reply::Written(_))
+        ));
     }
     let action = AdminAction::Split { shard: 0, slot: Some(keys[0].slot().0) };
     test.world.send_operator_request(0, AdminRequest { action, dry_run: false, token: None });
@@ -284,7 +355,8 @@ fn recovered_source_serves_the_keys_that_it_cannot_hand_over() {
         for (number, key) in keys.iter().enumerate() {
             match ask(&mut test, Request::Get { key: key.clone() }) {
                 Some(Reply::Value { .. }) if number != 7 => {}
-                Some(Reply::Failed(failure)) if number == 7 && failure.reason == FailureReason::Damaged => {}
+                Some(Reply::Failed(failure))
+                    if number == 7 && failure.reason == FailureReason::Damaged => {}
                 reply => panic!("key {number}: {reply:?}"),
             }
         }
@@ -303,21 +375,36 @@ fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
     test.run(seconds(5));
     operate(&mut test, AdminAction::Split { shard: 0, slot: None });
     // In slots 3300 and 15495. The smaller shard is the source.
-    let [moving, staying] = [("b", 2), ("a", 9)]
-        .map(|(tag, count)| Vec::from_iter((0..count).map(|number| Key::new(format!("{{{tag}}}{number}")).expect("a short key"))));
+    let [moving, staying] = [("b", 2), ("a", 9)].map(|(tag, count)| {
+        Vec::from_iter(
+            (0..count).map(|number| Key::new(format!("{{{tag}}}{number}")).expect("a short key")),
+        )
+    });
     for key in moving.iter().chain(&staying) {
-        assert!(matches!(ask(&mut test, Request::Write(Mutation::put(key.clone(), "v"))), Some(Reply::Written(_))));
+        assert!(matches!(
+            ask(&mut test, Request::Write(Mutation::put(key.clone(), "v"))),
+            Some(Reply::Written(_))
+        ));
     }
     test.damage(0, &staying[0]);
     test.world.kill(0, false);
     test.world.schedule(Duration::ZERO, SimEvent::Start(0, test.world.hosts[0].incarnation));
     test.run(seconds(5));
-    assert!(matches!(ask(&mut test, Request::Get { key: staying[0].clone() }), Some(Reply::Failed(_))));
+    assert!(matches!(
+        ask(&mut test, Request::Get { key: staying[0].clone() }),
+        Some(Reply::Failed(_))
+    ));
     operate(&mut test, AdminAction::Merge { shards: [0, 1] });
-    assert!(views(&test.world).iter().any(|(_, view)| view.ownership.pending().is_some()), "the source has begun");
+    assert!(
+        views(&test.world).iter().any(|(_, view)| view.ownership.pending().is_some()),
+        "the source has begun"
+    );
 
     test.damage(0, &moving[0]);
-    assert!(matches!(ask(&mut test, Request::Write(Mutation::put(moving[0].clone(), "w"))), Some(Reply::Failed(_))));
+    assert!(matches!(
+        ask(&mut test, Request::Write(Mutation::put(moving[0].clone(), "w"))),
+        Some(Reply::Failed(_))
+    ));
     test.run(seconds(10));
     let (_, plan) = test.recover(0, None).expect("a plan");
     test.world.hashes = Default::default();
@@ -331,13 +418,25 @@ fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
 fn scan_skips_no_keys_that_other_voters_have() {
     let mut test = Test { world: three_voters(1, None), rng: Rng::new(1), survivors: vec![0, 0] };
     let key = Key::new("damaged").expect("a short key");
-    assert!(matches!(request(&mut test.world, 0, Request::Write(Mutation::put(key.clone(), "v")), seconds(2)), Some(Reply::Written(_))));
+    assert!(matches!(
+        request(&mut test.world, 0, Request::Write(Mutation::put(key.clone(), "v")), seconds(2)),
+        Some(Reply::Written(_))
+    ));
     test.run(seconds(1));
     test.damage(super::leader(&test.world, super::GROUP).expect("it has one"), &key);
-    let scan =
-        ScanRequest { range: Default::default(), reverse: false, keys_only: false, items_max: 9, bytes_max: 999, fill: PageFill::Readable };
+    let scan = ScanRequest {
+        range: Default::default(),
+        reverse: false,
+        keys_only: false,
+        items_max: 9,
+        bytes_max: 999,
+        fill: PageFill::Readable,
+    };
     let reply = request(&mut test.world, 0, Request::Scan(scan), seconds(2));
-    assert!(matches!(&reply, Some(Reply::Failed(failure)) if failure.reason == FailureReason::Damaged), "{reply:?}");
+    assert!(
+        matches!(&reply, Some(Reply::Failed(failure)) if failure.reason == FailureReason::Damaged),
+        "{reply:?}"
+    );
 }
 
 #[test]
@@ -345,7 +444,10 @@ fn keys_expire_in_a_shard_that_refuses_writes() {
     let mut test = Test { world: voters(1, 1, None), rng: Rng::new(1), survivors: vec![0, 0] };
     let [damaged, lease] = ["damaged", "lease"].map(|name| Key::new(name).expect("a short key"));
     let ask = |test: &mut Test, what| request(&mut test.world, 0, what, seconds(2));
-    for put in [Mutation::put(damaged.clone(), "v"), Mutation::put_with_ttl(lease.clone(), "v", flotilla_types::Ttl::For(seconds(20)))] {
+    for put in [
+        Mutation::put(damaged.clone(), "v"),
+        Mutation::put_with_ttl(lease.clone(), "v", flotilla_types::Ttl::For(seconds(20))),
+    ] {
         assert!(matches!(ask(&mut test, Request::Write(put)), Some(Reply::Written(_))));
     }
     test.damage(0, &damaged);
@@ -353,7 +455,10 @@ fn keys_expire_in_a_shard_that_refuses_writes() {
     test.world.schedule(Duration::ZERO, SimEvent::Start(0, test.world.hosts[0].incarnation));
     test.run(seconds(5));
     assert!(matches!(ask(&mut test, Request::Get { key: damaged }), Some(Reply::Failed(_))));
-    assert!(matches!(ask(&mut test, Request::Get { key: lease.clone() }), Some(Reply::Value { .. })));
+    assert!(matches!(
+        ask(&mut test, Request::Get { key: lease.clone() }),
+        Some(Reply::Value { .. })
+    ));
     test.run(seconds(17));
     assert_eq!(ask(&mut test, Request::Get { key: lease }), Some(Reply::Absent));
 }

@@ -16,18 +16,33 @@ fn no_request_fails_or_waits_long_because_of_a_migration() {
         (scenario.hosts, scenario.grows, scenario.replicas, scenario.faults) =
             (3 + seed as usize, false, 3, vec![crate::coverage::Fault::Growth]);
         [scenario.link, scenario.disk, scenario.store] = [Latency { min_us: 50, max_us: 1_000 }; 3];
-        (scenario.node, scenario.workload.think_ms_max, scenario.workload.timeout_ms) = (NodeConfig::default(), 10, (2_000, 3_000));
-        let (mut world, began) = (World::new(seed, scenario, Lines::Dropped), Moment(0) + seconds(8));
+        (scenario.node, scenario.workload.think_ms_max, scenario.workload.timeout_ms) =
+            (NodeConfig::default(), 10, (2_000, 3_000));
+        let (mut world, began) =
+            (World::new(seed, scenario, Lines::Dropped), Moment(0) + seconds(8));
         world.queue.push(began, SimEvent::Reshard);
         world.run_until(began + seconds(10));
         assert_eq!(world.violation, None);
-        assert!(desired(&world).is_some_and(|(control, _)| control.layout.ended.iter().sum::<u64>() >= 5));
-        for operation in world.history.all().iter().filter(|operation| (began..began + seconds(9)).contains(&operation.invoked)) {
-            assert!(!matches!(operation.answer, Answer::NotApplied | Answer::Unknown), "seed {seed}: {operation}");
+        assert!(
+            desired(&world)
+                .is_some_and(|(control, _)| control.layout.ended.iter().sum::<u64>() >= 5)
+        );
+        for operation in world
+            .history
+            .all()
+            .iter()
+            .filter(|operation| (began..began + seconds(9)).contains(&operation.invoked))
+        {
+            assert!(
+                !matches!(operation.answer, Answer::NotApplied | Answer::Unknown),
+                "seed {seed}: {operation}"
+            );
             // Stale reads are recorded with an earlier start.
             assert!(
                 operation.call == Call::Get
-                    || operation.returned.is_some_and(|at| at.since(operation.invoked) < Duration::from_millis(150)),
+                    || operation
+                        .returned
+                        .is_some_and(|at| at.since(operation.invoked) < Duration::from_millis(150)),
                 "seed {seed}: {operation}"
             );
         }

@@ -33,7 +33,8 @@ pub(crate) fn three_voters(seed: u64, plant: Option<PlantedFault>) -> World {
 /// A cluster with one shard on all nodes, without clients and without random faults.
 fn voters(count: u32, seed: u64, plant: Option<PlantedFault>) -> World {
     let mut scenario = Scenario::draw(seed, plant, Some(Family::Wipes));
-    (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (count as usize, false, 1, count);
+    (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) =
+        (count as usize, false, 1, count);
     scenario.faults = Vec::new();
     scenario.workload.clients = 0;
     scenario.drift_ppm_max = 0;
@@ -48,12 +49,19 @@ fn voters(count: u32, seed: u64, plant: Option<PlantedFault>) -> World {
 }
 
 pub(crate) fn leader(world: &World, group: GroupId) -> Option<HostNumber> {
-    let leaders = verdict::views(world).into_iter().filter(|(_, view)| view.group == group && view.leader == Some(view.replica));
+    let leaders = verdict::views(world)
+        .into_iter()
+        .filter(|(_, view)| view.group == group && view.leader == Some(view.replica));
     leaders.max_by_key(|(_, view)| view.term).map(|(number, _)| number)
 }
 
 /// Sends a request to a node and waits for the reply.
-pub(crate) fn request(world: &mut World, number: HostNumber, request: Request, timeout: Duration) -> Option<Reply> {
+pub(crate) fn request(
+    world: &mut World,
+    number: HostNumber,
+    request: Request,
+    timeout: Duration,
+) -> Option<Reply> {
     let ticket = Ticket((1 << 60) + world.now.0);
     let until = world.now + timeout;
     let expires = world.hosts[number].clock.now(world.now).instant + timeout;

@@ -19,16 +19,23 @@ fn damaged_only_replica_refuses_writes() {
     world.run_until(Moment(0) + Duration::from_secs(5));
     // Its row is the first one. A write of another client would repair the damage.
     let key = Key::new("a key that no client uses").expect("a short key is a key");
-    let put = |world: &mut World| request(world, 0, Request::Write(Mutation::put(key.clone(), "x")), Duration::from_secs(5));
+    let put = |world: &mut World| {
+        request(world, 0, Request::Write(Mutation::put(key.clone(), "x")), Duration::from_secs(5))
+    };
     assert!(matches!(put(&mut world), Some(Reply::Written(_))));
     world.persist_store(0);
     let store = world.hosts[0].store.clone();
     let rows = store.engine().rows();
-    let is_key = |row: &[u8]| row[0] == layout::TABLE_DATA && row[layout::GENERATION_PREFIX_BYTES] == RowKind::Key as u8;
+    let is_key = |row: &[u8]| {
+        row[0] == layout::TABLE_DATA && row[layout::GENERATION_PREFIX_BYTES] == RowKind::Key as u8
+    };
     let (row, _) = rows.iter().find(|(row, _)| is_key(row)).expect("clients have written");
     store.engine().tamper(row, None);
     world.run_until(world.now + Duration::from_secs(12));
     assert_eq!(world.violation.as_ref().map(ToString::to_string), None, "the node continues");
     let reply = put(&mut world);
-    assert!(matches!(&reply, Some(Reply::Failed(failure)) if failure.reason == FailureReason::Damaged), "{reply:?}");
+    assert!(
+        matches!(&reply, Some(Reply::Failed(failure)) if failure.reason == FailureReason::Damaged),
+        "{reply:?}"
+    );
 }

@@ -38,7 +38,8 @@ fn run_until_placed(world: &mut World) {
 fn leader_that_sleeps_for_a_minute_and_wakes_in_another_hour_loses_nothing() {
     for (seed, offset_ms) in [(1, 3_600_000), (2, -3_600_000)] {
         let mut scenario = Scenario::draw(seed, None, Some(Family::Reads));
-        (scenario.hosts, scenario.grows, scenario.replicas, scenario.fault_time) = (3, false, 3, seconds(90));
+        (scenario.hosts, scenario.grows, scenario.replicas, scenario.fault_time) =
+            (3, false, 3, seconds(90));
         (scenario.faults, scenario.workload.ttl_percent) = (Vec::new(), 12);
         let mut world = World::new(seed, scenario, Lines::Dropped);
         world.healed = true;
@@ -58,7 +59,14 @@ fn leader_with_a_blocked_store_hands_over() {
     world.run_until(world.now + seconds(10));
     let blocked = leader(&world, GROUP).expect("no fault so far");
     world.hosts[blocked].slow_store = (world.now + seconds(20), 1_000_000);
-    let mut put = || request(&mut world, (blocked + 1) % 3, Request::Write(Mutation::put(Key::new("k").expect("short"), "v")), seconds(2));
+    let mut put = || {
+        request(
+            &mut world,
+            (blocked + 1) % 3,
+            Request::Write(Mutation::put(Key::new("k").expect("short"), "v")),
+            seconds(2),
+        )
+    };
     assert!((0..4).any(|_| matches!(put(), Some(Reply::Written(_)))));
 }
 
@@ -89,15 +97,24 @@ fn snapshots_of_large_values_do_not_delay_writes() {
         scenario.workload.value_bytes_max = 400_000;
         let mut world = World::new(seed, scenario, Lines::Dropped);
         world.run_until(Moment(0) + Duration::from_secs(1));
-        world.request_as_operator(AdminAction::SetRebalancing { paused: None, bytes_per_second: Some(BYTES_PER_SECOND) });
+        world.request_as_operator(AdminAction::SetRebalancing {
+            paused: None,
+            bytes_per_second: Some(BYTES_PER_SECOND),
+        });
         run_until_placed(&mut world);
         assert_eq!(world.violation, None, "seed {seed}");
-        let operations = world.history.operations().iter().filter(|operation| operation.returned.is_some());
+        let operations =
+            world.history.operations().iter().filter(|operation| operation.returned.is_some());
         let slow = operations.filter(|operation| {
             let took = operation.returned.expect("just filtered").since(operation.invoked);
             took > WRITE_TIME_MAX || matches!(operation.answer, Answer::Unknown)
         });
         let slow: Vec<String> = slow.map(ToString::to_string).collect();
-        assert!(slow.is_empty(), "seed {seed}: {} requests took too long or failed: {}", slow.len(), slow[0]);
+        assert!(
+            slow.is_empty(),
+            "seed {seed}: {} requests took too long or failed: {}",
+            slow.len(),
+            slow[0]
+        );
     }
 }

@@ -7,7 +7,9 @@ use crate::verdict::views;
 use crate::world::{Load, World};
 use flotilla_node::keyspace::shard_of;
 use flotilla_node::{Event, FailureReason, NodeConfig, Reply, Request};
-use flotilla_types::{Change, GroupId, Key, Mutation, Operation, OperationResult, Outcome, ShardId, Transaction, Ttl};
+use flotilla_types::{
+    Change, GroupId, Key, Mutation, Operation, OperationResult, Outcome, ShardId, Transaction, Ttl,
+};
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(2);
@@ -16,7 +18,8 @@ const STEP: Duration = Duration::from_millis(2);
 fn cluster(replicas: u32) -> World {
     let mut scenario = Scenario::draw(1, None, Some(Family::Transactions));
     (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (3, false, 3, replicas);
-    (scenario.workload.clients, scenario.tellers, scenario.drift_ppm_max, scenario.node) = (0, 0, 0, NodeConfig::default());
+    (scenario.workload.clients, scenario.tellers, scenario.drift_ppm_max, scenario.node) =
+        (0, 0, 0, NodeConfig::default());
     scenario.node.shard_rules = None;
     scenario.link = Latency { min_us: 50, max_us: 1_000 };
     let mut world = World::new(1, scenario, Lines::Dropped);
@@ -27,7 +30,10 @@ fn cluster(replicas: u32) -> World {
 }
 
 fn key_in(shard: u32) -> Key {
-    (0..).map(|number| Key::new(format!("k{number}")).expect("a key")).find(|key| shard_of(key, 3) == ShardId(shard)).expect("endless")
+    (0..)
+        .map(|number| Key::new(format!("k{number}")).expect("a key"))
+        .find(|key| shard_of(key, 3) == ShardId(shard))
+        .expect("endless")
 }
 
 fn on_all_shards(operation: fn(Key) -> Operation) -> Request {
@@ -60,14 +66,25 @@ fn keys_are_free_within_a_second_after_a_node_dies_at_any_message() {
             (0..3).for_each(|host| world.deliver(host, Event::LinkDown { peer, refused: true }));
 
             let read = request(&mut world, 2, on_all_shards(Operation::Get), seconds(1));
-            let Some(Reply::Transaction(read)) = read else { panic!("n{victim} after {messages} messages: {read:?}") };
-            let written = read.results.iter().filter(|result| **result != OperationResult::Absent).count();
-            assert!(written == 3 || (written == 0 && !matches!(reply, Some(Reply::Transaction(_)))), "{reply:?}, then {read:?}");
+            let Some(Reply::Transaction(read)) = read else {
+                panic!("n{victim} after {messages} messages: {read:?}")
+            };
+            let written =
+                read.results.iter().filter(|result| **result != OperationResult::Absent).count();
+            assert!(
+                written == 3 || (written == 0 && !matches!(reply, Some(Reply::Transaction(_)))),
+                "{reply:?}, then {read:?}"
+            );
             assert!(!world.has_locks() && world.violation.is_none());
             outcomes.push((written, world.now.since(died).as_millis()));
         }
-        println!("node {victim}: keys written, and milliseconds until they were free: {outcomes:?}");
-        assert!(outcomes.iter().any(|(written, _)| *written == 0) && outcomes.iter().any(|(written, _)| *written == 3));
+        println!(
+            "node {victim}: keys written, and milliseconds until they were free: {outcomes:?}"
+        );
+        assert!(
+            outcomes.iter().any(|(written, _)| *written == 0)
+                && outcomes.iter().any(|(written, _)| *written == 3)
+        );
     }
 }
 
@@ -91,10 +108,20 @@ fn keys_stay_locked_while_a_participant_is_down() {
     let mut world = cluster(1);
     let [first, second] = [1, 2].map(|group| leader(&world, GroupId(group)).expect("a leader"));
     let ttl = Ttl::For(seconds(1));
-    request(&mut world, first, Request::Write(Mutation::put_with_ttl(key_in(0), "", ttl)), seconds(1));
+    request(
+        &mut world,
+        first,
+        Request::Write(Mutation::put_with_ttl(key_in(0), "", ttl)),
+        seconds(1),
+    );
     let neighbour = Key::new([b"{", key_in(0).as_bytes(), b"}"].concat()).expect("a key");
     let ttl = Ttl::For(seconds(2));
-    request(&mut world, first, Request::Write(Mutation::put_with_ttl(neighbour, "", ttl)), seconds(1));
+    request(
+        &mut world,
+        first,
+        Request::Write(Mutation::put_with_ttl(neighbour, "", ttl)),
+        seconds(1),
+    );
     world.last_messages = Some((second, 0));
     request(&mut world, first, on_all_shards(put), Duration::from_millis(200));
     world.kill(second, false);
@@ -104,11 +131,17 @@ fn keys_stay_locked_while_a_participant_is_down() {
     assert_eq!(keys, Some(1), "other keys still expire");
 
     let began = world.now;
-    let Some(Reply::Failed(failure)) = request(&mut world, first, Request::Write(Mutation::put(key_in(0), "")), seconds(9)) else {
+    let Some(Reply::Failed(failure)) =
+        request(&mut world, first, Request::Write(Mutation::put(key_in(0), "")), seconds(9))
+    else {
         panic!("no error")
     };
     assert_eq!((failure.reason, failure.outcome), (FailureReason::Locked, Outcome::NotApplied));
-    assert!(failure.detail.contains("waits for s1") && world.now.since(began) < seconds(1), "{}", failure.detail);
+    assert!(
+        failure.detail.contains("waits for s1") && world.now.since(began) < seconds(1),
+        "{}",
+        failure.detail
+    );
     let stale = request(&mut world, first, Request::GetStale { key: key_in(0) }, seconds(1));
     assert!(matches!(stale, Some(Reply::Stale { lag_ms: 3_000.., .. })), "{stale:?}");
 
@@ -116,7 +149,10 @@ fn keys_stay_locked_while_a_participant_is_down() {
     world.heal();
     world.wait_until_converged();
     assert!(views(&world).iter().all(|(_, view)| view.prepared == 0));
-    assert!(matches!(request(&mut world, first, Request::Get { key: key_in(0) }, seconds(1)), Some(Reply::Value { .. })));
+    assert!(matches!(
+        request(&mut world, first, Request::Get { key: key_in(0) }, seconds(1)),
+        Some(Reply::Value { .. })
+    ));
 }
 
 #[test]
@@ -124,11 +160,22 @@ fn large_values_are_returned_before_they_are_deleted() {
     for shards in [1, 3] {
         let mut world = cluster(3);
         for shard in 0..shards {
-            request(&mut world, 0, Request::Write(Mutation::put(key_in(shard), vec![0; 20_000 << (2 * shard)])), seconds(5));
+            request(
+                &mut world,
+                0,
+                Request::Write(Mutation::put(key_in(shard), vec![0; 20_000 << (2 * shard)])),
+                seconds(5),
+            );
         }
-        let take = |key: Key| [Operation::Get(key.clone()), Operation::Write(Mutation::new(key, Change::Delete))];
-        let take_all = Request::Transaction(Box::new(Transaction::of((0..shards).map(key_in).flat_map(take).collect())));
-        let [first, second] = [1, 2].map(|host| request(&mut world, host, take_all.clone(), seconds(5)).expect("a reply").value_bytes());
+        let take = |key: Key| {
+            [Operation::Get(key.clone()), Operation::Write(Mutation::new(key, Change::Delete))]
+        };
+        let take_all = Request::Transaction(Box::new(Transaction::of(
+            (0..shards).map(key_in).flat_map(take).collect(),
+        )));
+        let [first, second] = [1, 2].map(|host| {
+            request(&mut world, host, take_all.clone(), seconds(5)).expect("a reply").value_bytes()
+        });
         assert_eq!(first - second, (0..shards).map(|shard| 20_000 << (2 * shard)).sum::<usize>());
         world.wait_until_converged();
         assert_eq!(world.violation, None);

@@ -34,7 +34,10 @@ fn run(seed: u64, rejoins_first: bool, plant: Option<PlantedFault>) -> Outcome {
     world.isolated = Some((GROUP, isolated));
     let put = Request::Write(Mutation::put(key(), VALUE));
     let reply = request(&mut world, leads, put, seconds(5));
-    assert!(matches!(reply, Some(Reply::Written(MutationResult::Put { .. }))), "seed {seed}: two of three have it: {reply:?}");
+    assert!(
+        matches!(reply, Some(Reply::Written(MutationResult::Put { .. }))),
+        "seed {seed}: two of three have it: {reply:?}"
+    );
 
     let old = world.hosts[wiped].node_id().expect("it runs");
     if plant == Some(PlantedFault::ReseedUnderOldReplicaId) {
@@ -42,12 +45,19 @@ fn run(seed: u64, rejoins_first: bool, plant: Option<PlantedFault>) -> Outcome {
     }
     world.kill(wiped, true);
     world.empty_data_dir(wiped);
-    world.schedule(Duration::from_millis(20), SimEvent::Start(wiped, world.hosts[wiped].incarnation));
+    world.schedule(
+        Duration::from_millis(20),
+        SimEvent::Start(wiped, world.hosts[wiped].incarnation),
+    );
     if rejoins_first {
         let until = world.now + seconds(30);
         while !world.is_member(wiped) {
             world.run_until(world.now + Duration::from_millis(1));
-            assert!(world.now < until && world.violation.is_none(), "seed {seed}: it does not join: {:?}", world.violation);
+            assert!(
+                world.now < until && world.violation.is_none(),
+                "seed {seed}: it does not join: {:?}",
+                world.violation
+            );
         }
     }
     let new = rejoins_first.then(|| world.hosts[wiped].node_id().expect("it runs"));
@@ -68,7 +78,12 @@ fn run(seed: u64, rejoins_first: bool, plant: Option<PlantedFault>) -> Outcome {
         _ => None,
     };
     let ids = (old, new.or(world.hosts[wiped].node_id()));
-    Outcome { wrong_leader, ids, value, violation: world.violation.map(|violation| violation.to_string()) }
+    Outcome {
+        wrong_leader,
+        ids,
+        value,
+        violation: world.violation.map(|violation| violation.to_string()),
+    }
 }
 
 #[test]
@@ -77,8 +92,15 @@ fn entry_on_leader_and_wiped_voter_survives_death_of_leader() {
         for rejoins_first in [false, true] {
             let outcome = run(seed, rejoins_first, None);
             assert_eq!(outcome.violation, None, "seed {seed}, {rejoins_first}");
-            assert_eq!(outcome.wrong_leader, None, "seed {seed}, {rejoins_first}: a node without the entry led");
-            assert_ne!(Some(outcome.ids.0), outcome.ids.1, "seed {seed}, {rejoins_first}: a wiped node gets a new id");
+            assert_eq!(
+                outcome.wrong_leader, None,
+                "seed {seed}, {rejoins_first}: a node without the entry led"
+            );
+            assert_ne!(
+                Some(outcome.ids.0),
+                outcome.ids.1,
+                "seed {seed}, {rejoins_first}: a wiped node gets a new id"
+            );
             assert_eq!(outcome.value.as_deref(), Some(VALUE), "seed {seed}, {rejoins_first}");
         }
     }
@@ -90,7 +112,9 @@ fn wiped_voter_with_old_id_loses_data() {
     let plant = Some(PlantedFault::ReseedUnderOldReplicaId);
     let loses_data = |seed: &u64| {
         let outcome = run(*seed, true, plant);
-        outcome.wrong_leader.is_some() || outcome.violation.is_some() || outcome.value.as_deref() != Some(VALUE)
+        outcome.wrong_leader.is_some()
+            || outcome.violation.is_some()
+            || outcome.value.as_deref() != Some(VALUE)
     };
     assert!((0..8).any(|seed| loses_data(&seed)));
 }

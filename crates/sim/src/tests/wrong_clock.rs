@@ -12,7 +12,10 @@ const SHARDS: u32 = 6;
 /// The number of groups that each node leads.
 fn led(world: &World) -> [usize; 3] {
     let mut led = [0; 3];
-    verdict::views(world).iter().filter(|(_, view)| view.leader == Some(view.replica)).for_each(|(number, _)| led[*number] += 1);
+    verdict::views(world)
+        .iter()
+        .filter(|(_, view)| view.leader == Some(view.replica))
+        .for_each(|(number, _)| led[*number] += 1);
     led
 }
 
@@ -30,11 +33,14 @@ fn node_with_wrong_clock_does_not_lead() {
     let groups = SHARDS as usize + 1;
     for (seed, offset_ms) in [(1, 7_200_000), (2, -2_000), (3, 1_500)] {
         let mut scenario = Scenario::draw(seed, None, Some(Family::Mixed));
-        (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) = (3, false, SHARDS, 3);
+        (scenario.hosts, scenario.grows, scenario.shards, scenario.replicas) =
+            (3, false, SHARDS, 3);
         scenario.faults = Vec::new();
         let mut world = World::new(seed, scenario, Lines::Dropped);
         world.healed = true;
-        let balanced = |led: [usize; 3]| led.iter().all(|count| *count > 0) && led.iter().sum::<usize>() == groups;
+        let balanced = |led: [usize; 3]| {
+            led.iter().all(|count| *count > 0) && led.iter().sum::<usize>() == groups
+        };
         let before = run_until(&mut world, 60, balanced);
         assert!(balanced(before), "seed {seed}: {before:?}");
 
@@ -45,7 +51,12 @@ fn node_with_wrong_clock_does_not_lead() {
         assert!(without(during), "seed {seed}, {offset_ms} ms: n{} leads: {during:?}", wrong + 1);
         for _ in 0..20 {
             world.run_until(world.now + Duration::from_secs(1));
-            assert_eq!(led(&world)[wrong], 0, "seed {seed}, {offset_ms} ms: n{} leads again", wrong + 1);
+            assert_eq!(
+                led(&world)[wrong],
+                0,
+                "seed {seed}, {offset_ms} ms: n{} leads again",
+                wrong + 1
+            );
         }
 
         world.hosts[wrong].clock.set_wall_offset(0);

@@ -3,7 +3,10 @@
 //! Uses positioned writes and fdatasync. Direct I/O and io_uring were not faster in measurements:
 //! the log writes once per sync, into allocated blocks, and waits for the device.
 
-#![expect(clippy::disallowed_methods, reason = "the Raft log accesses files only through this type")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the Raft log accesses files only through this type"
+)]
 
 use super::{Disk, DiskError};
 use std::ffi::CString;
@@ -37,14 +40,21 @@ impl FileDisk {
             let path = path.display().to_string();
             move |source| DiskError::of(source, attempted, path, 0)
         };
-        let missing: Vec<PathBuf> = dir.ancestors().take_while(|a| !a.as_os_str().is_empty() && !a.exists()).map(Path::to_owned).collect();
+        let missing: Vec<PathBuf> = dir
+            .ancestors()
+            .take_while(|a| !a.as_os_str().is_empty() && !a.exists())
+            .map(Path::to_owned)
+            .collect();
         fs::create_dir_all(&dir).map_err(failed("create directory", &dir))?;
         // If a power failure removes the name of a directory, its files are lost too. An existing
         // directory is also synced, because a killed process may have created it without a sync.
         let existing = missing.is_empty().then_some(&dir);
         for created in missing.iter().rev().chain(existing) {
-            let parent = created.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            File::open(parent).and_then(|p| p.sync_all()).map_err(failed("sync directory", parent))?;
+            let parent =
+                created.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            File::open(parent)
+                .and_then(|p| p.sync_all())
+                .map_err(failed("sync directory", parent))?;
         }
         Ok(FileDisk { dir, is_read_only: false })
     }
@@ -77,7 +87,12 @@ impl FileDisk {
         file.on(if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }, "write", 0)
     }
 
-    fn opened(&self, options: &OpenOptions, name: &str, attempted: &'static str) -> Result<DiskFile, DiskError> {
+    fn opened(
+        &self,
+        options: &OpenOptions,
+        name: &str,
+        attempted: &'static str,
+    ) -> Result<DiskFile, DiskError> {
         let path = self.dir.join(name);
         match options.open(&path) {
             Ok(file) => Ok(DiskFile { file, path }),
@@ -85,14 +100,26 @@ impl FileDisk {
         }
     }
 
-    fn on_name(&self, result: std::io::Result<()>, attempted: &'static str, name: &str) -> Result<(), DiskError> {
+    fn on_name(
+        &self,
+        result: std::io::Result<()>,
+        attempted: &'static str,
+        name: &str,
+    ) -> Result<(), DiskError> {
         result.map_err(|source| DiskError::of(source, attempted, self.path(name), 0))
     }
 }
 
 impl DiskFile {
-    fn on<T>(&self, result: std::io::Result<T>, attempted: &'static str, offset: u64) -> Result<T, DiskError> {
-        result.map_err(|source| DiskError::of(source, attempted, self.path.display().to_string(), offset))
+    fn on<T>(
+        &self,
+        result: std::io::Result<T>,
+        attempted: &'static str,
+        offset: u64,
+    ) -> Result<T, DiskError> {
+        result.map_err(|source| {
+            DiskError::of(source, attempted, self.path.display().to_string(), offset)
+        })
     }
 }
 
@@ -109,7 +136,9 @@ impl Disk for FileDisk {
         match lock.file.try_lock() {
             Ok(()) => Ok(lock),
             Err(TryLockError::WouldBlock) => Err(DiskError::Locked { path: self.path(LOCK_NAME) }),
-            Err(TryLockError::Error(source)) => lock.on(Err(source), "lock", 0).map(|()| unreachable!("an error stays one")),
+            Err(TryLockError::Error(source)) => {
+                lock.on(Err(source), "lock", 0).map(|()| unreachable!("an error stays one"))
+            }
         }
     }
 
@@ -123,7 +152,9 @@ impl Disk for FileDisk {
             names.sort();
             Ok(names)
         };
-        read().map_err(|source| DiskError::of(source, "list directory", self.dir.display().to_string(), 0))
+        read().map_err(|source| {
+            DiskError::of(source, "list directory", self.dir.display().to_string(), 0)
+        })
     }
 
     fn open(&self, name: &str) -> Result<DiskFile, DiskError> {
@@ -131,7 +162,11 @@ impl Disk for FileDisk {
     }
 
     fn create(&self, name: &str) -> Result<DiskFile, DiskError> {
-        self.opened(OpenOptions::new().read(true).write(true).create(true).truncate(true), name, "create")
+        self.opened(
+            OpenOptions::new().read(true).write(true).create(true).truncate(true),
+            name,
+            "create",
+        )
     }
 
     fn len(&self, file: &DiskFile) -> Result<u64, DiskError> {
@@ -163,7 +198,9 @@ impl Disk for FileDisk {
 
     fn sync_dir(&self) -> Result<(), DiskError> {
         let synced = File::open(&self.dir).and_then(|dir| dir.sync_all());
-        synced.map_err(|source| DiskError::of(source, "sync directory", self.dir.display().to_string(), 0))
+        synced.map_err(|source| {
+            DiskError::of(source, "sync directory", self.dir.display().to_string(), 0)
+        })
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {

@@ -58,7 +58,9 @@ pub enum DiskError {
     Full { attempted: &'static str, path: String },
     #[error("cannot {attempted} {path}: the file system is read-only")]
     ReadOnly { attempted: &'static str, path: String },
-    #[error("cannot {attempted} {path}: permission denied; the data directory must belong to the user of this process")]
+    #[error(
+        "cannot {attempted} {path}: permission denied; the data directory must belong to the user of this process"
+    )]
     Permission { attempted: &'static str, path: String },
     #[error("{path} is in use by another process")]
     Locked { path: String },
@@ -84,7 +86,9 @@ impl DiskError {
         match self {
             DiskError::Io { source, .. } => {
                 source.kind() == io::ErrorKind::NotFound
-                    || source.raw_os_error().is_none_or(|code| [EIO, BAD_MESSAGE, NEEDS_CLEANING].contains(&code))
+                    || source
+                        .raw_os_error()
+                        .is_none_or(|code| [EIO, BAD_MESSAGE, NEEDS_CLEANING].contains(&code))
             }
             _ => false,
         }
@@ -92,7 +96,9 @@ impl DiskError {
 
     fn of(source: io::Error, attempted: &'static str, path: String, offset: u64) -> DiskError {
         match source.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskError::Full { attempted, path },
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                DiskError::Full { attempted, path }
+            }
             io::ErrorKind::ReadOnlyFilesystem => DiskError::ReadOnly { attempted, path },
             io::ErrorKind::PermissionDenied => DiskError::Permission { attempted, path },
             _ => DiskError::Io { attempted, path, offset, source },

@@ -102,10 +102,16 @@ impl SimulatedDisk {
     }
 
     /// Flips a random bit among the first `reach(name, content)` bytes of each file.
-    pub fn flip_bit_within(&self, rng: &mut Rng, reach: impl Fn(&str, &[u8]) -> u64) -> Option<(String, u64)> {
+    pub fn flip_bit_within(
+        &self,
+        rng: &mut Rng,
+        reach: impl Fn(&str, &[u8]) -> u64,
+    ) -> Option<(String, u64)> {
         let mut disk = self.inner();
-        let reached = |name: &String, id: &u64| (name.clone(), *id, reach(name, &disk.files[id].current));
-        let files: Vec<(String, u64, u64)> = disk.names.iter().map(|(name, id)| reached(name, id)).collect();
+        let reached =
+            |name: &String, id: &u64| (name.clone(), *id, reach(name, &disk.files[id].current));
+        let files: Vec<(String, u64, u64)> =
+            disk.names.iter().map(|(name, id)| reached(name, id)).collect();
         let total: u64 = files.iter().map(|(_, _, length)| length).sum();
         let mut at = if total == 0 { return None } else { rng.below(total) };
         for (name, id, length) in files {
@@ -190,11 +196,23 @@ impl Inner {
     }
 
     fn name_of(&self, id: u64) -> String {
-        self.names.iter().find(|(_, i)| **i == id).map_or_else(|| "a removed file".to_owned(), |(name, _)| name.clone())
+        self.names
+            .iter()
+            .find(|(_, i)| **i == id)
+            .map_or_else(|| "a removed file".to_owned(), |(name, _)| name.clone())
     }
 
-    fn file(&mut self, file: &SimulatedFile, attempted: &'static str) -> Result<&mut Content, DiskError> {
-        let closed = DiskError::Io { attempted, path: String::new(), offset: 0, source: io::Error::other("the process has ended") };
+    fn file(
+        &mut self,
+        file: &SimulatedFile,
+        attempted: &'static str,
+    ) -> Result<&mut Content, DiskError> {
+        let closed = DiskError::Io {
+            attempted,
+            path: String::new(),
+            offset: 0,
+            source: io::Error::other("the process has ended"),
+        };
         if file.epoch != self.epoch {
             return Err(closed);
         }
@@ -222,7 +240,13 @@ impl Inner {
         room
     }
 
-    fn write(&mut self, file: &SimulatedFile, offset: u64, written: Written, attempted: &'static str) -> Result<(), DiskError> {
+    fn write(
+        &mut self,
+        file: &SimulatedFile,
+        offset: u64,
+        written: Written,
+        attempted: &'static str,
+    ) -> Result<(), DiskError> {
         let path = self.name_of(file.id);
         self.file(file, attempted)?;
         let length = written.len();
@@ -234,7 +258,8 @@ impl Inner {
     }
 
     fn drop_unnamed_files(&mut self) {
-        let named: BTreeSet<u64> = self.names.values().chain(self.durable_names.values()).copied().collect();
+        let named: BTreeSet<u64> =
+            self.names.values().chain(self.durable_names.values()).copied().collect();
         self.files.retain(|id, _| named.contains(id));
     }
 
@@ -269,11 +294,21 @@ impl NameChange {
 }
 
 fn injected(attempted: &'static str, path: &str) -> DiskError {
-    DiskError::Io { attempted, path: path.to_owned(), offset: 0, source: io::Error::other("a fault was injected") }
+    DiskError::Io {
+        attempted,
+        path: path.to_owned(),
+        offset: 0,
+        source: io::Error::other("a fault was injected"),
+    }
 }
 
 fn missing(attempted: &'static str, name: &str) -> DiskError {
-    DiskError::Io { attempted, path: name.to_owned(), offset: 0, source: io::ErrorKind::NotFound.into() }
+    DiskError::Io {
+        attempted,
+        path: name.to_owned(),
+        offset: 0,
+        source: io::ErrorKind::NotFound.into(),
+    }
 }
 
 impl Drop for SimulatedLock {
@@ -332,8 +367,14 @@ impl Disk for SimulatedDisk {
         let mut disk = self.inner();
         let path = disk.name_of(file.id);
         disk.call("read", &path)?;
-        let bytes = disk.file(file, "read")?.current.get(offset as usize..offset as usize + into.len());
-        let short = || DiskError::Io { attempted: "read", path, offset, source: io::ErrorKind::UnexpectedEof.into() };
+        let bytes =
+            disk.file(file, "read")?.current.get(offset as usize..offset as usize + into.len());
+        let short = || DiskError::Io {
+            attempted: "read",
+            path,
+            offset,
+            source: io::ErrorKind::UnexpectedEof.into(),
+        };
         into.copy_from_slice(bytes.ok_or_else(short)?);
         Ok(())
     }

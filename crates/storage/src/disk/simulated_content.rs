@@ -47,9 +47,12 @@ impl Content {
         self.durable.resize(self.current.len(), 0);
         for (offset, written) in std::mem::take(&mut self.writes) {
             let from = (offset / SECTOR_BYTES * SECTOR_BYTES) as usize;
-            let to = ((offset + written.len()).next_multiple_of(SECTOR_BYTES) as usize).min(self.current.len());
+            let to = ((offset + written.len()).next_multiple_of(SECTOR_BYTES) as usize)
+                .min(self.current.len());
             self.durable[from..to].copy_from_slice(&self.current[from..to]);
-            for sector in sectors_of(offset, written.len()).filter(|sector| self.unwritten.contains(sector)) {
+            for sector in
+                sectors_of(offset, written.len()).filter(|sector| self.unwritten.contains(sector))
+            {
                 let from = (sector * SECTOR_BYTES) as usize;
                 let to = (from + SECTOR_BYTES as usize).min(self.durable.len());
                 self.durable[from..to].fill(0);
@@ -79,14 +82,18 @@ impl Content {
         }
         if case != 0 {
             // For each sector, the writes that touch it. A prefix of them survives.
-            let mut touching: BTreeMap<u64, Vec<usize>> = orphaned.iter().map(|sector| (*sector, Vec::new())).collect();
+            let mut touching: BTreeMap<u64, Vec<usize>> =
+                orphaned.iter().map(|sector| (*sector, Vec::new())).collect();
             for (number, (offset, written)) in writes.iter().enumerate() {
-                sectors_of(*offset, written.len()).for_each(|sector| touching.entry(sector).or_default().push(number));
+                sectors_of(*offset, written.len())
+                    .for_each(|sector| touching.entry(sector).or_default().push(number));
             }
             for (sector, numbers) in touching {
                 let from = sector * SECTOR_BYTES;
                 let to = (from + SECTOR_BYTES).min(self.current.len() as u64);
-                let kept = rng.below(numbers.len() as u64 + 1 + u64::from(orphaned.contains(&sector))) as usize;
+                let kept = rng
+                    .below(numbers.len() as u64 + 1 + u64::from(orphaned.contains(&sector)))
+                    as usize;
                 if kept == 0 {
                     continue;
                 }
@@ -94,7 +101,8 @@ impl Content {
                     self.durable.resize(to as usize, 0);
                 }
                 if kept >= numbers.len() {
-                    self.durable[from as usize..to as usize].copy_from_slice(&self.current[from as usize..to as usize]);
+                    self.durable[from as usize..to as usize]
+                        .copy_from_slice(&self.current[from as usize..to as usize]);
                     continue;
                 }
                 for (offset, written) in numbers[..kept].iter().map(|number| &writes[*number]) {

@@ -13,7 +13,9 @@ pub enum LogError {
     /// An earlier write or sync failed, so the content on disk is unknown.
     #[error("the Raft log failed earlier: restart the process")]
     Poisoned,
-    #[error("{file} has log format {found}, but this version only supports formats up to {known}: start a newer version")]
+    #[error(
+        "{file} has log format {found}, but this version only supports formats up to {known}: start a newer version"
+    )]
     NewerFormat { file: String, found: u32, known: u32 },
     #[error(
         "{file} has the name of a log segment, but other content: put the segment back, or, if other nodes have its data, start an empty data directory under this node's name with --join and --replace"
@@ -36,6 +38,10 @@ impl LogError {
     }
 
     pub(super) fn of(error: DiskError) -> LogError {
-        if matches!(error, DiskError::Full { .. }) { LogError::Full(error) } else { LogError::Disk(error) }
+        if matches!(error, DiskError::Full { .. }) {
+            LogError::Full(error)
+        } else {
+            LogError::Disk(error)
+        }
     }
 }

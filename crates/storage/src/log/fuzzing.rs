@@ -1,6 +1,8 @@
 //! Entry points for the fuzz targets in `crates/fuzzing`: the decoders of the log are private.
 
-use super::segment::{BATCH_HEADER_BYTES, SEGMENT_HEADER_BYTES, encode_segment_header, finish_batch, segment_name};
+use super::segment::{
+    BATCH_HEADER_BYTES, SEGMENT_HEADER_BYTES, encode_segment_header, finish_batch, segment_name,
+};
 use super::{LogOptions, LogRecord, RaftLog, record};
 use crate::disk::SimulatedDisk;
 use bytes::Bytes;
@@ -35,7 +37,9 @@ pub fn encoded(record: &LogRecord) -> Vec<u8> {
 pub fn recover(content: &[u8]) {
     let mut bytes = Vec::new();
     encode_segment_header(1, SEGMENT_BYTES, &mut bytes);
-    bytes.extend_from_slice(&content[..content.len().min((SEGMENT_BYTES - SEGMENT_HEADER_BYTES) as usize)]);
+    bytes.extend_from_slice(
+        &content[..content.len().min((SEGMENT_BYTES - SEGMENT_HEADER_BYTES) as usize)],
+    );
     bytes.resize(SEGMENT_BYTES as usize, 0);
     fix_checksums(&mut bytes);
     let disk = SimulatedDisk::new();
@@ -58,9 +62,14 @@ pub fn segment_of(disk: &SimulatedDisk) -> Vec<u8> {
 fn fix_checksums(bytes: &mut [u8]) {
     let mut offset = SEGMENT_HEADER_BYTES as usize;
     while let Some(header) = bytes.get(offset..offset + BATCH_HEADER_BYTES as usize) {
-        let number = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
+        let number = |at: usize| {
+            u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
+        };
         let (length, synced, run) = (number(8) as usize, number(24), number(28));
-        if length < BATCH_HEADER_BYTES as usize || !length.is_multiple_of(8) || offset + length > bytes.len() {
+        if length < BATCH_HEADER_BYTES as usize
+            || !length.is_multiple_of(8)
+            || offset + length > bytes.len()
+        {
             return;
         }
         let mut batch = bytes[offset..offset + length].to_vec();

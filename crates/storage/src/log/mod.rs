@@ -82,7 +82,13 @@ pub struct LogOptions {
 
 impl Default for LogOptions {
     fn default() -> LogOptions {
-        LogOptions { segment_bytes: 64 << 20, segment_count_max: 8, spare_count_max: 2, first_segment: 1, cuts_below_sync_mark: false }
+        LogOptions {
+            segment_bytes: 64 << 20,
+            segment_count_max: 8,
+            spare_count_max: 2,
+            first_segment: 1,
+            cuts_below_sync_mark: false,
+        }
     }
 }
 
@@ -162,10 +168,12 @@ impl<D: Disk> RaftLog<D> {
     /// errors poison it. Panics if a record violates the rules of [`LogRecord`].
     pub fn append(&mut self, batch: &LogBatch) -> Result<(), LogError> {
         self.check_poison()?;
-        let length = BATCH_HEADER_BYTES as usize + batch.records.iter().map(LogRecord::encoded_len).sum::<usize>();
+        let length = BATCH_HEADER_BYTES as usize
+            + batch.records.iter().map(LogRecord::encoded_len).sum::<usize>();
         assert!(length <= BATCH_BYTES_MAX, "a batch of {length} bytes exceeds {BATCH_BYTES_MAX}");
         let length = segment::padded(length);
-        let has_entries = batch.records.iter().any(|record| matches!(record, LogRecord::Entries { .. }));
+        let has_entries =
+            batch.records.iter().any(|record| matches!(record, LogRecord::Entries { .. }));
         if !self.has_room(length + self.reserve()) {
             match self.roll(length) {
                 Err(LogError::Full(_)) if !has_entries && self.has_room(length) => {}
@@ -178,7 +186,14 @@ impl<D: Disk> RaftLog<D> {
         self.encode(batch);
         let number = self.number();
         if self.buffer.len() > BATCH_HEADER_BYTES as usize {
-            segment::finish_batch(&mut self.buffer, 0, number, self.position, self.run, self.synced);
+            segment::finish_batch(
+                &mut self.buffer,
+                0,
+                number,
+                self.position,
+                self.run,
+                self.synced,
+            );
             if let Err(error) = self.write_buffer() {
                 self.discard_plans(batch);
                 return Err(error);
@@ -269,7 +284,8 @@ impl<D: Disk> RaftLog<D> {
 
     /// Whether `length` more bytes fit into the newest segment.
     fn has_room(&self, length: u32) -> bool {
-        u64::from(self.position) + u64::from(length) + u64::from(SEAL_ROOM_BYTES) <= u64::from(self.newest().size)
+        u64::from(self.position) + u64::from(length) + u64::from(SEAL_ROOM_BYTES)
+            <= u64::from(self.newest().size)
     }
 
     /// Bytes at the end of each segment for batches without entries, in case the disk is full.
@@ -284,7 +300,11 @@ impl<D: Disk> RaftLog<D> {
         // A page that is not cached must be read before a part of it is written. So the first write
         // to a page fills it.
         if start + length > start.next_multiple_of(PAGE_BYTES) {
-            self.buffer.resize((start + length).next_multiple_of(PAGE_BYTES).min(self.newest().size as usize) - start, 0);
+            self.buffer.resize(
+                (start + length).next_multiple_of(PAGE_BYTES).min(self.newest().size as usize)
+                    - start,
+                0,
+            );
         }
         let written = self.disk.write_at(&self.newest().file, offset, &self.buffer);
         self.buffer.truncate(length);
@@ -292,7 +312,8 @@ impl<D: Disk> RaftLog<D> {
             // Part of the batch may be written, so its header is erased. If that fails too, the
             // content decides. An incomplete batch is invalid, and the next one overwrites it. But
             // the batch may be complete, if only zeros were missing and the file had zeros there.
-            let erased = self.disk.write_at(&self.newest().file, offset, &[0; BATCH_HEADER_BYTES as usize]);
+            let erased =
+                self.disk.write_at(&self.newest().file, offset, &[0; BATCH_HEADER_BYTES as usize]);
             if erased.is_err() {
                 let read = self.is_written(offset);
                 if self.guard(read)? {
@@ -344,18 +365,29 @@ impl<D: Disk> RaftLog<D> {
         if self.state.tombstones.contains(&key) {
             return None;
         }
-        let is_new = matches!(record, LogRecord::Created { .. } | LogRecord::Tombstone { .. }) && !self.state.replicas.contains_key(&key);
+        let is_new = matches!(record, LogRecord::Created { .. } | LogRecord::Tombstone { .. })
+            && !self.state.replicas.contains_key(&key);
         let replica = match is_new {
             true => self.state.replicas.entry(key).or_default(),
-            false => self.state.replicas.get_mut(&key).unwrap_or_else(|| panic!("{key} does not exist")),
+            false => {
+                self.state.replicas.get_mut(&key).unwrap_or_else(|| panic!("{key} does not exist"))
+            }
         };
-        let now = Plan { sequence: replica.sequence, start: replica.start.0.0, last: replica.last, is_removed: false };
+        let now = Plan {
+            sequence: replica.sequence,
+            start: replica.start.0.0,
+            last: replica.last,
+            is_removed: false,
+        };
         let plan = replica.plan.get_or_insert(now);
         if plan.is_removed {
             return None;
         }
         let is_tombstone = matches!(record, LogRecord::Tombstone { .. });
-        assert!(!replica.lost || is_tombstone, "{key} has lost records: only a tombstone may follow");
+        assert!(
+            !replica.lost || is_tombstone,
+            "{key} has lost records: only a tombstone may follow"
+        );
         match record {
             LogRecord::Entries { entries, .. } => {
                 let first = entries.first().expect("the record has entries").index.0;
@@ -371,13 +403,18 @@ impl<D: Disk> RaftLog<D> {
                 plan.start = plan.start.max(through.0);
                 plan.last = plan.last.max(through.0);
             }
-            LogRecord::Installed { snapshot, .. } => (plan.start, plan.last) = (snapshot.index.0, snapshot.index.0),
+            LogRecord::Installed { snapshot, .. } => {
+                (plan.start, plan.last) = (snapshot.index.0, snapshot.index.0)
+            }
             LogRecord::Created { start, .. } => {
                 assert!(plan.sequence == 0, "{key} already exists");
                 (plan.start, plan.last) = (start.0.0, start.0.0);
             }
             LogRecord::Tombstone { .. } => plan.is_removed = true,
-            LogRecord::Identity(_) | LogRecord::HiddenReplicas(_) | LogRecord::HardState { .. } | LogRecord::Installing { .. } => {}
+            LogRecord::Identity(_)
+            | LogRecord::HiddenReplicas(_)
+            | LogRecord::HardState { .. }
+            | LogRecord::Installing { .. } => {}
         }
         plan.sequence += 1;
         Some(plan.sequence - 1)
@@ -397,7 +434,12 @@ impl<D: Disk> RaftLog<D> {
 
     /// Applies a written batch to the state.
     fn apply(&mut self, batch: &LogBatch) {
-        let place = Place { segment: self.number(), batch: self.position, batch_bytes: self.buffer.len() as u32, record: 0 };
+        let place = Place {
+            segment: self.number(),
+            batch: self.position,
+            batch_bytes: self.buffer.len() as u32,
+            record: 0,
+        };
         let State { identity, replicas, tombstones, may_hide_replicas, live } = &mut self.state;
         for (record, offset) in batch.records.iter().zip(&self.record_offsets) {
             let Some(offset) = *offset else { continue };
@@ -405,14 +447,22 @@ impl<D: Disk> RaftLog<D> {
                 LogRecord::Identity(bytes) => *identity = Some(bytes.clone()),
                 LogRecord::HiddenReplicas(possible) => *may_hide_replicas = *possible,
                 LogRecord::Tombstone { replica } => {
-                    replicas.remove(replica).iter_mut().for_each(|replica: &mut Replica| replica.clear(live));
+                    replicas
+                        .remove(replica)
+                        .iter_mut()
+                        .for_each(|replica: &mut Replica| replica.clear(live));
                     tombstones.insert(*replica);
                 }
                 _ => {
                     let key = record.replica().expect("all other records belong to a replica");
                     let replica = replicas.get_mut(&key).expect("`plan` has checked the replica");
                     replica.plan = None;
-                    replica.apply(live, record, record.encoded_len() as u32, Place { record: offset, ..place });
+                    replica.apply(
+                        live,
+                        record,
+                        record.encoded_len() as u32,
+                        Place { record: offset, ..place },
+                    );
                 }
             }
         }

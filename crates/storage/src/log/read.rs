@@ -56,17 +56,23 @@ impl Window {
             self.checked = None;
             self.bytes.resize(length as usize, 0);
             (self.segment, self.base) = (place.segment, place.batch);
-            disk.read_at(&segment.file, u64::from(place.batch), &mut self.bytes).map_err(LogError::Disk)?;
+            disk.read_at(&segment.file, u64::from(place.batch), &mut self.bytes)
+                .map_err(LogError::Disk)?;
         }
         if self.checked != Some((place.segment, place.batch)) {
             let checked = segment::check_batch(&self.bytes, self.base, place.batch, place.segment);
-            checked.map_err(|reason| LogError::Damaged { file: path(), offset: u64::from(place.batch), reason: reason.to_owned() })?;
+            checked.map_err(|reason| LogError::Damaged {
+                file: path(),
+                offset: u64::from(place.batch),
+                reason: reason.to_owned(),
+            })?;
             self.checked = Some((place.segment, place.batch));
         }
         let from = (place.batch - self.base) as usize;
         let batch = &self.bytes[from..from + place.batch_bytes as usize];
         let record = &batch[place.record as usize..];
-        let length = record::entries_record_len(record).ok_or_else(|| damaged(path(), place, "a record is longer than its batch"))?;
+        let length = record::entries_record_len(record)
+            .ok_or_else(|| damaged(path(), place, "a record is longer than its batch"))?;
         Ok(Bytes::copy_from_slice(&record[..length]))
     }
 
@@ -81,8 +87,20 @@ impl Window {
         room: impl FnMut(&Entry) -> bool,
     ) -> Result<(), LogError> {
         let record = self.record(disk, segments, extent.place)?;
-        let decoded = record::decode_entries(&mut Reader::new(record), from.max(extent.first), extent.end(), out, room);
-        decoded.map_err(|error| damaged(disk.path(&segment::segment_name(extent.place.segment)), extent.place, &error.to_string()))
+        let decoded = record::decode_entries(
+            &mut Reader::new(record),
+            from.max(extent.first),
+            extent.end(),
+            out,
+            room,
+        );
+        decoded.map_err(|error| {
+            damaged(
+                disk.path(&segment::segment_name(extent.place.segment)),
+                extent.place,
+                &error.to_string(),
+            )
+        })
     }
 }
 
@@ -93,7 +111,12 @@ fn damaged(file: String, place: Place, reason: &str) -> LogError {
 impl<D: Disk> RaftLog<D> {
     /// Entries of a replica in `range`, which must be in the log: at least one, then as many as
     /// `bytes_max` bytes of data allow.
-    pub(super) fn read_range(&self, key: ReplicaKey, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
+    pub(super) fn read_range(
+        &self,
+        key: ReplicaKey,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, LogError> {
         let replica = &self.state.replicas[&key];
         let mut entries = Vec::new();
         let mut window = Window::narrow();
@@ -102,12 +125,19 @@ impl<D: Disk> RaftLog<D> {
         let begin = replica.extents.partition_point(|extent| extent.end() <= range.start);
         for extent in replica.extents.range(begin..).take_while(|extent| extent.first < range.end) {
             let mut is_first = entries.is_empty();
-            window.entries(&self.disk, &self.segments, extent, range.start, &mut entries, |entry| {
-                is_full = !is_first && entry.data.len() > left;
-                is_first = false;
-                left = left.saturating_sub(entry.data.len());
-                !is_full
-            })?;
+            window.entries(
+                &self.disk,
+                &self.segments,
+                extent,
+                range.start,
+                &mut entries,
+                |entry| {
+                    is_full = !is_first && entry.data.len() > left;
+                    is_first = false;
+                    left = left.saturating_sub(entry.data.len());
+                    !is_full
+                },
+            )?;
             if is_full || left == 0 {
                 break;
             }

@@ -102,7 +102,9 @@ impl LogRecord {
                 out.put_u8(kind::HIDDEN_REPLICAS);
                 out.write_bool(*possible);
             }
-            LogRecord::Entries { replica, entries } => encode_entries(kind::ENTRIES, *replica, sequence, entries, out),
+            LogRecord::Entries { replica, entries } => {
+                encode_entries(kind::ENTRIES, *replica, sequence, entries, out)
+            }
             LogRecord::HardState { replica, hard_state } => {
                 put_prefix(kind::HARD_STATE, *replica, sequence, out);
                 put_hard_state(hard_state, out);
@@ -124,7 +126,9 @@ impl LogRecord {
                 put_position(*start, out);
                 out.write_bytes(state);
             }
-            LogRecord::Tombstone { replica } => put_prefix(kind::TOMBSTONE, *replica, sequence, out),
+            LogRecord::Tombstone { replica } => {
+                put_prefix(kind::TOMBSTONE, *replica, sequence, out)
+            }
         }
     }
 }
@@ -225,15 +229,28 @@ fn put_install(snapshot: &InstallRecord, out: &mut Vec<u8>) {
 }
 
 pub(super) fn entries_len(entries: &[Entry]) -> usize {
-    PREFIX_BYTES + 16 + entries.iter().map(|entry| ENTRY_HEAD_BYTES + entry.data.len()).sum::<usize>()
+    PREFIX_BYTES
+        + 16
+        + entries.iter().map(|entry| ENTRY_HEAD_BYTES + entry.data.len()).sum::<usize>()
 }
 
 /// Appends a record that repeats `entries`, so that an old segment can be removed.
-pub(super) fn encode_moved(replica: ReplicaKey, sequence: u64, entries: &[Entry], out: &mut Vec<u8>) {
+pub(super) fn encode_moved(
+    replica: ReplicaKey,
+    sequence: u64,
+    entries: &[Entry],
+    out: &mut Vec<u8>,
+) {
     encode_entries(kind::MOVED, replica, sequence, entries, out);
 }
 
-fn encode_entries(kind: u8, replica: ReplicaKey, sequence: u64, entries: &[Entry], out: &mut Vec<u8>) {
+fn encode_entries(
+    kind: u8,
+    replica: ReplicaKey,
+    sequence: u64,
+    entries: &[Entry],
+    out: &mut Vec<u8>,
+) {
     put_prefix(kind, replica, sequence, out);
     let first = entries.first().expect("the record has entries").index;
     out.put_u64_le(first.0);
@@ -241,7 +258,11 @@ fn encode_entries(kind: u8, replica: ReplicaKey, sequence: u64, entries: &[Entry
     let length_at = out.len();
     out.put_u32_le(0);
     for (entry, index) in entries.iter().zip(first.0..) {
-        assert!(entry.index.0 == index, "a record of {replica} has entry {} at index {index}", entry.index);
+        assert!(
+            entry.index.0 == index,
+            "a record of {replica} has entry {} at index {index}",
+            entry.index
+        );
         out.put_u64_le(entry.term.0);
         out.put_u8(entry.kind as u8);
         out.write_bytes(&entry.data);
@@ -257,7 +278,12 @@ pub(super) fn encode_opening(head: OpeningHead, out: &mut Vec<u8>) {
     out.put_u32_le(head.tombstone_count);
 }
 
-pub(super) fn encode_state(replica: ReplicaKey, sequence: u64, image: &ReplicaImage, out: &mut Vec<u8>) {
+pub(super) fn encode_state(
+    replica: ReplicaKey,
+    sequence: u64,
+    image: &ReplicaImage,
+    out: &mut Vec<u8>,
+) {
     put_prefix(kind::STATE, replica, sequence, out);
     put_hard_state(&image.hard_state, out);
     put_position(image.start, out);
@@ -286,16 +312,28 @@ pub(super) fn decode(reader: &mut Reader) -> Result<Option<Decoded>, DecodeError
     let without_replica = |record| Ok(Some(Decoded { replica: None, record }));
     match kind {
         kind::END => return Ok(None),
-        kind::IDENTITY => return without_replica(StoredRecord::Identity(copied(reader, "identity")?)),
-        kind::HIDDEN_REPLICAS => return without_replica(StoredRecord::HiddenReplicas(reader.bool("hidden replicas")?)),
+        kind::IDENTITY => {
+            return without_replica(StoredRecord::Identity(copied(reader, "identity")?));
+        }
+        kind::HIDDEN_REPLICAS => {
+            return without_replica(StoredRecord::HiddenReplicas(reader.bool("hidden replicas")?));
+        }
         kind::OPENING => {
             let previous_end = reader.u32("end of the previous segment")?;
-            let (replica_count, tombstone_count) = (reader.u32("replica count")?, reader.u32("tombstone count")?);
-            return without_replica(StoredRecord::Opening(OpeningHead { previous_end, replica_count, tombstone_count }));
+            let (replica_count, tombstone_count) =
+                (reader.u32("replica count")?, reader.u32("tombstone count")?);
+            return without_replica(StoredRecord::Opening(OpeningHead {
+                previous_end,
+                replica_count,
+                tombstone_count,
+            }));
         }
         _ => {}
     }
-    let replica = ReplicaKey { group: GroupId(reader.u32("group")?), replica: ReplicaId(reader.u64("replica")?) };
+    let replica = ReplicaKey {
+        group: GroupId(reader.u32("group")?),
+        replica: ReplicaId(reader.u64("replica")?),
+    };
     let sequence = number(reader, "sequence number")?;
     let record = match kind {
         kind::ENTRIES | kind::MOVED => {
@@ -358,7 +396,8 @@ pub(super) fn decode_entries(
     for index in first..end.min(first.saturating_add(u64::from(count))) {
         let term = Term(entries.u64("entry term")?);
         let kind = entries.u8("entry kind")?;
-        let kind = EntryKind::from_byte(kind).ok_or(DecodeError::Invalid("entry kind", u64::from(kind)))?;
+        let kind = EntryKind::from_byte(kind)
+            .ok_or(DecodeError::Invalid("entry kind", u64::from(kind)))?;
         let data = entries.bytes("entry data")?;
         if index >= from {
             let entry = Entry { index: LogIndex(index), term, kind, data };
@@ -394,7 +433,11 @@ fn hard_state(reader: &mut Reader) -> Result<HardState, DecodeError> {
     let term = Term(reader.u64("term")?);
     let has_vote = reader.bool("has vote")?;
     let vote = ReplicaId(reader.u64("vote")?);
-    Ok(HardState { term, vote: has_vote.then_some(vote), commit: LogIndex(reader.u64("commit index")?) })
+    Ok(HardState {
+        term,
+        vote: has_vote.then_some(vote),
+        commit: LogIndex(reader.u64("commit index")?),
+    })
 }
 
 /// The length of the record of entries at the start of `bytes`; `None` if `bytes` is shorter.
@@ -410,7 +453,12 @@ mod tests {
 
     fn entries(first: u64, count: u32, bytes: usize) -> Vec<u8> {
         let mut out = Vec::new();
-        put_prefix(kind::ENTRIES, ReplicaKey { group: GroupId(1), replica: ReplicaId(3) }, 1, &mut out);
+        put_prefix(
+            kind::ENTRIES,
+            ReplicaKey { group: GroupId(1), replica: ReplicaId(3) },
+            1,
+            &mut out,
+        );
         out.put_u64_le(first);
         out.put_u32_le(count);
         out.write_bytes(&vec![0; bytes]);
@@ -425,11 +473,20 @@ mod tests {
     #[test]
     fn impossible_numbers_are_rejected() {
         assert!(decode_bytes(entries(1, 2, 2 * ENTRY_HEAD_BYTES)).is_ok());
-        assert_eq!(decode_bytes(entries(1, 3, 2 * ENTRY_HEAD_BYTES)).err(), Some(DecodeError::Invalid("entry count", 3)));
-        assert_eq!(decode_bytes(entries(NUMBER_END, 1, 13)).err(), Some(DecodeError::Invalid("first index", NUMBER_END)));
+        assert_eq!(
+            decode_bytes(entries(1, 3, 2 * ENTRY_HEAD_BYTES)).err(),
+            Some(DecodeError::Invalid("entry count", 3))
+        );
+        assert_eq!(
+            decode_bytes(entries(NUMBER_END, 1, 13)).err(),
+            Some(DecodeError::Invalid("first index", NUMBER_END))
+        );
         let mut sequence = entries(1, 1, 13);
         sequence[PREFIX_BYTES - 8..PREFIX_BYTES].copy_from_slice(&u64::MAX.to_le_bytes());
-        assert_eq!(decode_bytes(sequence).err(), Some(DecodeError::Invalid("sequence number", u64::MAX)));
+        assert_eq!(
+            decode_bytes(sequence).err(),
+            Some(DecodeError::Invalid("sequence number", u64::MAX))
+        );
     }
 
     /// Found by fuzzing: the sum of index and count wrapped.

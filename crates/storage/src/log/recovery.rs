@@ -52,8 +52,15 @@ pub struct Damage {
     pub replicas: Vec<ReplicaKey>,
 }
 
-pub(super) fn open<D: Disk>(disk: D, options: LogOptions) -> Result<(RaftLog<D>, Recovered), LogError> {
-    assert!((4096..1 << 31).contains(&options.segment_bytes), "segment_bytes must be from 4 KiB to 2 GiB, not {}", options.segment_bytes);
+pub(super) fn open<D: Disk>(
+    disk: D,
+    options: LogOptions,
+) -> Result<(RaftLog<D>, Recovered), LogError> {
+    assert!(
+        (4096..1 << 31).contains(&options.segment_bytes),
+        "segment_bytes must be from 4 KiB to 2 GiB, not {}",
+        options.segment_bytes
+    );
     let lock = disk.lock().map_err(LogError::of)?;
     // A killed process may have left names that are not durable yet.
     disk.sync_dir().map_err(LogError::of)?;
@@ -85,12 +92,17 @@ pub(super) fn open<D: Disk>(disk: D, options: LogOptions) -> Result<(RaftLog<D>,
     }
     let mut replay = Replay::default();
     replay.cuts_below_sync_mark = log.options.cuts_below_sync_mark;
-    let (end, newest) = replay_all(&log.disk, &mut log.segments, &mut replay, &numbers, &mut |_, _| ())?;
+    let (end, newest) =
+        replay_all(&log.disk, &mut log.segments, &mut replay, &numbers, &mut |_, _| ())?;
     rewrite_unsynced(&mut log, &newest, &end)?;
     let oldest = log.disk.path(&segment::segment_name(numbers[0]));
     replay.finish(&oldest)?;
     let recovered = read_recovered(&log.disk, &log.segments, &mut replay)?;
-    let newly_lost = replay.state.replicas.iter().any(|(key, replica)| replica.lost && !replay.known_lost.contains(key));
+    let newly_lost = replay
+        .state
+        .replicas
+        .iter()
+        .any(|(key, replica)| replica.lost && !replay.known_lost.contains(key));
     log.state = replay.state;
     log.run = replay.run.checked_add(1).expect("`check_batch` rejects the highest run");
     start_run(&mut log, &end)?;
@@ -115,8 +127,11 @@ fn adopt_spares<D: Disk>(log: &mut RaftLog<D>, names: &[String]) -> Result<(), L
     for name in names {
         let Some(number) = segment::spare_number(name) else { continue };
         log.spares.next = log.spares.next.max(number + 1);
-        let length = log.disk.open(name).and_then(|file| log.disk.len(&file)).map_err(LogError::of)?;
-        if length == log.options.segment_bytes && log.spares.ready.len() < log.options.spare_count_max {
+        let length =
+            log.disk.open(name).and_then(|file| log.disk.len(&file)).map_err(LogError::of)?;
+        if length == log.options.segment_bytes
+            && log.spares.ready.len() < log.options.spare_count_max
+        {
             log.spares.ready.push(name.clone());
         } else {
             log.disk.remove(name).map_err(LogError::of)?;
@@ -147,7 +162,11 @@ pub(super) fn replay_all<D: Disk>(
         }
         // An opening states the end of the segment with the previous number.
         let follows = numbers.get(at + 1) == Some(&(number + 1));
-        let known_end = next.as_ref().filter(|_| follows).and_then(|(next, _)| next.opening()).map(|head| head.previous_end);
+        let known_end = next
+            .as_ref()
+            .filter(|_| follows)
+            .and_then(|(next, _)| next.opening())
+            .map(|head| head.previous_end);
         let end = replay.read_segment(&loaded, known_end);
         visit(&loaded, &end);
         if next.is_none() {
@@ -160,7 +179,11 @@ pub(super) fn replay_all<D: Disk>(
 /// Writes the end of the log again, from the last sync mark on. If an earlier sync failed, the
 /// kernel may treat this data as clean although it is not on disk. Another sync would then not
 /// write it.
-fn rewrite_unsynced<D: Disk>(log: &mut RaftLog<D>, loaded: &Loaded, end: &SegmentEnd) -> Result<(), LogError> {
+fn rewrite_unsynced<D: Disk>(
+    log: &mut RaftLog<D>,
+    loaded: &Loaded,
+    end: &SegmentEnd,
+) -> Result<(), LogError> {
     let from = end.synced.max(SEGMENT_HEADER_BYTES).min(end.position);
     let tail = &loaded.bytes.get(from as usize..end.position as usize).unwrap_or_default();
     if tail.is_empty() {
@@ -189,7 +212,9 @@ fn load<D: Disk>(
     let header = match segment::check_segment_header(&bytes, number, length) {
         HeaderCheck::Valid => None,
         HeaderCheck::Damaged(reason) => Some((reason, reason == segment::WRONG_SIZE)),
-        HeaderCheck::Format(found) => return Err(LogError::NewerFormat { file: path, found, known: FORMAT }),
+        HeaderCheck::Format(found) => {
+            return Err(LogError::NewerFormat { file: path, found, known: FORMAT });
+        }
         HeaderCheck::Foreign => return Err(LogError::Foreign { file: path }),
     };
     segments.insert(number, Segment { file, size });
@@ -238,7 +263,14 @@ pub(super) fn read_recovered<D: Disk>(
     needed.sort_unstable_by_key(|(place, at, extent)| (*place, *at, extent.first));
     let mut window = Window::wide();
     for (_, at, extent) in &needed {
-        window.entries(disk, segments, extent, extent.first, &mut recovered[*at].entries, |_| true)?;
+        window.entries(
+            disk,
+            segments,
+            extent,
+            extent.first,
+            &mut recovered[*at].entries,
+            |_| true,
+        )?;
     }
     for (replica, recovered) in replicas.values_mut().zip(&mut recovered) {
         // Moved entries are stored after newer ones.
@@ -249,5 +281,11 @@ pub(super) fn read_recovered<D: Disk>(
     }
     let replicas = replicas.keys().copied().zip(recovered).collect();
     let (identity, tombstones) = (identity.clone(), tombstones.clone());
-    Ok(Recovered { identity, replicas, tombstones, may_hide_replicas: *may_hide_replicas, damage: replay.damage.clone() })
+    Ok(Recovered {
+        identity,
+        replicas,
+        tombstones,
+        may_hide_replicas: *may_hide_replicas,
+        damage: replay.damage.clone(),
+    })
 }

@@ -79,7 +79,11 @@ impl Loaded {
     }
 
     fn check(&self, at: u32) -> Option<Frame> {
-        if at >= self.size() { None } else { segment::check_batch(&self.bytes, 0, at, self.number).ok() }
+        if at >= self.size() {
+            None
+        } else {
+            segment::check_batch(&self.bytes, 0, at, self.number).ok()
+        }
     }
 
     fn body(&self, at: u32, frame: Frame) -> Bytes {
@@ -104,14 +108,27 @@ impl Loaded {
     /// The first valid batch between `at` and `end`.
     fn next_batch(&self, at: u32, end: u32, run: u32) -> Option<u32> {
         let from = (at + segment::ALIGNMENT).next_multiple_of(segment::ALIGNMENT);
-        (from..end.min(self.size())).step_by(segment::ALIGNMENT as usize).find(|at| self.check(*at).is_some_and(|frame| frame.run >= run))
+        (from..end.min(self.size()))
+            .step_by(segment::ALIGNMENT as usize)
+            .find(|at| self.check(*at).is_some_and(|frame| frame.run >= run))
     }
 }
 
 impl Replay {
     /// Records damage. `lossy`: it may have destroyed records.
-    pub(super) fn add_damage(&mut self, file: &str, offset: u64, reason: impl Into<String>, lossy: bool) {
-        self.damage.push(Damage { file: file.to_owned(), offset, reason: reason.into(), replicas: Vec::new() });
+    pub(super) fn add_damage(
+        &mut self,
+        file: &str,
+        offset: u64,
+        reason: impl Into<String>,
+        lossy: bool,
+    ) {
+        self.damage.push(Damage {
+            file: file.to_owned(),
+            offset,
+            reason: reason.into(),
+            replicas: Vec::new(),
+        });
         self.lossy.push(lossy);
         self.state.may_hide_replicas |= lossy;
     }
@@ -128,7 +145,12 @@ impl Replay {
                 Ok(frame) if frame.run >= self.run => {
                     self.run = frame.run;
                     mark = mark.max(frame.synced);
-                    let place = Place { segment: loaded.number, batch: at, batch_bytes: frame.bytes, record: 0 };
+                    let place = Place {
+                        segment: loaded.number,
+                        batch: at,
+                        batch_bytes: frame.bytes,
+                        record: 0,
+                    };
                     is_damaged |= !self.read_batch(&loaded.path, place, loaded.body(at, frame));
                     at += frame.bytes;
                     continue;
@@ -138,7 +160,11 @@ impl Replay {
             };
             if !is_mark_final {
                 is_mark_final = true;
-                mark = if PlantedFault::ENABLED && self.cuts_below_sync_mark { 0 } else { mark.max(loaded.mark_from(at)) };
+                mark = if PlantedFault::ENABLED && self.cuts_below_sync_mark {
+                    0
+                } else {
+                    mark.max(loaded.mark_from(at))
+                };
             }
             // The opening was synced before the file became a segment.
             let opening_end = SEGMENT_HEADER_BYTES + BATCH_HEADER_BYTES;
@@ -147,12 +173,22 @@ impl Replay {
                 break;
             }
             let next = loaded.next_batch(at, must_verify, self.run).unwrap_or(must_verify);
-            self.add_damage(&loaded.path, u64::from(at), format!("{reason}; {} synced bytes are unreadable", next - at), true);
+            self.add_damage(
+                &loaded.path,
+                u64::from(at),
+                format!("{reason}; {} synced bytes are unreadable", next - at),
+                true,
+            );
             is_damaged = true;
             at = next;
         }
         if let Some(end) = known_end.filter(|end| at < *end) {
-            self.add_damage(&loaded.path, u64::from(at), format!("the file is too short: the log ended at byte {end}"), true);
+            self.add_damage(
+                &loaded.path,
+                u64::from(at),
+                format!("the file is too short: the log ended at byte {end}"),
+                true,
+            );
             is_damaged = true;
         }
         SegmentEnd { position: at, synced: mark.min(at), is_damaged }
@@ -173,7 +209,12 @@ impl Replay {
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    self.add_damage(path, u64::from(place.batch), format!("a record is invalid: {error}"), true);
+                    self.add_damage(
+                        path,
+                        u64::from(place.batch),
+                        format!("a record is invalid: {error}"),
+                        true,
+                    );
                     return false;
                 }
             };
@@ -182,8 +223,12 @@ impl Replay {
             match (decoded.replica, decoded.record) {
                 (None, StoredRecord::Identity(identity)) => self.state.identity = Some(identity),
                 (None, StoredRecord::Opening(head)) => opening.head = Some(head),
-                (None, StoredRecord::HiddenReplicas(possible)) if opening.head.is_some() => opening.may_hide_replicas = possible,
-                (None, StoredRecord::HiddenReplicas(possible)) => self.state.may_hide_replicas = possible,
+                (None, StoredRecord::HiddenReplicas(possible)) if opening.head.is_some() => {
+                    opening.may_hide_replicas = possible
+                }
+                (None, StoredRecord::HiddenReplicas(possible)) => {
+                    self.state.may_hide_replicas = possible
+                }
                 (Some((key, sequence)), StoredRecord::State(image)) => {
                     opening.replicas.insert(key);
                     if image.lost {
@@ -195,7 +240,9 @@ impl Replay {
                     opening.tombstones.insert(key);
                 }
                 (Some((key, _)), StoredRecord::Tombstone) => self.state.remove(key),
-                (Some((key, sequence)), record) => self.apply_record(path, place, bytes, key, sequence, record),
+                (Some((key, sequence)), record) => {
+                    self.apply_record(path, place, bytes, key, sequence, record)
+                }
                 (None, _) => unreachable!("`decode` returns the replica of all other records"),
             }
         }
@@ -205,7 +252,15 @@ impl Replay {
         true
     }
 
-    fn apply_record(&mut self, path: &str, place: Place, bytes: u32, key: ReplicaKey, sequence: u64, record: StoredRecord) {
+    fn apply_record(
+        &mut self,
+        path: &str,
+        place: Place,
+        bytes: u32,
+        key: ReplicaKey,
+        sequence: u64,
+        record: StoredRecord,
+    ) {
         if self.state.tombstones.contains(&key) {
             return;
         }
@@ -242,20 +297,38 @@ impl Replay {
     }
 
     /// Applies the state of a replica in an opening.
-    fn apply_image(&mut self, path: &str, place: Place, key: ReplicaKey, sequence: u64, image: &record::ReplicaImage) {
+    fn apply_image(
+        &mut self,
+        path: &str,
+        place: Place,
+        key: ReplicaKey,
+        sequence: u64,
+        image: &record::ReplicaImage,
+    ) {
         let mut suspects = None;
         match self.state.replicas.get(&key) {
             None if self.has_opening => {
                 if !self.lossy.contains(&true) {
-                    self.add_damage(path, u64::from(place.batch), format!("records of {key} are missing before this segment"), true);
+                    self.add_damage(
+                        path,
+                        u64::from(place.batch),
+                        format!("records of {key} are missing before this segment"),
+                        true,
+                    );
                 }
                 suspects = Some(0..self.damage.len());
             }
-            Some(replica) if !replica.lost && replica.sequence != sequence => self.mark_lost(path, place, key),
+            Some(replica) if !replica.lost && replica.sequence != sequence => {
+                self.mark_lost(path, place, key)
+            }
             _ => {}
         }
         let cleared = self.damage.len();
-        let replica = self.state.replicas.entry(key).or_insert_with(|| Replica { suspects, ..Replica::new(image.start) });
+        let replica = self
+            .state
+            .replicas
+            .entry(key)
+            .or_insert_with(|| Replica { suspects, ..Replica::new(image.start) });
         replica.reconcile(&mut self.state.live, image);
         replica.sequence = sequence;
         replica.cleared = cleared;
@@ -264,11 +337,22 @@ impl Replay {
     fn close_opening(&mut self, path: &str, place: Place, head: OpeningHead, opening: Opening) {
         let counts = (opening.replicas.len(), opening.tombstones.len());
         if counts != (head.replica_count as usize, head.tombstone_count as usize) {
-            self.add_damage(path, u64::from(place.batch), "the opening does not contain all replicas", true);
+            self.add_damage(
+                path,
+                u64::from(place.batch),
+                "the opening does not contain all replicas",
+                true,
+            );
             return;
         }
         // Replicas that are not in the opening were removed. Damage has destroyed their tombstones.
-        let removed: Vec<ReplicaKey> = self.state.replicas.keys().filter(|key| !opening.replicas.contains(key)).copied().collect();
+        let removed: Vec<ReplicaKey> = self
+            .state
+            .replicas
+            .keys()
+            .filter(|key| !opening.replicas.contains(key))
+            .copied()
+            .collect();
         removed.into_iter().for_each(|key| self.state.remove(key));
         self.state.tombstones = opening.tombstones;
         self.state.may_hide_replicas = opening.may_hide_replicas;
@@ -280,7 +364,12 @@ impl Replay {
     fn mark_lost(&mut self, path: &str, place: Place, key: ReplicaKey) {
         let cleared = self.state.replicas.get(&key).map_or(0, |replica| replica.cleared);
         if !self.lossy[cleared..].contains(&true) {
-            self.add_damage(path, u64::from(place.batch), format!("records of {key} are missing before this one"), true);
+            self.add_damage(
+                path,
+                u64::from(place.batch),
+                format!("records of {key} are missing before this one"),
+                true,
+            );
         }
         let replica = self.state.replicas.get_mut(&key).expect("the caller has found it");
         let from = replica.suspects.as_ref().map_or(cleared, |range| range.start);
@@ -308,22 +397,36 @@ impl Replay {
             replica.lost = true;
             let suspects = replica.suspects.clone().unwrap_or(0..0);
             let mut is_reported = false;
-            for (damage, _) in self.damage[suspects.clone()].iter_mut().zip(&self.lossy[suspects]).filter(|(_, lossy)| **lossy) {
+            for (damage, _) in self.damage[suspects.clone()]
+                .iter_mut()
+                .zip(&self.lossy[suspects])
+                .filter(|(_, lossy)| **lossy)
+            {
                 damage.replicas.push(key);
                 is_reported = true;
             }
             if !is_reported {
-                self.add_damage(oldest, u64::from(SEGMENT_HEADER_BYTES), format!("records of {key} before this segment are lost"), true);
+                self.add_damage(
+                    oldest,
+                    u64::from(SEGMENT_HEADER_BYTES),
+                    format!("records of {key} before this segment are lost"),
+                    true,
+                );
                 self.damage.last_mut().expect("it was just added").replicas.push(key);
             }
         }
         self.state.may_hide_replicas = may_hide_replicas;
         match self.damage.iter().zip(&self.lossy).find(|(_, lossy)| **lossy) {
-            Some((damage, _)) if !self.has_opening || self.state.identity.is_none() => Err(LogError::Unrecoverable {
-                file: damage.file.clone(),
-                offset: damage.offset,
-                reason: format!("{}; the node's identity or its list of replicas is lost", damage.reason),
-            }),
+            Some((damage, _)) if !self.has_opening || self.state.identity.is_none() => {
+                Err(LogError::Unrecoverable {
+                    file: damage.file.clone(),
+                    offset: damage.offset,
+                    reason: format!(
+                        "{}; the node's identity or its list of replicas is lost",
+                        damage.reason
+                    ),
+                })
+            }
             _ => Ok(()),
         }
     }
@@ -342,13 +445,20 @@ impl Replica {
     /// Whether the record can follow the current entries.
     fn accepts(&self, record: &StoredRecord) -> bool {
         match record {
-            StoredRecord::Entries { first, moved: false, .. } => *first > self.start.0.0 && *first <= self.last + 1,
+            StoredRecord::Entries { first, moved: false, .. } => {
+                *first > self.start.0.0 && *first <= self.last + 1
+            }
             _ => true,
         }
     }
 
     /// Applies the start or the end of an installation.
-    pub(super) fn install(&mut self, live: &mut LiveBytes, phase: InstallPhase, snapshot: InstallRecord) {
+    pub(super) fn install(
+        &mut self,
+        live: &mut LiveBytes,
+        phase: InstallPhase,
+        snapshot: InstallRecord,
+    ) {
         self.install = Some((phase, snapshot));
         if phase == InstallPhase::Installed {
             self.restart(live, (snapshot.index, snapshot.term), Bytes::new());
@@ -356,7 +466,13 @@ impl Replica {
     }
 
     /// Applies a record that was appended.
-    pub(super) fn apply(&mut self, live: &mut LiveBytes, record: &LogRecord, bytes: u32, place: Place) {
+    pub(super) fn apply(
+        &mut self,
+        live: &mut LiveBytes,
+        record: &LogRecord,
+        bytes: u32,
+        place: Place,
+    ) {
         match record {
             LogRecord::Identity(_) | LogRecord::HiddenReplicas(_) | LogRecord::Tombstone { .. } => {
                 unreachable!("the caller handles these records")
@@ -367,8 +483,12 @@ impl Replica {
             }
             LogRecord::HardState { hard_state, .. } => self.hard_state = *hard_state,
             LogRecord::Purge { through, term, .. } => self.purge(live, *through, *term),
-            LogRecord::Installing { snapshot, .. } => self.install(live, InstallPhase::Installing, *snapshot),
-            LogRecord::Installed { snapshot, .. } => self.install(live, InstallPhase::Installed, *snapshot),
+            LogRecord::Installing { snapshot, .. } => {
+                self.install(live, InstallPhase::Installing, *snapshot)
+            }
+            LogRecord::Installed { snapshot, .. } => {
+                self.install(live, InstallPhase::Installed, *snapshot)
+            }
             LogRecord::Created { start, state, .. } => self.restart(live, *start, state.clone()),
         }
         self.sequence += 1;

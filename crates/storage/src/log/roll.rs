@@ -45,16 +45,34 @@ impl<D: Disk> RaftLog<D> {
     }
 
     /// Creates segment `number`. `previous_end` is the end of the log in the previous segment.
-    pub(super) fn begin_segment(&mut self, number: u64, previous_end: u32, length: u32) -> Result<(), LogError> {
+    pub(super) fn begin_segment(
+        &mut self,
+        number: u64,
+        previous_end: u32,
+        length: u32,
+    ) -> Result<(), LogError> {
         let mut head = Vec::with_capacity(4096);
         let batch_at = SEGMENT_HEADER_BYTES as usize;
         head.resize(batch_at + segment::BATCH_HEADER_BYTES as usize, 0);
         self.encode_opening(previous_end, &mut head);
         let head_bytes = segment::padded(head.len() - batch_at) + SEGMENT_HEADER_BYTES;
-        let needed = u64::from(head_bytes) + u64::from(length) + u64::from(self.reserve() + SEAL_ROOM_BYTES);
-        let usual = if self.segments.is_empty() { self.options.segment_bytes / 4 } else { self.options.segment_bytes };
-        let size = u32::try_from(usual.max(needed.next_multiple_of(4096))).expect("segments are smaller than 4 GiB");
-        segment::finish_batch(&mut head, batch_at, number, SEGMENT_HEADER_BYTES, self.run, SEGMENT_HEADER_BYTES);
+        let needed =
+            u64::from(head_bytes) + u64::from(length) + u64::from(self.reserve() + SEAL_ROOM_BYTES);
+        let usual = if self.segments.is_empty() {
+            self.options.segment_bytes / 4
+        } else {
+            self.options.segment_bytes
+        };
+        let size = u32::try_from(usual.max(needed.next_multiple_of(4096)))
+            .expect("segments are smaller than 4 GiB");
+        segment::finish_batch(
+            &mut head,
+            batch_at,
+            number,
+            SEGMENT_HEADER_BYTES,
+            self.run,
+            SEGMENT_HEADER_BYTES,
+        );
         let mut header = Vec::with_capacity(batch_at);
         segment::encode_segment_header(number, size, &mut header);
         head[..batch_at].copy_from_slice(&header);
@@ -64,7 +82,11 @@ impl<D: Disk> RaftLog<D> {
         self.guard(written)?;
         // The file is renamed after the sync, so that each segment has a valid opening.
         let name = segment::segment_name(number);
-        let synced = self.disk.sync_data(&file).and_then(|()| self.disk.rename(&spare, &name)).and_then(|()| self.disk.sync_dir());
+        let synced = self
+            .disk
+            .sync_data(&file)
+            .and_then(|()| self.disk.rename(&spare, &name))
+            .and_then(|()| self.disk.sync_dir());
         self.is_poisoned |= synced.is_err();
         self.guard(synced)?;
         self.spares.ready.retain(|ready| *ready != spare);
@@ -79,9 +101,16 @@ impl<D: Disk> RaftLog<D> {
     }
 
     fn encode_opening(&self, previous_end: u32, out: &mut Vec<u8>) {
-        let known = || self.state.replicas.iter().filter(|(_, replica)| replica.sequence > 0 || replica.lost);
-        let count = |count: usize| u32::try_from(count).expect("a node has fewer than 2^32 replicas");
-        let head = OpeningHead { previous_end, replica_count: count(known().count()), tombstone_count: count(self.state.tombstones.len()) };
+        let known = || {
+            self.state.replicas.iter().filter(|(_, replica)| replica.sequence > 0 || replica.lost)
+        };
+        let count =
+            |count: usize| u32::try_from(count).expect("a node has fewer than 2^32 replicas");
+        let head = OpeningHead {
+            previous_end,
+            replica_count: count(known().count()),
+            tombstone_count: count(self.state.tombstones.len()),
+        };
         record::encode_opening(head, out);
         if let Some(identity) = &self.state.identity {
             super::LogRecord::Identity(identity.clone()).encode(0, out);
@@ -107,7 +136,10 @@ impl<D: Disk> RaftLog<D> {
             return Ok((name, self.guard(opened)?));
         }
         let name = self.new_spare_name();
-        let created = self.disk.create(&name).and_then(|file| self.disk.zero_fill(&file, 0, size).map(|()| file));
+        let created = self
+            .disk
+            .create(&name)
+            .and_then(|file| self.disk.zero_fill(&file, 0, size).map(|()| file));
         if created.is_err() {
             // The incomplete file would keep the disk full.
             drop(self.disk.remove(&name));
@@ -167,7 +199,8 @@ impl<D: Disk> RaftLog<D> {
 
     /// Deletes the spare files that exceed their part of the free space.
     pub fn trim_spares(&mut self, free_bytes: u64) {
-        let count_max = usize::try_from(free_bytes / SPARE_FREE_PART / self.options.segment_bytes).unwrap_or(usize::MAX);
+        let count_max = usize::try_from(free_bytes / SPARE_FREE_PART / self.options.segment_bytes)
+            .unwrap_or(usize::MAX);
         let excess = self.spares.ready.len().saturating_sub(count_max.max(SPARES_KEPT));
         // If that fails, the next start finds the file.
         self.spares.ready.drain(..excess).for_each(|name| drop(self.disk.remove(&name)));
@@ -176,7 +209,10 @@ impl<D: Disk> RaftLog<D> {
     /// Removes the oldest segments that are no longer needed. Must follow a sync, which makes the
     /// purges durable.
     pub(super) fn drop_unneeded(&mut self) -> Result<(), LogError> {
-        debug_assert!(self.synced == self.position, "purges must be synced before segments are removed");
+        debug_assert!(
+            self.synced == self.position,
+            "purges must be synced before segments are removed"
+        );
         let newest = self.number();
         let needed = self.state.live.oldest().unwrap_or(newest).min(newest);
         let mut changed = false;
@@ -211,10 +247,13 @@ impl<D: Disk> RaftLog<D> {
     /// to the newest one. Leaves space for a batch of `length` bytes.
     fn move_entries(&mut self, length: u32) -> Result<(), LogError> {
         let live = self.state.live.total();
-        if self.segments.len() as u64 <= self.options.segment_count_max || live * 4 > self.bytes_total() {
+        if self.segments.len() as u64 <= self.options.segment_count_max
+            || live * 4 > self.bytes_total()
+        {
             return Ok(());
         }
-        let room = u64::from(self.newest().size - self.position).saturating_sub(u64::from(length + self.reserve() + SEAL_ROOM_BYTES));
+        let room = u64::from(self.newest().size - self.position)
+            .saturating_sub(u64::from(length + self.reserve() + SEAL_ROOM_BYTES));
         // The last entry may exceed the budget. Otherwise one large entry would keep all later
         // segments.
         let (mut room, mut budget) = (room as usize, self.options.segment_bytes as usize / 2);
@@ -238,15 +277,27 @@ impl<D: Disk> RaftLog<D> {
 
     /// Moves the entries of a replica out of a segment. Returns false if `room` or `budget` is used
     /// up.
-    fn move_replica(&mut self, key: ReplicaKey, segment: u64, room: &mut usize, budget: &mut usize) -> Result<bool, LogError> {
+    fn move_replica(
+        &mut self,
+        key: ReplicaKey,
+        segment: u64,
+        room: &mut usize,
+        budget: &mut usize,
+    ) -> Result<bool, LogError> {
         loop {
             let replica = &self.state.replicas[&key];
-            let mut run = replica.extents.iter().skip_while(|extent| extent.place.segment != segment);
+            let mut run =
+                replica.extents.iter().skip_while(|extent| extent.place.segment != segment);
             let Some(front) = run.next() else { return Ok(true) };
-            let end = run.take_while(|extent| extent.place.segment == segment).last().map_or(front.end(), super::state::Extent::end);
+            let end = run
+                .take_while(|extent| extent.place.segment == segment)
+                .last()
+                .map_or(front.end(), super::state::Extent::end);
             let limit = MOVED_RECORD_BYTES.min(*budget);
             let entries = self.read_range(key, front.first..end, limit)?;
-            let bytes = segment::padded(segment::BATCH_HEADER_BYTES as usize + record::entries_len(&entries)) as usize;
+            let bytes = segment::padded(
+                segment::BATCH_HEADER_BYTES as usize + record::entries_len(&entries),
+            ) as usize;
             if bytes > *room || *budget == 0 {
                 return Ok(false);
             }
@@ -257,7 +308,11 @@ impl<D: Disk> RaftLog<D> {
         }
     }
 
-    fn append_moved(&mut self, key: ReplicaKey, entries: &[flotilla_types::Entry]) -> Result<(), LogError> {
+    fn append_moved(
+        &mut self,
+        key: ReplicaKey,
+        entries: &[flotilla_types::Entry],
+    ) -> Result<(), LogError> {
         let number = self.number();
         let replica = self.state.replicas.get_mut(&key).expect("the caller has found the replica");
         segment::begin_batch(&mut self.buffer);
@@ -272,7 +327,8 @@ impl<D: Disk> RaftLog<D> {
             record: segment::BATCH_HEADER_BYTES,
         };
         let first = entries.first().expect("`read_range` returns at least one entry").index.0;
-        let extent = super::state::Extent { first, count: entries.len() as u32, bytes: record_bytes, place };
+        let extent =
+            super::state::Extent { first, count: entries.len() as u32, bytes: record_bytes, place };
         let replica = self.state.replicas.get_mut(&key).expect("it was found above");
         replica.relocate(&mut self.state.live, extent);
         replica.sequence += 1;

@@ -66,17 +66,27 @@ pub(super) fn check_segment_header(bytes: &[u8], number: u64, file_len: u64) -> 
     let Some(header) = bytes.get(..SEGMENT_HEADER_BYTES as usize) else {
         // The file is too short for a header. It was a segment if it starts like one.
         let magic = bytes.len().min(SEGMENT_MAGIC.len());
-        return if bytes[..magic] == SEGMENT_MAGIC[..magic] { HeaderCheck::Damaged(WRONG_SIZE) } else { HeaderCheck::Foreign };
+        return if bytes[..magic] == SEGMENT_MAGIC[..magic] {
+            HeaderCheck::Damaged(WRONG_SIZE)
+        } else {
+            HeaderCheck::Foreign
+        };
     };
     let is_valid = segment_header_crc(header) == u32_at(header, 12);
     match (header[..8] == SEGMENT_MAGIC, is_valid) {
-        (false, false) if header.iter().all(|byte| *byte == 0) => HeaderCheck::Damaged("the segment header has only zeros"),
+        (false, false) if header.iter().all(|byte| *byte == 0) => {
+            HeaderCheck::Damaged("the segment header has only zeros")
+        }
         (false, false) => HeaderCheck::Foreign,
         (false, true) => HeaderCheck::Damaged("the magic number of the segment header is wrong"),
         (true, false) => HeaderCheck::Damaged("the checksum of the segment header does not match"),
         (true, true) if u32_at(header, 8) != FORMAT => HeaderCheck::Format(u32_at(header, 8)),
-        (true, true) if u64_at(header, 16) != number => HeaderCheck::Damaged("the segment header has the number of another segment"),
-        (true, true) if u64::from(u32_at(header, 24)) != file_len => HeaderCheck::Damaged(WRONG_SIZE),
+        (true, true) if u64_at(header, 16) != number => {
+            HeaderCheck::Damaged("the segment header has the number of another segment")
+        }
+        (true, true) if u64::from(u32_at(header, 24)) != file_len => {
+            HeaderCheck::Damaged(WRONG_SIZE)
+        }
         (true, true) => HeaderCheck::Valid,
     }
 }
@@ -105,7 +115,14 @@ pub(super) fn begin_batch(buffer: &mut Vec<u8>) {
 }
 
 /// Pads the batch that starts at `begin` in the buffer, and writes its header.
-pub(super) fn finish_batch(buffer: &mut Vec<u8>, begin: usize, segment: u64, offset: u32, run: u32, synced: u32) {
+pub(super) fn finish_batch(
+    buffer: &mut Vec<u8>,
+    begin: usize,
+    segment: u64,
+    offset: u32,
+    run: u32,
+    synced: u32,
+) {
     let length = padded(buffer.len() - begin);
     buffer.resize(begin + length as usize, 0);
     let batch = &mut buffer[begin..];
@@ -126,9 +143,16 @@ pub(super) fn padded(length: usize) -> u32 {
 
 /// Checks the batch at `offset` of a segment. `bytes` are the content of the segment from offset
 /// `base` on.
-pub(super) fn check_batch(bytes: &[u8], base: u32, offset: u32, segment: u64) -> Result<Frame, &'static str> {
+pub(super) fn check_batch(
+    bytes: &[u8],
+    base: u32,
+    offset: u32,
+    segment: u64,
+) -> Result<Frame, &'static str> {
     let batch = &bytes[(offset - base) as usize..];
-    let Some(header) = batch.get(..BATCH_HEADER_BYTES as usize) else { return Err("the file is too short for a batch") };
+    let Some(header) = batch.get(..BATCH_HEADER_BYTES as usize) else {
+        return Err("the file is too short for a batch");
+    };
     if u32_at(header, 0) != BATCH_MAGIC {
         return Err("no batch starts here");
     }
@@ -136,7 +160,10 @@ pub(super) fn check_batch(bytes: &[u8], base: u32, offset: u32, segment: u64) ->
         return Err("the batch is from another position");
     }
     let length = u32_at(header, 8);
-    let Some(batch) = batch.get(..length as usize).filter(|_| length >= BATCH_HEADER_BYTES && length.is_multiple_of(ALIGNMENT)) else {
+    let Some(batch) = batch
+        .get(..length as usize)
+        .filter(|_| length >= BATCH_HEADER_BYTES && length.is_multiple_of(ALIGNMENT))
+    else {
         return Err("the length of the batch is invalid");
     };
     if crc32c::crc32c(&batch[8..]) != u32_at(header, 4) {
@@ -153,7 +180,11 @@ pub(super) fn check_batch(bytes: &[u8], base: u32, offset: u32, segment: u64) ->
 /// Why the batch at `offset` is invalid. `None` if it is valid, or if no batch was written there.
 pub(super) fn torn_batch(bytes: &[u8], offset: u32, segment: u64) -> Option<&'static str> {
     let header = bytes.get(offset as usize..)?.get(..BATCH_HEADER_BYTES as usize)?;
-    let matches = [u32_at(header, 0) == BATCH_MAGIC, u32_at(header, 12) == offset, u64_at(header, 16) == segment];
+    let matches = [
+        u32_at(header, 0) == BATCH_MAGIC,
+        u32_at(header, 12) == offset,
+        u64_at(header, 16) == segment,
+    ];
     if matches.iter().filter(|matches| **matches).count() < 2 {
         return None;
     }

@@ -94,7 +94,8 @@ impl LiveBytes {
         if extent.place == Place::MISSING {
             return;
         }
-        let (extents, bytes) = self.0.get_mut(&extent.place.segment).expect("`add` has counted the extent");
+        let (extents, bytes) =
+            self.0.get_mut(&extent.place.segment).expect("`add` has counted the extent");
         *extents -= 1;
         *bytes -= u64::from(extent.bytes);
         if *extents == 0 {
@@ -178,7 +179,9 @@ impl Replica {
         self.start = (through, term);
         self.first_state = Bytes::new();
         self.last = self.last.max(through.0);
-        while let Some(front) = self.extents.front().copied().filter(|extent| extent.first <= through.0) {
+        while let Some(front) =
+            self.extents.front().copied().filter(|extent| extent.first <= through.0)
+        {
             live.remove(&front);
             self.extents.pop_front();
             if front.end() > through.next().0 {
@@ -190,7 +193,12 @@ impl Replica {
     }
 
     /// Removes all entries and continues after `start`.
-    pub(super) fn restart(&mut self, live: &mut LiveBytes, start: (LogIndex, Term), first_state: Bytes) {
+    pub(super) fn restart(
+        &mut self,
+        live: &mut LiveBytes,
+        start: (LogIndex, Term),
+        first_state: Bytes,
+    ) {
         self.clear(live);
         self.start = start;
         self.first_state = first_state;
@@ -206,7 +214,11 @@ impl Replica {
 
     /// Removes all entries from the first missing one on.
     pub(super) fn truncate_at_gap(&mut self, live: &mut LiveBytes) {
-        let gap = self.extents.iter().find(|extent| extent.place == Place::MISSING).map(|extent| extent.first);
+        let gap = self
+            .extents
+            .iter()
+            .find(|extent| extent.place == Place::MISSING)
+            .map(|extent| extent.first);
         if let Some(gap) = gap {
             self.truncate(live, gap);
             self.last = gap - 1;

@@ -52,16 +52,31 @@ pub fn verify<D: Disk>(disk: &D, audience: &mut dyn Audience) -> LogReport {
     report
 }
 
-fn segments<D: Disk>(disk: &D, numbers: &[u64], report: &mut LogReport, audience: &mut dyn Audience) -> Result<(), LogError> {
+fn segments<D: Disk>(
+    disk: &D,
+    numbers: &[u64],
+    report: &mut LogReport,
+    audience: &mut dyn Audience,
+) -> Result<(), LogError> {
     let (mut replay, mut files) = (Replay::default(), BTreeMap::new());
-    let (end, newest) = recovery::replay_all(disk, &mut files, &mut replay, numbers, &mut |loaded, end| {
-        let bytes = loaded.bytes.len() as u64;
-        audience.progress(bytes);
-        audience.file(FileUse { file: loaded.path.clone(), bytes, bytes_used: u64::from(end.position).min(bytes) });
-    })?;
+    let (end, newest) =
+        recovery::replay_all(disk, &mut files, &mut replay, numbers, &mut |loaded, end| {
+            let bytes = loaded.bytes.len() as u64;
+            audience.progress(bytes);
+            audience.file(FileUse {
+                file: loaded.path.clone(),
+                bytes,
+                bytes_used: u64::from(end.position).min(bytes),
+            });
+        })?;
     if let Some(reason) = segment::torn_batch(&newest.bytes, end.position, newest.number) {
         let at = u64::from(end.position);
-        audience.finding(Finding::note(&newest.path, at..at, format!("the last write is incomplete: {reason}"), TRUNCATED));
+        audience.finding(Finding::note(
+            &newest.path,
+            at..at,
+            format!("the last write is incomplete: {reason}"),
+            TRUNCATED,
+        ));
     }
     (report.batches, report.records) = (replay.batches, replay.records);
     let oldest = disk.path(&segment::segment_name(numbers[0]));
@@ -73,8 +88,17 @@ fn segments<D: Disk>(disk: &D, numbers: &[u64], report: &mut LogReport, audience
     let advice = if recovered.is_some() { RESEED } else { REJOIN };
     for Damage { file, offset, reason, replicas } in &replay.damage {
         let replicas: Vec<String> = replicas.iter().map(ToString::to_string).collect();
-        let affected = if replicas.is_empty() { String::new() } else { format!("; affected replicas: {}", replicas.join(", ")) };
-        audience.finding(Finding::damage(file, *offset..*offset, format!("{reason}{affected}"), advice));
+        let affected = if replicas.is_empty() {
+            String::new()
+        } else {
+            format!("; affected replicas: {}", replicas.join(", "))
+        };
+        audience.finding(Finding::damage(
+            file,
+            *offset..*offset,
+            format!("{reason}{affected}"),
+            advice,
+        ));
     }
     result?;
     report.recovered = recovered;
@@ -93,9 +117,13 @@ fn other_file<D: Disk>(disk: &D, name: &str, audience: &mut dyn Audience) {
 /// An error that prevents recovery.
 fn fatal<D: Disk>(disk: &D, oldest: u64, error: &LogError) -> Finding {
     let (file, offset) = match error {
-        LogError::Unrecoverable { file, offset, .. } | LogError::Damaged { file, offset, .. } => (file.clone(), *offset),
+        LogError::Unrecoverable { file, offset, .. } | LogError::Damaged { file, offset, .. } => {
+            (file.clone(), *offset)
+        }
         LogError::NewerFormat { file, .. } | LogError::Foreign { file } => (file.clone(), 0),
-        LogError::Disk(error) | LogError::Full(error) => return Finding::unreadable(disk.path(&segment::segment_name(oldest)), error),
+        LogError::Disk(error) | LogError::Full(error) => {
+            return Finding::unreadable(disk.path(&segment::segment_name(oldest)), error);
+        }
         LogError::Poisoned => (disk.path(&segment::segment_name(oldest)), 0),
     };
     Finding::damage(file, offset..offset, error.to_string(), REJOIN)

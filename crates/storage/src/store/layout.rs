@@ -130,7 +130,10 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 pub fn parse_replica(key: &[u8]) -> Option<ReplicaKey> {
     let group = key.get(1..5)?.try_into().ok()?;
     let replica = key.get(5..13)?.try_into().ok()?;
-    Some(ReplicaKey { group: GroupId(u32::from_be_bytes(group)), replica: ReplicaId(u64::from_be_bytes(replica)) })
+    Some(ReplicaKey {
+        group: GroupId(u32::from_be_bytes(group)),
+        replica: ReplicaId(u64::from_be_bytes(replica)),
+    })
 }
 
 /// Parses a key that starts with `[table][group][replica][generation]`.
@@ -150,12 +153,20 @@ pub fn checksum(relative_key: &[u8], body: &[u8]) -> u32 {
 pub fn verify<'a>(relative_key: &[u8], value: &'a [u8]) -> Result<&'a [u8], StoreError> {
     let damaged = |what: &str| {
         let shown = &relative_key[..relative_key.len().min(64)];
-        StoreError::Damaged(format!("the row \"{}\" ({} bytes) {what}", shown.escape_ascii(), value.len()))
+        StoreError::Damaged(format!(
+            "the row \"{}\" ({} bytes) {what}",
+            shown.escape_ascii(),
+            value.len()
+        ))
     };
     let Some((sum, body)) = value.split_first_chunk::<CHECKSUM_BYTES>() else {
         return Err(damaged("is too short for a checksum"));
     };
-    if u32::from_le_bytes(*sum) == checksum(relative_key, body) { Ok(body) } else { Err(damaged("does not match its checksum")) }
+    if u32::from_le_bytes(*sum) == checksum(relative_key, body) {
+        Ok(body)
+    } else {
+        Err(damaged("does not match its checksum"))
+    }
 }
 
 /// Like [`verify`], but the result shares the memory of `value`.
@@ -182,7 +193,10 @@ mod tests {
     #[test]
     fn keys_have_the_documented_layout() {
         assert_eq!(state_key(REPLICA), *b"\x00\x00\x00\x01\x02\x00\x00\x00\x00\x00\x00\x03\x04");
-        assert_eq!(key_row(REPLICA, 7, b"k"), b"\x01\x00\x00\x01\x02\x00\x00\x00\x00\x00\x00\x03\x04\x00\x00\x00\x07\x01k");
+        assert_eq!(
+            key_row(REPLICA, 7, b"k"),
+            b"\x01\x00\x00\x01\x02\x00\x00\x00\x00\x00\x00\x03\x04\x00\x00\x00\x07\x01k"
+        );
         assert_eq!(dead_key(REPLICA, 7)[0], 2);
         assert_eq!(parse_generation(&dead_key(REPLICA, 7)), Some((REPLICA, 7)));
         assert_eq!(prefix_end(b"\x01\xFF\xFF"), b"\x02");

@@ -61,14 +61,17 @@ impl Row {
     pub(super) fn new(RowWrite { key, value }: &RowWrite, scratch: &mut Vec<u8>) -> Row {
         let length = (key.len() as u32).to_le_bytes();
         scratch.clear();
-        for part in [&[u8::from(value.is_some())][..], &length, key, value.as_deref().unwrap_or_default()] {
+        for part in
+            [&[u8::from(value.is_some())][..], &length, key, value.as_deref().unwrap_or_default()]
+        {
             scratch.extend_from_slice(part);
         }
         Row(scratch[..].into())
     }
 
     pub(super) fn key(&self) -> &[u8] {
-        &self.0[HEADER_BYTES..][..u32::from_le_bytes([self.0[1], self.0[2], self.0[3], self.0[4]]) as usize]
+        &self.0[HEADER_BYTES..]
+            [..u32::from_le_bytes([self.0[1], self.0[2], self.0[3], self.0[4]]) as usize]
     }
 
     /// `None`: the row is deleted.
@@ -95,7 +98,8 @@ impl Row {
 impl Memtable {
     /// Takes all rows, and keeps room for as many.
     pub(super) fn take(&mut self) -> Memtable {
-        let by_hash = HashMap::with_capacity_and_hasher(self.by_hash.len(), BuildHasherDefault::default());
+        let by_hash =
+            HashMap::with_capacity_and_hasher(self.by_hash.len(), BuildHasherDefault::default());
         std::mem::replace(self, Memtable { sorted: SortedRows::default(), by_hash })
     }
 
@@ -133,25 +137,38 @@ impl SortedRows {
         }
     }
 
-    pub(super) fn range<'a>(&'a self, from: &'a [u8], to: &'a [u8]) -> impl DoubleEndedIterator<Item = &'a Row> {
+    pub(super) fn range<'a>(
+        &'a self,
+        from: &'a [u8],
+        to: &'a [u8],
+    ) -> impl DoubleEndedIterator<Item = &'a Row> {
         let first = split(from).0;
-        self.parts.range(first..=split(to).0.max(first)).flat_map(move |(_, part)| part.range(from, to))
+        self.parts
+            .range(first..=split(to).0.max(first))
+            .flat_map(move |(_, part)| part.range(from, to))
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = &Row> {
-        self.parts.values().flat_map(|part| part.0.iter().flat_map(|leaf| leaf.rows.iter().map(|(_, row)| row)))
+        self.parts
+            .values()
+            .flat_map(|part| part.0.iter().flat_map(|leaf| leaf.rows.iter().map(|(_, row)| row)))
     }
 
     /// Drops the rows of other tables, replicas or generations.
     pub(super) fn keep_only(&mut self, prefix: &[u8]) {
-        Arc::make_mut(&mut self.parts).retain(|part, _| part.map(u64::to_be_bytes).as_flattened().starts_with(prefix));
+        Arc::make_mut(&mut self.parts)
+            .retain(|part, _| part.map(u64::to_be_bytes).as_flattened().starts_with(prefix));
     }
 }
 
 impl Part {
     /// The position of the leaf that a key belongs in.
     fn find(&self, start: Start, key: &[u8]) -> usize {
-        self.0.partition_point(|leaf| leaf.start.cmp(&start).then_with(|| leaf.first_key().cmp(key)).is_le()).saturating_sub(1)
+        self.0
+            .partition_point(|leaf| {
+                leaf.start.cmp(&start).then_with(|| leaf.first_key().cmp(key)).is_le()
+            })
+            .saturating_sub(1)
     }
 
     /// Returns the replaced row.
@@ -177,12 +194,18 @@ impl Part {
         None
     }
 
-    fn range<'a>(&'a self, from: &'a [u8], to: &'a [u8]) -> impl DoubleEndedIterator<Item = &'a Row> {
+    fn range<'a>(
+        &'a self,
+        from: &'a [u8],
+        to: &'a [u8],
+    ) -> impl DoubleEndedIterator<Item = &'a Row> {
         let first = self.0.partition_point(|leaf| leaf.first_key() <= from).saturating_sub(1);
         let end = self.0.partition_point(|leaf| leaf.first_key() < to).max(first);
         self.0[first..end].iter().flat_map(move |Leaf { rows, .. }| {
             let first = rows.partition_point(|(_, row)| row.key() < from);
-            rows[first..rows.partition_point(|(_, row)| row.key() < to).max(first)].iter().map(|(_, row)| row)
+            rows[first..rows.partition_point(|(_, row)| row.key() < to).max(first)]
+                .iter()
+                .map(|(_, row)| row)
         })
     }
 }

@@ -140,7 +140,8 @@ pub type Persist = Box<dyn FnOnce() -> Result<(), StoreError> + Send>;
 pub type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 /// A [`RowVisitor`] that may fail.
-pub type FallibleRowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError>;
+pub type FallibleRowVisitor<'a> =
+    &'a mut dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, StoreError>;
 
 /// An immutable view of a store.
 pub trait StoreView: Send + Sync + 'static {
@@ -159,7 +160,12 @@ pub trait StoreView: Send + Sync + 'static {
     fn scan_back(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError>;
 
     /// Like [`StoreView::scan`], but stops and fails if `visit` fails.
-    fn try_scan(&self, from: &[u8], to: &[u8], visit: FallibleRowVisitor<'_>) -> Result<(), StoreError> {
+    fn try_scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        visit: FallibleRowVisitor<'_>,
+    ) -> Result<(), StoreError> {
         let mut failed = None;
         self.scan(from, to, &mut |key, value| {
             visit(key, value).unwrap_or_else(|error| {

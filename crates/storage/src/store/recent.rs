@@ -75,9 +75,14 @@ impl<S: StateStore> RecentStore<S> {
     fn wait_for_checkpoint(&self) -> Result<MutexGuard<'_, Checkpoints>, StoreError> {
         let (state, ended) = &*self.checkpoints;
         let state = state.lock().expect("no thread panics with this lock");
-        let state = ended.wait_while(state, |state| *state == Checkpoints::Running).expect("no thread panics with this lock");
+        let state = ended
+            .wait_while(state, |state| *state == Checkpoints::Running)
+            .expect("no thread panics with this lock");
         if *state == Checkpoints::Failed {
-            return Err(StoreError::Io { detail: "no more writes are accepted: a checkpoint failed".to_owned(), source: None });
+            return Err(StoreError::Io {
+                detail: "no more writes are accepted: a checkpoint failed".to_owned(),
+                source: None,
+            });
         }
         Ok(state)
     }
@@ -99,7 +104,11 @@ impl<S: StateStore> RecentStore<S> {
     }
 
     fn finish_checkpoint(&self, rows: &SortedRows) -> Result<(), StoreError> {
-        let written = if rows.bytes == 0 { Ok(()) } else { self.engine.write_sorted(&mut rows.rows().map(Row::to_write)) };
+        let written = if rows.bytes == 0 {
+            Ok(())
+        } else {
+            self.engine.write_sorted(&mut rows.rows().map(Row::to_write))
+        };
         match written {
             // Views now read them from the disk, as a scrub must. Single reads still find them by their hash.
             Ok(()) => self.change().written.sorted = SortedRows::default(),
@@ -139,12 +148,16 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
         let mut scratch = Vec::with_capacity(1 << 10);
-        let rows: Vec<Row> = batch.into_writes().into_iter().map(|write| Row::new(&write, &mut scratch)).collect();
+        let rows: Vec<Row> =
+            batch.into_writes().into_iter().map(|write| Row::new(&write, &mut scratch)).collect();
         let mut layers = self.change();
         rows.into_iter().for_each(|row| layers.recent.insert(row));
         let is_full = layers.recent.memory_bytes() > RECENT_BYTES_MAX;
         drop(layers);
-        let is_running = || *self.checkpoints.0.lock().expect("no thread panics with this lock") == Checkpoints::Running;
+        let is_running = || {
+            *self.checkpoints.0.lock().expect("no thread panics with this lock")
+                == Checkpoints::Running
+        };
         match is_full {
             false => Ok(()),
             // The next one begins soon after it.
@@ -198,7 +211,10 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     fn view(&self) -> Result<RecentView<S::View>, StoreError> {
         let layers = self.read();
         // With the lock, so that no later checkpoint is in the view.
-        Ok(RecentView { layers: [layers.recent.sorted.clone(), layers.written.sorted.clone()], engine: self.engine.view()? })
+        Ok(RecentView {
+            layers: [layers.recent.sorted.clone(), layers.written.sorted.clone()],
+            engine: self.engine.view()?,
+        })
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -231,18 +247,30 @@ impl<V: StoreView> StoreView for RecentView<V> {
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
-        let layers = self.layers.iter().map(|layer| Box::new(layer.range(from, to).rev()) as Sorted<'_>);
-        overlay(layers.collect(), |a, b| b.cmp(a), |visit| self.engine.scan_back(from, to, visit), visit)
+        let layers =
+            self.layers.iter().map(|layer| Box::new(layer.range(from, to).rev()) as Sorted<'_>);
+        overlay(
+            layers.collect(),
+            |a, b| b.cmp(a),
+            |visit| self.engine.scan_back(from, to, visit),
+            visit,
+        )
     }
 }
 
 type Sorted<'a> = Box<dyn Iterator<Item = &'a Row> + 'a>;
 
 /// Merges two layers. Rows of the first one hide those of the second.
-fn merge<'a>(newer: Sorted<'a>, older: Sorted<'a>, compare: fn(&[u8], &[u8]) -> Ordering) -> Sorted<'a> {
+fn merge<'a>(
+    newer: Sorted<'a>,
+    older: Sorted<'a>,
+    compare: fn(&[u8], &[u8]) -> Ordering,
+) -> Sorted<'a> {
     let (mut newer, mut older) = (newer.peekable(), older.peekable());
     Box::new(std::iter::from_fn(move || {
-        let (Some(new), Some(old)) = (newer.peek(), older.peek()) else { return newer.next().or_else(|| older.next()) };
+        let (Some(new), Some(old)) = (newer.peek(), older.peek()) else {
+            return newer.next().or_else(|| older.next());
+        };
         match compare(new.key(), old.key()) {
             Ordering::Greater => return older.next(),
             Ordering::Equal => _ = older.next(),
@@ -299,13 +327,20 @@ mod tests {
 
     type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    fn rows(view: &impl StoreView, from: &[u8], to: &[u8], count: usize, back: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+    fn rows(
+        view: &impl StoreView,
+        from: &[u8],
+        to: &[u8],
+        count: usize,
+        back: bool,
+    ) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut found = Vec::new();
         let mut visit = |key: &[u8], value: &[u8]| {
             found.push((key.to_vec(), value.to_vec()));
             if found.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
-        if back { view.scan_back(from, to, &mut visit) } else { view.scan(from, to, &mut visit) }.expect("no faults");
+        if back { view.scan_back(from, to, &mut visit) } else { view.scan(from, to, &mut visit) }
+            .expect("no faults");
         found
     }
 
@@ -324,11 +359,15 @@ mod tests {
     fn store_equals_a_map() {
         let mut rng = Rng::new(5);
         for _ in 0..20 {
-            let (mut store, mut model, mut durable) = (RecentStore::new(SimulatedStore::new()), Model::new(), Model::new());
+            let (mut store, mut model, mut durable) =
+                (RecentStore::new(SimulatedStore::new()), Model::new(), Model::new());
             let mut writing: Option<(Persist, Model)> = None;
             for step in 0..400u32 {
                 match rng.below(10) {
-                    0 if writing.is_none() => writing = Some((store.begin_persist().expect("none is running"), model.clone())),
+                    0 if writing.is_none() => {
+                        writing =
+                            Some((store.begin_persist().expect("none is running"), model.clone()))
+                    }
                     1 => {
                         if let Some((write, copy)) = writing.take() {
                             let is_full = rng.chance(1, 3);
@@ -364,14 +403,31 @@ mod tests {
                         store.write(batch).expect("no faults");
                     }
                 }
-                let (from, to, count, back) = (random_key(&mut rng), random_key(&mut rng), rng.between(1, 40) as usize, rng.chance(1, 2));
-                let range = model.range(from.clone()..to.clone().max(from.clone())).map(|(key, value)| (key.clone(), value.clone()));
-                let expected: Vec<_> = if back { range.rev().take(count).collect() } else { range.take(count).collect() };
+                let (from, to, count, back) = (
+                    random_key(&mut rng),
+                    random_key(&mut rng),
+                    rng.between(1, 40) as usize,
+                    rng.chance(1, 2),
+                );
+                let range = model
+                    .range(from.clone()..to.clone().max(from.clone()))
+                    .map(|(key, value)| (key.clone(), value.clone()));
+                let expected: Vec<_> = if back {
+                    range.rev().take(count).collect()
+                } else {
+                    range.take(count).collect()
+                };
                 let mut view = store.view().expect("no faults");
                 assert_eq!(rows(&view, &from, &to, count, back), expected);
-                assert_eq!(store.get(&from).expect("no faults").map(Vec::from), model.get(&from).cloned());
+                assert_eq!(
+                    store.get(&from).expect("no faults").map(Vec::from),
+                    model.get(&from).cloned()
+                );
                 view.keep_only(&to[..1]);
-                assert_eq!(view.get(&to).expect("no faults").map(Vec::from), model.get(&to).cloned());
+                assert_eq!(
+                    view.get(&to).expect("no faults").map(Vec::from),
+                    model.get(&to).cloned()
+                );
             }
         }
     }
@@ -383,11 +439,13 @@ mod tests {
         let value = Bytes::from(vec![0; 1 << 20]);
         let fill = || {
             let mut batch = WriteBatch::default();
-            (0..=RECENT_BYTES_MAX >> 20).for_each(|key| batch.put(key.to_be_bytes().to_vec().into(), value.clone()));
+            (0..=RECENT_BYTES_MAX >> 20)
+                .for_each(|key| batch.put(key.to_be_bytes().to_vec().into(), value.clone()));
             store.write(batch).expect("no faults");
         };
         fill();
-        let (write, has_ended) = (store.begin_persist().expect("none is running"), AtomicBool::new(false));
+        let (write, has_ended) =
+            (store.begin_persist().expect("none is running"), AtomicBool::new(false));
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| {
                 fill();
@@ -432,6 +490,9 @@ mod tests {
         store.engine().fail_writes(Some(InjectedFault::Device));
         assert!(matches!(store.persist(), Err(StoreError::Io { .. })));
         // The process ends only later.
-        assert_eq!(store.view().and_then(|view| view.get(b"key")).expect("a row").as_deref(), Some(&b"new"[..]));
+        assert_eq!(
+            store.view().and_then(|view| view.get(b"key")).expect("a row").as_deref(),
+            Some(&b"new"[..])
+        );
     }
 }

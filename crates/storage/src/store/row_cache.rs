@@ -27,7 +27,12 @@ impl RowCache {
     }
 
     /// `tables` is a number that changes whenever a row does.
-    pub(super) fn get<E>(&self, key: &[u8], tables: u64, read: impl FnOnce() -> Result<Option<Bytes>, E>) -> Result<Option<Bytes>, E> {
+    pub(super) fn get<E>(
+        &self,
+        key: &[u8],
+        tables: u64,
+        read: impl FnOnce() -> Result<Option<Bytes>, E>,
+    ) -> Result<Option<Bytes>, E> {
         if let Some((_, value)) = self.0.get(key).filter(|(read_from, _)| *read_from == tables) {
             return Ok(Some(value));
         }

@@ -47,10 +47,13 @@ pub struct SimulatedView(Arc<Rows>);
 impl InjectedFault {
     fn error(self, detail: &str) -> StoreError {
         match self {
-            InjectedFault::DiskFull => StoreError::DiskFull(io::Error::from(io::ErrorKind::StorageFull)),
-            InjectedFault::Device | InjectedFault::Torn => {
-                StoreError::Io { detail: detail.to_owned(), source: Some(io::Error::other("injected device error")) }
+            InjectedFault::DiskFull => {
+                StoreError::DiskFull(io::Error::from(io::ErrorKind::StorageFull))
             }
+            InjectedFault::Device | InjectedFault::Torn => StoreError::Io {
+                detail: detail.to_owned(),
+                source: Some(io::Error::other("injected device error")),
+            },
         }
     }
 }
@@ -58,7 +61,10 @@ impl InjectedFault {
 impl Inner {
     fn check(&self) -> Result<(), StoreError> {
         match self.failed {
-            Some(why) => Err(StoreError::Io { detail: format!("no more writes are accepted: {why}"), source: None }),
+            Some(why) => Err(StoreError::Io {
+                detail: format!("no more writes are accepted: {why}"),
+                source: None,
+            }),
             None => Ok(()),
         }
     }
@@ -111,7 +117,8 @@ impl SimulatedStore {
             apply(&mut rows, batch.writes());
         }
         let bytes = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        let survivor = Inner { rows: Arc::new(rows.clone()), durable: rows, bytes, ..Inner::default() };
+        let survivor =
+            Inner { rows: Arc::new(rows.clone()), durable: rows, bytes, ..Inner::default() };
         SimulatedStore(Arc::new(Mutex::new(survivor)))
     }
 
@@ -133,7 +140,8 @@ impl SimulatedStore {
             return None;
         }
         let chosen = rng.below(inner.rows.len() as u64) as usize;
-        let (key, value) = inner.rows.iter().nth(chosen).map(|(key, value)| (key.clone(), value.clone()))?;
+        let (key, value) =
+            inner.rows.iter().nth(chosen).map(|(key, value)| (key.clone(), value.clone()))?;
         if value.is_empty() {
             return None;
         }
@@ -210,7 +218,8 @@ impl StateStore for SimulatedStore {
         if self.inner().write_fault == Some(InjectedFault::DiskFull) {
             return Err(InjectedFault::DiskFull.error("no row was written"));
         }
-        let is_torn = self.inner().write_fault.take_if(|fault| *fault == InjectedFault::Torn).is_some();
+        let is_torn =
+            self.inner().write_fault.take_if(|fault| *fault == InjectedFault::Torn).is_some();
         let written = rows.filter(|row| !is_torn || row.key[0] == TABLE_STATE).collect();
         self.write(WriteBatch { writes: written })?;
         self.persist()
@@ -250,7 +259,10 @@ impl SimulatedView {
     }
 }
 
-fn visit_rows<'a>(rows: impl Iterator<Item = (&'a Bytes, &'a Bytes)>, visit: RowVisitor<'_>) -> Result<(), StoreError> {
+fn visit_rows<'a>(
+    rows: impl Iterator<Item = (&'a Bytes, &'a Bytes)>,
+    visit: RowVisitor<'_>,
+) -> Result<(), StoreError> {
     for (key, value) in rows {
         if visit(key, value).is_break() {
             break;

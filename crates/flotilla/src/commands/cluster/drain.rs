@@ -20,8 +20,11 @@ pub(super) struct DrainArgs {
 impl DrainArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let path = format!("/v1/cluster/nodes/{}/drain", encode_segment(self.node.as_bytes()));
-        let (parameters, done) =
-            if self.undo { ("undo=true", "receives its share of replicas again") } else { ("", "is drained and stays in the cluster") };
+        let (parameters, done) = if self.undo {
+            ("undo=true", "receives its share of replicas again")
+        } else {
+            ("", "is drained and stays in the cluster")
+        };
         self.task.run_node_task(Method::POST, &path, parameters, done).await
     }
 }

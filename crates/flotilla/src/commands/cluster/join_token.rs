@@ -28,14 +28,22 @@ impl JoinTokenArgs {
         if self.list {
             return print(&self.target.client().get(PATH).await?);
         }
-        let request = Request::new(Method::POST, format!("{PATH}?expires={}&rotate={}", self.expires, self.rotate));
-        let response: Value = serde_json::from_slice(&self.target.send(&request).await?.body).context("invalid response")?;
+        let request = Request::new(
+            Method::POST,
+            format!("{PATH}?expires={}&rotate={}", self.expires, self.rotate),
+        );
+        let response: Value = serde_json::from_slice(&self.target.send(&request).await?.body)
+            .context("invalid response")?;
         let token = response["token"].as_str().context("the response has no token")?;
         if !std::io::stdout().is_terminal() {
             return print_line(token);
         }
         let status = self.target.cluster_status().await?;
-        let urls = status.members().filter_map(|node| Some(format!("https://{}", node.http.as_ref()?)));
-        print_line(&format!("flotilla serve --join {} --join-token {token}", urls.take(3).collect::<Vec<_>>().join(",")))
+        let urls =
+            status.members().filter_map(|node| Some(format!("https://{}", node.http.as_ref()?)));
+        print_line(&format!(
+            "flotilla serve --join {} --join-token {token}",
+            urls.take(3).collect::<Vec<_>>().join(",")
+        ))
     }
 }

@@ -25,10 +25,13 @@ impl LeaderArgs {
         let path = format!("/v1/shards/{}/leader", encode_segment(shard.as_bytes()));
         let to = match to {
             // Without a name, each request would choose another node.
-            None if !task.dry_run && !task.no_wait => Some(parse(&task.target.send(&Request::new(Method::POST, &*path)).await?)?.to),
+            None if !task.dry_run && !task.no_wait => {
+                Some(parse(&task.target.send(&Request::new(Method::POST, &*path)).await?)?.to)
+            }
             to => to,
         };
-        let parameters = to.map_or_else(String::new, |to| format!("to={}", encode_segment(to.as_bytes())));
+        let parameters =
+            to.map_or_else(String::new, |to| format!("to={}", encode_segment(to.as_bytes())));
         let response = task.repeat(Method::POST, &path, &parameters, |_| ()).await?;
         if task.json {
             return print_json(&response.body);

@@ -21,8 +21,12 @@ impl LocateArgs {
         if self.show.json {
             return print_json(&body);
         }
-        let Location { slot, shard, leader, replicas } = serde_json::from_slice(&body).context("invalid response")?;
+        let Location { slot, shard, leader, replicas } =
+            serde_json::from_slice(&body).context("invalid response")?;
         let leader = leader.unwrap_or_else(|| "unknown".to_owned());
-        print_line(&format!("slot {slot}, shard {shard}, leader {leader}, replicas on {}", replicas.join(", ")))
+        print_line(&format!(
+            "slot {slot}, shard {shard}, leader {leader}, replicas on {}",
+            replicas.join(", ")
+        ))
     }
 }

@@ -19,6 +19,11 @@ pub(super) struct MergeArgs {
 impl MergeArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let [shard, neighbor] = [self.shard, self.neighbor].map(|id| encode_segment(id.as_bytes()));
-        migrations::run(&self.task, &format!("/v1/shards/{shard}/merge"), &format!("with={neighbor}")).await
+        migrations::run(
+            &self.task,
+            &format!("/v1/shards/{shard}/merge"),
+            &format!("with={neighbor}"),
+        )
+        .await
     }
 }

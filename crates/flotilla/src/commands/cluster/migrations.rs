@@ -17,13 +17,23 @@ pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result
     let mut moved = BTreeSet::new();
     let show = |response: &Response| {
         if let Ok(ReshardTask { shards_total, shards_planned, migrations }) = parse(response) {
-            moved.extend(migrations.iter().map(|migration| (migration.slots, migration.source, migration.target)));
-            bar.set_message(format!("{}{} now, {shards_planned} planned", migration_table(&migrations), shards(shards_total)));
+            moved.extend(
+                migrations
+                    .iter()
+                    .map(|migration| (migration.slots, migration.source, migration.target)),
+            );
+            bar.set_message(format!(
+                "{}{} now, {shards_planned} planned",
+                migration_table(&migrations),
+                shards(shards_total)
+            ));
         }
     };
     let response = task.repeat_until_interrupted(Method::POST, path, parameters, show).await;
     bar.finish_and_clear();
-    let response = response?.context("interrupted: the cluster continues; `flotilla cluster status` shows the progress")?;
+    let response = response?.context(
+        "interrupted: the cluster continues; `flotilla cluster status` shows the progress",
+    )?;
     if task.json {
         return print_json(&response.body);
     }
@@ -33,7 +43,10 @@ pub(super) async fn run(task: &TaskArgs, path: &str, parameters: &str) -> Result
     let ReshardTask { shards_total, shards_planned, migrations } = parse(&response)?;
     let verb = if task.dry_run { "would" } else { "will" };
     for MigrationStatus { source, target, slots: [first, last], bytes_total, .. } in migrations {
-        print_line(&format!("slots {first}-{last} {verb} move from {source} to {target}, about {} to copy", HumanBytes(bytes_total)))?;
+        print_line(&format!(
+            "slots {first}-{last} {verb} move from {source} to {target}, about {} to copy",
+            HumanBytes(bytes_total)
+        ))?;
     }
     print_line(&match response.status {
         200 if !task.dry_run => format!("the cluster has {}", shards(shards_total)),
@@ -56,11 +69,16 @@ pub(super) fn migration_table(migrations: &[MigrationStatus]) -> String {
             m.source.to_string(),
             m.target.to_string(),
             m.rule.to_string(),
-            m.waits_for.as_ref().map_or_else(|| m.phase.to_string(), |reason| format!("waits for {reason}")),
+            m.waits_for
+                .as_ref()
+                .map_or_else(|| m.phase.to_string(), |reason| format!("waits for {reason}")),
             HumanBytes(m.bytes_done).to_string(),
             HumanBytes(m.bytes_total).to_string(),
             cell(m.eta_ms.map(|ms| HumanDuration(Duration::from_millis(ms)))),
         ]
     };
-    short_table(["SLOTS", "FROM", "TO", "RULE", "PHASE", "COPIED", "OF", "LEFT"], migrations.iter().map(row))
+    short_table(
+        ["SLOTS", "FROM", "TO", "RULE", "PHASE", "COPIED", "OF", "LEFT"],
+        migrations.iter().map(row),
+    )
 }

@@ -8,7 +8,11 @@ use flotilla_types::ByteSize;
 
 pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {
     let status = args.target.cluster_status().await?;
-    if args.json { print_json(&serde_json::to_vec(&status.nodes)?) } else { print(node_table(&status).as_bytes()) }
+    if args.json {
+        print_json(&serde_json::to_vec(&status.nodes)?)
+    } else {
+        print(node_table(&status).as_bytes())
+    }
 }
 
 pub(super) fn node_table(status: &ClusterStatus) -> String {
@@ -26,6 +30,7 @@ pub(super) fn node_table(status: &ClusterStatus) -> String {
         ]
     };
     let header = header(["NODE", "STATE", "HTTP", "PEER", "ZONE", "REPLICAS", "LEADERS", "BYTES"]);
-    let rows: Vec<Vec<String>> = std::iter::once(header).chain(status.nodes.iter().map(row)).collect();
+    let rows: Vec<Vec<String>> =
+        std::iter::once(header).chain(status.nodes.iter().map(row)).collect();
     table(&rows)
 }

@@ -33,14 +33,18 @@ impl RebalanceCommand {
         let (task, parameters) = match self {
             RebalanceCommand::Pause(task) => (task, "paused=true".to_owned()),
             RebalanceCommand::Resume(task) => (task, "paused=false".to_owned()),
-            RebalanceCommand::Limit { rate, task } => (task, format!("bytes_per_second={}B", rate.0)),
+            RebalanceCommand::Limit { rate, task } => {
+                (task, format!("bytes_per_second={}B", rate.0))
+            }
             RebalanceCommand::Status(task) => (task, String::new()),
         };
-        let response = task.repeat(Method::POST, "/v1/cluster/rebalance", &parameters, |_| ()).await?;
+        let response =
+            task.repeat(Method::POST, "/v1/cluster/rebalance", &parameters, |_| ()).await?;
         if task.json {
             return print_json(&response.body);
         }
-        let RebalancingTask { paused, bytes_per_second } = serde_json::from_slice(&response.body).context("invalid response")?;
+        let RebalancingTask { paused, bytes_per_second } =
+            serde_json::from_slice(&response.body).context("invalid response")?;
         let state = if paused { "paused" } else { "on" };
         let rate = match bytes_per_second {
             0 => "without a limit".to_owned(),

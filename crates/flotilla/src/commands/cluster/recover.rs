@@ -35,14 +35,21 @@ pub(super) struct RecoverArgs {
 impl RecoverArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let response = self.request("dry_run=true").await?;
-        let task: RecoveryTask = serde_json::from_slice(&response.body).context("invalid response")?;
-        print(if self.json { response.body.to_vec() } else { plan_text(&task).into_bytes() }.as_slice())?;
+        let task: RecoveryTask =
+            serde_json::from_slice(&response.body).context("invalid response")?;
+        print(
+            if self.json { response.body.to_vec() } else { plan_text(&task).into_bytes() }
+                .as_slice(),
+        )?;
         if is_done(&task) {
             return Ok(());
         }
         let Some(id) = &self.plan else {
             if !self.json && !task.lost.is_empty() {
-                print_line(&format!("nothing was changed; to carry this out: flotilla cluster recover --plan {}", task.plan))?;
+                print_line(&format!(
+                    "nothing was changed; to carry this out: flotilla cluster recover --plan {}",
+                    task.plan
+                ))?;
             }
             return Ok(());
         };
@@ -60,7 +67,9 @@ impl RecoverArgs {
                 return Ok(response);
             }
             if Instant::now() > give_up_at {
-                return Err(anyhow!("some groups are not recovered yet: run the command again to see the progress"));
+                return Err(anyhow!(
+                    "some groups are not recovered yet: run the command again to see the progress"
+                ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -95,8 +104,11 @@ fn is_done(task: &RecoveryTask) -> bool {
 /// Has one line for all groups with the same result.
 fn plan_text(task: &RecoveryTask) -> String {
     if is_done(task) {
-        let unreachable =
-            if task.unreachable.is_empty() { String::new() } else { format!(" (not reachable: {})", task.unreachable.join(", ")) };
+        let unreachable = if task.unreachable.is_empty() {
+            String::new()
+        } else {
+            format!(" (not reachable: {})", task.unreachable.join(", "))
+        };
         return format!("every group has a quorum: nothing to recover{unreachable}\n");
     }
     let mut lines = Vec::new();
@@ -111,7 +123,10 @@ fn plan_text(task: &RecoveryTask) -> String {
             task.removed.join(", ")
         ));
         if !task.unreachable.is_empty() {
-            lines.push(format!("not reachable, but not needed for a quorum: {}", task.unreachable.join(", ")));
+            lines.push(format!(
+                "not reachable, but not needed for a quorum: {}",
+                task.unreachable.join(", ")
+            ));
         }
         lines.push(match task.healthy {
             0 => "no group has a quorum".to_owned(),
@@ -130,10 +145,17 @@ fn results(task: &RecoveryTask) -> Vec<String> {
             Some(_) => Source::Learner,
             None => Source::Nothing,
         };
-        let nodes = if lost.lost_nodes.is_empty() { "removed nodes".to_owned() } else { lost.lost_nodes.join(", ") };
+        let nodes = if lost.lost_nodes.is_empty() {
+            "removed nodes".to_owned()
+        } else {
+            lost.lost_nodes.join(", ")
+        };
         groups.entry((&lost.node, nodes, source)).or_default().push(lost);
     }
-    let line = |((node, lost_nodes, source), groups): ((&str, String, Source), Vec<&LostGroupStatus>)| {
+    let line = |((node, lost_nodes, source), groups): (
+        (&str, String, Source),
+        Vec<&LostGroupStatus>,
+    )| {
         let shards: Vec<Option<ShardId>> = groups.iter().map(|lost| lost.shard).collect();
         let names = group_names(&shards);
         let replicas = || groups.iter().filter_map(|lost| lost.replica.as_ref());
@@ -149,7 +171,9 @@ fn results(task: &RecoveryTask) -> Vec<String> {
             Source::Nothing if shards == [None] => format!(
                 "the control group continues on {node} with the latest copy of its state on any node; its replicas were on {lost_nodes}"
             ),
-            Source::Nothing => format!("DATA LOST in {names}: no replica is left ({lost_nodes}); they restart EMPTY on {node}"),
+            Source::Nothing => format!(
+                "DATA LOST in {names}: no replica is left ({lost_nodes}); they restart EMPTY on {node}"
+            ),
         }
     };
     groups.into_iter().map(line).collect()
@@ -160,12 +184,18 @@ fn next_steps(task: &RecoveryTask) -> String {
         "every group has a quorum again; start new nodes with --join to restore the missing replicas\n\
          if you deleted users or revoked tokens recently, do it again: the recovery may have undone it\n\
          do not start {} again: delete their data directories, then run `flotilla cluster status`",
-        if task.removed.is_empty() { "the removed nodes".to_owned() } else { task.removed.join(", ") }
+        if task.removed.is_empty() {
+            "the removed nodes".to_owned()
+        } else {
+            task.removed.join(", ")
+        }
     )
 }
 
 fn group_names(shards: &[Option<ShardId>]) -> String {
-    let name = |shard: &Option<ShardId>| shard.map_or_else(|| "the control group".to_owned(), |shard| shard.to_string());
+    let name = |shard: &Option<ShardId>| {
+        shard.map_or_else(|| "the control group".to_owned(), |shard| shard.to_string())
+    };
     if shards.len() > NAMES_MAX {
         let first: Vec<String> = shards.iter().take(3).map(name).collect();
         return format!("{} groups ({}, ...)", shards.len(), first.join(", "));
@@ -184,26 +214,41 @@ mod tests {
 
     #[test]
     fn groups_with_same_result_share_a_line() {
-        let replica =
-            |voter, keys: u64, bytes: u64| json!({"voter": voter, "keys": keys, "bytes": bytes, "term": 2, "index": 9, "agreed": 9});
+        let replica = |voter, keys: u64, bytes: u64| json!({"voter": voter, "keys": keys, "bytes": bytes, "term": 2, "index": 9, "agreed": 9});
         let group = |shard: u64, replica: serde_json::Value| json!({"shard": shard, "node": "n1", "keeps": replica, "gone": ["n2", "n3"]});
         let mut lost: Vec<_> = (0..61).map(|shard| group(shard, replica(true, 10, 1024))).collect();
         lost.push(group(61, replica(false, 1, 2)));
         lost.push(group(62, json!(null)));
         lost.push(group(63, json!(null)));
-        let text = text(json!({"plan": "00ff", "gone": ["n2", "n3"], "absent": ["n9"], "whole": 1, "under_way": [], "lost": lost}));
+        let text = text(
+            json!({"plan": "00ff", "gone": ["n2", "n3"], "absent": ["n9"], "whole": 1, "under_way": [], "lost": lost}),
+        );
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 7, "{text}");
         assert!(lines[1].starts_with("removes n2, n3 permanently."), "{text}");
-        assert!(lines[4].starts_with("61 groups (s0, s1, s2, ...) will use the replica on n1 (610 keys, 61.00 KiB)"), "{text}");
-        assert!(lines[5].starts_with("s61 will use the replica on n1 (1 keys, 2 B), which had no vote"), "{text}");
-        assert_eq!(lines[6], "DATA LOST in s62, s63: no replica is left (n2, n3); they restart EMPTY on n1");
+        assert!(
+            lines[4].starts_with(
+                "61 groups (s0, s1, s2, ...) will use the replica on n1 (610 keys, 61.00 KiB)"
+            ),
+            "{text}"
+        );
+        assert!(
+            lines[5].starts_with("s61 will use the replica on n1 (1 keys, 2 B), which had no vote"),
+            "{text}"
+        );
+        assert_eq!(
+            lines[6],
+            "DATA LOST in s62, s63: no replica is left (n2, n3); they restart EMPTY on n1"
+        );
     }
 
     #[test]
     fn plan_without_lost_groups_has_one_line() {
         let healthy = json!({"plan": "00", "gone": [], "absent": ["n3"], "whole": 65, "under_way": [], "lost": []});
-        assert_eq!(text(healthy), "every group has a quorum: nothing to recover (not reachable: n3)\n");
+        assert_eq!(
+            text(healthy),
+            "every group has a quorum: nothing to recover (not reachable: n3)\n"
+        );
         let in_progress = json!({"plan": "00", "gone": [], "absent": [], "whole": 1, "under_way": [null, 3], "lost": []});
         assert_eq!(text(in_progress), "the control group, s3 are being recovered\n");
     }

@@ -24,8 +24,13 @@ impl RemoveArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let path = format!("/v1/cluster/nodes/{}", encode_segment(self.node.as_bytes()));
         let (parameters, done) = match (self.force, self.allow_degraded) {
-            (true, _) => ("force=true", "is removed; its replicas are created again if there are enough nodes"),
-            (false, true) => ("allow_degraded=true", "is removed: its data directory can be deleted"),
+            (true, _) => (
+                "force=true",
+                "is removed; its replicas are created again if there are enough nodes",
+            ),
+            (false, true) => {
+                ("allow_degraded=true", "is removed: its data directory can be deleted")
+            }
             (false, false) => ("", "is removed: its data directory can be deleted"),
         };
         self.task.run_node_task(Method::DELETE, &path, parameters, done).await

@@ -23,13 +23,20 @@ impl ReplaceArgs {
     pub(super) async fn run(self) -> Result<(), CommandError> {
         let ReplaceArgs { old, new, task } = self;
         if old == new {
-            return Err(CommandError::Usage(format!("{old} cannot replace itself: first start the new node under another name")));
+            return Err(CommandError::Usage(format!(
+                "{old} cannot replace itself: first start the new node under another name"
+            )));
         }
         let status = task.target.cluster_status().await?;
-        let state = |name: &str| status.node(name).map(|node| &*node.state).ok_or_else(|| anyhow!("unknown node {name}"));
+        let state = |name: &str| {
+            status.node(name).map(|node| &*node.state).ok_or_else(|| anyhow!("unknown node {name}"))
+        };
         let (old_state, new_state) = (state(&old)?, state(&new)?);
         if !matches!(new_state, "up" | "joining") {
-            return Err(anyhow!("{new} is {new_state} and cannot receive replicas: start it with --join first").into());
+            return Err(anyhow!(
+                "{new} is {new_state} and cannot receive replicas: start it with --join first"
+            )
+            .into());
         }
         let path = format!("/v1/cluster/nodes/{}", encode_segment(old.as_bytes()));
         let parameters = if old_state == "down" { "force=true" } else { "" };

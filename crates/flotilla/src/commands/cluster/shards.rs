@@ -8,7 +8,11 @@ use indicatif::HumanBytes;
 
 pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {
     let status = args.target.cluster_status().await?;
-    if args.json { print_json(&serde_json::to_vec(&status.shards)?) } else { print(shard_table(&status).as_bytes()) }
+    if args.json {
+        print_json(&serde_json::to_vec(&status.shards)?)
+    } else {
+        print(shard_table(&status).as_bytes())
+    }
 }
 
 pub(super) fn shard_table(status: &ClusterStatus) -> String {
@@ -21,9 +25,18 @@ pub(super) fn shard_table(status: &ClusterStatus) -> String {
         let replicas: Vec<String> = shard.replicas.iter().map(replica).collect();
         let leader = shard.leader.clone().unwrap_or_else(|| "none".to_owned());
         let (bytes, load) = (HumanBytes(shard.bytes).to_string(), cell(shard.load));
-        vec![shard.id.to_string(), format!("{first}-{last}"), bytes, load, leader, shard.term.to_string(), replicas.join(", ")]
+        vec![
+            shard.id.to_string(),
+            format!("{first}-{last}"),
+            bytes,
+            load,
+            leader,
+            shard.term.to_string(),
+            replicas.join(", "),
+        ]
     };
     let header = header(["SHARD", "SLOTS", "DATA", "LOAD", "LEADER", "TERM", "REPLICAS"]);
-    let rows: Vec<Vec<String>> = std::iter::once(header).chain(status.shards.iter().map(row)).collect();
+    let rows: Vec<Vec<String>> =
+        std::iter::once(header).chain(status.shards.iter().map(row)).collect();
     table(&rows)
 }

@@ -28,14 +28,25 @@ impl SplitArgs {
         if let Some(total) = total {
             return migrations::run(&task, "/v1/cluster/split", &format!("total={total}")).await;
         }
-        let shard = shard.ok_or_else(|| CommandError::Usage("expected a shard or --total: see `flotilla cluster shards`".to_owned()))?;
+        let shard = shard.ok_or_else(|| {
+            CommandError::Usage(
+                "expected a shard or --total: see `flotilla cluster shards`".to_owned(),
+            )
+        })?;
         let path = format!("/v1/shards/{}/split", encode_segment(shard.as_bytes()));
         let slot = match slot {
             Some(slot) => slot,
             // Without a slot, a repeated request would split the shard again.
             None => {
-                let plan = task.target.send(&Request::new(Method::POST, format!("{path}?dry_run=true"))).await?;
-                migrations::parse(&plan)?.migrations.first().context("invalid response: no split is planned")?.slots[0]
+                let plan = task
+                    .target
+                    .send(&Request::new(Method::POST, format!("{path}?dry_run=true")))
+                    .await?;
+                migrations::parse(&plan)?
+                    .migrations
+                    .first()
+                    .context("invalid response: no split is planned")?
+                    .slots[0]
             }
         };
         migrations::run(&task, &path, &format!("slot={slot}")).await

@@ -45,7 +45,10 @@ impl StatusArgs {
                     print(format!("{clear}{last}\n").as_bytes())?;
                 }
                 // The cluster may respond again later.
-                Err(error) => print(format!("{clear}{last}no response: {:#}\n", anyhow::Error::from(error)).as_bytes())?,
+                Err(error) => print(
+                    format!("{clear}{last}no response: {:#}\n", anyhow::Error::from(error))
+                        .as_bytes(),
+                )?,
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
         }
@@ -58,40 +61,61 @@ fn parse(body: &[u8]) -> anyhow::Result<ClusterStatus> {
 
 /// The members that anyone on the network can use.
 pub(crate) fn insecure_nodes(status: &ClusterStatus) -> Vec<&str> {
-    let open = status.members().filter(|node| node.plain_links && !node.peer.as_deref().is_some_and(is_loopback));
+    let open = status
+        .members()
+        .filter(|node| node.plain_links && !node.peer.as_deref().is_some_and(is_loopback));
     open.map(|node| node.name.as_str()).collect()
 }
 
 fn text(status: &ClusterStatus) -> String {
     let mut lines = vec![format!("cluster {}", status.cluster_id), status.health.to_string()];
     if !status.authoritative {
-        lines.push(format!("{} cannot reach the leader of the control group; this is its local view", status.seen_by));
+        lines.push(format!(
+            "{} cannot reach the leader of the control group; this is its local view",
+            status.seen_by
+        ));
     }
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
-    lines.extend(
-        status.last_backup_ms.map(|ms| format!("last backup: {} ago", HumanDuration(now().saturating_sub(Duration::from_millis(ms))))),
-    );
+    lines.extend(status.last_backup_ms.map(|ms| {
+        format!(
+            "last backup: {} ago",
+            HumanDuration(now().saturating_sub(Duration::from_millis(ms)))
+        )
+    }));
     if status.rotating_ca {
         lines.push("the old certificate authority is still valid: retire it with `flotilla cluster rotate-ca --finish`".to_owned());
     }
     let open = insecure_nodes(status);
     if !open.is_empty() {
-        lines.push(format!("warning: anyone on the network has full access, because of --insecure on {}", open.join(", ")));
+        lines.push(format!(
+            "warning: anyone on the network has full access, because of --insecure on {}",
+            open.join(", ")
+        ));
     }
     if status.rebalancing.paused {
-        lines.push("rebalancing is paused: resume it with `flotilla cluster rebalance resume`".to_owned());
+        lines.push(
+            "rebalancing is paused: resume it with `flotilla cluster rebalance resume`".to_owned(),
+        );
     }
     if status.rebalancing.throttled {
         let rate = ByteSize(status.rebalancing.bytes_per_second);
         lines.push(format!("each node sends moving replicas at {rate}/s: change it with `flotilla cluster rebalance limit`"));
     }
     if status.shards_planned > status.shards_total {
-        lines.push(format!("shards are splitting: {} now, {} planned", status.shards_total, status.shards_planned));
+        lines.push(format!(
+            "shards are splitting: {} now, {} planned",
+            status.shards_total, status.shards_planned
+        ));
     }
     lines.extend(status.hot_slots.iter().map(|HotSlot { slot, shard, by, percent }| {
         format!("hot slot {slot} has {percent}% of the {by} of {shard} and cannot be split: use more keys or hash tags")
     }));
-    let mut parts = vec![lines.join("\n") + "\n", node_table(status), move_table(status), migration_table(&status.migrations)];
+    let mut parts = vec![
+        lines.join("\n") + "\n",
+        node_table(status),
+        move_table(status),
+        migration_table(&status.migrations),
+    ];
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
 }
@@ -152,16 +176,37 @@ mod tests {
         )
         .expect("the response of the contract");
         let text = text(&status);
-        assert!(text.contains("degraded: 2 nodes, 1 shard: cannot lose another node\n- n2 does not answer\n"), "{text}");
-        assert!(text.contains("rebalancing is paused: resume it with `flotilla cluster rebalance resume`"), "{text}");
+        assert!(
+            text.contains(
+                "degraded: 2 nodes, 1 shard: cannot lose another node\n- n2 does not answer\n"
+            ),
+            "{text}"
+        );
+        assert!(
+            text.contains(
+                "rebalancing is paused: resume it with `flotilla cluster rebalance resume`"
+            ),
+            "{text}"
+        );
         assert!(text.contains("--insecure on n2\n"), "{text}");
-        assert!(text.contains("at 1MiB/s") && text.contains("the upgrade waits for n2\n"), "{text}");
+        assert!(
+            text.contains("at 1MiB/s") && text.contains("the upgrade waits for n2\n"),
+            "{text}"
+        );
         assert!(
             text.contains("MOVE  FROM  TO  PHASE        SENT   OF        LEFT\ns0    -     n2  catching-up  512 B  2.00 KiB  3 seconds"),
             "{text}"
         );
-        assert!(text.contains("n1    up     127.0.0.1:7070  127.0.0.1:7071  a     1         1        2KiB"), "{text}");
-        assert!(text.contains("8192-16383  s0    s1  size  waits for a leader  1 B     2 B  -\n"), "{text}");
+        assert!(
+            text.contains(
+                "n1    up     127.0.0.1:7070  127.0.0.1:7071  a     1         1        2KiB"
+            ),
+            "{text}"
+        );
+        assert!(
+            text.contains("8192-16383  s0    s1  size  waits for a leader  1 B     2 B  -\n"),
+            "{text}"
+        );
         assert!(text.contains("hot slot 9 has 80% of the load of s0"), "{text}");
         assert_eq!(
             shard_table(&status),

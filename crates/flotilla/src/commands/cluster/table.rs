@@ -13,7 +13,10 @@ pub(super) fn cell(value: Option<impl ToString>) -> String {
 }
 
 /// The first rows and the number of the others. Without rows, the text is empty.
-pub(super) fn short_table<const N: usize>(names: [&str; N], mut rows: impl ExactSizeIterator<Item = Vec<String>>) -> String {
+pub(super) fn short_table<const N: usize>(
+    names: [&str; N],
+    mut rows: impl ExactSizeIterator<Item = Vec<String>>,
+) -> String {
     let mut shown = vec![header(names)];
     shown.extend(rows.by_ref().take(SHORT_ROWS_MAX));
     shown.extend((rows.len() > 0).then(|| vec![format!("and {} more", rows.len())]));
@@ -23,10 +26,13 @@ pub(super) fn short_table<const N: usize>(names: [&str; N], mut rows: impl Exact
 /// Aligns the columns.
 pub(super) fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(String::len).max().unwrap_or(0);
+    let width = |column: usize| {
+        rows.iter().filter_map(|row| row.get(column)).map(String::len).max().unwrap_or(0)
+    };
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let line = |row: &Vec<String>| {
-        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}")).collect();
+        let cells: Vec<String> =
+            row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}")).collect();
         cells.join("  ").trim_end().to_owned() + "\n"
     };
     rows.iter().map(line).collect()

@@ -34,11 +34,21 @@ pub(super) struct TaskArgs {
 
 impl TaskArgs {
     /// Drains or removes a node. `done` completes the sentence that starts with the name of the node.
-    pub(super) async fn run_node_task(self, method: Method, path: &str, parameters: &str, done: &str) -> Result<(), CommandError> {
+    pub(super) async fn run_node_task(
+        self,
+        method: Method,
+        path: &str,
+        parameters: &str,
+        done: &str,
+    ) -> Result<(), CommandError> {
         let mut progress = Progress::new(self.progress_bar("{bar:40} {pos}/{len} replicas  {msg}"));
-        let response = self.repeat_until_interrupted(method, path, parameters, |response| progress.show(response)).await;
+        let response = self
+            .repeat_until_interrupted(method, path, parameters, |response| progress.show(response))
+            .await;
         progress.bar.finish_and_clear();
-        let response = response?.context("interrupted: the cluster continues; run the command again to see the progress")?;
+        let response = response?.context(
+            "interrupted: the cluster continues; run the command again to see the progress",
+        )?;
         if self.json {
             return print_json(&response.body);
         }
@@ -50,7 +60,10 @@ impl TaskArgs {
             return print(plan_text(&task.plan.unwrap_or_default()).as_bytes());
         }
         print_line(&match response.status {
-            202 => format!("{} {}: {} replicas left; run the command again to see the progress", task.state, task.node, task.replicas_left),
+            202 => format!(
+                "{} {}: {} replicas left; run the command again to see the progress",
+                task.state, task.node, task.replicas_left
+            ),
             _ => format!("{} {done}", task.node),
         })
     }
@@ -58,8 +71,10 @@ impl TaskArgs {
     /// It is only visible on a terminal.
     pub(super) fn progress_bar(&self, template: &str) -> ProgressBar {
         let is_visible = !self.json && !self.dry_run && std::io::stderr().is_terminal();
-        let target = if is_visible { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-        ProgressBar::with_draw_target(Some(0), target).with_style(ProgressStyle::with_template(template).expect("a valid template"))
+        let target =
+            if is_visible { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+        ProgressBar::with_draw_target(Some(0), target)
+            .with_style(ProgressStyle::with_template(template).expect("a valid template"))
     }
 
     /// Like [`TaskArgs::repeat`], but returns `None` after Ctrl-C.
@@ -96,7 +111,9 @@ impl TaskArgs {
                     give_up_at = Instant::now() + SILENCE_TIME_MAX;
                     show(&response);
                 }
-                Ok(response) if matches!(response.status, 503 | 504) && Instant::now() + POLL_INTERVAL < give_up_at => {}
+                Ok(response)
+                    if matches!(response.status, 503 | 504)
+                        && Instant::now() + POLL_INTERVAL < give_up_at => {}
                 Ok(response) => return response.into_success(),
                 // The request names the desired state, so repeating it is safe.
                 Err(_) if was_accepted && Instant::now() < give_up_at => {}
@@ -116,8 +133,14 @@ fn plan_text(plan: &[PlannedChange]) -> String {
     };
     for planned in plan {
         let group = planned.shard.map_or_else(|| "control".to_owned(), |shard| shard.to_string());
-        let names = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(", ") };
-        text += &format!("{group:>7}  {} -> {}  {}\n", names(&planned.from), names(&planned.to), HumanBytes(planned.bytes));
+        let names =
+            |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(", ") };
+        text += &format!(
+            "{group:>7}  {} -> {}  {}\n",
+            names(&planned.from),
+            names(&planned.to),
+            HumanBytes(planned.bytes)
+        );
     }
     text
 }
@@ -151,8 +174,13 @@ impl Progress {
         let moved = self.replicas_max - task.replicas_left;
         self.bar.set_length(self.replicas_max);
         self.bar.set_position(moved);
-        let time_left = self.start.elapsed().checked_div(moved as u32).map(|each| each * task.replicas_left as u32);
-        let time_left = time_left.map_or_else(String::new, |time| format!(", {} left", HumanDuration(time)));
+        let time_left = self
+            .start
+            .elapsed()
+            .checked_div(moved as u32)
+            .map(|each| each * task.replicas_left as u32);
+        let time_left =
+            time_left.map_or_else(String::new, |time| format!(", {} left", HumanDuration(time)));
         self.bar.set_message(format!("{}{time_left}", HumanBytes(task.bytes_left)));
     }
 }

@@ -71,11 +71,20 @@ impl Run {
             let (round, index) = (number / node_count, number % node_count);
             let (spec, process) = &mut demo.nodes[index];
             let process = process.as_mut().expect("only `Demo::watch` removes processes");
-            ensure!(process.ended()?.is_none(), "{} ended before it was killed or frozen: {}", spec.name, spec.output_tail());
+            ensure!(
+                process.ended()?.is_none(),
+                "{} ended before it was killed or frozen: {}",
+                spec.name,
+                spec.output_tail()
+            );
             // In the next round, each node has the other fault.
             let is_kill = (round + index).is_multiple_of(2);
             self.clients.begin_fault();
-            self.activity.replace(format!("{} {}", spec.name, if is_kill { "killed" } else { "frozen" }));
+            self.activity.replace(format!(
+                "{} {}",
+                spec.name,
+                if is_kill { "killed" } else { "frozen" }
+            ));
             // `kill` would block the clients, which run on this thread.
             process.signal(if is_kill { libc::SIGKILL } else { libc::SIGSTOP });
             let is_over = timeout(FAULT_TIME, &mut end).await.is_ok();
@@ -85,7 +94,9 @@ impl Run {
             } else {
                 process.signal(libc::SIGCONT);
             }
-            wait_ready(spec, process, RECOVERY_TIME_MAX).await.with_context(|| format!("{} did not come back", spec.name))?;
+            wait_ready(spec, process, RECOVERY_TIME_MAX)
+                .await
+                .with_context(|| format!("{} did not come back", spec.name))?;
             wait_healthy(&client, node_count).await.context("the cluster did not recover")?;
             if self.bar.is_hidden() {
                 // The run continues if the output is closed.
@@ -108,8 +119,12 @@ impl Run {
 
     /// The gap is from the last fault.
     fn progress(&self) -> String {
-        let (acknowledged, lost) = (HumanCount(self.clients.acknowledged()), self.clients.count(Problem::Lost));
-        let text = format!("{acknowledged} acknowledged, {lost} lost, longest gap {}", in_ms(self.clients.gaps().last()));
+        let (acknowledged, lost) =
+            (HumanCount(self.clients.acknowledged()), self.clients.count(Problem::Lost));
+        let text = format!(
+            "{acknowledged} acknowledged, {lost} lost, longest gap {}",
+            in_ms(self.clients.gaps().last())
+        );
         let activity = self.activity.borrow();
         if activity.is_empty() { text } else { format!("{text}  ({activity})") }
     }
@@ -117,8 +132,12 @@ impl Run {
     fn verdict(&self) -> String {
         let (acknowledged, gaps) = (HumanCount(self.clients.acknowledged()), self.clients.gaps());
         let (lost, wrong) = (self.clients.count(Problem::Lost), self.clients.count(Problem::Wrong));
-        let (gap, faults) = (in_ms(gaps.iter().max()), if gaps.len() == 1 { "fault" } else { "faults" });
-        format!("{acknowledged} writes acknowledged, {lost} lost, {wrong} wrong; longest gap {gap} over {} {faults}", gaps.len())
+        let (gap, faults) =
+            (in_ms(gaps.iter().max()), if gaps.len() == 1 { "fault" } else { "faults" });
+        format!(
+            "{acknowledged} writes acknowledged, {lost} lost, {wrong} wrong; longest gap {gap} over {} {faults}",
+            gaps.len()
+        )
     }
 }
 

@@ -30,24 +30,41 @@ impl Facts {
     /// If no endpoint responds.
     pub(super) async fn collect(target: &Target) -> anyhow::Result<Facts> {
         let first = target.cluster_status().await;
-        let mut views = vec![first.context("cannot get the status of the cluster from --endpoint")?];
+        let mut views =
+            vec![first.context("cannot get the status of the cluster from --endpoint")?];
         let mut nodes = BTreeMap::new();
         // The local token is valid only on its own node.
-        let member = target.local_node().filter(|_| target.token.is_none()).and_then(|node| node.as_member());
+        let member = target
+            .local_node()
+            .filter(|_| target.token.is_none())
+            .and_then(|node| node.as_member());
         // A view may be old, so others can have more members.
         loop {
-            let members = views.iter().flat_map(ClusterStatus::members).filter(|node| !nodes.contains_key(&node.name));
-            let scheme = if member.is_some() || target.endpoints().iter().any(Endpoint::is_tls) { "https" } else { "http" };
-            let endpoints =
-                members.filter_map(|node| Some((node.name.clone(), format!("{scheme}://{}", node.http.as_ref()?).parse().ok()?)));
+            let members = views
+                .iter()
+                .flat_map(ClusterStatus::members)
+                .filter(|node| !nodes.contains_key(&node.name));
+            let scheme = if member.is_some() || target.endpoints().iter().any(Endpoint::is_tls) {
+                "https"
+            } else {
+                "http"
+            };
+            let endpoints = members.filter_map(|node| {
+                Some((
+                    node.name.clone(),
+                    format!("{scheme}://{}", node.http.as_ref()?).parse().ok()?,
+                ))
+            });
             let unknown: BTreeMap<String, Endpoint> = endpoints.collect();
             if unknown.is_empty() {
                 break;
             }
             let mut requests = JoinSet::new();
             for (name, endpoint) in unknown {
-                let client = Client::new(vec![endpoint.with_token(target.token.clone())], target.timeout);
-                let client = client.with_authorities(member.clone().or_else(|| target.authorities()));
+                let client =
+                    Client::new(vec![endpoint.with_token(target.token.clone())], target.timeout);
+                let client =
+                    client.with_authorities(member.clone().or_else(|| target.authorities()));
                 requests.spawn_local(async move { (name, ask(&client).await) });
             }
             for (name, (facts, view)) in requests.join_all().await {
@@ -59,7 +76,9 @@ impl Facts {
         let mut status = views.swap_remove(best);
         // Without the leader of the control group, a node knows only the leaders of its own shards.
         for shard in status.shards.iter_mut().filter(|shard| shard.leader.is_none()) {
-            shard.leader = views.iter().find_map(|view| view.shards.iter().find(|seen| seen.id == shard.id)?.leader.clone());
+            shard.leader = views.iter().find_map(|view| {
+                view.shards.iter().find(|seen| seen.id == shard.id)?.leader.clone()
+            });
         }
         nodes.retain(|name, _| status.node(name).is_some());
         Ok(Facts { status, nodes })
@@ -75,12 +94,14 @@ async fn ask(client: &Client) -> (Result<NodeFacts, ClientError>, Option<Cluster
     let half_trip = asked.elapsed().unwrap_or_default().as_secs_f64() / 2.0;
     let here = asked.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() + half_trip;
     let clock = metrics.get("flotilla_clock_seconds").map(|there| (there - here, half_trip));
-    let view = client.get("/v1/cluster").await.ok().and_then(|body| serde_json::from_slice(&body).ok());
+    let view =
+        client.get("/v1/cluster").await.ok().and_then(|body| serde_json::from_slice(&body).ok());
     (Ok(NodeFacts { metrics, clock }), view)
 }
 
 /// Reads the text format of Prometheus.
 fn parse(text: &str) -> BTreeMap<String, f64> {
-    let samples = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
+    let samples =
+        text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
     samples.filter_map(|(series, value)| Some((series.to_owned(), value.parse().ok()?))).collect()
 }

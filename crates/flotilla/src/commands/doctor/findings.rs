@@ -59,8 +59,10 @@ const OTHERS: [Check; 7] = [
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let run = |(check, judge): &Check| {
         let (problems, healthy) = judge(facts);
-        let healthy = healthy.filter(|_| problems.is_empty()).map(|text| Finding { check, text, fix: None });
-        let problems = problems.into_iter().map(|(text, fix)| Finding { check, text, fix: Some(fix) });
+        let healthy =
+            healthy.filter(|_| problems.is_empty()).map(|text| Finding { check, text, fix: None });
+        let problems =
+            problems.into_iter().map(|(text, fix)| Finding { check, text, fix: Some(fix) });
         problems.chain(healthy).collect::<Vec<_>>()
     };
     let mut findings: Vec<Finding> = CAUSES.iter().flat_map(run).collect();
@@ -74,13 +76,19 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 impl Facts {
     /// The nodes that responded.
     fn responses(&self) -> impl Iterator<Item = (&str, &NodeFacts)> {
-        self.nodes.iter().filter_map(|(name, response)| Some((name.as_str(), response.as_ref().ok()?)))
+        self.nodes
+            .iter()
+            .filter_map(|(name, response)| Some((name.as_str(), response.as_ref().ok()?)))
     }
 
     /// Metrics of each node that has all of them.
     fn metrics<const N: usize>(&self, names: [&str; N]) -> Vec<(&str, [f64; N])> {
-        let values = |node: &NodeFacts| names.iter().filter_map(|name| node.metrics.get(*name).copied()).collect::<Vec<_>>();
-        self.responses().filter_map(|(name, node)| Some((name, values(node).try_into().ok()?))).collect()
+        let values = |node: &NodeFacts| {
+            names.iter().filter_map(|name| node.metrics.get(*name).copied()).collect::<Vec<_>>()
+        };
+        self.responses()
+            .filter_map(|(name, node)| Some((name, values(node).try_into().ok()?)))
+            .collect()
     }
 
     /// Whether a node is connected to another one; `None` if it does not say so.
@@ -97,14 +105,16 @@ impl Facts {
 impl NodeFacts {
     /// Such as `0.2.0 (format 1)`. `None` while the node starts.
     fn version(&self) -> Option<String> {
-        let labels = self.metrics.keys().find_map(|series| series.strip_prefix("flotilla_build_info{"))?;
+        let labels =
+            self.metrics.keys().find_map(|series| series.strip_prefix("flotilla_build_info{"))?;
         let mut values = labels.split('"').skip(1).step_by(2);
         Some(format!("{} (format {})", values.next()?, values.next().unwrap_or("unknown")))
     }
 }
 
 fn nodes(facts: &Facts) -> Judgement {
-    let problem = |(name, response): (&String, &Result<NodeFacts, ClientError>)| match response {
+    let problem = |(name, response): (&String, &Result<NodeFacts, ClientError>)| {
+        match response {
         Ok(node) if node.version().is_some() => None,
         Ok(_) => Some((format!("{name} is still starting"), "wait until it has read its data; /readyz shows the progress".to_owned())),
         Err(ClientError::TimedOut { endpoint } | ClientError::HandshakeTimedOut { endpoint }) => Some((
@@ -122,15 +132,30 @@ fn nodes(facts: &Facts) -> Judgement {
             let removal = if facts.has_all_leaders() { removal } else { String::new() };
             Some((format!("{name} {state}: {error}"), format!("start it again with the same flags{removal}")))
         }
+    }
     };
-    (facts.nodes.iter().filter_map(problem).collect(), Some(format!("{0} of {0} responding", facts.nodes.len())))
+    (
+        facts.nodes.iter().filter_map(problem).collect(),
+        Some(format!("{0} of {0} responding", facts.nodes.len())),
+    )
 }
 
 fn links(facts: &Facts) -> Judgement {
-    let names: Vec<&str> = facts.responses().filter(|(_, node)| node.version().is_some()).map(|(name, _)| name).collect();
-    let pairs: Vec<(&str, &str)> = names.iter().enumerate().flat_map(|(at, a)| names[at + 1..].iter().map(|b| (*a, *b))).collect();
-    let address = |name: &str| facts.status.node(name).and_then(|node| node.peer.clone()).unwrap_or_default();
-    let is_broken = |(a, b): &&(&str, &str)| facts.is_linked(a, b) == Some(false) || facts.is_linked(b, a) == Some(false);
+    let names: Vec<&str> = facts
+        .responses()
+        .filter(|(_, node)| node.version().is_some())
+        .map(|(name, _)| name)
+        .collect();
+    let pairs: Vec<(&str, &str)> = names
+        .iter()
+        .enumerate()
+        .flat_map(|(at, a)| names[at + 1..].iter().map(|b| (*a, *b)))
+        .collect();
+    let address =
+        |name: &str| facts.status.node(name).and_then(|node| node.peer.clone()).unwrap_or_default();
+    let is_broken = |(a, b): &&(&str, &str)| {
+        facts.is_linked(a, b) == Some(false) || facts.is_linked(b, a) == Some(false)
+    };
     let problem = |(a, b): &(&str, &str)| {
         let (at_a, at_b) = (address(a), address(b));
         let test = |address: &str| {
@@ -146,23 +171,40 @@ fn links(facts: &Facts) -> Judgement {
             ),
         )
     };
-    let healthy = (!pairs.is_empty()).then(|| "all running nodes are connected to each other".to_owned());
+    let healthy =
+        (!pairs.is_empty()).then(|| "all running nodes are connected to each other".to_owned());
     (pairs.iter().filter(is_broken).map(problem).collect(), healthy)
 }
 
 fn shards(facts: &Facts) -> Judgement {
     let shards = &facts.status.shards;
-    let down: Vec<String> = shards.iter().filter(|shard| shard.leader.is_none()).map(|shard| shard.id.to_string()).collect();
+    let down: Vec<String> = shards
+        .iter()
+        .filter(|shard| shard.leader.is_none())
+        .map(|shard| shard.id.to_string())
+        .collect();
     let problem = || {
         let more = if down.len() > NAMES_MAX { ", ..." } else { "" };
         let names = down[..down.len().min(NAMES_MAX)].join(", ");
         let fix = match facts.nodes.values().all(Result::is_ok) {
             true => "run `flotilla doctor` again in a few seconds: an election may be in progress",
-            false => "start the nodes that are down; if their data is lost, run `flotilla cluster recover`",
+            false => {
+                "start the nodes that are down; if their data is lost, run `flotilla cluster recover`"
+            }
         };
-        (format!("{} of {} have no leader and do not serve requests: {names}{more}", down.len(), shards.len()), fix.to_owned())
+        (
+            format!(
+                "{} of {} have no leader and do not serve requests: {names}{more}",
+                down.len(),
+                shards.len()
+            ),
+            fix.to_owned(),
+        )
     };
-    ((!down.is_empty()).then(problem).into_iter().collect(), Some(format!("all {} have a leader", shards.len())))
+    (
+        (!down.is_empty()).then(problem).into_iter().collect(),
+        Some(format!("all {} have a leader", shards.len())),
+    )
 }
 
 /// What the cluster itself reports, such as missing replicas.
@@ -170,14 +212,17 @@ fn replicas(facts: &Facts) -> Judgement {
     let health = &facts.status.health;
     let problems = health.problems.iter().filter(|_| health.level != HealthLevel::Ok);
     let split = |problem: &String| {
-        let (text, fix) = problem.split_once(": ").unwrap_or((problem, "run `flotilla doctor` again in a few seconds"));
+        let (text, fix) = problem
+            .split_once(": ")
+            .unwrap_or((problem, "run `flotilla doctor` again in a few seconds"));
         (text.to_owned(), fix.to_owned())
     };
     (problems.map(split).collect(), Some(health.summary.clone()))
 }
 
 fn clocks(facts: &Facts) -> Judgement {
-    let mut clocks: Vec<((f64, f64), &str)> = facts.responses().filter_map(|(name, node)| Some((node.clock?, name))).collect();
+    let mut clocks: Vec<((f64, f64), &str)> =
+        facts.responses().filter_map(|(name, node)| Some((node.clock?, name))).collect();
     clocks.sort_by(|a, b| a.0.0.total_cmp(&b.0.0));
     if clocks.len() < 2 {
         return (Vec::new(), None);
@@ -190,7 +235,10 @@ fn clocks(facts: &Facts) -> Judgement {
         let place = if clocks.len() == 2 { "both machines" } else { "its machine" };
         (difference.abs() - error - median_error > CLOCK_SECONDS_MAX).then(|| {
             (
-                format!("the clock of {name} is {:.1} s {direction} that of {reference}", difference.abs()),
+                format!(
+                    "the clock of {name} is {:.1} s {direction} that of {reference}",
+                    difference.abs()
+                ),
                 format!("run `timedatectl set-ntp true` on {place}"),
             )
         })
@@ -205,56 +253,88 @@ fn disk_latency(facts: &Facts) -> Judgement {
     let nodes = facts.metrics(["flotilla_log_sync_recent_seconds"]);
     let problem = |(name, [time]): &(&str, [f64; 1])| {
         let text = format!("{name} needs {:.0} ms to sync its log", time * 1e3);
-        let fix = format!("run `iostat -x 1` on {name} to see what uses its disk, or move its data directory to a faster one");
+        let fix = format!(
+            "run `iostat -x 1` on {name} to see what uses its disk, or move its data directory to a faster one"
+        );
         (*time > SYNC_SECONDS_MAX).then_some((text, fix))
     };
     let slowest = nodes.iter().map(|(_, [time])| *time).reduce(f64::max);
-    let healthy = slowest.map(|time| format!("a log sync takes at most {:.1} ms on average", time * 1e3));
+    let healthy =
+        slowest.map(|time| format!("a log sync takes at most {:.1} ms on average", time * 1e3));
     (nodes.iter().filter_map(problem).collect(), healthy)
 }
 
 fn disk_space(facts: &Facts) -> Judgement {
     let nodes = facts.metrics(["flotilla_disk_free_bytes", "flotilla_disk_total_bytes"]);
     let problem = |(name, [free, total]): &(&str, [f64; 2])| {
-        let text = format!("{name} has {} of {} free", HumanBytes(*free as u64), HumanBytes(*total as u64));
-        let fix = "delete other files, enlarge the file system, or start another node with --join".to_owned();
+        let text = format!(
+            "{name} has {} of {} free",
+            HumanBytes(*free as u64),
+            HumanBytes(*total as u64)
+        );
+        let fix = "delete other files, enlarge the file system, or start another node with --join"
+            .to_owned();
         (*free < DISK_FREE_MIN.min(total / 5.0)).then_some((text, fix))
     };
-    (nodes.iter().filter_map(problem).collect(), least(&nodes).map(|free| format!("at least {} free", HumanBytes(free as u64))))
+    (
+        nodes.iter().filter_map(problem).collect(),
+        least(&nodes).map(|free| format!("at least {} free", HumanBytes(free as u64))),
+    )
 }
 
 fn open_files(facts: &Facts) -> Judgement {
     let nodes = facts.metrics(["process_max_fds", "process_open_fds"]);
     let problem = |(name, [limit, open]): &(&str, [f64; 2])| {
         let text = format!("{name} may open {limit} files and has opened {open}");
-        let fix = format!("restart {name} after `ulimit -n 65536`, or with LimitNOFILE=65536 in its systemd unit");
+        let fix = format!(
+            "restart {name} after `ulimit -n 65536`, or with LimitNOFILE=65536 in its systemd unit"
+        );
         (*limit < FILES_MIN || *open > limit * 0.8).then_some((text, fix))
     };
-    (nodes.iter().filter_map(problem).collect(), least(&nodes).map(|limit| format!("each node may open at least {limit}")))
+    (
+        nodes.iter().filter_map(problem).collect(),
+        least(&nodes).map(|limit| format!("each node may open at least {limit}")),
+    )
 }
 
 fn memory(facts: &Facts) -> Judgement {
     let nodes = facts.metrics(["flotilla_memory_available_bytes"]);
     let problem = |(name, [bytes]): &(&str, [f64; 1])| {
         let text = format!("the machine of {name} has {} available", HumanBytes(*bytes as u64));
-        let fix = "stop other programs there, or restart the node with a smaller --store-cache-bytes".to_owned();
+        let fix =
+            "stop other programs there, or restart the node with a smaller --store-cache-bytes"
+                .to_owned();
         (*bytes < MEMORY_AVAILABLE_MIN).then_some((text, fix))
     };
-    (nodes.iter().filter_map(problem).collect(), least(&nodes).map(|bytes| format!("at least {} available", HumanBytes(bytes as u64))))
+    (
+        nodes.iter().filter_map(problem).collect(),
+        least(&nodes).map(|bytes| format!("at least {} available", HumanBytes(bytes as u64))),
+    )
 }
 
 fn versions(facts: &Facts) -> Judgement {
     let mut versions: BTreeMap<Vec<u64>, (String, Vec<&str>)> = BTreeMap::new();
-    for (name, version) in facts.responses().filter_map(|(name, node)| Some((name, node.version()?))) {
+    for (name, version) in
+        facts.responses().filter_map(|(name, node)| Some((name, node.version()?)))
+    {
         // 0.10 is newer than 0.9.
-        let numbers = version.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect();
+        let numbers = version
+            .split(|c: char| !c.is_ascii_digit())
+            .filter_map(|number| number.parse().ok())
+            .collect();
         versions.entry(numbers).or_insert((version, Vec::new())).1.push(name);
     }
-    let texts: Vec<String> = versions.values().map(|(version, nodes)| format!("{version} on {}", nodes.join(", "))).collect();
+    let texts: Vec<String> = versions
+        .values()
+        .map(|(version, nodes)| format!("{version} on {}", nodes.join(", ")))
+        .collect();
     let Some((_, (newest, _))) = versions.pop_last() else { return (Vec::new(), None) };
     let old: Vec<&str> = versions.into_values().flat_map(|(_, nodes)| nodes).collect();
     let fix = format!("install {newest} on {}, and restart one node at a time", old.join(", "));
-    ((!old.is_empty()).then(|| (texts.join("; "), fix)).into_iter().collect(), Some(format!("all nodes run {newest}")))
+    (
+        (!old.is_empty()).then(|| (texts.join("; "), fix)).into_iter().collect(),
+        Some(format!("all nodes run {newest}")),
+    )
 }
 
 fn rebalancing(facts: &Facts) -> Judgement {
@@ -267,29 +347,46 @@ fn certificates(facts: &Facts) -> Judgement {
     let problem = |(name, [seconds]): &(&str, [f64; 1])| {
         let text = match *seconds {
             0.0 => format!("the certificate of {name} has expired"),
-            seconds => format!("the certificate of {name} expires in {}", HumanDuration(Duration::from_secs_f64(seconds))),
+            seconds => format!(
+                "the certificate of {name} expires in {}",
+                HumanDuration(Duration::from_secs_f64(seconds))
+            ),
         };
-        let fix = format!("replace the files of --tls-cert and --tls-key on {name}; it reads them again without a restart");
+        let fix = format!(
+            "replace the files of --tls-cert and --tls-key on {name}; it reads them again without a restart"
+        );
         (*seconds < CERTIFICATE_SECONDS_MIN).then_some((text, fix))
     };
-    (nodes.iter().filter_map(problem).collect(), least(&nodes).map(|_| "none expires within a week".to_owned()))
+    (
+        nodes.iter().filter_map(problem).collect(),
+        least(&nodes).map(|_| "none expires within a week".to_owned()),
+    )
 }
 
 fn security(facts: &Facts) -> Judgement {
     let open = insecure_nodes(&facts.status).join(", ");
-    let fix = "give clients tokens and https:// URLs, then restart one node at a time without --insecure";
-    let problem = (!open.is_empty()).then(|| (format!("anyone on the network has full access through {open}"), fix.to_owned()));
+    let fix =
+        "give clients tokens and https:// URLs, then restart one node at a time without --insecure";
+    let problem = (!open.is_empty())
+        .then(|| (format!("anyone on the network has full access through {open}"), fix.to_owned()));
     (problem.into_iter().collect(), Some("no node is open to the network".to_owned()))
 }
 
 fn stored_data(facts: &Facts) -> Judgement {
     let nodes = facts.metrics(["flotilla_damaged_replicas"]);
     let problem = |(name, [count]): &(&str, [f64; 1])| {
-        let text = format!("{name} has {count} damaged replicas, which are replaced when the other nodes have their data");
-        let fix = format!("start the nodes that are down; to find the damaged files, stop {name} and run `flotilla check --data-dir DIR`");
+        let text = format!(
+            "{name} has {count} damaged replicas, which are replaced when the other nodes have their data"
+        );
+        let fix = format!(
+            "start the nodes that are down; to find the damaged files, stop {name} and run `flotilla check --data-dir DIR`"
+        );
         (*count > 0.0).then_some((text, fix))
     };
-    (nodes.iter().filter_map(problem).collect(), least(&nodes).map(|_| "no damaged replicas".to_owned()))
+    (
+        nodes.iter().filter_map(problem).collect(),
+        least(&nodes).map(|_| "no damaged replicas".to_owned()),
+    )
 }
 
 /// The lowest first value.

@@ -29,7 +29,10 @@ impl DoctorArgs {
         let findings = findings(&Facts::collect(&self.target).await?);
         for Finding { check, text, fix } in &findings {
             print_line(&match fix {
-                _ if self.json => json!({ "check": check, "ok": fix.is_none(), "text": text, "fix": fix }).to_string(),
+                _ if self.json => {
+                    json!({ "check": check, "ok": fix.is_none(), "text": text, "fix": fix })
+                        .to_string()
+                }
                 None => format!("ok    {check}: {text}"),
                 Some(fix) => format!("fail  {check}: {text}\n      fix: {fix}"),
             })?;

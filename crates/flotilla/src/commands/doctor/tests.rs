@@ -29,7 +29,10 @@ fn healthy() -> Facts {
         "health": { "level": "ok", "can_lose_nodes": 1, "summary": "can lose any 1 node", "problems": [], "unreachable": [], "shards_incomplete": 0 },
     });
     let facts = |name: &str| {
-        let links = names.iter().filter(|peer| **peer != name).map(|peer| (format!("flotilla_link_up{{peer=\"{peer}\"}}"), 1.0));
+        let links = names
+            .iter()
+            .filter(|peer| **peer != name)
+            .map(|peer| (format!("flotilla_link_up{{peer=\"{peer}\"}}"), 1.0));
         let values = [
             ("flotilla_build_info{version=\"0.9.0\",format=\"1\"}", 1.0),
             ("flotilla_log_sync_recent_seconds", 0.002),
@@ -41,7 +44,8 @@ fn healthy() -> Facts {
             ("flotilla_damaged_replicas", 0.0),
             ("flotilla_certificate_remaining_seconds", 20.0 * 86_400.0),
         ];
-        let metrics: BTreeMap<String, f64> = links.chain(values.map(|(name, value)| (name.to_owned(), value))).collect();
+        let metrics: BTreeMap<String, f64> =
+            links.chain(values.map(|(name, value)| (name.to_owned(), value))).collect();
         NodeFacts { metrics, clock: Some((0.001, 0.001)) }
     };
     let nodes = names.map(|name| (name.to_owned(), Ok(facts(name)))).into();
@@ -59,7 +63,13 @@ impl Facts {
 
     /// The other nodes lose their connections, and the cluster reports missing replicas.
     fn lose(&mut self, node: &str, error: impl Fn(Endpoint) -> ClientError) {
-        let endpoint = self.status.node(node).and_then(|node| node.http.clone()).expect("an address").parse().expect("valid");
+        let endpoint = self
+            .status
+            .node(node)
+            .and_then(|node| node.http.clone())
+            .expect("an address")
+            .parse()
+            .expect("valid");
         self.nodes.insert(node.to_owned(), Err(error(endpoint)));
         for other in self.nodes.values_mut().flatten() {
             other.metrics.insert(format!("flotilla_link_up{{peer=\"{node}\"}}"), 0.0);
@@ -68,7 +78,8 @@ impl Facts {
     }
 
     fn degrade(&mut self, problem: &str) {
-        (self.status.health.level, self.status.health.shards_incomplete) = (HealthLevel::Degraded, 2);
+        (self.status.health.level, self.status.health.shards_incomplete) =
+            (HealthLevel::Degraded, 2);
         self.status.health.problems.push(problem.to_owned());
     }
 }
@@ -81,7 +92,8 @@ fn refused(endpoint: Endpoint) -> ClientError {
 fn healthy_cluster_has_one_line_per_check() {
     let findings = findings(&healthy());
     assert!(findings.iter().all(|finding| finding.fix.is_none()), "{findings:?}");
-    let lines: Vec<String> = findings.iter().map(|finding| format!("{}: {}", finding.check, finding.text)).collect();
+    let lines: Vec<String> =
+        findings.iter().map(|finding| format!("{}: {}", finding.check, finding.text)).collect();
     let expected = [
         "nodes: 3 of 3 responding",
         "links: all running nodes are connected to each other",
@@ -123,7 +135,10 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
         ),
         (
             |facts| facts.node("n3").clock = Some((3600.001, 0.001)),
-            &[("the clock of n3 is 3600.0 s ahead of that of n2", "run `timedatectl set-ntp true` on its machine")],
+            &[(
+                "the clock of n3 is 3600.0 s ahead of that of n2",
+                "run `timedatectl set-ntp true` on its machine",
+            )],
         ),
         (
             |facts| facts.set("n1", "flotilla_log_sync_recent_seconds", 0.25),
@@ -148,13 +163,17 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
         ),
         (
             |facts| facts.set("n3", "flotilla_disk_free_bytes", GIB),
-            &[("n3 has 1.00 GiB of 100.00 GiB free", "delete other files, enlarge the file system, or start another node with --join")],
+            &[(
+                "n3 has 1.00 GiB of 100.00 GiB free",
+                "delete other files, enlarge the file system, or start another node with --join",
+            )],
         ),
         (
             |facts| {
                 let metrics = &mut facts.node("n3").metrics;
                 metrics.retain(|name, _| !name.starts_with("flotilla_build_info"));
-                metrics.insert("flotilla_build_info{version=\"0.10.0\",format=\"2\"}".to_owned(), 1.0);
+                metrics
+                    .insert("flotilla_build_info{version=\"0.10.0\",format=\"2\"}".to_owned(), 1.0);
             },
             &[(
                 "0.9.0 (format 1) on n1, n2; 0.10.0 (format 2) on n3",
@@ -182,15 +201,24 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
                 facts.status.shards.iter_mut().for_each(|shard| shard.leader = None);
             },
             &[
-                ("n2 is down: cannot connect to http://10.0.0.2:7070", "start it again with the same flags"),
-                ("n3 is down: cannot connect to http://10.0.0.3:7070", "start it again with the same flags"),
+                (
+                    "n2 is down: cannot connect to http://10.0.0.2:7070",
+                    "start it again with the same flags",
+                ),
+                (
+                    "n3 is down: cannot connect to http://10.0.0.3:7070",
+                    "start it again with the same flags",
+                ),
                 (
                     "2 of 2 have no leader and do not serve requests: s0, s1",
                     "start the nodes that are down; if their data is lost, run `flotilla cluster recover`",
                 ),
             ],
         ),
-        (|facts| facts.status.rebalancing.paused = true, &[("paused", "run `flotilla cluster rebalance resume`")]),
+        (
+            |facts| facts.status.rebalancing.paused = true,
+            &[("paused", "run `flotilla cluster rebalance resume`")],
+        ),
         (
             |facts| facts.degrade("2 shards have 2 of 3 replicas: start another node with --join"),
             &[("2 shards have 2 of 3 replicas", "start another node with --join")],
@@ -214,10 +242,17 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
                 facts.lose("n2", refused);
                 facts.nodes.insert("n2".to_owned(), Ok(NodeFacts::default()));
             },
-            &[("n2 is still starting", "wait until it has read its data; /readyz shows the progress")],
+            &[(
+                "n2 is still starting",
+                "wait until it has read its data; /readyz shows the progress",
+            )],
         ),
         (
-            |facts| _ = facts.nodes.insert("n3".to_owned(), Err(refused("10.0.0.3:7070".parse().expect("valid")))),
+            |facts| {
+                _ = facts
+                    .nodes
+                    .insert("n3".to_owned(), Err(refused("10.0.0.3:7070".parse().expect("valid"))))
+            },
             &[(
                 "n3 runs, but this machine has no access: cannot connect to http://10.0.0.3:7070",
                 "open this port in the firewall, or restart n3 with an --advertise-http that clients reach",
@@ -228,7 +263,10 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
         let mut facts = healthy();
         plant(&mut facts);
         let findings = findings(&facts);
-        let problems: Vec<(&str, &str)> = findings.iter().filter_map(|found| Some((&*found.text, found.fix.as_deref()?))).collect();
+        let problems: Vec<(&str, &str)> = findings
+            .iter()
+            .filter_map(|found| Some((&*found.text, found.fix.as_deref()?)))
+            .collect();
         assert_eq!(problems, expected);
     }
 }

@@ -13,14 +13,22 @@ pub(super) const EVENTS: [&str; 3] = [KILLED, PAUSED, CUT];
 const FAULTS_MAX: usize = 2;
 
 /// Causes one fault after the other, and repairs each one.
-pub(super) async fn inject(world: &World<'_>, pause_ms_max: u64, mut rng: Rng) -> anyhow::Result<()> {
+pub(super) async fn inject(
+    world: &World<'_>,
+    pause_ms_max: u64,
+    mut rng: Rng,
+) -> anyhow::Result<()> {
     while !world.stop_faults.get() {
         tokio::time::sleep(Duration::from_millis(rng.between(200, pause_ms_max))).await;
-        if world.stop_faults.get() || world.nodes.iter().filter(|node| node.has_fault.get()).count() >= FAULTS_MAX {
+        if world.stop_faults.get()
+            || world.nodes.iter().filter(|node| node.has_fault.get()).count() >= FAULTS_MAX
+        {
             continue;
         }
         let free: Vec<usize> = (0..world.nodes.len())
-            .filter(|node| !world.nodes[*node].has_fault.get() && world.cluster.borrow().has_process(*node))
+            .filter(|node| {
+                !world.nodes[*node].has_fault.get() && world.cluster.borrow().has_process(*node)
+            })
             .collect();
         let Some(&node) = rng.pick(&free) else { continue };
         world.nodes[node].has_fault.set(true);
@@ -67,7 +75,12 @@ async fn cut(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Result<()
     let time = Duration::from_millis(rng.between(500, 8_000));
     world.count(CUT);
     let names: Vec<String> = cut.others.iter().map(|other| world.name(*other)).collect();
-    log(format!("{} is cut off from {} ({:?}) for {time:?}", world.name(node), names.join(", "), cut.direction));
+    log(format!(
+        "{} is cut off from {} ({:?}) for {time:?}",
+        world.name(node),
+        names.join(", "),
+        cut.direction
+    ));
     world.networks.cut(&cut)?;
     tokio::time::sleep(time).await;
     world.networks.heal(&cut)

@@ -50,11 +50,19 @@ pub(super) async fn run(world: &World<'_>, pause_ms_max: u64, mut rng: Rng) -> a
 }
 
 /// Splits and merges shards. It does not wait for them: the cluster must complete them before it is balanced.
-pub(super) async fn reshard(world: &World<'_>, pause_ms_max: u64, mut rng: Rng) -> anyhow::Result<()> {
+pub(super) async fn reshard(
+    world: &World<'_>,
+    pause_ms_max: u64,
+    mut rng: Rng,
+) -> anyhow::Result<()> {
     let (mut operator, mut event) = (world.operator_without(0), SPLIT);
     while !world.stop_operators.get() {
         if let Ok(view) = operator.view().await
-            && let Some(path) = if event == SPLIT { rng.pick(&view.shards).map(split_path) } else { merge_path(&view) }
+            && let Some(path) = if event == SPLIT {
+                rng.pick(&view.shards).map(split_path)
+            } else {
+                merge_path(&view)
+            }
             && let Ok(response) = operator.send("POST", &path).await
         {
             match response.status {
@@ -72,7 +80,8 @@ pub(super) async fn reshard(world: &World<'_>, pause_ms_max: u64, mut rng: Rng) 
 }
 
 async fn change_node(world: &World<'_>, rng: &mut Rng) -> anyhow::Result<()> {
-    let free: Vec<usize> = (0..world.nodes.len()).filter(|node| !world.nodes[*node].has_operator.get()).collect();
+    let free: Vec<usize> =
+        (0..world.nodes.len()).filter(|node| !world.nodes[*node].has_operator.get()).collect();
     let Some(&node) = rng.pick(&free).filter(|_| free.len() > NODES_MIN) else { return Ok(()) };
     world.nodes[node].has_operator.set(true);
     let result = match rng.below(10) {
@@ -100,7 +109,11 @@ async fn remove(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Result
 }
 
 async fn drain(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Result<()> {
-    let time = if rng.chance(1, 2) { REMOVAL_TIME_MAX } else { Duration::from_millis(rng.between(500, 12_000)) };
+    let time = if rng.chance(1, 2) {
+        REMOVAL_TIME_MAX
+    } else {
+        Duration::from_millis(rng.between(500, 12_000))
+    };
     log(format!("draining {} for {time:?}", world.name(node)));
     let path = format!("/v1/cluster/nodes/{}/drain", world.name(node));
     match request(world, node, "POST", &path, time, REFUSAL_TIME_MAX).await {
@@ -114,7 +127,11 @@ async fn drain(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Result<
 /// Undoes a removal or drain, also a refused one: the response that accepted it may have been lost.
 async fn undo(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Result<()> {
     let path = format!("/v1/cluster/nodes/{}/drain?undo=true", world.name(node));
-    match world.operator_without(node).send_until("POST", &path, &[200, 202, 404], REQUEST_TIME_MAX).await {
+    match world
+        .operator_without(node)
+        .send_until("POST", &path, &[200, 202, 404], REQUEST_TIME_MAX)
+        .await
+    {
         Ok(response) if response.status == 404 => {
             world.count("removal completed before it was undone");
             return replace(world, node, rng).await;
@@ -132,7 +149,8 @@ async fn force_out(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Res
     world.nodes[node].removal_requested.set(true);
     world.cluster.borrow_mut().kill(&[node]);
     let path = format!("/v1/cluster/nodes/{}?force=true", world.name(node));
-    let is_done = request(world, node, "DELETE", &path, FORCE_TIME_MAX, FORCE_TIME_MAX).await == Change::Done;
+    let is_done =
+        request(world, node, "DELETE", &path, FORCE_TIME_MAX, FORCE_TIME_MAX).await == Change::Done;
     world.nodes[node].has_fault.set(false);
     if is_done {
         world.count(FORCED_OUT);
@@ -146,7 +164,12 @@ async fn force_out(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Res
 async fn replace(world: &World<'_>, node: usize, rng: &mut Rng) -> anyhow::Result<()> {
     world.nodes[node].is_removed.set(true);
     world.reserve(node).await;
-    if wait_for("the end of a removed node", END_TIME_MAX, async || world.cluster.borrow_mut().has_ended(node)).await.is_err() {
+    if wait_for("the end of a removed node", END_TIME_MAX, async || {
+        world.cluster.borrow_mut().has_ended(node)
+    })
+    .await
+    .is_err()
+    {
         world.fault(format!("{} was removed and does not end", world.name(node)));
     }
     if world.take_end(node) == Some(End::NotJoined) {
@@ -184,13 +207,23 @@ async fn pause_rebalancing(world: &World<'_>, rng: &mut Rng) {
     let mut operator = world.operator_without(0);
     let _ = operator.send("POST", "/v1/cluster/rebalance?paused=true").await;
     tokio::time::sleep(Duration::from_millis(rng.between(500, 4_000))).await;
-    if let Err(error) = operator.send_until("POST", "/v1/cluster/rebalance?paused=false", &[200], REQUEST_TIME_MAX).await {
+    if let Err(error) = operator
+        .send_until("POST", "/v1/cluster/rebalance?paused=false", &[200], REQUEST_TIME_MAX)
+        .await
+    {
         world.fault(format!("{error:#}"));
     }
 }
 
 /// Repeats a request until the change is complete, or until it takes too long or is refused for too long.
-async fn request(world: &World<'_>, node: usize, method: &str, path: &str, time_max: Duration, refusal_time_max: Duration) -> Change {
+async fn request(
+    world: &World<'_>,
+    node: usize,
+    method: &str,
+    path: &str,
+    time_max: Duration,
+    refusal_time_max: Duration,
+) -> Change {
     let mut operator = world.operator_without(node);
     let began = Instant::now();
     let mut is_accepted = false;

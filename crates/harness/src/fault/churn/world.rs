@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Last messages of a node that could not join.
-const JOIN_FAILURES: [&str; 2] = ["cannot join the cluster", "use an address that all other nodes can reach"];
+const JOIN_FAILURES: [&str; 2] =
+    ["cannot join the cluster", "use an address that all other nodes can reach"];
 
 pub(super) struct World<'a> {
     pub(super) cluster: RefCell<&'a mut Cluster>,
@@ -89,7 +90,11 @@ impl<'a> World<'a> {
     }
 
     pub(super) fn launch_member(&self, node: usize) -> anyhow::Result<()> {
-        if self.nodes[node].is_removed.get() { Ok(()) } else { self.cluster.borrow_mut().launch(node) }
+        if self.nodes[node].is_removed.get() {
+            Ok(())
+        } else {
+            self.cluster.borrow_mut().launch(node)
+        }
     }
 
     fn delete_data(&self, node: usize) -> anyhow::Result<()> {
@@ -97,7 +102,8 @@ impl<'a> World<'a> {
         // Otherwise the first node would create another cluster.
         cluster.spec_mut(node).join = cluster.addresses_without(node);
         let directory = &cluster.spec(node).data_dir;
-        std::fs::remove_dir_all(directory).with_context(|| format!("removing {}", directory.display()))
+        std::fs::remove_dir_all(directory)
+            .with_context(|| format!("removing {}", directory.display()))
     }
 
     /// Starts a removed node without its data, and waits until it is ready.
@@ -107,10 +113,19 @@ impl<'a> World<'a> {
         self.launch_member(node)?;
         log(format!("{} joins again", self.name(node)));
         let deadline = Instant::now() + 2 * START_TIME_MAX;
-        let mut client = NodeClient::new(self.cluster.borrow().spec(node).http, Duration::from_secs(1));
-        while !client.exchange("GET", "/readyz", b"").await.is_ok_and(|response| response.status == 200) {
+        let mut client =
+            NodeClient::new(self.cluster.borrow().spec(node).http, Duration::from_secs(1));
+        while !client
+            .exchange("GET", "/readyz", b"")
+            .await
+            .is_ok_and(|response| response.status == 200)
+        {
             if Instant::now() > deadline {
-                bail!("{} is not ready after it joined: {}", self.name(node), self.cluster.borrow().spec(node).output_tail());
+                bail!(
+                    "{} is not ready after it joined: {}",
+                    self.name(node),
+                    self.cluster.borrow().spec(node).output_tail()
+                );
             }
             self.restart_if_ended(node)?;
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -128,7 +143,11 @@ impl<'a> World<'a> {
         let (name, output) = (cluster.name(node).to_owned(), cluster.spec(node).output_tail());
         let end = if cluster.reports_removal(node) && self.nodes[node].removal_requested.get() {
             End::Removed
-        } else if output.lines().last().is_some_and(|line| JOIN_FAILURES.iter().any(|failure| line.contains(failure))) {
+        } else if output
+            .lines()
+            .last()
+            .is_some_and(|line| JOIN_FAILURES.iter().any(|failure| line.contains(failure)))
+        {
             End::NotJoined
         } else {
             self.fault(format!("{name} ended without a signal: {output}"));
@@ -140,7 +159,9 @@ impl<'a> World<'a> {
 
     /// Restarts nodes that ended, except those with a fault or an operator.
     pub(super) fn restart_ended_nodes(&self) -> anyhow::Result<()> {
-        let is_free = |node: &usize| !self.nodes[*node].has_fault.get() && !self.nodes[*node].has_operator.get();
+        let is_free = |node: &usize| {
+            !self.nodes[*node].has_fault.get() && !self.nodes[*node].has_operator.get()
+        };
         (0..self.nodes.len()).filter(is_free).try_for_each(|node| self.restart_if_ended(node))
     }
 

@@ -33,9 +33,22 @@ pub(super) enum Kind {
 }
 
 /// Chooses a file that is not damaged yet. Half of the time, each file has the same probability. Otherwise each used byte has.
-pub(super) fn choose(rng: &mut Rng, files: &[Target], damaged: &[&Path], done: &[Damage]) -> Option<Damage> {
-    let taken: Vec<&Path> = damaged.iter().copied().chain(done.iter().map(|damage| damage.target.file.as_path())).map(unit).collect();
-    let free: Vec<&Target> = files.iter().filter(|target| target.bytes > 0 && !taken.contains(&unit(&target.file))).collect();
+pub(super) fn choose(
+    rng: &mut Rng,
+    files: &[Target],
+    damaged: &[&Path],
+    done: &[Damage],
+) -> Option<Damage> {
+    let taken: Vec<&Path> = damaged
+        .iter()
+        .copied()
+        .chain(done.iter().map(|damage| damage.target.file.as_path()))
+        .map(unit)
+        .collect();
+    let free: Vec<&Target> = files
+        .iter()
+        .filter(|target| target.bytes > 0 && !taken.contains(&unit(&target.file)))
+        .collect();
     let target = if rng.chance(1, 2) {
         *rng.pick(&free)?
     } else {
@@ -47,8 +60,10 @@ pub(super) fn choose(rng: &mut Rng, files: &[Target], damaged: &[&Path], done: &
         })?
     };
     // Damage to unused space is interesting too, but less often.
-    let length = if rng.chance(4, 5) && target.bytes_used > 0 { target.bytes_used } else { target.bytes };
-    let kind = if rng.chance(1, 5) { Kind::Truncate } else { Kind::Flip { bit: rng.below(8) as u8 } };
+    let length =
+        if rng.chance(4, 5) && target.bytes_used > 0 { target.bytes_used } else { target.bytes };
+    let kind =
+        if rng.chance(1, 5) { Kind::Truncate } else { Kind::Flip { bit: rng.below(8) as u8 } };
     Some(Damage { target: target.clone(), offset: rng.below(length), kind })
 }
 
@@ -61,11 +76,17 @@ fn unit(file: &Path) -> &Path {
 pub(super) fn files_of(directory: &Path) -> anyhow::Result<Vec<Target>> {
     let (mut found, mut directories) = (Vec::new(), vec![directory.to_owned()]);
     while let Some(directory) = directories.pop() {
-        for entry in fs::read_dir(&directory).with_context(|| format!("listing {}", directory.display()))? {
+        for entry in
+            fs::read_dir(&directory).with_context(|| format!("listing {}", directory.display()))?
+        {
             let file = entry?.path();
             match fs::metadata(&file) {
                 Ok(metadata) if metadata.is_dir() => directories.push(file),
-                Ok(metadata) => found.push(Target { bytes: metadata.len(), bytes_used: metadata.len().min(USED_BYTES_GUESS), file }),
+                Ok(metadata) => found.push(Target {
+                    bytes: metadata.len(),
+                    bytes_used: metadata.len().min(USED_BYTES_GUESS),
+                    file,
+                }),
                 // The node has removed it.
                 Err(_) => {}
             }
@@ -78,7 +99,11 @@ pub(super) fn files_of(directory: &Path) -> anyhow::Result<Vec<Target>> {
 impl Damage {
     pub(super) fn inflict(&self) -> anyhow::Result<()> {
         let path = &self.target.file;
-        let file = OpenOptions::new().read(true).write(true).open(path).with_context(|| format!("opening {}", path.display()))?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(path)
+            .with_context(|| format!("opening {}", path.display()))?;
         match self.kind {
             Kind::Flip { bit } => {
                 let mut byte = [0];

@@ -36,11 +36,13 @@ pub(super) struct Finding {
 }
 
 pub(super) fn check(binary: &Path, directory: &Path) -> anyhow::Result<Checked> {
-    let output = flotilla_command(binary).args(["check", "--json", "--data-dir"]).arg(directory).output()?;
+    let output =
+        flotilla_command(binary).args(["check", "--json", "--data-dir"]).arg(directory).output()?;
     let text = String::from_utf8(output.stdout)?;
     let mut checked = Checked::default();
     for line in text.lines() {
-        let value: serde_json::Value = serde_json::from_str(line).with_context(|| format!("parsing a line of flotilla check: {line}"))?;
+        let value: serde_json::Value = serde_json::from_str(line)
+            .with_context(|| format!("parsing a line of flotilla check: {line}"))?;
         match value["kind"].as_str() {
             Some("file") => checked.files.push(serde_json::from_value(value)?),
             Some("damage" | "note") => checked.findings.push(serde_json::from_value(value)?),
@@ -70,7 +72,8 @@ pub(super) fn judge(damage: &Damage, before: &Checked, after: &Checked) -> Optio
         true => finding.from <= damage.offset || is_truncation,
         false => file.starts_with(&finding.file),
     };
-    let new: Vec<&Finding> = after.findings.iter().filter(|finding| !before.findings.contains(finding)).collect();
+    let new: Vec<&Finding> =
+        after.findings.iter().filter(|finding| !before.findings.contains(finding)).collect();
     let has = |kind: &str| new.iter().filter(is_about).any(|finding| finding.kind == kind);
     if has("damage") {
         return Some(Detection::Found);
@@ -85,5 +88,6 @@ pub(super) fn judge(damage: &Damage, before: &Checked, after: &Checked) -> Optio
 
 /// Writes the marker file again, as `flotilla check` advises. No other node has its content.
 pub(super) fn repair_marker(directory: &Path) -> anyhow::Result<()> {
-    std::fs::write(directory.join("flotilla-data"), "flotilla data-dir, format 1\n").context("writing the marker file")
+    std::fs::write(directory.join("flotilla-data"), "flotilla data-dir, format 1\n")
+        .context("writing the marker file")
 }

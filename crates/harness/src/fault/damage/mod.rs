@@ -62,7 +62,10 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         counts.recover(run, victim).await?;
         let damages = damages.iter().map(Damage::to_string).collect::<Vec<_>>().join("; ");
         log(format!("round {round}: {}: {damages}", run.cluster.name(victim)));
-        ensure!(counts.newest.is_fine() && counts.replicas.is_fine(), "wrong values after round {round}: {damages}");
+        ensure!(
+            counts.newest.is_fine() && counts.replicas.is_fine(),
+            "wrong values after round {round}: {damages}"
+        );
     }
     let report = &mut run.report;
     report.figure("bits flipped", counts.flips);
@@ -72,15 +75,26 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     report.figure("replicas replaced", counts.replaced_replicas);
     report.figure("nodes replaced", counts.replaced_nodes);
     report.figure("starts that failed", &counts.failed_starts);
-    report.require(counts.results.contains_key(&Detection::Found), "flotilla check found none of the damages");
-    report.require(run.options.rounds < 4 || counts.while_running > 0, "no file of a running node was damaged");
+    report.require(
+        counts.results.contains_key(&Detection::Found),
+        "flotilla check found none of the damages",
+    );
+    report.require(
+        run.options.rounds < 4 || counts.while_running > 0,
+        "no file of a running node was damaged",
+    );
     counts.newest.report("newest values under damage", report);
     counts.replicas.report("values of each replica under damage", report);
     Ok(())
 }
 
 /// Writes keys that no client writes again.
-async fn fill(run: &FaultRun, name: &'static str, keys: u64, value_bytes: usize) -> anyhow::Result<ExpectedKeys> {
+async fn fill(
+    run: &FaultRun,
+    name: &'static str,
+    keys: u64,
+    value_bytes: usize,
+) -> anyhow::Result<ExpectedKeys> {
     let load = Load { name: name.into(), value_bytes, ..Load::new(run.cluster.addresses()) };
     Ok(load.fill(keys, run.options.settle_time_max).await?.expected)
 }
@@ -92,13 +106,20 @@ impl Counts {
         let mut before = check(run.cluster.binary(), &directory)?;
         let mut damages = Vec::new();
         for _ in 0..DAMAGES_PER_ROUND {
-            let Some(damage) = choose(&mut run.rng, &before.files, &before.damaged_files(), &damages) else { break };
+            let Some(damage) =
+                choose(&mut run.rng, &before.files, &before.damaged_files(), &damages)
+            else {
+                break;
+            };
             damage.inflict()?;
             self.count(&damage);
             let after = check(run.cluster.binary(), &directory)?;
             match judge(&damage, &before, &after) {
                 Some(result) => *self.results.entry(result).or_default() += 1,
-                None => run.report.faults.push(format!("flotilla check missed {damage}; it printed {:?}", after.findings)),
+                None => run.report.faults.push(format!(
+                    "flotilla check missed {damage}; it printed {:?}",
+                    after.findings
+                )),
             }
             // Damage hides how much of a file is used.
             before.findings = after.findings;
@@ -108,7 +129,12 @@ impl Counts {
         Ok(damages)
     }
 
-    async fn damage_running(&mut self, run: &mut FaultRun, victim: usize, expected: &Rc<ExpectedKeys>) -> anyhow::Result<Vec<Damage>> {
+    async fn damage_running(
+        &mut self,
+        run: &mut FaultRun,
+        victim: usize,
+        expected: &Rc<ExpectedKeys>,
+    ) -> anyhow::Result<Vec<Damage>> {
         let files = files_of(&run.cluster.spec(victim).data_dir)?;
         let mut damages = Vec::new();
         for _ in 0..DAMAGES_PER_ROUND {
@@ -123,7 +149,10 @@ impl Counts {
         // The node may end because of its damage, but it must not serve wrong values.
         for stale in [false, true] {
             let verdict = verify(&[run.cluster.spec(victim).http], None, expected, stale).await;
-            run.report.require(verdict.lost + verdict.wrong == 0, format!("a damaged node served wrong values: {verdict:?}"));
+            run.report.require(
+                verdict.lost + verdict.wrong == 0,
+                format!("a damaged node served wrong values: {verdict:?}"),
+            );
         }
         let others: Vec<usize> = (0..run.cluster.size()).filter(|node| *node != victim).collect();
         self.verify(run, expected, &others).await;
@@ -165,7 +194,9 @@ impl Counts {
                 Err(error) => Err(error),
             };
             let output = std::fs::read(&run.cluster.spec(victim).output)?;
-            let new = String::from_utf8_lossy(&output[self.output_read[victim].min(output.len())..]).into_owned();
+            let new =
+                String::from_utf8_lossy(&output[self.output_read[victim].min(output.len())..])
+                    .into_owned();
             self.output_read[victim] = output.len();
             self.replaced_replicas += new.matches(" is damaged ").count();
             ensure!(!new.contains("panicked"), "{name} panicked: {new}");
@@ -174,14 +205,19 @@ impl Counts {
                 return Ok(());
             };
             ensure!(run.cluster.has_ended(victim), "{name} runs but does not recover: {error:#}");
-            let last = new.lines().rfind(|line| line.starts_with("flotilla: ")).unwrap_or("nothing").to_owned();
+            let last = new
+                .lines()
+                .rfind(|line| line.starts_with("flotilla: "))
+                .unwrap_or("nothing")
+                .to_owned();
             if last.contains("--replace") {
                 self.replaced_nodes += 1;
                 let others = run.cluster.addresses_without(victim);
                 let spec = run.cluster.spec_mut(victim);
                 spec.join = others;
                 spec.flags.extend(flags(&["--replace"]));
-                std::fs::remove_dir_all(&spec.data_dir).with_context(|| format!("removing {}", spec.data_dir.display()))?;
+                std::fs::remove_dir_all(&spec.data_dir)
+                    .with_context(|| format!("removing {}", spec.data_dir.display()))?;
             }
             self.failed_starts.push(last);
         }
@@ -194,7 +230,9 @@ async fn wait_complete(run: &mut FaultRun, victim: usize) -> anyhow::Result<()> 
     let (deadline, mut since) = (Instant::now() + START_TIME_MAX, None);
     loop {
         ensure!(!run.cluster.has_ended(victim), "the node has ended");
-        if let Ok(settled) = tokio::time::timeout(Duration::from_secs(2), run.cluster.wait_settled()).await {
+        if let Ok(settled) =
+            tokio::time::timeout(Duration::from_secs(2), run.cluster.wait_settled()).await
+        {
             settled?;
         } else if Instant::now() < deadline {
             since = None;
@@ -206,7 +244,12 @@ async fn wait_complete(run: &mut FaultRun, victim: usize) -> anyhow::Result<()> 
         } else if since.get_or_insert_with(Instant::now).elapsed() > COMPLETE_TIME {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "some groups lack voters after {START_TIME_MAX:?}: {:?} {:?}", view.control, view.moves);
+        ensure!(
+            Instant::now() < deadline,
+            "some groups lack voters after {START_TIME_MAX:?}: {:?} {:?}",
+            view.control,
+            view.moves
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -47,7 +47,11 @@ impl Event {
         (Event::Growth..=Event::Split).contains(&self)
     }
 
-    pub(super) async fn begin(self, site: &mut Site, witness: Option<&Witness>) -> anyhow::Result<()> {
+    pub(super) async fn begin(
+        self,
+        site: &mut Site,
+        witness: Option<&Witness>,
+    ) -> anyhow::Result<()> {
         match self {
             Event::Restore => restore_half(site).await?,
             Event::Growth => site.add_node().await?,
@@ -62,7 +66,11 @@ impl Event {
             Event::Split => split(site).await?,
             Event::TlsRenewal => renew_certificates(site).await?,
             Event::Upgrade => {
-                for (node, binary) in [(0, site.current.clone()), (1, site.current.clone()), (1, site.previous.clone())] {
+                for (node, binary) in [
+                    (0, site.current.clone()),
+                    (1, site.current.clone()),
+                    (1, site.previous.clone()),
+                ] {
                     site.restart(node, binary).await?;
                 }
             }
@@ -74,10 +82,16 @@ impl Event {
             }
             Event::FullDisk => {
                 // The blocks that it got stay allocated.
-                ensure!(programs::run("fallocate", &["-l", "2GiB", &filler(site).to_string_lossy()]).is_err(), "the disk is too large");
+                ensure!(
+                    programs::run("fallocate", &["-l", "2GiB", &filler(site).to_string_lossy()])
+                        .is_err(),
+                    "the disk is too large"
+                );
                 wait_for_output(site, "the disk is ").await?;
             }
-            Event::LostQuorum => lose_quorum(site, witness.context("a restore cannot survive this")?).await?,
+            Event::LostQuorum => {
+                lose_quorum(site, witness.context("a restore cannot survive this")?).await?
+            }
             Event::Restart => site.cluster.kill(&site.members()),
         }
         if self.copies_data() && witness.is_some() {
@@ -88,13 +102,20 @@ impl Event {
 
     pub(super) async fn end(self, site: &mut Site) -> anyhow::Result<()> {
         match self {
-            Event::Restore => _ = site.cluster.run(&["restore", &backup_file(site).to_string_lossy()]).await?,
+            Event::Restore => {
+                _ = site.cluster.run(&["restore", &backup_file(site).to_string_lossy()]).await?
+            }
             Event::Growth | Event::TlsRenewal | Event::Damage => {}
             Event::Shrink => {
                 site.copy_at_full_speed().await?;
                 site.send("DELETE", "/v1/cluster/nodes/n5", &[200]).await?;
-                wait_for("the end of n5", START_TIME_MAX, async || site.cluster.has_ended(4)).await?;
-                ensure!(site.cluster.reports_removal(4), "n5 ended with: {}", site.cluster.spec(4).output_tail());
+                wait_for("the end of n5", START_TIME_MAX, async || site.cluster.has_ended(4))
+                    .await?;
+                ensure!(
+                    site.cluster.reports_removal(4),
+                    "n5 ended with: {}",
+                    site.cluster.spec(4).output_tail()
+                );
                 site.cluster.discard(4);
                 site.gone.push(4);
             }
@@ -105,7 +126,11 @@ impl Event {
             }
             Event::Split => {
                 site.copy_at_full_speed().await?;
-                site.operator.wait_until(START_TIME_MAX, |view| view.shards.iter().any(|shard| shard.slots[0] == counter_slot())).await?;
+                site.operator
+                    .wait_until(START_TIME_MAX, |view| {
+                        view.shards.iter().any(|shard| shard.slots[0] == counter_slot())
+                    })
+                    .await?;
             }
             Event::Upgrade => {
                 for node in site.members().into_iter().skip(1) {
@@ -135,7 +160,9 @@ fn has_counter(shard: &ShardStatus) -> bool {
 }
 
 async fn wait_for_output(site: &Site, words: &str) -> anyhow::Result<()> {
-    let is_found = async || fs::read_to_string(&site.cluster.spec(0).output).is_ok_and(|text| text.contains(words));
+    let is_found = async || {
+        fs::read_to_string(&site.cluster.spec(0).output).is_ok_and(|text| text.contains(words))
+    };
     wait_for(&format!("n1 prints {words:?}"), START_TIME_MAX, is_found).await
 }
 
@@ -158,7 +185,15 @@ fn free_disk(site: &mut Site) -> anyhow::Result<()> {
 /// An automatic split may come first, so each attempt looks for the shard again.
 async fn split(site: &mut Site) -> anyhow::Result<()> {
     let has_begun = async || {
-        let Some(shard) = site.operator.view().await.ok().and_then(|view| view.shards.into_iter().find(has_counter)) else { return false };
+        let Some(shard) = site
+            .operator
+            .view()
+            .await
+            .ok()
+            .and_then(|view| view.shards.into_iter().find(has_counter))
+        else {
+            return false;
+        };
         let path = format!("/v1/shards/{}/split?slot={}", shard.id.0, counter_slot());
         site.operator.send("POST", &path).await.is_ok_and(|response| response.is_success())
     };
@@ -175,15 +210,23 @@ async fn restore_half(site: &mut Site) -> anyhow::Result<()> {
     half.truncate(half.len() / 2);
     let client = site.cluster.client().with_timeout(START_TIME_MAX);
     let response = client.send(&Request::new(Method::POST, "/v1/restore").body(half)).await?;
-    ensure!(response.problem().is_some_and(|problem| problem.code == "bad_backup"), "{}", response.error_text());
+    ensure!(
+        response.problem().is_some_and(|problem| problem.code == "bad_backup"),
+        "{}",
+        response.error_text()
+    );
     Ok(())
 }
 
 async fn renew_certificates(site: &mut Site) -> anyhow::Result<()> {
     site.send("POST", "/v1/cluster/authority?finish=true", &[200]).await?;
-    let authorities = Authorities::from_pem(&site.authorities(1).await?).map_err(anyhow::Error::msg)?;
+    let authorities =
+        Authorities::from_pem(&site.authorities(1).await?).map_err(anyhow::Error::msg)?;
     for address in site.cluster.addresses() {
-        wait_for("a new certificate", START_TIME_MAX, async || Connection::open_with(address, Some(&authorities)).await.is_ok()).await?;
+        wait_for("a new certificate", START_TIME_MAX, async || {
+            Connection::open_with(address, Some(&authorities)).await.is_ok()
+        })
+        .await?;
     }
     Ok(())
 }
@@ -192,9 +235,16 @@ async fn renew_certificates(site: &mut Site) -> anyhow::Result<()> {
 fn flip_bit(log: &Path) -> anyhow::Result<()> {
     for entry in fs::read_dir(log)? {
         let path = entry?.path();
-        let bytes = if path.extension().is_some_and(|extension| extension == "log") { fs::read(&path)? } else { continue };
+        let bytes = if path.extension().is_some_and(|extension| extension == "log") {
+            fs::read(&path)?
+        } else {
+            continue;
+        };
         if let Some(at) = bytes.chunks_exact(64).position(|chunk| chunk == [b'v'; 64]) {
-            return Ok(fs::File::options().write(true).open(path)?.write_all_at(b"w", 64 * at as u64)?);
+            return Ok(fs::File::options()
+                .write(true)
+                .open(path)?
+                .write_all_at(b"w", 64 * at as u64)?);
         }
     }
     bail!("the log has no ballast")
@@ -202,7 +252,12 @@ fn flip_bit(log: &Path) -> anyhow::Result<()> {
 
 async fn lose_quorum(site: &mut Site, witness: &Witness) -> anyhow::Result<()> {
     let victims = |shard: &ShardStatus| {
-        let votes = |node: &usize| shard.replicas.iter().any(|replica| replica.node == site.cluster.name(*node) && replica.role == "voter");
+        let votes = |node: &usize| {
+            shard
+                .replicas
+                .iter()
+                .any(|replica| replica.node == site.cluster.name(*node) && replica.role == "voter")
+        };
         let mut nodes = (1..NODES).filter(|node| !site.leaving.contains(node)).filter(votes);
         Some(vec![nodes.next()?, nodes.next()?])
     };
@@ -221,11 +276,18 @@ async fn recover(site: &mut Site) -> anyhow::Result<()> {
         if filler(site).exists() && site.cluster.has_ended(0) && free_disk(site).is_err() {
             return false;
         }
-        let Ok(response) = site.operator.send("POST", "/v1/cluster/recover?dry_run=true").await else { return false };
+        let Ok(response) = site.operator.send("POST", "/v1/cluster/recover?dry_run=true").await
+        else {
+            return false;
+        };
         last = serde_json::from_slice(&response.body).unwrap_or_default();
         let count = |field: &str| last[field].as_array().map(Vec::len);
-        if let Some(plan) = last["plan"].as_str().filter(|_| count("lost") > Some(0) && count("gone") == Some(site.gone.len())) {
-            let response = site.operator.send("POST", &format!("/v1/cluster/recover?plan={plan}")).await;
+        if let Some(plan) = last["plan"]
+            .as_str()
+            .filter(|_| count("lost") > Some(0) && count("gone") == Some(site.gone.len()))
+        {
+            let response =
+                site.operator.send("POST", &format!("/v1/cluster/recover?plan={plan}")).await;
             has_begun |= response.is_ok_and(|response| response.is_success());
         }
         has_begun && count("lost") == Some(0) && count("under_way") == Some(0)

@@ -19,7 +19,8 @@ use site::{BALLAST_KEYS, BALLAST_VALUE_BYTES, Site};
 
 /// Parses a pair such as `split+damage`.
 pub fn parse(text: &str) -> Result<[Event; 2], String> {
-    let (first, second) = text.split_once('+').ok_or("expected two events, such as split+damage")?;
+    let (first, second) =
+        text.split_once('+').ok_or("expected two events, such as split+damage")?;
     let mut pair = [Event::from_str(first, false)?, Event::from_str(second, false)?];
     pair.sort_unstable();
     Ok(pair)
@@ -29,17 +30,29 @@ fn all() -> Vec<[Event; 2]> {
     let events = Event::value_variants();
     let pairs = events.iter().flat_map(|first| events.iter().map(|second| [*first, *second]));
     // A split waits for the end of a restore, and a restore does not survive a lost quorum.
-    pairs.filter(|pair| pair[0] < pair[1] && !matches!(pair, [Event::Restore, Event::Split | Event::LostQuorum])).collect()
+    pairs
+        .filter(|pair| {
+            pair[0] < pair[1] && !matches!(pair, [Event::Restore, Event::Split | Event::LostQuorum])
+        })
+        .collect()
 }
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
-    let pairs = if context.options.pairs.is_empty() { all() } else { context.options.pairs.clone() };
+    let pairs =
+        if context.options.pairs.is_empty() { all() } else { context.options.pairs.clone() };
     for pair in pairs {
-        let name = pair.map(|event| event.to_possible_value().expect("none is hidden").get_name().to_owned()).join("+");
+        let name = pair
+            .map(|event| event.to_possible_value().expect("none is hidden").get_name().to_owned())
+            .join("+");
         let directory = context.directory.join(&name);
-        std::fs::create_dir(&directory).with_context(|| format!("creating {}", directory.display()))?;
-        let result = async { test(&mut Site::start(context, &directory, pair).await?, pair).await }.await;
-        log(format!("{name}: {}", result.as_ref().map_or_else(|error| format!("FAILED: {error:#}"), Clone::clone)));
+        std::fs::create_dir(&directory)
+            .with_context(|| format!("creating {}", directory.display()))?;
+        let result =
+            async { test(&mut Site::start(context, &directory, pair).await?, pair).await }.await;
+        log(format!(
+            "{name}: {}",
+            result.as_ref().map_or_else(|error| format!("FAILED: {error:#}"), Clone::clone)
+        ));
         if result.is_ok() {
             std::fs::remove_dir_all(&directory)?;
         }
@@ -68,12 +81,20 @@ async fn test(site: &mut Site, pair: [Event; 2]) -> anyhow::Result<String> {
     ensure!(ends.is_empty(), "{ends:?}");
     // Events restart nodes that have ended.
     for spec in (0..site.cluster.size()).map(|node| site.cluster.spec(node)) {
-        ensure!(!std::fs::read_to_string(&spec.output)?.contains("panicked"), "{} panicked", spec.name);
+        ensure!(
+            !std::fs::read_to_string(&spec.output)?.contains("panicked"),
+            "{} panicked",
+            spec.name
+        );
     }
     Ok(seen)
 }
 
-async fn overlap(site: &mut Site, pair: [Event; 2], witness: Option<&Witness>) -> anyhow::Result<()> {
+async fn overlap(
+    site: &mut Site,
+    pair: [Event; 2],
+    witness: Option<&Witness>,
+) -> anyhow::Result<()> {
     for event in pair {
         event.begin(site, witness).await.with_context(|| format!("beginning {event:?}"))?;
         if let Some(witness) = witness.filter(|_| event < Event::LostQuorum) {

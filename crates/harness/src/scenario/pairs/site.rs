@@ -40,24 +40,47 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub(super) async fn start(context: &RunContext, directory: &Path, pair: [Event; 2]) -> anyhow::Result<Site> {
+    pub(super) async fn start(
+        context: &RunContext,
+        directory: &Path,
+        pair: [Event; 2],
+    ) -> anyhow::Result<Site> {
         let mut spares = redis_specs(directory, NODES + SPARE_NODES)?;
         spares.iter_mut().for_each(|spec| spec.flags = flags(&["--log-level=info"]));
         let mut first = spares.remove(0);
         first.flags.push(format!("--shards={}", 2 * NODES).into());
         let mut disk = None;
         if pair.contains(&Event::FullDisk) {
-            disk = Some(LoopDisk::create(&directory.join("n1.img"), &directory.join("n1.disk"), DISK_BYTES)?);
+            disk = Some(LoopDisk::create(
+                &directory.join("n1.img"),
+                &directory.join("n1.disk"),
+                DISK_BYTES,
+            )?);
             first.data_dir = directory.join("n1.disk/data");
         }
         let current = context.binary.clone();
-        let previous = context.options.previous.clone().filter(|_| pair.contains(&Event::Upgrade)).unwrap_or_else(|| current.clone());
+        let previous = context
+            .options
+            .previous
+            .clone()
+            .filter(|_| pair.contains(&Event::Upgrade))
+            .unwrap_or_else(|| current.clone());
         let mut cluster = Cluster::start(&previous, vec![first]).await?;
         let user = create_user(&cluster).await?;
         cluster.secure().await?;
 
         let operator = cluster.operator();
-        let mut site = Site { cluster, disk, operator, previous, current, leaving: Vec::new(), gone: Vec::new(), spares, user };
+        let mut site = Site {
+            cluster,
+            disk,
+            operator,
+            previous,
+            current,
+            leaving: Vec::new(),
+            gone: Vec::new(),
+            spares,
+            user,
+        };
         for _ in 1..NODES {
             site.add_node().await?;
         }
@@ -68,9 +91,18 @@ impl Site {
             site.send("POST", "/v1/cluster/authority", &[200]).await?;
         }
         if !pair.contains(&Event::Restore) {
-            ballast::write(&site.cluster, BALLAST_KEYS, BALLAST_VALUE_BYTES, &mut Report::default()).await?;
+            ballast::write(
+                &site.cluster,
+                BALLAST_KEYS,
+                BALLAST_VALUE_BYTES,
+                &mut Report::default(),
+            )
+            .await?;
         }
-        std::fs::write(directory.join("ca.pem"), site.authorities(if is_rotating { 2 } else { 1 }).await?)?;
+        std::fs::write(
+            directory.join("ca.pem"),
+            site.authorities(if is_rotating { 2 } else { 1 }).await?,
+        )?;
         // So slow that a copy lasts until its event ends.
         site.send("POST", "/v1/cluster/rebalance?bytes_per_second=64KiB", &[200]).await?;
         Ok(site)
@@ -81,7 +113,12 @@ impl Site {
     }
 
     /// Repeats a request until it has one of these statuses.
-    pub(super) async fn send(&mut self, method: &str, path: &str, statuses: &[u16]) -> anyhow::Result<Response> {
+    pub(super) async fn send(
+        &mut self,
+        method: &str,
+        path: &str,
+        statuses: &[u16],
+    ) -> anyhow::Result<Response> {
         self.operator.send_until(method, path, statuses, START_TIME_MAX).await
     }
 
@@ -118,11 +155,19 @@ impl Site {
     pub(super) async fn wait_started(&mut self, node: usize) -> anyhow::Result<()> {
         let mut client = NodeClient::new(self.cluster.spec(node).http, START_TIME_MAX);
         let is_done = async || {
-            self.cluster.has_ended(node) || client.exchange("GET", "/v1/cluster", b"").await.is_ok_and(|response| response.status == 401)
+            self.cluster.has_ended(node)
+                || client
+                    .exchange("GET", "/v1/cluster", b"")
+                    .await
+                    .is_ok_and(|response| response.status == 401)
         };
         wait_for("the start of a node", START_TIME_MAX, is_done).await?;
         let may_end = node == 0 && self.disk.is_some();
-        anyhow::ensure!(may_end || !self.cluster.has_ended(node), "a node ended at its start: {}", self.cluster.spec(node).output_tail());
+        anyhow::ensure!(
+            may_end || !self.cluster.has_ended(node),
+            "a node ended at its start: {}",
+            self.cluster.spec(node).output_tail()
+        );
         Ok(())
     }
 
@@ -134,6 +179,9 @@ impl Site {
     pub(super) async fn settle(&mut self) -> anyhow::Result<()> {
         self.copy_at_full_speed().await?;
         let count = self.members().len();
-        self.operator.wait_until(START_TIME_MAX, |view| view.is_settled() && view.members().count() == count).await.map(drop)
+        self.operator
+            .wait_until(START_TIME_MAX, |view| view.is_settled() && view.members().count() == count)
+            .await
+            .map(drop)
     }
 }

@@ -58,7 +58,8 @@ impl OperatorRequests {
             }
             let review = Review::new(reports, cx);
             let client = waiter.map(|waiter| waiter.to);
-            let refused = review.check_revocation(&request.action).filter(|_| client != self.proposer);
+            let refused =
+                review.check_revocation(&request.action).filter(|_| client != self.proposer);
             match refused.map_or_else(|| review.decide(&request.action), Decision::Answer) {
                 Decision::Answer(answer) => self.answer_first(answer, turn),
                 Decision::Propose(command, plan) if request.dry_run => {
@@ -67,7 +68,9 @@ impl OperatorRequests {
                 }
                 Decision::Propose(command, _) => {
                     self.proposer = client;
-                    return turn.follow_ups.push(FollowUp::Propose { command, proposer: Proposer::Operator });
+                    return turn
+                        .follow_ups
+                        .push(FollowUp::Propose { command, proposer: Proposer::Operator });
                 }
             }
         }
@@ -103,7 +106,9 @@ impl OperatorRequests {
         match answer {
             // The state that the decision was based on has changed.
             ControlAnswer::Refused(Refusal::StaleEpoch { .. }) => {}
-            ControlAnswer::Refused(refused) => self.answer_first(refusal(refused.to_string()), turn),
+            ControlAnswer::Refused(refused) => {
+                self.answer_first(refusal(refused.to_string()), turn)
+            }
             _ => {}
         }
         self.waiting.pop_front_if(|(waiter, _)| waiter.is_none());
@@ -111,18 +116,30 @@ impl OperatorRequests {
     }
 
     /// Answers requests whose time ran out, and all of them if this node does not lead the control group any more.
-    pub(super) fn expire(&mut self, control: &ControlGroup, reports: &Reports, cx: &Context, turn: &mut Turn) {
+    pub(super) fn expire(
+        &mut self,
+        control: &ControlGroup,
+        reports: &Reports,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         if !control.leads {
             return self.refuse_all(turn);
         }
         // Commands of an earlier term are decided when the first entry of this term is applied.
         self.proposed.take_if(|(_, term)| *term != control.term);
         let waiters = self.waiting.iter_mut().map(|(waiter, _)| waiter);
-        let late: Vec<Waiter> = waiters.filter_map(|waiter| waiter.take_if(|waiter| waiter.expires <= cx.now.instant)).collect();
+        let late: Vec<Waiter> = waiters
+            .filter_map(|waiter| waiter.take_if(|waiter| waiter.expires <= cx.now.instant))
+            .collect();
         let mut may_be_committed = self.proposed.is_some();
-        self.waiting.retain(|(waiter, _)| std::mem::take(&mut may_be_committed) || waiter.is_some());
+        self.waiting
+            .retain(|(waiter, _)| std::mem::take(&mut may_be_committed) || waiter.is_some());
         for waiter in late {
-            let failure = Failure::unknown(FailureReason::Timeout, "the request was not committed in time: repeat it, which is safe");
+            let failure = Failure::unknown(
+                FailureReason::Timeout,
+                "the request was not committed in time: repeat it, which is safe",
+            );
             turn.answer(waiter.to, Reply::Failed(failure));
         }
         self.decide(control, reports, cx, turn);

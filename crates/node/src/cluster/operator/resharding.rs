@@ -1,20 +1,33 @@
 //! Decides on requests to split and merge shards.
 
 use super::review::{Decision, Refused, Review, json, refusal, reply};
-use crate::control::{ControlCommand, ControlState, MigrationRecord, Rebalancing, Resharding, Rule};
+use crate::control::{
+    ControlCommand, ControlState, MigrationRecord, Rebalancing, Resharding, Rule,
+};
 use crate::protocol::admin::{AdminReply, AdminStatus, MigrationStatus, ReshardTask};
 use flotilla_types::{SLOT_COUNT, ShardId, Slots};
 
 impl Review<'_> {
     pub(super) fn find_shard(&self, shard: ShardId) -> Result<Slots, Refused> {
-        let unknown = || reply(AdminStatus::UnknownShard, format!("unknown shard {}: see `flotilla cluster shards`", shard.0));
+        let unknown = || {
+            reply(
+                AdminStatus::UnknownShard,
+                format!("unknown shard {}: see `flotilla cluster shards`", shard.0),
+            )
+        };
         self.cx.control.layout.slots.slots_of(shard).ok_or_else(unknown)
     }
 
-    pub(super) fn decide_split(&self, shard: ShardId, slot: Option<u16>) -> Result<Decision, Refused> {
+    pub(super) fn decide_split(
+        &self,
+        shard: ShardId,
+        slot: Option<u16>,
+    ) -> Result<Decision, Refused> {
         let (control, owned) = (&self.cx.control, self.find_shard(shard)?);
         let task = self.task(control, |record @ MigrationRecord { migration, .. }| {
-            migration.source == shard && record.is_split() && slot.is_none_or(|slot| slot == migration.slots.start)
+            migration.source == shard
+                && record.is_split()
+                && slot.is_none_or(|slot| slot == migration.slots.start)
         });
         let is_border = |slot| slot == owned.end && slot < Slots::ALL.end;
         if !task.migrations.is_empty() || slot.is_some_and(is_border) {
@@ -27,21 +40,29 @@ impl Review<'_> {
                 shard.0
             )));
         }
-        let plan = Resharding::new(control, &self.observed).plan_split(shard, Slots { start, ..owned }, Rule::Operator).map_err(refusal)?;
+        let plan = Resharding::new(control, &self.observed)
+            .plan_split(shard, Slots { start, ..owned }, Rule::Operator)
+            .map_err(refusal)?;
         Ok(Decision::Propose(ControlCommand::StartMigration(plan), Vec::new()))
     }
 
     pub(super) fn decide_merge(&self, shards: [ShardId; 2]) -> Result<Decision, Refused> {
         let control = &self.cx.control;
         let task = self.task(control, |record @ MigrationRecord { migration, .. }| {
-            !record.is_split() && shards.contains(&migration.source) && shards.contains(&migration.target)
+            !record.is_split()
+                && shards.contains(&migration.source)
+                && shards.contains(&migration.target)
         });
-        let has_merged = |source: usize, target: usize| control.layout.merged.get(&shards[source]) == Some(&shards[target]);
+        let has_merged = |source: usize, target: usize| {
+            control.layout.merged.get(&shards[source]) == Some(&shards[target])
+        };
         if !task.migrations.is_empty() || has_merged(0, 1) || has_merged(1, 0) {
             return Ok(progress(&task, task.migrations.is_empty()));
         }
         shards.iter().try_for_each(|shard| self.find_shard(*shard).map(drop))?;
-        let plan = Resharding::new(control, &self.observed).plan_merge(shards, Rule::Operator).map_err(refusal)?;
+        let plan = Resharding::new(control, &self.observed)
+            .plan_merge(shards, Rule::Operator)
+            .map_err(refusal)?;
         Ok(Decision::Propose(ControlCommand::StartMigration(plan), Vec::new()))
     }
 
@@ -51,7 +72,9 @@ impl Review<'_> {
             return Err(refusal(format!("a cluster can have at most {SLOT_COUNT} shards")));
         }
         if control.rebalancing == Rebalancing::Paused {
-            return Err(refusal("rebalancing is paused: run `flotilla cluster rebalance resume` first"));
+            return Err(refusal(
+                "rebalancing is paused: run `flotilla cluster rebalance resume` first",
+            ));
         }
         if total != control.layout.shards_requested {
             return Ok(Decision::Propose(ControlCommand::RequestShards { total }, Vec::new()));
@@ -63,15 +86,24 @@ impl Review<'_> {
     pub(super) fn preview_resharding(&self, command: &ControlCommand) -> AdminReply {
         let mut control = self.cx.control.clone();
         control.apply(command);
-        json(AdminStatus::Done, &self.task(&control, |record| record.migration.number > self.cx.control.epoch))
+        json(
+            AdminStatus::Done,
+            &self.task(&control, |record| record.migration.number > self.cx.control.epoch),
+        )
     }
 
-    fn task(&self, control: &ControlState, belongs: impl Fn(&MigrationRecord) -> bool) -> ReshardTask {
+    fn task(
+        &self,
+        control: &ControlState,
+        belongs: impl Fn(&MigrationRecord) -> bool,
+    ) -> ReshardTask {
         let records = control.layout.migrations.iter().filter(|record| belongs(record));
         ReshardTask {
             shards_total: control.layout.slots.shard_count(),
             shards_planned: Resharding::new(control, &self.observed).shards_planned(),
-            migrations: records.map(|record| MigrationStatus::of(record, control, &self.observed)).collect(),
+            migrations: records
+                .map(|record| MigrationStatus::of(record, control, &self.observed))
+                .collect(),
         }
     }
 }

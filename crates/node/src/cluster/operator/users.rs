@@ -19,39 +19,73 @@ impl Review<'_> {
     pub(super) fn check_revocation(&self, action: &AdminAction) -> Option<Refused> {
         let control = &self.cx.control;
         match action {
-            AdminAction::DeleteUser { name } if !control.users.contains_key(name) => {
-                Some(reply(AdminStatus::UnknownUser, format!("unknown user {name}: it does not exist, or is already deleted")))
-            }
-            AdminAction::RetireAuthority if control.authorities.len() < 2 => {
-                Some(refusal("no rotation is in progress: it is already finished, or `flotilla cluster rotate-ca` must start it first"))
-            }
+            AdminAction::DeleteUser { name } if !control.users.contains_key(name) => Some(reply(
+                AdminStatus::UnknownUser,
+                format!("unknown user {name}: it does not exist, or is already deleted"),
+            )),
+            AdminAction::RetireAuthority if control.authorities.len() < 2 => Some(refusal(
+                "no rotation is in progress: it is already finished, or `flotilla cluster rotate-ca` must start it first",
+            )),
             AdminAction::RetireAuthority => {
                 let (_, away) = control.members().find(|(node, _)| !self.cx.is_reachable(*node))?;
-                Some(refusal(format!("{} is unreachable and would keep trusting the old authority: start or remove it", away.profile.name)))
+                Some(refusal(format!(
+                    "{} is unreachable and would keep trusting the old authority: start or remove it",
+                    away.profile.name
+                )))
             }
             _ => None,
         }
     }
 
     fn check_unused(&self, name: &str, credentials: Credentials) -> Result<(), Refused> {
-        let owner = self.cx.control.user_of(credentials.hash(), self.cx.time()).filter(|(owner, _)| *owner != name);
-        owner.map_or(Ok(()), |(owner, _)| Err(refusal(format!("user {owner} has this certificate: use one with another key"))))
+        let owner = self
+            .cx
+            .control
+            .user_of(credentials.hash(), self.cx.time())
+            .filter(|(owner, _)| *owner != name);
+        owner.map_or(Ok(()), |(owner, _)| {
+            Err(refusal(format!("user {owner} has this certificate: use one with another key")))
+        })
     }
 
-    pub(super) fn decide_create_user(&self, name: &str, rights: &Rights, credentials: Credentials) -> Result<Decision, Refused> {
+    pub(super) fn decide_create_user(
+        &self,
+        name: &str,
+        rights: &Rights,
+        credentials: Credentials,
+    ) -> Result<Decision, Refused> {
         self.check_unused(name, credentials)?;
-        let (token, has_certificate) = (credentials.hash(), matches!(credentials, Credentials::Certificate(_)));
+        let (token, has_certificate) =
+            (credentials.hash(), matches!(credentials, Credentials::Certificate(_)));
         match self.cx.control.users.get(name) {
             Some(user) if (&user.rights, user.token) == (rights, token) => Ok(done(name)),
-            Some(_) => Err(reply(AdminStatus::NameTaken, format!("user {name} exists: choose another name, or delete it first"))),
-            None => Ok(set(name, Some(User { rights: rights.clone(), token, previous_tokens: Vec::new(), has_certificate }))),
+            Some(_) => Err(reply(
+                AdminStatus::NameTaken,
+                format!("user {name} exists: choose another name, or delete it first"),
+            )),
+            None => Ok(set(
+                name,
+                Some(User {
+                    rights: rights.clone(),
+                    token,
+                    previous_tokens: Vec::new(),
+                    has_certificate,
+                }),
+            )),
         }
     }
 
-    pub(super) fn decide_rotate_token(&self, name: &str, credentials: Credentials, is_urgent: bool) -> Result<Decision, Refused> {
+    pub(super) fn decide_rotate_token(
+        &self,
+        name: &str,
+        credentials: Credentials,
+        is_urgent: bool,
+    ) -> Result<Decision, Refused> {
         self.check_unused(name, credentials)?;
         let users = &self.cx.control.users;
-        let user = users.get(name).ok_or_else(|| reply(AdminStatus::UnknownUser, format!("unknown user {name}")))?;
+        let user = users
+            .get(name)
+            .ok_or_else(|| reply(AdminStatus::UnknownUser, format!("unknown user {name}")))?;
         let token = credentials.hash();
         if user.token == token {
             return Ok(done(name));
@@ -67,29 +101,51 @@ impl Review<'_> {
             previous_tokens.truncate(PREVIOUS_TOKENS_MAX - 1);
             previous_tokens.push((user.token, until));
         }
-        let has_certificate = matches!(credentials, Credentials::Certificate(_)) || user.has_certificate && !is_urgent;
-        Ok(set(name, Some(User { rights: user.rights.clone(), token, previous_tokens, has_certificate })))
+        let has_certificate = matches!(credentials, Credentials::Certificate(_))
+            || user.has_certificate && !is_urgent;
+        Ok(set(
+            name,
+            Some(User { rights: user.rights.clone(), token, previous_tokens, has_certificate }),
+        ))
     }
 
-    pub(super) fn decide_join_token(&self, hash: TokenHash, lifetime_ms: Option<u64>, revokes_earlier: bool) -> Result<Decision, Refused> {
+    pub(super) fn decide_join_token(
+        &self,
+        hash: TokenHash,
+        lifetime_ms: Option<u64>,
+        revokes_earlier: bool,
+    ) -> Result<Decision, Refused> {
         let control = &self.cx.control;
         if let Some(token) = control.join_tokens.iter().find(|token| token.hash == hash) {
-            return Ok(Decision::Answer(json(AdminStatus::Done, &json!({"expires_at_ms": token.expires_at.map(|at| at.0)}))));
+            return Ok(Decision::Answer(json(
+                AdminStatus::Done,
+                &json!({"expires_at_ms": token.expires_at.map(|at| at.0)}),
+            )));
         }
         let now = self.cx.time();
         if now == Timestamp(0) && lifetime_ms.is_some() {
             return Err(refusal(TIME_IS_UNKNOWN));
         }
-        let token = JoinToken { hash, expires_at: lifetime_ms.map(|lifetime| Timestamp(now.0.saturating_add(lifetime))) };
+        let token = JoinToken {
+            hash,
+            expires_at: lifetime_ms.map(|lifetime| Timestamp(now.0.saturating_add(lifetime))),
+        };
         Ok(Decision::Propose(ControlCommand::AddJoinToken { token, revokes_earlier }, Vec::new()))
     }
 
-    pub(super) fn decide_add_authority(&self, authority: &Authority, is_successor: bool) -> Result<Decision, Refused> {
+    pub(super) fn decide_add_authority(
+        &self,
+        authority: &Authority,
+        is_successor: bool,
+    ) -> Result<Decision, Refused> {
         match (self.cx.control.authorities.len(), is_successor) {
-            (0, true) => Err(refusal("the cluster has no certificate authority yet: try again shortly")),
-            (0, false) | (1, true) => {
-                Ok(Decision::Propose(ControlCommand::AddAuthority { authority: authority.clone(), is_successor }, Vec::new()))
+            (0, true) => {
+                Err(refusal("the cluster has no certificate authority yet: try again shortly"))
             }
+            (0, false) | (1, true) => Ok(Decision::Propose(
+                ControlCommand::AddAuthority { authority: authority.clone(), is_successor },
+                Vec::new(),
+            )),
             (count, _) => Ok(authorities(count)),
         }
     }

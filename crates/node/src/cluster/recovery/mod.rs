@@ -11,7 +11,9 @@ pub mod plan;
 
 use crate::control::{ControlCommand, ControlState, Inventory};
 use crate::effect::{Notice, Waiter};
-use crate::protocol::admin::{AdminReply, AdminStatus, KeptReplicaStatus, LostGroupStatus, RecoveryTask};
+use crate::protocol::admin::{
+    AdminReply, AdminStatus, KeptReplicaStatus, LostGroupStatus, RecoveryTask,
+};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::turn::{Context, ControlRecovery, FollowUp, Proposer, Turn};
@@ -85,14 +87,22 @@ impl Order {
 
 impl Surveys {
     /// Asks all connected nodes for their inventory.
-    pub(super) fn begin(&mut self, waiter: Waiter, request: RecoverRequest, own: Inventory, cx: &Context, turn: &mut Turn) {
+    pub(super) fn begin(
+        &mut self,
+        waiter: Waiter,
+        request: RecoverRequest,
+        own: Inventory,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         let has_others = cx.control.members().count() > 1;
         if has_others && cx.now.instant.saturating_since(cx.started) < LINKS_SETTLE {
             let detail = "this node has just started and is still connecting to the others: try again in a few seconds";
             return turn.refuse(waiter.to, FailureReason::NoQuorum, detail);
         }
         if self.open.len() >= SURVEYS_MAX {
-            let detail = format!("this node already handles {SURVEYS_MAX} such requests: try again shortly");
+            let detail =
+                format!("this node already handles {SURVEYS_MAX} such requests: try again shortly");
             return turn.refuse(waiter.to, FailureReason::Overloaded, detail);
         }
         let number = turn.next_number();
@@ -101,24 +111,53 @@ impl Surveys {
             turn.send(*node, PeerMessage::InventoryRequest { number });
         }
         let until = waiter.expires.min(cx.now.instant + ANSWER_WITHIN);
-        self.open.push(OpenSurvey { number, waiter, request, until, asked, found: Survey::from([(cx.me, own)]) });
+        self.open.push(OpenSurvey {
+            number,
+            waiter,
+            request,
+            until,
+            asked,
+            found: Survey::from([(cx.me, own)]),
+        });
     }
 
-    pub(super) fn add(&mut self, from: NodeId, number: u64, bytes: Bytes, cx: &Context, turn: &mut Turn) {
+    pub(super) fn add(
+        &mut self,
+        from: NodeId,
+        number: u64,
+        bytes: Bytes,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
         match Inventory::decode(bytes) {
             Ok(inventory) if inventory.control.cluster == cx.control.cluster => {
-                if let Some(survey) = self.open.iter_mut().find(|survey| survey.number == number && survey.asked.contains(&from)) {
+                if let Some(survey) = self
+                    .open
+                    .iter_mut()
+                    .find(|survey| survey.number == number && survey.asked.contains(&from))
+                {
                     survey.found.insert(from, inventory);
                 }
             }
-            _ => turn.notify(Notice::warning("its inventory could not be read").of_peer(cx.control.name_of(from))),
+            _ => turn.notify(
+                Notice::warning("its inventory could not be read")
+                    .of_peer(cx.control.name_of(from)),
+            ),
         }
     }
 
     /// Answers the requests whose survey is complete or whose time ran out.
-    pub(super) fn conclude(&mut self, control_leader: Option<NodeId>, cx: &Context, turn: &mut Turn) {
-        let is_complete = |survey: &OpenSurvey| survey.asked.iter().all(|node| survey.found.contains_key(node));
-        for survey in self.open.extract_if(.., |survey| survey.until <= cx.now.instant || is_complete(survey)) {
+    pub(super) fn conclude(
+        &mut self,
+        control_leader: Option<NodeId>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let is_complete =
+            |survey: &OpenSurvey| survey.asked.iter().all(|node| survey.found.contains_key(node));
+        for survey in
+            self.open.extract_if(.., |survey| survey.until <= cx.now.instant || is_complete(survey))
+        {
             let reply = survey.conclude(control_leader, cx, turn);
             turn.answer(survey.waiter.to, reply);
         }
@@ -127,11 +166,20 @@ impl Surveys {
 
 impl OpenSurvey {
     fn conclude(&self, control_leader: Option<NodeId>, cx: &Context, turn: &mut Turn) -> Reply {
-        let refusal = |line: String| Reply::Admin(AdminReply { status: AdminStatus::Unsafe, body: Bytes::from(line) });
-        let silent: Vec<String> =
-            self.asked.iter().filter(|node| !self.found.contains_key(node)).map(|node| cx.control.name_of(*node)).collect();
+        let refusal = |line: String| {
+            Reply::Admin(AdminReply { status: AdminStatus::Unsafe, body: Bytes::from(line) })
+        };
+        let silent: Vec<String> = self
+            .asked
+            .iter()
+            .filter(|node| !self.found.contains_key(node))
+            .map(|node| cx.control.name_of(*node))
+            .collect();
         if !silent.is_empty() {
-            return refusal(format!("{} did not report its replicas in time: try again", silent.join(", ")));
+            return refusal(format!(
+                "{} did not report its replicas in time: try again",
+                silent.join(", ")
+            ));
         }
         let plan = plan_recovery(&self.found);
         // The operator must decide by all replicas that are left.
@@ -147,12 +195,22 @@ impl OpenSurvey {
             Reply::Admin(AdminReply { status, body })
         };
         if self.request.dry_run || plan.lost.is_empty() {
-            return answer(if plan.under_way.is_empty() { AdminStatus::Done } else { AdminStatus::InProgress });
+            return answer(if plan.under_way.is_empty() {
+                AdminStatus::Done
+            } else {
+                AdminStatus::InProgress
+            });
         }
         if self.request.plan.as_ref() != Some(&task.plan) {
             return refusal(match &self.request.plan {
-                Some(_) => format!("the cluster has changed since that plan; review the new plan {} first", task.plan),
-                None => format!("a recovery may lose data: review the plan with dry_run=true, then pass plan={}", task.plan),
+                Some(_) => format!(
+                    "the cluster has changed since that plan; review the new plan {} first",
+                    task.plan
+                ),
+                None => format!(
+                    "a recovery may lose data: review the plan with dry_run=true, then pass plan={}",
+                    task.plan
+                ),
             });
         }
         match begin_recovery(&plan, &self.found, control_leader, cx, turn) {
@@ -171,10 +229,19 @@ fn begin_recovery(
     turn: &mut Turn,
 ) -> Result<(), String> {
     let recovery = plan.command(survey);
-    let lost_control = plan.control().zip(latest_control(survey)).and_then(|(lost, (_, latest))| {
-        let recovered = recovery.groups.iter().find(|recovered| recovered.group == GroupId::CONTROL)?;
-        Some((lost.node, ControlOrder { voter: recovered.voter.replica, from: recovered.from, copy: latest.encode() }))
-    });
+    let lost_control =
+        plan.control().zip(latest_control(survey)).and_then(|(lost, (_, latest))| {
+            let recovered =
+                recovery.groups.iter().find(|recovered| recovered.group == GroupId::CONTROL)?;
+            Some((
+                lost.node,
+                ControlOrder {
+                    voter: recovered.voter.replica,
+                    from: recovered.from,
+                    copy: latest.encode(),
+                },
+            ))
+        });
     let executor = match &lost_control {
         Some((node, _)) => Some(*node),
         None => control_leader.filter(|node| *node == cx.me || cx.peers.is_linked(*node)),
@@ -184,9 +251,15 @@ fn begin_recovery(
     };
     let names: Vec<String> = plan.gone.iter().map(|node| cx.control.name_of(*node)).collect();
     let removed = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    let line = format!("an operator has started the recovery of {} groups; permanently removed nodes: {removed}", plan.lost.len());
+    let line = format!(
+        "an operator has started the recovery of {} groups; permanently removed nodes: {removed}",
+        plan.lost.len()
+    );
     turn.notify(Notice::warning(line));
-    let order = Order { command: ControlCommand::Recover(recovery).encode(), control: lost_control.map(|(_, order)| order) };
+    let order = Order {
+        command: ControlCommand::Recover(recovery).encode(),
+        control: lost_control.map(|(_, order)| order),
+    };
     if executor == cx.me {
         handle_order(order.encode(), cx, turn);
     } else {
@@ -197,11 +270,16 @@ fn begin_recovery(
 
 /// This node leads the control group, or has its last replica.
 pub(crate) fn handle_order(order: Bytes, cx: &Context, turn: &mut Turn) {
-    let decoded = Order::decode(order).and_then(|order| Ok((ControlCommand::decode(order.command)?, order.control)));
+    let decoded = Order::decode(order)
+        .and_then(|order| Ok((ControlCommand::decode(order.command)?, order.control)));
     let (command, control) = match decoded {
         Ok((command @ ControlCommand::Recover(_), control)) => (command, control),
         Ok(_) => return,
-        Err(error) => return turn.notify(Notice::warning(format!("cannot read an order to recover groups: {error}"))),
+        Err(error) => {
+            return turn.notify(Notice::warning(format!(
+                "cannot read an order to recover groups: {error}"
+            )));
+        }
     };
     let Some(ControlOrder { voter, from, copy }) = control else {
         // If the command is lost, the operator repeats the request. The epochs in it prevent it from being applied twice.
@@ -213,13 +291,19 @@ pub(crate) fn handle_order(order: Bytes, cx: &Context, turn: &mut Turn) {
             let recovery = ControlRecovery { to: key(voter), from: from.map(key), copy, command };
             turn.follow_ups.push(FollowUp::RecoverControl(Box::new(recovery)));
         }
-        _ => turn.notify(Notice::warning("an order to recover groups has no control state of this cluster")),
+        _ => turn.notify(Notice::warning(
+            "an order to recover groups has no control state of this cluster",
+        )),
     }
 }
 
 fn recovery_task(plan: &RecoveryPlan, survey: &Survey, cx: &Context) -> RecoveryTask {
     let control = latest_control(survey).map_or(&cx.control, |(_, control)| control);
-    let name = |node: &NodeId| control.node_record(*node).map_or_else(|| node.to_string(), |record| record.profile.name.clone());
+    let name = |node: &NodeId| {
+        control
+            .node_record(*node)
+            .map_or_else(|| node.to_string(), |record| record.profile.name.clone())
+    };
     let names = |nodes: &BTreeSet<NodeId>| nodes.iter().map(name).collect::<Vec<_>>();
     let status = |lost: &LostGroup| LostGroupStatus {
         shard: lost.group.shard(),
@@ -250,8 +334,13 @@ mod tests {
 
     #[test]
     fn order_round_trips() {
-        let control = ControlOrder { voter: ReplicaId(9), from: None, copy: Bytes::from_static(b"copy") };
-        for control in [None, Some(control.clone()), Some(ControlOrder { from: Some(ReplicaId(3)), ..control })] {
+        let control =
+            ControlOrder { voter: ReplicaId(9), from: None, copy: Bytes::from_static(b"copy") };
+        for control in [
+            None,
+            Some(control.clone()),
+            Some(ControlOrder { from: Some(ReplicaId(3)), ..control }),
+        ] {
             let order = Order { command: Bytes::from_static(b"command"), control };
             assert_eq!(Order::decode(order.encode()), Ok(order));
         }

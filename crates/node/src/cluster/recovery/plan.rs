@@ -7,7 +7,9 @@
 //! only if no undamaged voter is left, again by the longest log. Acknowledged writes that no remaining replica has are lost. Which
 //! ones is not known.
 
-use crate::control::{ControlState, GroupRecord, HeldReplica, Inventory, NodeState, RecoveredGroup, Recovery};
+use crate::control::{
+    ControlState, GroupRecord, HeldReplica, Inventory, NodeState, RecoveredGroup, Recovery,
+};
 use crate::state_machine::REPLICA_MARGIN_BITS;
 use flotilla_types::{GroupId, LogIndex, Member, Membership, NodeId, ReplicaId, Role, Term};
 use std::cmp::Reverse;
@@ -65,14 +67,16 @@ pub struct KeptCopy {
 
 /// The latest control state that any node has.
 pub fn latest_control(survey: &Survey) -> Option<(NodeId, &ControlState)> {
-    let latest = survey.iter().max_by_key(|(node, inventory)| (inventory.control.epoch, Reverse(**node)));
+    let latest =
+        survey.iter().max_by_key(|(node, inventory)| (inventory.control.epoch, Reverse(**node)));
     latest.map(|(node, inventory)| (*node, &inventory.control))
 }
 
 pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
     let mut plan = RecoveryPlan::default();
     let Some((latest_at, control)) = latest_control(survey) else { return plan };
-    let absent: BTreeSet<NodeId> = control.members().map(|(node, _)| node).filter(|node| !survey.contains_key(node)).collect();
+    let absent: BTreeSet<NodeId> =
+        control.members().map(|(node, _)| node).filter(|node| !survey.contains_key(node)).collect();
     for (node, inventory) in survey {
         let reached = inventory.reaches.iter().filter(|reached| absent.contains(reached));
         plan.reached_elsewhere.extend(reached.map(|reached| (*reached, *node)));
@@ -92,12 +96,17 @@ pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
         }
         let latest = left.iter().max_by_key(|(node, replica)| (replica.applied, Reverse(*node)));
         let membership = latest.map(|(_, replica)| &replica.membership);
-        let can_vote = |id: ReplicaId| left.iter().any(|(_, replica)| replica.key.replica == id && !replica.is_damaged);
-        if membership.is_some_and(|membership| membership.is_quorum(|replica, _| can_vote(replica))) {
+        let can_vote = |id: ReplicaId| {
+            left.iter().any(|(_, replica)| replica.key.replica == id && !replica.is_damaged)
+        };
+        if membership.is_some_and(|membership| membership.is_quorum(|replica, _| can_vote(replica)))
+        {
             plan.whole += 1;
             continue;
         }
-        let members = membership.map(|membership| membership.members().into_values().collect::<BTreeSet<_>>()).unwrap_or_default();
+        let members = membership
+            .map(|membership| membership.members().into_values().collect::<BTreeSet<_>>())
+            .unwrap_or_default();
         let members = members.into_iter().chain(record.all().map(|member| member.node));
         let gone: BTreeSet<NodeId> = members.filter(|node| absent.contains(node)).collect();
         let kept = choose_replica(&left, membership);
@@ -105,7 +114,10 @@ pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
             Some((node, _)) => node,
             None if *group == GroupId::CONTROL => latest_at,
             None => {
-                let (node, count) = homes.iter_mut().min_by_key(|(node, count)| (**count, **node)).expect("a node has answered");
+                let (node, count) = homes
+                    .iter_mut()
+                    .min_by_key(|(node, count)| (**count, **node))
+                    .expect("a node has answered");
                 *count += 1;
                 *node
             }
@@ -119,33 +131,54 @@ pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
 
 /// The nodes that empty groups are spread over, each with its number of groups so far.
 fn nodes_for_empty_groups(survey: &Survey, control: &ControlState) -> BTreeMap<NodeId, usize> {
-    let is_active = |node: &&NodeId| control.nodes.get(node).is_some_and(|record| record.state == NodeState::Active);
-    let active: BTreeMap<NodeId, usize> = survey.keys().filter(is_active).map(|node| (*node, 0)).collect();
+    let is_active = |node: &&NodeId| {
+        control.nodes.get(node).is_some_and(|record| record.state == NodeState::Active)
+    };
+    let active: BTreeMap<NodeId, usize> =
+        survey.keys().filter(is_active).map(|node| (*node, 0)).collect();
     if active.is_empty() { survey.keys().map(|node| (*node, 0)).collect() } else { active }
 }
 
 /// Whether an earlier recovery of the group continues automatically.
-fn is_in_progress(group: GroupId, record: &GroupRecord, left: &[(NodeId, &HeldReplica)], survey: &Survey) -> bool {
+fn is_in_progress(
+    group: GroupId,
+    record: &GroupRecord,
+    left: &[(NodeId, &HeldReplica)],
+    survey: &Survey,
+) -> bool {
     let is_left = |id: ReplicaId| left.iter().any(|(_, replica)| replica.key.replica == id);
     record.recovery.is_some_and(|recovery| {
         let voter = record.voters.iter().find(|member| member.replica == recovery.voter);
         let inventory = voter.and_then(|voter| survey.get(&voter.node));
         let can_begin = recovery.from.is_none_or(is_left);
-        !is_left(recovery.voter) && inventory.is_some_and(|inventory| can_begin || inventory.under_way.contains(&group))
+        !is_left(recovery.voter)
+            && inventory.is_some_and(|inventory| can_begin || inventory.under_way.contains(&group))
     })
 }
 
-fn choose_replica(left: &[(NodeId, &HeldReplica)], membership: Option<&Membership>) -> Option<(NodeId, KeptCopy)> {
+fn choose_replica(
+    left: &[(NodeId, &HeldReplica)],
+    membership: Option<&Membership>,
+) -> Option<(NodeId, KeptCopy)> {
     let is_voter = |replica: &HeldReplica| {
-        let has_vote = |membership: &Membership| membership.role_of(replica.key.replica) == Some(Role::Voter);
+        let has_vote =
+            |membership: &Membership| membership.role_of(replica.key.replica) == Some(Role::Voter);
         membership.is_some_and(has_vote) || has_vote(&replica.membership)
     };
     let rank = |(node, replica): &&(NodeId, &HeldReplica)| {
-        (is_voter(replica) && !replica.is_damaged, replica.last, !replica.is_damaged, Reverse(*node))
+        (
+            is_voter(replica) && !replica.is_damaged,
+            replica.last,
+            !replica.is_damaged,
+            Reverse(*node),
+        )
     };
     let (node, replica) = left.iter().max_by_key(rank)?;
     let HeldReplica { key, last, commit, keys, bytes, .. } = **replica;
-    Some((*node, KeptCopy { replica: key.replica, last, commit, is_voter: is_voter(replica), keys, bytes }))
+    Some((
+        *node,
+        KeptCopy { replica: key.replica, last, commit, is_voter: is_voter(replica), keys, bytes },
+    ))
 }
 
 impl RecoveryPlan {
@@ -173,8 +206,11 @@ impl RecoveryPlan {
         let Some((_, control)) = latest_control(survey) else { return Recovery::default() };
         let is_control_lost = self.control().is_some();
         let replicas = || survey.values().flat_map(|inventory| &inventory.replicas);
-        let seen = replicas().flat_map(|replica| replica.membership.members().into_keys().chain([replica.key.replica]));
-        let assigned = survey.values().map(|inventory| inventory.control.next_replica.saturating_sub(1));
+        let seen = replicas().flat_map(|replica| {
+            replica.membership.members().into_keys().chain([replica.key.replica])
+        });
+        let assigned =
+            survey.values().map(|inventory| inventory.control.next_replica.saturating_sub(1));
         let highest = seen.map(|replica| replica.0).chain(assigned).max().unwrap_or(0);
         let first = ((highest >> REPLICA_MARGIN_BITS) + 1) << REPLICA_MARGIN_BITS;
         let recovered = |(lost, replica): (&LostGroup, u64)| RecoveredGroup {
@@ -182,13 +218,19 @@ impl RecoveryPlan {
             voter: Member { replica: ReplicaId(replica), node: lost.node },
             from: lost.kept.map(|kept| kept.replica),
             // The last epochs of a lost control group are not known.
-            expected_epoch: if is_control_lost { 0 } else { control.groups.get(&lost.group).map_or(0, |record| record.epoch) },
+            expected_epoch: if is_control_lost {
+                0
+            } else {
+                control.groups.get(&lost.group).map_or(0, |record| record.epoch)
+            },
         };
         let groups: Vec<RecoveredGroup> = self.lost.iter().zip(first..).map(recovered).collect();
         let mut known = BTreeSet::new();
         if is_control_lost {
             let is_lost = |group: GroupId| self.lost.iter().any(|lost| lost.group == group);
-            for replica in replicas().filter(|replica| !is_lost(replica.key.group) && control.groups.contains_key(&replica.key.group)) {
+            for replica in replicas().filter(|replica| {
+                !is_lost(replica.key.group) && control.groups.contains_key(&replica.key.group)
+            }) {
                 let members = replica.membership.members().into_iter();
                 known.extend(members.map(|(id, node)| (replica.key.group, id, node)));
             }
@@ -198,7 +240,10 @@ impl RecoveryPlan {
             removed: self.gone.iter().copied().collect(),
             next_replica: first + groups.len() as u64,
             groups,
-            known: known.into_iter().map(|(group, replica, node)| (group, Member { replica, node })).collect(),
+            known: known
+                .into_iter()
+                .map(|(group, replica, node)| (group, Member { replica, node }))
+                .collect(),
             epoch_floor: if is_control_lost { epoch + EPOCH_MARGIN } else { 0 },
         }
     }

@@ -3,7 +3,9 @@
 use super::*;
 use crate::control::{ControlCommand, GroupRecovery};
 use crate::effect::StoreJob;
-use crate::state_machine::{GroupApply, MutationBatch, RecoveryJob, ScrubMark, ScrubStep, StopReason};
+use crate::state_machine::{
+    GroupApply, MutationBatch, RecoveryJob, ScrubMark, ScrubStep, StopReason,
+};
 use crate::store_worker::StoreWorker;
 use crate::turn::FollowUp;
 use crate::{FailureReason, Reply};
@@ -79,7 +81,10 @@ fn replica_that_damage_may_hide_is_not_created_again() {
     assert!(damaged.shards.tombstones.is_empty(), "the present members are not known yet");
     damaged.confirm_control();
     assert!(!damaged.ensure_replica(key));
-    assert!(damaged.shards.tombstones.contains(&key) && damaged.shards.damaged.contains(key), "its replacement is requested");
+    assert!(
+        damaged.shards.tombstones.contains(&key) && damaged.shards.damaged.contains(key),
+        "its replacement is requested"
+    );
     // A replica that is created after the confirmation was never here.
     (damaged.shards.tombstones, damaged.shards.damaged) = Default::default();
     assert!(damaged.ensure_replica(key));
@@ -88,11 +93,18 @@ fn replica_that_damage_may_hide_is_not_created_again() {
 #[test]
 fn damaged_replica_keeps_its_rows_until_its_group_runs_without_it() {
     let mut test = TestShards::leading(1, 1 << 20);
-    test.shards.stop_replica(SHARD, &StopReason::Damaged("a flipped bit".to_owned()), &mut test.turn);
+    test.shards.stop_replica(
+        SHARD,
+        &StopReason::Damaged("a flipped bit".to_owned()),
+        &mut test.turn,
+    );
     assert!(!test.shards.replicas.contains_key(&SHARD.group) && test.shards.tombstones.is_empty());
     assert_eq!(test.store_jobs().0, []);
 
-    let replaced = test.control_after(&ControlCommand::ReseedReplica { group: SHARD.group, replica: SHARD.replica });
+    let replaced = test.control_after(&ControlCommand::ReseedReplica {
+        group: SHARD.group,
+        replica: SHARD.replica,
+    });
     test.adopt(replaced);
     assert!(test.shards.tombstones.contains(&SHARD), "it never votes again");
     let (deleted, _, job) = test.store_jobs();
@@ -100,7 +112,11 @@ fn damaged_replica_keeps_its_rows_until_its_group_runs_without_it() {
     assert_eq!((deleted, test.store_jobs().0), (vec![], vec![]), "the new replica has no data yet");
 
     let expected_epoch = test.record().epoch;
-    let left = ControlCommand::ConfirmLeft { group: SHARD.group, expected_epoch, replicas: vec![SHARD.replica] };
+    let left = ControlCommand::ConfirmLeft {
+        group: SHARD.group,
+        expected_epoch,
+        replicas: vec![SHARD.replica],
+    };
     let without = test.control_after(&left);
     test.adopt(without);
     assert_eq!(test.store_jobs().0, [SHARD]);
@@ -110,7 +126,8 @@ fn damaged_replica_keeps_its_rows_until_its_group_runs_without_it() {
 fn rows_are_deleted_after_the_tombstone_is_on_disk() {
     let mut test = TestShards::leading(1, 1 << 20);
     let mut control = test.cx.control.clone();
-    control.groups.get_mut(&SHARD.group).expect("genesis creates it").voters = members()[1..].to_vec();
+    control.groups.get_mut(&SHARD.group).expect("genesis creates it").voters =
+        members()[1..].to_vec();
     control.next_replica = 9;
     test.adopt(control.clone());
     test.adopt(control);
@@ -122,13 +139,28 @@ fn rows_are_deleted_after_the_tombstone_is_on_disk() {
 
 #[test]
 fn rows_of_replica_without_log_records_are_kept() {
-    let stored = |index| ReplicaState { applied: (LogIndex(index), Term(1)), ..ReplicaState::new(Membership::of_voters([members()[0]])) };
-    let found = |recovered: Recovered, index: u64| {
-        let mut test = TestShards::start(recovered, [(SHARD, Ok(stored(index)))].into(), NodeConfig::default());
-        let deleted = test.store_jobs().0;
-        (deleted, test.shards.tombstones.contains(&SHARD), test.shards.damaged.remains(SHARD).is_some())
+    let stored = |index| ReplicaState {
+        applied: (LogIndex(index), Term(1)),
+        ..ReplicaState::new(Membership::of_voters([members()[0]]))
     };
-    assert_eq!(found(Recovered::default(), START.0.0), (vec![SHARD], false, false), "the store was faster than the log");
+    let found = |recovered: Recovered, index: u64| {
+        let mut test = TestShards::start(
+            recovered,
+            [(SHARD, Ok(stored(index)))].into(),
+            NodeConfig::default(),
+        );
+        let deleted = test.store_jobs().0;
+        (
+            deleted,
+            test.shards.tombstones.contains(&SHARD),
+            test.shards.damaged.remains(SHARD).is_some(),
+        )
+    };
+    assert_eq!(
+        found(Recovered::default(), START.0.0),
+        (vec![SHARD], false, false),
+        "the store was faster than the log"
+    );
     assert_eq!(found(Recovered::default(), 9), (vec![], true, true));
     let hidden = || Recovered { may_hide_replicas: true, ..Recovered::default() };
     assert_eq!(found(hidden(), START.0.0), (vec![], true, true));
@@ -136,7 +168,8 @@ fn rows_of_replica_without_log_records_are_kept() {
 
 #[test]
 fn unreadable_state_is_rebuilt_only_from_a_complete_log() {
-    let state = ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) };
+    let state =
+        ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) };
     let found = |first_state: Bytes, stored: StoredStates| {
         let log = RecoveredReplica { start: START, first_state, ..RecoveredReplica::default() };
         let recovered = Recovered { replicas: [(SHARD, log)].into(), ..Recovered::default() };
@@ -146,7 +179,11 @@ fn unreadable_state_is_rebuilt_only_from_a_complete_log() {
     };
     let unreadable = || StoredStates::from([(SHARD, Err("a flipped bit".to_owned()))]);
     let complete = state.encode_with_control();
-    assert_eq!(found(complete.clone(), unreadable()), (true, vec![SHARD], vec![SHARD]), "the old rows are deleted first");
+    assert_eq!(
+        found(complete.clone(), unreadable()),
+        (true, vec![SHARD], vec![SHARD]),
+        "the old rows are deleted first"
+    );
     assert_eq!(found(complete, StoredStates::new()), (true, vec![SHARD], vec![SHARD]));
     assert_eq!(found(Bytes::new(), unreadable()), (false, vec![], vec![]), "entries were purged");
     assert_eq!(found(Bytes::new(), StoredStates::new()), (false, vec![], vec![]));
@@ -172,27 +209,49 @@ fn shard_begins_empty_only_if_no_replica_can_be_hidden() {
 
 #[test]
 fn interrupted_recovery_from_retired_replica_is_completed() {
-    let mut state = ReplicaState { applied: (LogIndex(7), Term(3)), ..ReplicaState::new(Membership::of_voters([members()[0]])) };
+    let mut state = ReplicaState {
+        applied: (LogIndex(7), Term(3)),
+        ..ReplicaState::new(Membership::of_voters([members()[0]]))
+    };
     state.filed_under = Some(SHARD.replica);
     let recovered = Recovered { tombstones: [SHARD].into(), ..Recovered::default() };
-    let mut test = TestShards::start(recovered, [(RECOVERED, Ok(state))].into(), NodeConfig::default());
+    let mut test =
+        TestShards::start(recovered, [(RECOVERED, Ok(state))].into(), NodeConfig::default());
     assert_eq!((test.shard().key, test.shard().applied), (RECOVERED, LogIndex(7)));
     let records = test.flush().log.expect("the log gets the new replica").batch.records;
-    assert!(records.iter().any(|record| matches!(record, LogRecord::Created { replica: RECOVERED, .. })), "{records:?}");
+    assert!(
+        records
+            .iter()
+            .any(|record| matches!(record, LogRecord::Created { replica: RECOVERED, .. })),
+        "{records:?}"
+    );
 }
 
 #[test]
 fn recovered_replica_whose_log_damage_may_hide_does_not_run() {
-    let mut state = ReplicaState { applied: (LogIndex(7), Term(3)), ..ReplicaState::new(Membership::of_voters(members())) };
+    let mut state = ReplicaState {
+        applied: (LogIndex(7), Term(3)),
+        ..ReplicaState::new(Membership::of_voters(members()))
+    };
     state.filed_under = Some(SHARD.replica);
     let runs = |recovered: Recovered| {
         let recovered = Recovered { may_hide_replicas: true, ..recovered };
-        let test = TestShards::start(recovered, [(RECOVERED, Ok(state.clone()))].into(), NodeConfig::default());
+        let test = TestShards::start(
+            recovered,
+            [(RECOVERED, Ok(state.clone()))].into(),
+            NodeConfig::default(),
+        );
         test.shards.replicas.contains_key(&SHARD.group)
     };
-    assert!(!runs(Recovered { tombstones: [SHARD].into(), ..Recovered::default() }), "it may have voted");
+    assert!(
+        !runs(Recovered { tombstones: [SHARD].into(), ..Recovered::default() }),
+        "it may have voted"
+    );
     let source = RecoveredReplica { start: START, is_lost: true, ..RecoveredReplica::default() };
-    assert!(!runs(Recovered { replicas: [(SHARD, source)].into(), ..Recovered::default() }), "the tombstone is hidden too");
+    assert!(
+        !runs(Recovered { replicas: [(SHARD, source)].into(), ..Recovered::default() }),
+        "the tombstone is hidden too"
+    );
 }
 
 #[test]
@@ -204,13 +263,20 @@ fn control_group_that_begins_empty_keeps_its_state_after_a_crash() {
     record.voters = vec![voter];
     record.recovery = Some(GroupRecovery { voter: recovered.replica, from: None });
     (control.epoch, control.next_replica) = (1 << 20, (1 << 20) + 1);
-    let state = ReplicaState { applied: START, control: Some(control.clone().into()), ..ReplicaState::new(Membership::of_voters([voter])) };
+    let state = ReplicaState {
+        applied: START,
+        control: Some(control.clone().into()),
+        ..ReplicaState::new(Membership::of_voters([voter]))
+    };
     // The store has it, but not the log.
     let (cx, mut turn) = (Context { control, ..context() }, Turn::default());
     let stored = [(recovered, Ok(state))].into();
-    let shards = Shards::start(Recovered::default(), stored, Rng::new(1), &cx, &mut turn).expect("it starts");
+    let shards = Shards::start(Recovered::default(), stored, Rng::new(1), &cx, &mut turn)
+        .expect("it starts");
     assert!(shards.replicas.contains_key(&GroupId::CONTROL));
-    assert!(turn.follow_ups.iter().any(|follow_up| matches!(follow_up, FollowUp::ControlApplied(applied) if applied.is_recovered)));
+    assert!(turn.follow_ups.iter().any(
+        |follow_up| matches!(follow_up, FollowUp::ControlApplied(applied) if applied.is_recovered)
+    ));
     let mut test = TestShards { cx, turn, shards };
     assert!(!test.begin_recoveries());
 }
@@ -229,12 +295,23 @@ fn source_of_recovery_is_not_created_again() {
 fn rows_of_recovered_replica_are_not_deleted_with_its_source() {
     let store = SimulatedStore::new();
     let (mut worker, _) = StoreWorker::open(store.clone(), None).expect("it opens");
-    let first = ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) };
+    let first =
+        ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) };
     worker.run(StoreJob::Create { replica: SHARD, state: Box::new(first) });
     let mut batch = MutationBatch::default();
     batch.push(&Mutation::put(Key::new("k").expect("short"), "the last replica has it"));
-    let entry = Entry { index: LogIndex(2), term: Term(1), kind: EntryKind::Normal, data: batch.finish(Timestamp(1)) };
-    worker.run(StoreJob::Apply(vec![GroupApply { replica: SHARD, entries: vec![entry], memberships: vec![], answers_wanted: false }]));
+    let entry = Entry {
+        index: LogIndex(2),
+        term: Term(1),
+        kind: EntryKind::Normal,
+        data: batch.finish(Timestamp(1)),
+    };
+    worker.run(StoreJob::Apply(vec![GroupApply {
+        replica: SHARD,
+        entries: vec![entry],
+        memberships: vec![],
+        answers_wanted: false,
+    }]));
     let recovery = RecoveryJob {
         assignment: None,
         to: RECOVERED,
@@ -249,16 +326,25 @@ fn rows_of_recovered_replica_are_not_deleted_with_its_source() {
     let lost = |start| RecoveredReplica { start, is_lost: true, ..RecoveredReplica::default() };
     let replicas = [(SHARD, lost(START)), (RECOVERED, lost((LogIndex(2), Term(1))))].into();
     let (mut worker, stored) = StoreWorker::open(store.clone(), None).expect("it opens");
-    let mut test = TestShards::start(Recovered { replicas, ..Recovered::default() }, stored, NodeConfig::default());
+    let mut test = TestShards::start(
+        Recovered { replicas, ..Recovered::default() },
+        stored,
+        NodeConfig::default(),
+    );
     let mut control = test.cx.control.clone();
-    control.groups.get_mut(&SHARD.group).expect("genesis creates it").voters = vec![Member { replica: RECOVERED.replica, node: NodeId(1) }];
+    control.groups.get_mut(&SHARD.group).expect("genesis creates it").voters =
+        vec![Member { replica: RECOVERED.replica, node: NodeId(1) }];
     control.next_replica = 10;
     test.adopt(control);
     let mut deleted = Vec::new();
     for _ in 0..3 {
         let effects = test.flush();
         for job in effects.store {
-            deleted.extend(if let StoreJob::Destroy { replica } = &job { Some(*replica) } else { None });
+            deleted.extend(if let StoreJob::Destroy { replica } = &job {
+                Some(*replica)
+            } else {
+                None
+            });
             worker.run(job);
         }
         if let Some(job) = effects.log {
@@ -267,23 +353,36 @@ fn rows_of_recovered_replica_are_not_deleted_with_its_source() {
     }
     let rows = store.rows().len();
     worker.run(StoreJob::Sweep);
-    assert_eq!((deleted, store.rows().len()), (vec![SHARD], rows), "its rows belong to the new replica");
+    assert_eq!(
+        (deleted, store.rows().len()),
+        (vec![SHARD], rows),
+        "its rows belong to the new replica"
+    );
 }
 
 /// A scrub of an only replica finds that the store has fewer keys than were written. The missing keys are not known.
 #[test]
 fn only_replica_that_lost_rows_does_not_report_keys_as_absent() {
     let only = Member { replica: SHARD.replica, node: NodeId(1) };
-    let mut test = TestShards::with_state(ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([only])) });
+    let mut test = TestShards::with_state(ReplicaState {
+        applied: START,
+        ..ReplicaState::new(Membership::of_voters([only]))
+    });
     test.shard().group.campaign();
     test.shards.dirty.insert(SHARD.group);
     test.turn();
     assert!(test.shard().is_leader());
     test.shard().applied = test.shard().group.commit();
-    let may_serve_reads = |test: &TestShards| test.shards.replicas[&SHARD.group].may_serve_reads(&test.cx);
+    let may_serve_reads =
+        |test: &TestShards| test.shards.replicas[&SHARD.group].may_serve_reads(&test.cx);
     assert!(may_serve_reads(&test));
     let (index, term) = (test.shard().applied, test.shard().group.term());
-    test.shards.handle_scrub_mark(SHARD, ScrubMark { index, term, is_open: true }, &test.cx, &mut test.turn);
+    test.shards.handle_scrub_mark(
+        SHARD,
+        ScrubMark { index, term, is_open: true },
+        &test.cx,
+        &mut test.turn,
+    );
     let step = ScrubStep::Incomplete("one key is missing".to_owned());
     test.shards.handle_scrubbed(SHARD, index, step, &test.cx, &mut test.turn);
     assert!(!test.shard().accepts_writes());
@@ -292,26 +391,48 @@ fn only_replica_that_lost_rows_does_not_report_keys_as_absent() {
 
 #[test]
 fn only_replica_refuses_writes_after_a_read_found_damage() {
-    let mut test = TestShards::with_state(ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) });
+    let mut test = TestShards::with_state(ReplicaState {
+        applied: START,
+        ..ReplicaState::new(Membership::of_voters([members()[0]]))
+    });
     test.shards.handle_damaged_rows(SHARD, "a flipped bit", &test.cx, &mut test.turn);
     assert!(!test.shard().accepts_writes());
 }
 
 #[test]
 fn only_replica_continues_with_a_damaged_deadline() {
-    let mut test = TestShards::with_state(ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) });
-    test.shards.handle_expired_found(SHARD, Err("a flipped bit".to_owned()), &test.cx, &mut test.turn);
+    let mut test = TestShards::with_state(ReplicaState {
+        applied: START,
+        ..ReplicaState::new(Membership::of_voters([members()[0]]))
+    });
+    test.shards.handle_expired_found(
+        SHARD,
+        Err("a flipped bit".to_owned()),
+        &test.cx,
+        &mut test.turn,
+    );
     assert!(!test.shard().accepts_writes() && test.shards.damaged.contains(SHARD));
 }
 
 #[test]
 fn replica_that_a_write_has_stopped_refuses_writes_after_its_recovery() {
-    let state = ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) };
+    let state =
+        ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters([members()[0]])) };
     let mut test = TestShards::with_state(state.clone());
-    test.shards.stop_replica(SHARD, &StopReason::Damaged("a flipped bit".to_owned()), &mut test.turn);
+    test.shards.stop_replica(
+        SHARD,
+        &StopReason::Damaged("a flipped bit".to_owned()),
+        &mut test.turn,
+    );
     assert!(test.recover(Some(SHARD.replica)));
-    let membership = Membership::of_voters([Member { replica: RECOVERED.replica, node: NodeId(1) }]);
-    test.shards.handle_recovered(RECOVERED, Ok(Box::new(ReplicaState { membership, ..state })), &test.cx, &mut test.turn);
+    let membership =
+        Membership::of_voters([Member { replica: RECOVERED.replica, node: NodeId(1) }]);
+    test.shards.handle_recovered(
+        RECOVERED,
+        Ok(Box::new(ReplicaState { membership, ..state })),
+        &test.cx,
+        &mut test.turn,
+    );
     assert_eq!((test.shard().key, test.shard().accepts_writes()), (RECOVERED, false));
 }
 
@@ -330,7 +451,12 @@ fn writes_are_refused_while_a_damaged_store_makes_no_checkpoint() {
     test.shards.handle_store(crate::StoreEvent::TableDamaged, &test.cx, &mut test.turn);
     test.shards.persisting = true;
     for (seconds, is_refused) in [(0, false), (11, true)] {
-        test.at(seconds).serve(seconds, SHARD.group, Request::Write(Mutation::put(Key::new("k").expect("short"), "v")), 60);
+        test.at(seconds).serve(
+            seconds,
+            SHARD.group,
+            Request::Write(Mutation::put(Key::new("k").expect("short"), "v")),
+            60,
+        );
         let is_damaged = |(_, reply): &(_, Reply)| matches!(reply, Reply::Failed(failure) if failure.reason == FailureReason::Damaged);
         assert_eq!(test.flush().replies.iter().any(is_damaged), is_refused);
     }
@@ -343,7 +469,15 @@ fn new_replica_does_not_take_the_reserve_of_the_disk() {
     for (number, is_low) in [(0, false), (1, true), (0, true)] {
         test.shards.handle_disk_room(is_low, &mut test.turn);
         let (group, from, to) = (SHARD.group, ReplicaId(3), ReplicaId(2));
-        let chunk = PeerMessage::SnapshotChunk { group, from, to, transfer: 1, number, bytes: Bytes::new(), finish: None };
+        let chunk = PeerMessage::SnapshotChunk {
+            group,
+            from,
+            to,
+            transfer: 1,
+            number,
+            bytes: Bytes::new(),
+            finish: None,
+        };
         test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
         assert_eq!(test.shard().incoming.is_none(), is_low);
     }
@@ -355,7 +489,15 @@ fn stuck_store_takes_no_snapshot() {
     (test.shards.has_damaged_table, test.shards.persisting) = (true, true);
     let (group, from, to) = (SHARD.group, ReplicaId(2), SHARD.replica);
     for (seconds, is_refused) in [(5, false), (15, true)] {
-        let chunk = PeerMessage::SnapshotChunk { group, from, to, transfer: 1, number: 0, bytes: Bytes::new(), finish: None };
+        let chunk = PeerMessage::SnapshotChunk {
+            group,
+            from,
+            to,
+            transfer: 1,
+            number: 0,
+            bytes: Bytes::new(),
+            finish: None,
+        };
         test.at(seconds);
         test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
         assert_eq!(test.shard().incoming.is_none(), is_refused);

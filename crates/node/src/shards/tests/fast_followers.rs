@@ -9,7 +9,12 @@ use flotilla_types::{EntryKind, Mutation};
 type Sent = BTreeMap<NodeId, Vec<usize>>;
 
 fn write(test: &mut TestShards, bytes: usize) -> Sent {
-    test.serve(1, SHARD.group, Request::Write(Mutation::put(Key::new("k").expect("short"), vec![0; bytes])), 9);
+    test.serve(
+        1,
+        SHARD.group,
+        Request::Write(Mutation::put(Key::new("k").expect("short"), vec![0; bytes])),
+        9,
+    );
     test.turn()
 }
 
@@ -93,12 +98,19 @@ fn batching() -> TestShards {
 fn writes_wait_until_the_previous_batch_is_applied() {
     let mut test = batching();
     let (mut worker, _) = StoreWorker::open(SimulatedStore::new(), None).expect("no faults");
-    let state = ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters(members())) };
+    let state =
+        ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters(members())) };
     worker.run(StoreJob::Create { replica: SHARD, state: Box::new(state) });
     acknowledge(&mut test, 2);
-    let Some(StoreJob::Apply(mut runs)) = test.flush().store.pop() else { panic!("the batch is committed") };
+    let Some(StoreJob::Apply(mut runs)) = test.flush().store.pop() else {
+        panic!("the batch is committed")
+    };
     runs[0].entries = test.shard().group.entries_after(START.0).expect("none is purged");
-    test.shards.handle_store(worker.run(StoreJob::Apply(runs)).expect("a result"), &test.cx, &mut test.turn);
+    test.shards.handle_store(
+        worker.run(StoreJob::Apply(runs)).expect("a result"),
+        &test.cx,
+        &mut test.turn,
+    );
     assert_eq!(test.turn(), only(2, 1));
 }
 
@@ -106,7 +118,17 @@ fn writes_wait_until_the_previous_batch_is_applied() {
 fn waiting_writes_share_the_sync_of_another_leader() {
     let mut test = batching();
     let position = [START.1.0, START.0.0, START.0.0].map(u64::to_le_bytes).concat();
-    let append = message(2, 1, &[&position, &1_u32.to_le_bytes(), &2_u64.to_le_bytes(), &[EntryKind::Normal as u8], &[0; 4]]);
+    let append = message(
+        2,
+        1,
+        &[
+            &position,
+            &1_u32.to_le_bytes(),
+            &2_u64.to_le_bytes(),
+            &[EntryKind::Normal as u8],
+            &[0; 4],
+        ],
+    );
     test.handle_raft(GroupId(SHARD.group.0 + 1), append);
     assert_eq!(test.turn(), only(2, 1));
 }

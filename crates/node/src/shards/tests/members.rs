@@ -49,7 +49,8 @@ fn sender_of_a_snapshot_hands_over_only_if_its_disk_hangs() {
 fn members_have_left_when_later_entry_is_applied() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.record().leaving = vec![Member { replica: ReplicaId(4), node: NodeId(4) }];
-    let is_pending = |test: &TestShards| test.shards.report(&test.cx).groups[&SHARD.group].change_pending;
+    let is_pending =
+        |test: &TestShards| test.shards.report(&test.cx).groups[&SHARD.group].change_pending;
     test.at(5).reconcile(5);
     test.turn();
     assert!(is_pending(&test), "restarted voters may not know the new membership");
@@ -73,12 +74,17 @@ fn members_have_left_although_preferred_leader_is_degraded() {
 #[test]
 fn replica_without_leader_asks_rarely_whether_it_was_removed() {
     let mut test = TestShards::following(NodeConfig::default(), 1);
-    test.cx.control.groups.get_mut(&GroupId::CONTROL).expect("genesis creates it").voters = members();
+    test.cx.control.groups.get_mut(&GroupId::CONTROL).expect("genesis creates it").voters =
+        members();
     let mut questions = |seconds| {
         test.at(seconds);
         test.shards.ask_about_orphans(&test.cx, &mut test.turn);
         let messages = std::mem::take(&mut test.turn.effects.messages).into_iter();
-        messages.filter(|(_, message)| matches!(message, PeerMessage::ControlAsk { orphan: Some(_), .. })).count()
+        messages
+            .filter(|(_, message)| {
+                matches!(message, PeerMessage::ControlAsk { orphan: Some(_), .. })
+            })
+            .count()
     };
     assert_eq!([5, 13, 14, 24, 26].map(&mut questions), [0, 2, 0, 0, 2]);
 }

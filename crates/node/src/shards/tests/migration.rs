@@ -12,7 +12,8 @@ use crate::shards::history::History;
 use crate::state_machine::PageJob;
 use flotilla_types::{Mutation, ShardId, Slots};
 
-const MIGRATION: Migration = Migration { number: 5, source: ShardId(0), target: ShardId(1), slots: Slots::ALL };
+const MIGRATION: Migration =
+    Migration { number: 5, source: ShardId(0), target: ShardId(1), slots: Slots::ALL };
 
 /// In slot 7629.
 fn key() -> Key {
@@ -22,8 +23,12 @@ fn key() -> Key {
 /// A source that has restarted after the release. Its slots last changed at position 10.
 fn released() -> TestShards {
     let mut test = TestShards::leading(1, 1 << 20);
-    test.shard().ownership =
-        Ownership { released: MIGRATION.number, phase: Phase::Released(MIGRATION), last_change: Position(10), ..Ownership::of_new_shard() };
+    test.shard().ownership = Ownership {
+        released: MIGRATION.number,
+        phase: Phase::Released(MIGRATION),
+        last_change: Position(10),
+        ..Ownership::of_new_shard()
+    };
     test.shard().history = History::starting_at(Position(20), Default::default());
     test
 }
@@ -31,7 +36,10 @@ fn released() -> TestShards {
 /// `None` if the target must start over.
 fn next_page(test: &mut TestShards, position: u64) -> Option<PageJob> {
     let copied = Copied { listed: Listed::All, position: Position(position), ..Copied::default() };
-    let (request, mut turn) = (PageRequest { serial: 1, phase: Phase::Receiving(MIGRATION, copied), bytes_max: 1 }, Turn::default());
+    let (request, mut turn) = (
+        PageRequest { serial: 1, phase: Phase::Receiving(MIGRATION, copied), bytes_max: 1 },
+        Turn::default(),
+    );
     test.shard().read_page(ReplyTo::Local(Ticket(1)), &request, &context(), &mut turn);
     if let StoreJob::ReadPage { job, .. } = turn.effects.store.pop()? { Some(*job) } else { None }
 }
@@ -57,7 +65,8 @@ fn target_with_the_last_change_needs_no_history() {
 #[test]
 fn changes_of_other_slots_do_not_restart_the_copy() {
     let mut test = released();
-    (test.shard().ownership.released, test.shard().ownership.phase) = (0, Phase::Sending(MIGRATION));
+    (test.shard().ownership.released, test.shard().ownership.phase) =
+        (0, Phase::Sending(MIGRATION));
     assert_eq!([8, 10].map(|position| next_page(&mut test, position).is_some()), [false, true]);
 }
 
@@ -65,7 +74,8 @@ fn changes_of_other_slots_do_not_restart_the_copy() {
 fn recovered_source_sends_rows_only_if_it_restarted_empty() {
     let sends_rows = |last_change| {
         let mut test = released();
-        (test.shard().ownership.is_recovered, test.shard().ownership.last_change) = (true, Position(last_change));
+        (test.shard().ownership.is_recovered, test.shard().ownership.last_change) =
+            (true, Position(last_change));
         next_page(&mut test, 10).is_some()
     };
     assert_eq!([0, 10].map(sends_rows), [true, false]);
@@ -75,9 +85,13 @@ fn recovered_source_sends_rows_only_if_it_restarted_empty() {
 fn recovered_shard_does_not_count_rows_that_may_be_foreign() {
     let replies = [false, true].map(|is_recovered| {
         let mut test = TestShards::leading(1, 1 << 20);
-        test.shard().ownership = Ownership { slots: Some(Slots::ALL), is_recovered, ..Ownership::default() };
+        test.shard().ownership =
+            Ownership { slots: Some(Slots::ALL), is_recovered, ..Ownership::default() };
         let waiter = Waiter { to: ReplyTo::Local(Ticket(1)), expires: at(9).instant };
-        let count = Waiting::Request(waiter, Request::ReadShard(SHARD.group, ShardRead::Count(Slots::ALL).into()));
+        let count = Waiting::Request(
+            waiter,
+            Request::ReadShard(SHARD.group, ShardRead::Count(Slots::ALL).into()),
+        );
         let replica = test.shards.replicas.get_mut(&SHARD.group).expect("it is here");
         replica.admit(count, &mut test.shards.scans, &test.cx, &mut test.turn);
         test.turn.effects.replies.remove(0).1
@@ -94,6 +108,9 @@ fn low_disk_stops_the_rows_of_a_restore_but_not_its_end() {
         test.serve(1, SHARD.group, Request::Step(SHARD.group, Step::Restore(step).into()), 9);
         !test.shard().clients.has_pending()
     };
-    let steps = [RestoreStep::Load { expected, block: 1, changes: Vec::new() }, RestoreStep::Cancel { expected }];
+    let steps = [
+        RestoreStep::Load { expected, block: 1, changes: Vec::new() },
+        RestoreStep::Cancel { expected },
+    ];
     assert_eq!(steps.map(is_refused), [true, false]);
 }

@@ -22,7 +22,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_consensus::Message;
 use flotilla_storage::log::{Recovered, RecoveredReplica};
 use flotilla_types::wire::Reader;
-use flotilla_types::{GroupId, HardState, Instant, Key, LogIndex, Member, Membership, NodeId, ReplicaId, ReplicaKey, Rng, Term};
+use flotilla_types::{
+    GroupId, HardState, Instant, Key, LogIndex, Member, Membership, NodeId, ReplicaId, ReplicaKey,
+    Rng, Term,
+};
 use std::collections::BTreeMap;
 
 pub(super) struct TestShards {
@@ -34,7 +37,8 @@ pub(super) struct TestShards {
 impl TestShards {
     fn start(recovered: Recovered, stored: StoredStates, config: NodeConfig) -> TestShards {
         let (cx, mut turn) = (Context { config, ..context() }, Turn::default());
-        let shards = Shards::start(recovered, stored, Rng::new(1), &cx, &mut turn).expect("it starts");
+        let shards =
+            Shards::start(recovered, stored, Rng::new(1), &cx, &mut turn).expect("it starts");
         TestShards { cx, turn, shards }
     }
 
@@ -58,11 +62,22 @@ impl TestShards {
             start: START,
             ..RecoveredReplica::default()
         };
-        let state = ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters(members())) };
-        let keys = || (0..shards).map(|other| ReplicaKey { group: GroupId(SHARD.group.0 + other), ..SHARD });
-        let recovered = Recovered { replicas: keys().map(|key| (key, log.clone())).collect(), ..Recovered::default() };
-        let mut test = TestShards::start(recovered, keys().map(|key| (key, Ok(state.clone()))).collect(), config);
-        test.cx.control.groups.get_mut(&SHARD.group).expect("genesis creates it").voters = members();
+        let state =
+            ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters(members())) };
+        let keys = || {
+            (0..shards).map(|other| ReplicaKey { group: GroupId(SHARD.group.0 + other), ..SHARD })
+        };
+        let recovered = Recovered {
+            replicas: keys().map(|key| (key, log.clone())).collect(),
+            ..Recovered::default()
+        };
+        let mut test = TestShards::start(
+            recovered,
+            keys().map(|key| (key, Ok(state.clone()))).collect(),
+            config,
+        );
+        test.cx.control.groups.get_mut(&SHARD.group).expect("genesis creates it").voters =
+            members();
         for peer in [NodeId(2), NodeId(3)] {
             test.cx.peers.handle_link_up(peer, Instant::ZERO);
         }
@@ -71,7 +86,10 @@ impl TestShards {
 
     /// The leader of the first of this many shards. Its log is kept within `keep_bytes`.
     pub(super) fn leading(shards: u32, keep_bytes: usize) -> TestShards {
-        let mut test = TestShards::following(NodeConfig { log_keep_bytes: keep_bytes, ..NodeConfig::default() }, shards);
+        let mut test = TestShards::following(
+            NodeConfig { log_keep_bytes: keep_bytes, ..NodeConfig::default() },
+            shards,
+        );
         test.elect(SHARD.group);
         // Both followers have its first entry, so they get all later ones at once.
         for follower in [2, 3] {
@@ -127,7 +145,11 @@ impl TestShards {
     /// A client's request.
     fn serve(&mut self, ticket: u64, group: GroupId, request: Request, expires: u64) {
         let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(expires).instant };
-        self.shards.serve(LocalRequest { group, waiter, request, confirmed_by: None }, &self.cx, &mut self.turn);
+        self.shards.serve(
+            LocalRequest { group, waiter, request, confirmed_by: None },
+            &self.cx,
+            &mut self.turn,
+        );
     }
 
     fn sync_log(&mut self, job: u64) {

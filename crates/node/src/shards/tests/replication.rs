@@ -32,20 +32,31 @@ fn log_keeps_entries_for_slow_followers_within_its_limit() {
         test.shards.handle_persisted(&[(SHARD, persisted)].into(), &test.cx);
         test.shard().group.first_index().0
     };
-    let purged = |keep_bytes, accepted_up_to: &[(u64, u64)], later| purged_of(1, keep_bytes, accepted_up_to, later);
+    let purged = |keep_bytes, accepted_up_to: &[(u64, u64)], later| {
+        purged_of(1, keep_bytes, accepted_up_to, later)
+    };
     let (both, one_behind, one_down) = ([(2, 6), (3, 6)], [(2, 6), (3, 4)], [(2, 6)]);
     assert_eq!(purged(1 << 20, &one_behind, 0), 2, "all entries fit");
     assert_eq!(purged(3000, &both, 0), 7, "no follower lacks the purged entries");
     assert_eq!(purged(3000, &one_behind, 0), 5, "a follower that answers lacks the later ones");
-    assert_eq!(purged(2500, &[(2, 6), (3, 2)], 0), 3, "also if it lacks more than the group's share");
+    assert_eq!(
+        purged(2500, &[(2, 6), (3, 2)], 0),
+        3,
+        "also if it lacks more than the group's share"
+    );
     assert_eq!(purged(3000, &one_down, 5), 7, "a follower that does not answer does not count");
     assert_eq!(purged_of(8, 5000, &one_down, 5), 3, "all shards together are small");
-    assert_eq!(purged(1000, &one_behind, 0), 7, "more than four times the limit: the follower gets a snapshot");
+    assert_eq!(
+        purged(1000, &one_behind, 0),
+        7,
+        "more than four times the limit: the follower gets a snapshot"
+    );
 }
 
 #[test]
 fn new_leader_keeps_its_log_for_a_follower_that_has_only_answered_heartbeats() {
-    let mut test = TestShards::following(NodeConfig { log_keep_bytes: 2500, ..NodeConfig::default() }, 1);
+    let mut test =
+        TestShards::following(NodeConfig { log_keep_bytes: 2500, ..NodeConfig::default() }, 1);
     test.elect(SHARD.group);
     test.handle_raft(SHARD.group, accepted(2, 2));
     test.turn();
@@ -73,20 +84,41 @@ fn log_keeps_nothing_for_a_follower_that_needs_a_snapshot() {
 
 #[test]
 fn follower_with_slow_disk_drops_appends_and_answers_heartbeats() {
-    let mut test = TestShards::following(NodeConfig { unsynced_bytes_max: 10_000, ..NodeConfig::default() }, 1);
+    let mut test = TestShards::following(
+        NodeConfig { unsynced_bytes_max: 10_000, ..NodeConfig::default() },
+        1,
+    );
     test.handle_raft(SHARD.group, heartbeat(2));
     test.turn();
     let append = |index: u64| {
         let term_before = if index == 2 { 1_u64 } else { 2 };
-        let [term_before, index_before, commit, term] = [term_before, index - 1, 1, 2].map(u64::to_le_bytes);
-        message(2, 1, &[&term_before, &index_before, &commit, &[1, 0, 0, 0], &term, &[0], &4_000_u32.to_le_bytes(), &[0; 4_000]])
+        let [term_before, index_before, commit, term] =
+            [term_before, index - 1, 1, 2].map(u64::to_le_bytes);
+        message(
+            2,
+            1,
+            &[
+                &term_before,
+                &index_before,
+                &commit,
+                &[1, 0, 0, 0],
+                &term,
+                &[0],
+                &4_000_u32.to_le_bytes(),
+                &[0; 4_000],
+            ],
+        )
     };
     let mut jobs = Vec::new();
     for index in 2..10 {
         test.handle_raft(SHARD.group, append(index));
         jobs.extend(test.flush().log);
     }
-    assert_eq!(test.shard().group.last_index(), LogIndex(4), "three entries of 4,000 bytes exceed the limit");
+    assert_eq!(
+        test.shard().group.last_index(),
+        LogIndex(4),
+        "three entries of 4,000 bytes exceed the limit"
+    );
     assert_eq!(test.shards.log.unsynced_bytes(), 3 * (4_000 + ENTRY_OVERHEAD));
     test.handle_raft(SHARD.group, heartbeat(2));
     let answers = test.flush().messages;
@@ -101,7 +133,12 @@ fn follower_with_slow_disk_drops_appends_and_answers_heartbeats() {
 fn writes_wait_for_the_running_sync_and_share_the_next_one() {
     let mut test = TestShards::leading(1, usize::MAX);
     let mut write = |ticket: u64| {
-        test.serve(ticket, SHARD.group, Request::Write(Mutation::put(Key::new("k").expect("short"), "v")), 9);
+        test.serve(
+            ticket,
+            SHARD.group,
+            Request::Write(Mutation::put(Key::new("k").expect("short"), "v")),
+            9,
+        );
         test.flush().log.map(|job| job.number)
     };
     let jobs = [1, 2, 3].map(&mut write);
@@ -115,12 +152,22 @@ fn writes_wait_for_the_running_sync_and_share_the_next_one() {
 fn incomplete_snapshot_is_deleted_after_its_sender_stopped() {
     let mut test = TestShards::empty(false);
     let (group, to) = (GroupId(1), ReplicaId(2));
-    let chunk = PeerMessage::SnapshotChunk { group, from: ReplicaId(1), to, transfer: 1, number: 0, bytes: Bytes::new(), finish: None };
+    let chunk = PeerMessage::SnapshotChunk {
+        group,
+        from: ReplicaId(1),
+        to,
+        transfer: 1,
+        number: 0,
+        bytes: Bytes::new(),
+        finish: None,
+    };
     test.shards.handle_snapshot_chunk(NodeId(2), chunk, &test.cx, &mut test.turn);
     let mut is_deleted = |seconds: u64| {
         test.at(seconds);
         test.shards.expire_transfers(&test.cx, &mut test.turn);
-        test.turn.effects.store.iter().any(|job| matches!(job, StoreJob::AbortInstall { replica, .. } if replica.replica == to))
+        test.turn.effects.store.iter().any(
+            |job| matches!(job, StoreJob::AbortInstall { replica, .. } if replica.replica == to),
+        )
     };
     assert!(!is_deleted(10), "the sender may be slow");
     assert!(is_deleted(61));
@@ -170,13 +217,19 @@ fn writes_in_progress_are_limited_over_all_shards() {
 #[test]
 fn only_voters_confirm_their_leader() {
     let confirmed = |membership: Membership| {
-        let mut test = TestShards::with_state(ReplicaState { applied: START, ..ReplicaState::new(membership) });
+        let mut test = TestShards::with_state(ReplicaState {
+            applied: START,
+            ..ReplicaState::new(membership)
+        });
         test.handle_raft(SHARD.group, heartbeat(2));
         test.shards.local(SHARD.group).expect("it is here").voter_term
     };
     assert_eq!(confirmed(Membership::of_voters(members())), Some(Term(2)));
     let learners = [(SHARD.replica, NodeId(1))].into();
-    assert_eq!(confirmed(Membership { learners, ..Membership::of_voters(members()[1..].iter().copied()) }), None);
+    assert_eq!(
+        confirmed(Membership { learners, ..Membership::of_voters(members()[1..].iter().copied()) }),
+        None
+    );
 }
 
 #[test]
@@ -199,7 +252,8 @@ fn only_replica_with_damaged_rows_is_read_and_not_written() {
     let is_read = |is_read_only, diverged| {
         let mut test = TestShards::leading(1, 1 << 20);
         let shard = test.shard();
-        (shard.applied, shard.is_read_only, shard.diverged) = (shard.group.commit(), is_read_only, diverged);
+        (shard.applied, shard.is_read_only, shard.diverged) =
+            (shard.group.commit(), is_read_only, diverged);
         assert_eq!(shard.accepts_writes(), !is_read_only && !diverged);
         let shard = &test.shards.replicas[&SHARD.group];
         shard.may_serve_reads(&test.cx)
@@ -216,8 +270,17 @@ fn restarted_node_has_caught_up_once_it_applied_what_was_committed() {
     test.at(5).handle_raft(SHARD.group, heartbeat(2));
     test.turn();
     assert!(!test.shards.has_caught_up(&test.cx), "the leader has not sent its commit index");
-    let commit = LeaderCommit { group: SHARD.group, term: Term(2), commit: LogIndex(START.0.0 + 1), unconfirmed_ms: 0 };
-    let commits = LeaderCommits { sent_at: at(5).instant, receiver_clock: at(5).instant, groups: vec![commit] };
+    let commit = LeaderCommit {
+        group: SHARD.group,
+        term: Term(2),
+        commit: LogIndex(START.0.0 + 1),
+        unconfirmed_ms: 0,
+    };
+    let commits = LeaderCommits {
+        sent_at: at(5).instant,
+        receiver_clock: at(5).instant,
+        groups: vec![commit],
+    };
     test.shards.handle_commits(NodeId(2), &commits, &test.cx, &mut test.turn);
     assert!(!test.shards.has_caught_up(&test.cx));
     test.shard().applied = commits.groups[0].commit;

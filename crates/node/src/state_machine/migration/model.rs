@@ -103,11 +103,13 @@ struct State {
 
 impl Shard {
     fn enter(&mut self, phase: Phase, bug: Option<Bug>) {
-        (self.own.phase, self.page) = (phase, self.page.filter(|_| bug == Some(Bug::SerialIgnored)));
+        (self.own.phase, self.page) =
+            (phase, self.page.filter(|_| bug == Some(Bug::SerialIgnored)));
     }
 
     fn set_slots(&mut self, owns: bool, after: u8) {
-        (self.own.owns, self.own.released, self.version) = (owns, self.own.number, self.version.max(after) + 1);
+        (self.own.owns, self.own.released, self.version) =
+            (owns, self.own.number, self.version.max(after) + 1);
     }
 
     fn begin(&mut self, number: u8, is_source: bool, bug: Option<Bug>) {
@@ -118,9 +120,13 @@ impl Shard {
     fn undo(&mut self, unused_version: u8, bug: Option<Bug>) {
         if matches!(self.own.phase, Phase::Released(_)) {
             (self.own.owns, self.own.released) = (true, 0);
-            self.version = if bug == Some(Bug::UndoKeepsVersion) { self.version } else { unused_version };
+            self.version =
+                if bug == Some(Bug::UndoKeepsVersion) { self.version } else { unused_version };
         }
-        self.enter(if self.own.phase == Phase::Sending { Phase::Idle } else { Phase::Cleaning(0) }, bug);
+        self.enter(
+            if self.own.phase == Phase::Sending { Phase::Idle } else { Phase::Cleaning(0) },
+            bug,
+        );
     }
 
     fn expire(&mut self) {
@@ -130,24 +136,46 @@ impl Shard {
     /// The results of `Replica::read_page` for all budgets. Listed rows can be newer than the position.
     fn pages(&self, target: Replica, bug: Option<Bug>) -> Vec<Page> {
         let is_released = self.own.released == target.number;
-        let serves = is_released || (self.own.phase, self.own.number) == (Phase::Sending, target.number);
-        let (Phase::Receiving(listed, position), true) = (target.phase, serves) else { return Vec::new() };
+        let serves =
+            is_released || (self.own.phase, self.own.number) == (Phase::Sending, target.number);
+        let (Phase::Receiving(listed, position), true) = (target.phase, serves) else {
+            return Vec::new();
+        };
         if is_released && self.own.wants_slots_back {
             return vec![Page(Default::default(), PageEnd::Abort)];
         }
-        let is_final = is_released && !matches!(self.own.phase, Phase::Released(at) if position < at);
+        let is_final =
+            is_released && !matches!(self.own.phase, Phase::Released(at) if position < at);
         let after = if is_final || listed == 0 { self.version } else { position };
         if !(self.history_start..=self.version).contains(&after) {
             return vec![Page(Default::default(), PageEnd::Restart)];
         }
         let page = |end: u8, listed_next: u8| {
-            let change = |key| self.history.iter().rfind(|change| (after + 1..=end).contains(&change.0) && change.1 == key);
-            let row = |key| Some(self.own.rows[usize::from(key)]).filter(|row| *row > 0 && key < listed_next);
-            let changes = [0, 1].map(|key| if key < listed { change(key).map(|change| change.2) } else { row(key) });
-            let opens = (end, listed_next) == (self.version, KEYS) && (is_released || bug == Some(Bug::OpenWithoutRelease));
-            Page(changes, if opens { PageEnd::Open { position: end, expected: self.expected } } else { PageEnd::Copied(listed_next, end) })
+            let change = |key| {
+                self.history
+                    .iter()
+                    .rfind(|change| (after + 1..=end).contains(&change.0) && change.1 == key)
+            };
+            let row = |key| {
+                Some(self.own.rows[usize::from(key)]).filter(|row| *row > 0 && key < listed_next)
+            };
+            let changes = [0, 1].map(|key| {
+                if key < listed { change(key).map(|change| change.2) } else { row(key) }
+            });
+            let opens = (end, listed_next) == (self.version, KEYS)
+                && (is_released || bug == Some(Bug::OpenWithoutRelease));
+            Page(
+                changes,
+                if opens {
+                    PageEnd::Open { position: end, expected: self.expected }
+                } else {
+                    PageEnd::Copied(listed_next, end)
+                },
+            )
         };
-        (after..=self.version).flat_map(|end| (listed.max(1)..=KEYS).map(move |listed| page(end, listed))).collect()
+        (after..=self.version)
+            .flat_map(|end| (listed.max(1)..=KEYS).map(move |listed| page(end, listed)))
+            .collect()
     }
 
     /// Like `Work::load_page`.
@@ -179,22 +207,53 @@ impl State {
 
     /// Like `Ownership::after_recovery`.
     fn recover(&mut self, at: usize, kept: Replica, bug: Option<Bug>) {
-        let (number, is_source, is_assigned) = (self.numbers[self.source], at == self.source, self.stage >= Stage::Cleaning);
+        let (number, is_source, is_assigned) =
+            (self.numbers[self.source], at == self.source, self.stage >= Stage::Cleaning);
         let version = self.unused_version();
-        let unclean = Replica { owns: is_source != is_assigned, released: 0, phase: Phase::Cleaning(0), wants_slots_back: false, ..kept };
+        let unclean = Replica {
+            owns: is_source != is_assigned,
+            released: 0,
+            phase: Phase::Cleaning(0),
+            wants_slots_back: false,
+            ..kept
+        };
         let own = match is_assigned {
-            false if kept.number == number && matches!(kept.phase, Phase::Released(_)) => Replica { wants_slots_back: true, ..kept },
-            false if kept.number == number && (kept.phase != Phase::Sending || bug == Some(Bug::RecoveredSourceServes)) => kept,
+            false if kept.number == number && matches!(kept.phase, Phase::Released(_)) => {
+                Replica { wants_slots_back: true, ..kept }
+            }
+            false
+                if kept.number == number
+                    && (kept.phase != Phase::Sending
+                        || bug == Some(Bug::RecoveredSourceServes)) =>
+            {
+                kept
+            }
             false if is_source => {
                 let wants_slots_back = kept != Replica::default();
-                Replica { owns: false, number, released: number, phase: Phase::Released(version), wants_slots_back, ..unclean }
+                Replica {
+                    owns: false,
+                    number,
+                    released: number,
+                    phase: Phase::Released(version),
+                    wants_slots_back,
+                    ..unclean
+                }
             }
             false => Replica { number, phase: Phase::Aborted, ..unclean },
-            true if kept.phase == Phase::Idle && kept.owns == unclean.owns => Replica { number: number + 1, ..kept },
+            true if kept.phase == Phase::Idle && kept.owns == unclean.owns => {
+                Replica { number: number + 1, ..kept }
+            }
             true => Replica { number: number + 1, ..unclean },
         };
         let page = self.shards[at].page.filter(|_| bug == Some(Bug::PageSurvivesRecovery));
-        self.shards[at] = Shard { own, page, version, history_start: version, expected: own.rows, ..Shard::default() };
+        self.shards[at] = Shard {
+            own,
+            page,
+            version,
+            history_start: version,
+            expected: own.rows,
+            ..Shard::default()
+        };
         self.report.take_if(|_| bug != Some(Bug::ReportSurvivesRecovery));
         self.recoveries_left -= 1;
     }
@@ -210,9 +269,16 @@ impl State {
 
     /// Drops histories that no target reads, and sends the report if it is due.
     fn normalize(&mut self) {
-        self.shards.iter_mut().filter(|shard| !matches!(shard.own.phase, Phase::Sending | Phase::Released(_))).for_each(Shard::expire);
-        let own = self.shards[if self.stage == Stage::Copying { 1 - self.source } else { self.source }].own;
-        if matches!(own.phase, Phase::Idle | Phase::Aborted) && own.number >= self.numbers[self.source] {
+        self.shards
+            .iter_mut()
+            .filter(|shard| !matches!(shard.own.phase, Phase::Sending | Phase::Released(_)))
+            .for_each(Shard::expire);
+        let own = self.shards
+            [if self.stage == Stage::Copying { 1 - self.source } else { self.source }]
+        .own;
+        if matches!(own.phase, Phase::Idle | Phase::Aborted)
+            && own.number >= self.numbers[self.source]
+        {
             self.report.get_or_insert(own.released == own.number);
         }
     }
@@ -225,35 +291,59 @@ impl State {
             state.normalize();
             next.extend(Some(state).filter(|state| state != self));
         };
-        let has_reached = |number: u8, stage: Stage| (self.numbers[self.source], self.stage) >= (number, stage);
-        let may_lag = self.shards.iter().filter(|shard| shard.old.is_some()).count() < self.recoveries_left.into();
+        let has_reached =
+            |number: u8, stage: Stage| (self.numbers[self.source], self.stage) >= (number, stage);
+        let may_lag = self.shards.iter().filter(|shard| shard.old.is_some()).count()
+            < self.recoveries_left.into();
         for (at, &Shard { own, old, page, .. }) in self.shards.iter().enumerate() {
             for key in (0..KEYS).filter(|_| own.owns && self.writes_left > 0) {
-                [true, false].into_iter().for_each(|is_put| step(&|state| state.write(at, key, is_put)));
+                [true, false]
+                    .into_iter()
+                    .for_each(|is_put| step(&|state| state.write(at, key, is_put)));
             }
-            old.or(may_lag.then(Replica::default)).into_iter().for_each(|kept| step(&|state| state.recover(at, kept, bug)));
+            old.or(may_lag.then(Replica::default))
+                .into_iter()
+                .for_each(|kept| step(&|state| state.recover(at, kept, bug)));
             let number = self.numbers[self.source];
             let may_abort = match own.phase {
                 Phase::Idle | Phase::Cleaning(_) => own.number < number,
                 phase => matches!(phase, Phase::Receiving(..)),
             };
-            if may_abort && at != self.source && self.shards[self.source].own.released == number && may_lag {
+            if may_abort
+                && at != self.source
+                && self.shards[self.source].own.released == number
+                && may_lag
+            {
                 step(&|state| {
-                    (state.shards[at].own.number, state.recoveries_left) = (number, self.recoveries_left - 1);
+                    (state.shards[at].own.number, state.recoveries_left) =
+                        (number, self.recoveries_left - 1);
                     state.shards[at].enter(Phase::Aborted, bug);
                 });
             }
-            let mut step = |change: &dyn Fn(&mut Shard)| step(&|state| change(&mut state.shards[at]));
+            let mut step =
+                |change: &dyn Fn(&mut Shard)| step(&|state| change(&mut state.shards[at]));
             step(&Shard::expire);
             step(&|shard| shard.old = old.or(may_lag.then_some(own)));
             match page {
                 Some(page) => step(&|shard| shard.load(page, bug)),
-                None => self.shards[1 - at].pages(own, bug).into_iter().for_each(|page| step(&|shard| shard.page = Some(page))),
+                None => self.shards[1 - at]
+                    .pages(own, bug)
+                    .into_iter()
+                    .for_each(|page| step(&|shard| shard.page = Some(page))),
             }
             step(&|shard| shard.page = None);
-            let is_new = |number| number > own.number || (number < own.number && bug == Some(Bug::EarlierMigrationAccepted));
-            let numbers = (0..2).flat_map(|source| (NUMBERS[source]..=self.numbers[source]).step_by(2).map(move |number| (source, number)));
-            for (source, number) in numbers.filter(|(_, number)| has_reached(*number, Stage::Copying) && is_new(*number)) {
+            let is_new = |number| {
+                number > own.number
+                    || (number < own.number && bug == Some(Bug::EarlierMigrationAccepted))
+            };
+            let numbers = (0..2).flat_map(|source| {
+                (NUMBERS[source]..=self.numbers[source])
+                    .step_by(2)
+                    .map(move |number| (source, number))
+            });
+            for (source, number) in numbers
+                .filter(|(_, number)| has_reached(*number, Stage::Copying) && is_new(*number))
+            {
                 match own.phase {
                     Phase::Idle => step(&|shard| shard.begin(number, source == at, bug)),
                     Phase::Receiving(..) | Phase::Cleaning(_) => {}
@@ -266,14 +356,18 @@ impl State {
                     shard.enter(Phase::Released(shard.version), bug);
                 }),
                 Phase::Released(_)
-                    if (has_reached(own.number, Stage::Cleaning) && self.numbers.contains(&own.number))
+                    if (has_reached(own.number, Stage::Cleaning)
+                        && self.numbers.contains(&own.number))
                         || bug == Some(Bug::CleanBeforeEnd) =>
                 {
                     step(&|shard| shard.enter(Phase::Cleaning(0), bug));
                 }
                 Phase::Cleaning(key) => step(&|shard| {
                     shard.own.rows[usize::from(key)] *= u8::from(own.owns);
-                    shard.enter(if key + 1 < KEYS { Phase::Cleaning(key + 1) } else { Phase::Idle }, bug);
+                    shard.enter(
+                        if key + 1 < KEYS { Phase::Cleaning(key + 1) } else { Phase::Idle },
+                        bug,
+                    );
                 }),
                 _ => {}
             }
@@ -282,7 +376,8 @@ impl State {
             Stage::Planned => (self.source, Stage::Copying),
             Stage::Copying if self.report == Some(false) && bug != Some(Bug::AbortCountsAsOpen) => {
                 step(&|state| {
-                    (state.numbers[self.source], state.stage, state.report) = (self.numbers[self.source] + 2, Stage::Planned, None)
+                    (state.numbers[self.source], state.stage, state.report) =
+                        (self.numbers[self.source] + 2, Stage::Planned, None)
                 });
                 return next;
             }
@@ -301,7 +396,12 @@ impl State {
             ("two owners", self.shards.iter().all(|shard| shard.own.owns)),
             ("wrong rows", any(&|shard| shard.own.owns && shard.own.rows != shard.expected)),
             ("versions fall", any(&|shard| shard.own.owns && shard.version < self.last_written)),
-            ("foreign rows", any(&|Shard { own, .. }| own.phase == Phase::Idle && !own.owns && own.rows != Rows::default())),
+            (
+                "foreign rows",
+                any(&|Shard { own, .. }| {
+                    own.phase == Phase::Idle && !own.owns && own.rows != Rows::default()
+                }),
+            ),
             ("no owner", self.stage >= Stage::Cleaning && !self.shards[1 - self.source].own.owns),
         ];
         checks.into_iter().find_map(|(name, is_violated)| is_violated.then_some(name))
@@ -309,11 +409,24 @@ impl State {
 }
 
 /// Returns the number of states, or a state that is not safe or cannot end without another recovery.
-fn search(writes_left: u8, recoveries_left: u8, bug: Option<Bug>) -> Result<usize, (&'static str, Box<State>)> {
+fn search(
+    writes_left: u8,
+    recoveries_left: u8,
+    bug: Option<Bug>,
+) -> Result<usize, (&'static str, Box<State>)> {
     let own = Replica { owns: true, rows: [1, 2], ..Replica::default() };
-    let shards = [Shard { own, version: 2, expected: own.rows, ..Shard::default() }, Shard::default()];
-    let mut states = vec![State { shards, numbers: NUMBERS, writes_left, recoveries_left, last_written: 2, ..State::default() }];
-    let (mut indexes, mut predecessors) = (BTreeMap::from([(states[0].clone(), 0)]), vec![Some(Vec::new())]);
+    let shards =
+        [Shard { own, version: 2, expected: own.rows, ..Shard::default() }, Shard::default()];
+    let mut states = vec![State {
+        shards,
+        numbers: NUMBERS,
+        writes_left,
+        recoveries_left,
+        last_written: 2,
+        ..State::default()
+    }];
+    let (mut indexes, mut predecessors) =
+        (BTreeMap::from([(states[0].clone(), 0)]), vec![Some(Vec::new())]);
     for at in 0.. {
         let Some(state) = states.get(at).cloned() else { break };
         if let Some(name) = state.violation() {
@@ -329,26 +442,47 @@ fn search(writes_left: u8, recoveries_left: u8, bug: Option<Bug>) -> Result<usiz
             predecessors[to].get_or_insert_default().extend(from);
         }
     }
-    let has_ended = |state: &State| (state.source, state.stage, state.shards[0].own.phase) == (1, Stage::Ended, Phase::Idle);
+    let has_ended = |state: &State| {
+        (state.source, state.stage, state.shards[0].own.phase) == (1, Stage::Ended, Phase::Idle)
+    };
     let mut can_end: Vec<usize> = (0..states.len()).filter(|at| has_ended(&states[*at])).collect();
     while let Some(at) = can_end.pop() {
         can_end.extend(predecessors[at].take().into_iter().flatten());
     }
-    predecessors.iter().position(Option::is_some).map_or(Ok(states.len()), |at| Err(("stuck", Box::new(states[at].clone()))))
+    predecessors
+        .iter()
+        .position(Option::is_some)
+        .map_or(Ok(states.len()), |at| Err(("stuck", Box::new(states[at].clone()))))
 }
 
 #[test]
 fn every_reachable_state_is_safe_and_can_end() {
     for (writes, recoveries) in [(3, 0), (1, 2)] {
-        println!("{writes} writes, {recoveries} recoveries: {} states", search(writes, recoveries, None).expect("no violation"));
+        println!(
+            "{writes} writes, {recoveries} recoveries: {} states",
+            search(writes, recoveries, None).expect("no violation")
+        );
     }
 }
 
 #[test]
 fn each_rule_is_needed() {
     use Bug::*;
-    let plain = [OpenWithoutRelease, CleanBeforeEnd, SerialIgnored, EarlierMigrationAccepted, VersionNotCopied, OldRowsKept];
-    let after_recovery = [PageSurvivesRecovery, ReportSurvivesRecovery, RecoveredSourceServes, AbortCountsAsOpen, UndoKeepsVersion];
+    let plain = [
+        OpenWithoutRelease,
+        CleanBeforeEnd,
+        SerialIgnored,
+        EarlierMigrationAccepted,
+        VersionNotCopied,
+        OldRowsKept,
+    ];
+    let after_recovery = [
+        PageSurvivesRecovery,
+        ReportSurvivesRecovery,
+        RecoveredSourceServes,
+        AbortCountsAsOpen,
+        UndoKeepsVersion,
+    ];
     for bug in plain.into_iter().chain(after_recovery) {
         assert!(search(1, after_recovery.contains(&bug).into(), Some(bug)).is_err(), "{bug:?}");
     }

@@ -7,7 +7,9 @@ use crate::http::request::HttpRequest;
 use crate::http::response::Response;
 use flotilla_api::http::{decode_segment, parse_move_rate};
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::admin::{AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode};
+use flotilla_node::protocol::admin::{
+    AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode,
+};
 use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{Outcome, Timestamp};
 use hyper::StatusCode;
@@ -15,7 +17,10 @@ use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
 /// `DELETE /v1/cluster/nodes/{name}`
-pub(super) async fn remove_node<B: Backend>(request: &HttpRequest<'_, B>, name: &str) -> Result<Response, Problem> {
+pub(super) async fn remove_node<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    name: &str,
+) -> Result<Response, Problem> {
     let mode = match (is_set(request, "force")?, is_set(request, "allow_degraded")?) {
         (true, _) => RemovalMode::Force,
         (false, true) => RemovalMode::AllowDegraded,
@@ -25,44 +30,77 @@ pub(super) async fn remove_node<B: Backend>(request: &HttpRequest<'_, B>, name: 
 }
 
 /// `POST /v1/cluster/nodes/{name}/drain`
-pub(super) async fn drain_node<B: Backend>(request: &HttpRequest<'_, B>, name: &str) -> Result<Response, Problem> {
+pub(super) async fn drain_node<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    name: &str,
+) -> Result<Response, Problem> {
     let node = decode_segment(name)?;
-    let action = if is_set(request, "undo")? { AdminAction::Undrain { node } } else { AdminAction::Drain { node } };
+    let action = if is_set(request, "undo")? {
+        AdminAction::Undrain { node }
+    } else {
+        AdminAction::Drain { node }
+    };
     run(request, action).await
 }
 
 /// `POST /v1/shards/{id}/leader`
-pub(super) async fn move_leader<B: Backend>(request: &HttpRequest<'_, B>, id: &str) -> Result<Response, Problem> {
+pub(super) async fn move_leader<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    id: &str,
+) -> Result<Response, Problem> {
     let to = request.query.text("to")?.map(str::to_owned);
     run(request, AdminAction::MoveLeader { shard: parse_shard(id)?, to }).await
 }
 
 /// `POST /v1/shards/{id}/split`
-pub(super) async fn split_shard<B: Backend>(request: &HttpRequest<'_, B>, id: &str) -> Result<Response, Problem> {
+pub(super) async fn split_shard<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    id: &str,
+) -> Result<Response, Problem> {
     let slot = request.query.text("slot")?.map(|slot| parse_number("slot", slot)).transpose()?;
     run(request, AdminAction::Split { shard: parse_shard(id)?, slot }).await
 }
 
 /// `POST /v1/shards/{id}/merge`
-pub(super) async fn merge_shards<B: Backend>(request: &HttpRequest<'_, B>, id: &str) -> Result<Response, Problem> {
-    run(request, AdminAction::Merge { shards: [parse_shard(id)?, parse_shard(required(request, "with")?)?] }).await
+pub(super) async fn merge_shards<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    id: &str,
+) -> Result<Response, Problem> {
+    run(
+        request,
+        AdminAction::Merge { shards: [parse_shard(id)?, parse_shard(required(request, "with")?)?] },
+    )
+    .await
 }
 
 /// `POST /v1/cluster/split`
-pub(super) async fn request_shards<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
-    run(request, AdminAction::RequestShards { total: parse_number("total", required(request, "total")?)? }).await
+pub(super) async fn request_shards<B: Backend>(
+    request: &HttpRequest<'_, B>,
+) -> Result<Response, Problem> {
+    run(
+        request,
+        AdminAction::RequestShards { total: parse_number("total", required(request, "total")?)? },
+    )
+    .await
 }
 
 /// `POST /v1/cluster/rebalance`
-pub(super) async fn rebalance<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) async fn rebalance<B: Backend>(
+    request: &HttpRequest<'_, B>,
+) -> Result<Response, Problem> {
     let rate = request.query.text("bytes_per_second")?.map(parse_move_rate).transpose();
-    let rate = rate.map_err(|wrong| Problem::new(ErrorCode::BadParameter, format!("invalid bytes_per_second: {wrong}")))?;
+    let rate = rate.map_err(|wrong| {
+        Problem::new(ErrorCode::BadParameter, format!("invalid bytes_per_second: {wrong}"))
+    })?;
     let paused = request.query.switch("paused")?;
-    run(request, AdminAction::SetRebalancing { paused, bytes_per_second: rate.map(|rate| rate.0) }).await
+    run(request, AdminAction::SetRebalancing { paused, bytes_per_second: rate.map(|rate| rate.0) })
+        .await
 }
 
 /// `POST /v1/backup`
-pub(super) async fn record_backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) async fn record_backup<B: Backend>(
+    request: &HttpRequest<'_, B>,
+) -> Result<Response, Problem> {
     let point: u64 = parse_number("restore_point_ms", required(request, "restore_point_ms")?)?;
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     // Other clocks may be a little ahead.
@@ -74,51 +112,82 @@ pub(super) async fn record_backup<B: Backend>(request: &HttpRequest<'_, B>) -> R
 
 /// `POST /v1/cluster/recover`
 pub(super) async fn recover<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
-    run(request, AdminAction::Recover { plan: request.query.text("plan")?.map(str::to_owned) }).await
+    run(request, AdminAction::Recover { plan: request.query.text("plan")?.map(str::to_owned) })
+        .await
 }
 
 /// `POST /v1/cluster/authority`
-pub(super) async fn rotate_authority<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) async fn rotate_authority<B: Backend>(
+    request: &HttpRequest<'_, B>,
+) -> Result<Response, Problem> {
     if is_set(request, "finish")? {
         return run(request, AdminAction::RetireAuthority).await;
     }
-    let authority = request.server.backend.new_authority().map_err(|error| Problem::new(ErrorCode::Internal, error))?;
+    let authority = request
+        .server
+        .backend
+        .new_authority()
+        .map_err(|error| Problem::new(ErrorCode::Internal, error))?;
     run(request, AdminAction::AddAuthority { authority, is_successor: true }).await
 }
 
 /// `POST /v1/cluster/upgrade`
-pub(super) async fn finish_upgrade<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
+pub(super) async fn finish_upgrade<B: Backend>(
+    request: &HttpRequest<'_, B>,
+) -> Result<Response, Problem> {
     run(request, AdminAction::FinishUpgrade { is_held: is_set(request, "hold")? }).await
 }
 
 fn parse_shard(id: &str) -> Result<u32, Problem> {
     let digits = id.strip_prefix('s').unwrap_or(id);
     let shard = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
-    shard.ok_or_else(|| Problem::new(ErrorCode::ShardAbsent, format!("invalid shard {id:?}: expected its number")))
+    shard.ok_or_else(|| {
+        Problem::new(ErrorCode::ShardAbsent, format!("invalid shard {id:?}: expected its number"))
+    })
 }
 
 fn parse_number<T: FromStr>(parameter: &str, text: &str) -> Result<T, Problem> {
-    text.parse().map_err(|_| Problem::new(ErrorCode::BadParameter, format!("invalid {parameter} {text:?}: not a number, or too large")))
+    text.parse().map_err(|_| {
+        Problem::new(
+            ErrorCode::BadParameter,
+            format!("invalid {parameter} {text:?}: not a number, or too large"),
+        )
+    })
 }
 
-fn required<'a, B: Backend>(request: &'a HttpRequest<'_, B>, parameter: &str) -> Result<&'a str, Problem> {
-    request.query.text(parameter)?.ok_or_else(|| Problem::new(ErrorCode::BadParameter, format!("the parameter {parameter} is missing")))
+fn required<'a, B: Backend>(
+    request: &'a HttpRequest<'_, B>,
+    parameter: &str,
+) -> Result<&'a str, Problem> {
+    request.query.text(parameter)?.ok_or_else(|| {
+        Problem::new(ErrorCode::BadParameter, format!("the parameter {parameter} is missing"))
+    })
 }
 
 fn is_set<B: Backend>(request: &HttpRequest<'_, B>, parameter: &str) -> Result<bool, Problem> {
     Ok(request.query.switch(parameter)?.unwrap_or(false))
 }
 
-pub(super) async fn run<B: Backend>(request: &HttpRequest<'_, B>, action: AdminAction) -> Result<Response, Problem> {
+pub(super) async fn run<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    action: AdminAction,
+) -> Result<Response, Problem> {
     let dry_run = is_set(request, "dry_run")?;
-    Ok(match request.submit(Request::Admin(AdminRequest { action, dry_run, token: request.token() }))?.await {
-        Reply::Admin(reply) => response(reply),
-        other => unexpected(other, Outcome::Unknown),
-    })
+    Ok(
+        match request
+            .submit(Request::Admin(AdminRequest { action, dry_run, token: request.token() }))?
+            .await
+        {
+            Reply::Admin(reply) => response(reply),
+            other => unexpected(other, Outcome::Unknown),
+        },
+    )
 }
 
 fn response(AdminReply { status, body }: AdminReply) -> Response {
-    let refusal = |code: ErrorCode| Response::problem(&Problem::new(code, String::from_utf8_lossy(&body).into_owned()));
+    let refusal = |code: ErrorCode| {
+        Response::problem(&Problem::new(code, String::from_utf8_lossy(&body).into_owned()))
+    };
     match status {
         AdminStatus::Done => Response::json(StatusCode::OK, body),
         AdminStatus::InProgress => Response::json(StatusCode::ACCEPTED, body),

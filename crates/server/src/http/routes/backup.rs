@@ -27,13 +27,36 @@ const PART_BYTES_MAX: u64 = 512 << 10;
 
 pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let rate = request.query.text("bytes_per_second")?.map_or(Ok(RATE_DEFAULT), parse_move_rate);
-    let ByteSize(rate) = rate.map_err(|error| Problem::new(ErrorCode::BadParameter, format!("bytes_per_second: {error}")))?;
+    let ByteSize(rate) = rate.map_err(|error| {
+        Problem::new(ErrorCode::BadParameter, format!("bytes_per_second: {error}"))
+    })?;
     let records = request.query.switch("record")?.unwrap_or(true);
-    let random = random_bytes().map_err(|error| Problem::new(ErrorCode::Internal, format!("no random numbers: {error}")))?;
-    let backup =
-        Backup::open(request.gateway()?, u64::from_le_bytes(random), request.resume_id().as_deref()).await.map_err(feed_problem)?;
-    let (server, caller, deadline) = (Rc::clone(request.server), request.caller.clone().ok_or_else(forbidden)?, request.deadline());
-    let blocks = Blocks { server, caller, deadline, backup, rate, records, due: Instant::now(), unsent: Bytes::new(), point: None };
+    let random = random_bytes().map_err(|error| {
+        Problem::new(ErrorCode::Internal, format!("no random numbers: {error}"))
+    })?;
+    let backup = Backup::open(
+        request.gateway()?,
+        u64::from_le_bytes(random),
+        request.resume_id().as_deref(),
+    )
+    .await
+    .map_err(feed_problem)?;
+    let (server, caller, deadline) = (
+        Rc::clone(request.server),
+        request.caller.clone().ok_or_else(forbidden)?,
+        request.deadline(),
+    );
+    let blocks = Blocks {
+        server,
+        caller,
+        deadline,
+        backup,
+        rate,
+        records,
+        due: Instant::now(),
+        unsent: Bytes::new(),
+        point: None,
+    };
     Ok(Response::stream("application/octet-stream", Box::new(blocks).step()))
 }
 
@@ -58,11 +81,20 @@ impl<B: Backend> Blocks<B> {
             let server = Rc::clone(&self.server);
             match server.until(self.deadline, self.next_part()).await.flatten() {
                 Ok(bytes) if let Some(point) = self.point.filter(|_| self.unsent.is_empty()) => {
-                    Step { bytes, next: if self.records { Next::Flush(Box::pin(note_backup(server, point))) } else { Next::End } }
+                    Step {
+                        bytes,
+                        next: if self.records {
+                            Next::Flush(Box::pin(note_backup(server, point)))
+                        } else {
+                            Next::End
+                        },
+                    }
                 }
                 Ok(bytes) => Step { bytes, next: Next::Step(self.step()) },
                 // Without a reason, the client continues at another node.
-                Err(problem) if problem.code == ErrorCode::ShuttingDown || !self.unsent.is_empty() => {
+                Err(problem)
+                    if problem.code == ErrorCode::ShuttingDown || !self.unsent.is_empty() =>
+                {
                     Step { bytes: Bytes::new(), next: Next::Abort }
                 }
                 Err(problem) => {
@@ -83,46 +115,80 @@ impl<B: Backend> Blocks<B> {
             self.unsent = block.encode().into();
         }
         tokio::time::sleep_until(self.due.into()).await;
-        let part_bytes = if self.rate == 0 { PART_BYTES_MAX } else { self.rate.min(PART_BYTES_MAX) };
+        let part_bytes =
+            if self.rate == 0 { PART_BYTES_MAX } else { self.rate.min(PART_BYTES_MAX) };
         let part = self.unsent.split_to(self.unsent.len().min(part_bytes as usize));
-        self.due =
-            Instant::now().max(self.due + Duration::from_micros((part.len() as u64 * 1_000_000).checked_div(self.rate).unwrap_or(0)));
+        self.due = Instant::now().max(
+            self.due
+                + Duration::from_micros(
+                    (part.len() as u64 * 1_000_000).checked_div(self.rate).unwrap_or(0),
+                ),
+        );
         add(&self.server.metrics.body_bytes_out, part.len() as u64);
         Ok(part)
     }
 }
 
 async fn note_backup<B: Backend>(server: Rc<HttpServer<B>>, point: Timestamp) -> Step {
-    let request = Request::Admin(AdminRequest { action: AdminAction::NoteBackup { point }, dry_run: false, token: None });
+    let request = Request::Admin(AdminRequest {
+        action: AdminAction::NoteBackup { point },
+        dry_run: false,
+        token: None,
+    });
     if let Reply::Failed(failure) = server.request(request, TIMEOUT_DEFAULT).await {
         tracing::warn!("a backup is complete, but its time was not recorded: {}", failure.detail);
     }
     Step { bytes: Bytes::new(), next: Next::End }
 }
 
-pub(super) async fn restore<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody) -> Result<Response, Problem> {
+pub(super) async fn restore<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
     let mut outcome = Outcome::NotApplied;
-    Ok(match request.server.until(request.deadline(), load(request, body, &mut outcome)).await.flatten() {
-        Ok(End { keys, point, .. }) => Response::json(StatusCode::OK, format!("{{\"keys\":{keys},\"restore_point_ms\":{}}}\n", point.0)),
-        Err(problem) if problem.code == ErrorCode::NotEmpty => Response::problem(&problem),
-        Err(problem) => Response { outcome: Some(outcome), ..Response::problem(&problem) },
-    })
+    Ok(
+        match request
+            .server
+            .until(request.deadline(), load(request, body, &mut outcome))
+            .await
+            .flatten()
+        {
+            Ok(End { keys, point, .. }) => Response::json(
+                StatusCode::OK,
+                format!("{{\"keys\":{keys},\"restore_point_ms\":{}}}\n", point.0),
+            ),
+            Err(problem) if problem.code == ErrorCode::NotEmpty => Response::problem(&problem),
+            Err(problem) => Response { outcome: Some(outcome), ..Response::problem(&problem) },
+        },
+    )
 }
 
-async fn load<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody, outcome: &mut Outcome) -> Result<End, Problem> {
+async fn load<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    body: &mut RequestBody,
+    outcome: &mut Outcome,
+) -> Result<End, Problem> {
     let (server, mut reader, mut restore) = (request.server, BlockReader::default(), None);
     let invalid = |error: BlockError| Problem::new(ErrorCode::BadBackup, error.to_string());
-    while let Some(piece) = body.read_piece(request.connection, server.connections.now_ms.get()).await? {
+    while let Some(piece) =
+        body.read_piece(request.connection, server.connections.now_ms.get()).await?
+    {
         add(&server.metrics.body_bytes_in, piece.len() as u64);
         reader.push(&piece);
         while let Some((block, _)) = reader.next_block().map_err(invalid)? {
-            if !request.caller.as_ref().is_some_and(|caller| caller.is_still_admin(&*server.backend)) {
+            if !request
+                .caller
+                .as_ref()
+                .is_some_and(|caller| caller.is_still_admin(&*server.backend))
+            {
                 return Err(forbidden());
             }
             *outcome = Outcome::Unknown;
             let restore = match &mut restore {
                 Some(restore) => restore,
-                None => restore.insert(Restore::begin(request.gateway()?, block.backup).await.map_err(feed_problem)?),
+                None => restore.insert(
+                    Restore::begin(request.gateway()?, block.backup).await.map_err(feed_problem)?,
+                ),
             };
             restore.load(block).await.map_err(feed_problem)?;
         }

@@ -50,7 +50,10 @@ struct Batch<B> {
 /// The operations on one key, with their places in the batch.
 type Chain = Vec<(usize, BatchOp)>;
 
-pub(super) async fn batch<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody) -> Result<Response, Problem> {
+pub(super) async fn batch<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
     let id = request.idempotency_key()?.map(Bytes::from);
     if !request.condition()?.is_always() {
         return Err(Problem::new(
@@ -67,7 +70,15 @@ pub(super) async fn batch<B: Backend>(request: &HttpRequest<'_, B>, body: &mut R
     let (gets, bytes_left) = (Semaphore::new(GETS_MAX), Cell::new(VALUES_BYTES_MAX));
     let permit = RefCell::new(request.permit()?);
     let caller = request.caller.clone().expect("the route is not public");
-    let batch = Batch { backend: request.server.backend.clone(), caller, permit, deadline, id, gets, bytes_left };
+    let batch = Batch {
+        backend: request.server.backend.clone(),
+        caller,
+        permit,
+        deadline,
+        id,
+        gets,
+        bytes_left,
+    };
     let results = run(batch, ops).await;
     if results.iter().any(|result| matches!(result, BatchResult::Failed { problem, .. } if problem.code == ErrorCode::Forbidden)) {
         request.audit("some operations were refused".to_owned());
@@ -76,11 +87,18 @@ pub(super) async fn batch<B: Backend>(request: &HttpRequest<'_, B>, body: &mut R
 }
 
 /// Without space for the values, the response still reports the writes.
-pub(super) fn to_json(mut results: Vec<BatchResult>, unread: &UnreadReplies, encode: impl Fn(&[BatchResult]) -> Vec<u8>) -> Bytes {
+pub(super) fn to_json(
+    mut results: Vec<BatchResult>,
+    unread: &UnreadReplies,
+    encode: impl Fn(&[BatchResult]) -> Vec<u8>,
+) -> Bytes {
     unread.add(encode(&results).into()).unwrap_or_else(|| {
-        results.iter_mut().filter(|result| matches!(result, BatchResult::Value { .. })).for_each(|result| {
-            *result = failed(Problem::new(ErrorCode::Overloaded, too_many_unread().detail), None);
-        });
+        results.iter_mut().filter(|result| matches!(result, BatchResult::Value { .. })).for_each(
+            |result| {
+                *result =
+                    failed(Problem::new(ErrorCode::Overloaded, too_many_unread().detail), None);
+            },
+        );
         encode(&results).into()
     })
 }
@@ -151,7 +169,10 @@ impl<B: Backend> Batch<B> {
         let _permit = if is_write { None } else { self.gets.acquire().await.ok() };
         let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            let problem = Problem::new(ErrorCode::Timeout, "the batch ran out of time before this operation started");
+            let problem = Problem::new(
+                ErrorCode::Timeout,
+                "the batch ran out of time before this operation started",
+            );
             return failed(problem, is_write.then_some(Outcome::NotApplied));
         }
         let (request, is_put) = match op {
@@ -175,23 +196,33 @@ impl<B: Backend> Batch<B> {
 
     fn result_of(&self, reply: Reply, is_write: bool) -> BatchResult {
         match reply {
-            Reply::Written(MutationResult::Put { version, created }) => BatchResult::Put { version, created },
-            Reply::Value { version, value, expires_at } => match self.bytes_left.get().checked_sub(value.len()) {
-                Some(left) => {
-                    self.bytes_left.set(left);
-                    BatchResult::Value { version, value, expires_at }
+            Reply::Written(MutationResult::Put { version, created }) => {
+                BatchResult::Put { version, created }
+            }
+            Reply::Value { version, value, expires_at } => {
+                match self.bytes_left.get().checked_sub(value.len()) {
+                    Some(left) => {
+                        self.bytes_left.set(left);
+                        BatchResult::Value { version, value, expires_at }
+                    }
+                    None => {
+                        let detail = format!(
+                            "the values of this batch exceed {VALUES_BYTES_MAX} bytes: get this key separately"
+                        );
+                        failed(Problem::new(ErrorCode::TooLarge, detail), None)
+                    }
                 }
-                None => {
-                    let detail = format!("the values of this batch exceed {VALUES_BYTES_MAX} bytes: get this key separately");
-                    failed(Problem::new(ErrorCode::TooLarge, detail), None)
-                }
-            },
+            }
             Reply::Absent => absent(),
             Reply::Written(MutationResult::Deleted { deleted }) => BatchResult::Deleted { deleted },
-            Reply::Written(MutationResult::ConditionFailed { present }) => {
-                BatchResult::Failed { problem: condition_problem(), outcome: Some(Outcome::NotApplied), present }
+            Reply::Written(MutationResult::ConditionFailed { present }) => BatchResult::Failed {
+                problem: condition_problem(),
+                outcome: Some(Outcome::NotApplied),
+                present,
+            },
+            Reply::Written(MutationResult::Refused(refusal)) => {
+                failed(refusal_problem(refusal), Some(Outcome::NotApplied))
             }
-            Reply::Written(MutationResult::Refused(refusal)) => failed(refusal_problem(refusal), Some(Outcome::NotApplied)),
             Reply::Failed(failure) => {
                 let outcome = is_write.then_some(failure.outcome);
                 failed(problem_of(failure), outcome)
@@ -211,6 +242,9 @@ pub(super) fn failed(problem: Problem, outcome: Option<Outcome>) -> BatchResult 
 
 /// The result of an operation whose reply is missing or wrong, which is a bug.
 pub(super) fn lost(is_write: bool) -> BatchResult {
-    let problem = Problem::new(ErrorCode::Internal, "the node did not answer the request, or answered a different one");
+    let problem = Problem::new(
+        ErrorCode::Internal,
+        "the node did not answer the request, or answered a different one",
+    );
     failed(problem, is_write.then_some(Outcome::Unknown))
 }

@@ -19,7 +19,10 @@ pub(super) async fn status<B: Backend>(request: &HttpRequest<'_, B>) -> Result<R
     if request.query.consistency()? == Consistency::Stale {
         return Ok(Response::json(StatusCode::OK, backend.cluster_view()));
     }
-    let reply = request.server.request(Request::ClusterStatus, request.time_left()?.min(STATUS_TIME_MAX)).await;
+    let reply = request
+        .server
+        .request(Request::ClusterStatus, request.time_left()?.min(STATUS_TIME_MAX))
+        .await;
     Ok(match reply {
         Reply::Status(json) => Response::json(StatusCode::OK, json),
         Reply::Failed(_) => Response::json(StatusCode::OK, backend.cluster_view()),
@@ -27,8 +30,12 @@ pub(super) async fn status<B: Backend>(request: &HttpRequest<'_, B>) -> Result<R
     })
 }
 
-pub(super) fn locate<B: Backend>(request: &HttpRequest<'_, B>, key: &str) -> Result<Response, Problem> {
+pub(super) fn locate<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    key: &str,
+) -> Result<Response, Problem> {
     let location = request.server.backend.locate(&decode_key(key)?);
-    let json = serde_json::to_vec(&location).map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
+    let json = serde_json::to_vec(&location)
+        .map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?;
     Ok(Response::json(StatusCode::OK, json))
 }

@@ -17,9 +17,15 @@ pub(in crate::http) enum DashboardFile {
 impl DashboardFile {
     pub(super) fn response(self) -> Response {
         let (content_type, text) = match self {
-            DashboardFile::Page => ("text/html; charset=utf-8", include_str!("../../dashboard/index.html")),
-            DashboardFile::Script => ("text/javascript; charset=utf-8", include_str!("../../dashboard/dashboard.js")),
-            DashboardFile::Style => ("text/css; charset=utf-8", include_str!("../../dashboard/style.css")),
+            DashboardFile::Page => {
+                ("text/html; charset=utf-8", include_str!("../../dashboard/index.html"))
+            }
+            DashboardFile::Script => {
+                ("text/javascript; charset=utf-8", include_str!("../../dashboard/dashboard.js"))
+            }
+            DashboardFile::Style => {
+                ("text/css; charset=utf-8", include_str!("../../dashboard/style.css"))
+            }
         };
         let headers: &[_] = &[
             ("content-security-policy", POLICY),

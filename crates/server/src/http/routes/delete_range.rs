@@ -22,11 +22,21 @@ use tokio::task::JoinSet;
 /// Parallel deletes of one request.
 const DELETES_MAX: usize = 64;
 
-pub(super) async fn delete_range<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
-    let unbounded = || Problem::new(ErrorCode::BadParameter, "prefix, start or end is required: without them, every key would be deleted");
+pub(super) async fn delete_range<B: Backend>(
+    request: &HttpRequest<'_, B>,
+) -> Result<Response, Problem> {
+    let unbounded = || {
+        Problem::new(
+            ErrorCode::BadParameter,
+            "prefix, start or end is required: without them, every key would be deleted",
+        )
+    };
     let range = parse_range(&request.query)?.ok_or_else(unbounded)?;
     if !request.condition()?.is_always() {
-        return Err(Problem::new(ErrorCode::BadCondition, "a range cannot be deleted on a condition"));
+        return Err(Problem::new(
+            ErrorCode::BadCondition,
+            "a range cannot be deleted on a condition",
+        ));
     }
     let deadline = Instant::now() + request.timeout;
     let mut deletion = Deletion { deleted: 0, failure: None };
@@ -41,7 +51,12 @@ struct Deletion {
 }
 
 impl Deletion {
-    async fn run<B: Backend>(&mut self, server: &Rc<HttpServer<B>>, range: KeyRange, deadline: Instant) {
+    async fn run<B: Backend>(
+        &mut self,
+        server: &Rc<HttpServer<B>>,
+        range: KeyRange,
+        deadline: Instant,
+    ) {
         let mut rest = Some(range);
         while let Some(range) = rest.take().filter(|_| self.failure.is_none()) {
             let request = ScanRequest {
@@ -52,9 +67,12 @@ impl Deletion {
                 bytes_max: PAGE_BYTES_MAX,
                 fill: PageFill::Shares,
             };
-            match fetch_page(server, request, deadline.saturating_duration_since(Instant::now())).await {
+            match fetch_page(server, request, deadline.saturating_duration_since(Instant::now()))
+                .await
+            {
                 Ok(page) => {
-                    self.delete(server, page.items.into_iter().map(|item| item.key), deadline).await;
+                    self.delete(server, page.items.into_iter().map(|item| item.key), deadline)
+                        .await;
                     rest = page.rest;
                 }
                 Err(failure) => self.failure = Some(failure),
@@ -62,7 +80,12 @@ impl Deletion {
         }
     }
 
-    async fn delete<B: Backend>(&mut self, server: &Rc<HttpServer<B>>, keys: impl Iterator<Item = Key>, deadline: Instant) {
+    async fn delete<B: Backend>(
+        &mut self,
+        server: &Rc<HttpServer<B>>,
+        keys: impl Iterator<Item = Key>,
+        deadline: Instant,
+    ) {
         let mut keys = keys.fuse();
         let mut running = JoinSet::new();
         loop {
@@ -70,9 +93,13 @@ impl Deletion {
                 && self.failure.is_none()
                 && let Some(key) = keys.next()
             {
-                let (server, left) = (server.clone(), deadline.saturating_duration_since(Instant::now()));
+                let (server, left) =
+                    (server.clone(), deadline.saturating_duration_since(Instant::now()));
                 if left.is_zero() {
-                    self.failure = Some(Failure::not_applied(FailureReason::Timeout, "the request ran out of time"));
+                    self.failure = Some(Failure::not_applied(
+                        FailureReason::Timeout,
+                        "the request ran out of time",
+                    ));
                     break;
                 }
                 let delete = Request::Write(Mutation::new(key, Change::Delete));
@@ -81,7 +108,10 @@ impl Deletion {
             // After a failure, wait for the deletes in flight, so that the count is right.
             match running.join_next().await {
                 Some(Ok(reply)) => self.note(reply),
-                Some(Err(error)) => self.note(Reply::Failed(Failure::unknown(FailureReason::Timeout, error.to_string()))),
+                Some(Err(error)) => self.note(Reply::Failed(Failure::unknown(
+                    FailureReason::Timeout,
+                    error.to_string(),
+                ))),
                 None => return,
             }
         }
@@ -89,8 +119,15 @@ impl Deletion {
 
     fn note(&mut self, reply: Reply) {
         match reply {
-            Reply::Written(MutationResult::Deleted { deleted }) => self.deleted += u64::from(deleted),
-            Reply::Failed(failure) if self.failure.as_ref().is_none_or(|known| known.outcome == Outcome::NotApplied) => {
+            Reply::Written(MutationResult::Deleted { deleted }) => {
+                self.deleted += u64::from(deleted)
+            }
+            Reply::Failed(failure)
+                if self
+                    .failure
+                    .as_ref()
+                    .is_none_or(|known| known.outcome == Outcome::NotApplied) =>
+            {
                 self.failure = Some(failure);
             }
             _ => {}

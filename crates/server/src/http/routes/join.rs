@@ -24,12 +24,16 @@ struct JoinAnswer {
     state_b64: String,
 }
 
-pub(super) async fn join<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody) -> Result<Response, Problem> {
+pub(super) async fn join<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
     let json = request.read_body(body, JOIN_BYTES_MAX).await?;
     let mut join = JoinRequest { token: request.token(), ..decode_request(&json)? };
     if let Some(CallerKind::Member(id)) = request.caller.as_ref().map(|caller| caller.kind) {
         // A member may speak only for itself, and needs no token for that.
-        if id != join.id || join.token.take() != hash_of_node_key(&join.profile.security.public_key) {
+        if id != join.id || join.token.take() != hash_of_node_key(&join.profile.security.public_key)
+        {
             return Err(forbidden());
         }
     }
@@ -42,11 +46,18 @@ pub(super) async fn join<B: Backend>(request: &HttpRequest<'_, B>, body: &mut Re
     })
 }
 
-async fn check_address<B: Backend>(request: &HttpRequest<'_, B>, join: &JoinRequest) -> Result<(), Problem> {
+async fn check_address<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    join: &JoinRequest,
+) -> Result<(), Problem> {
     let JoinRequest { profile, .. } = join;
-    let reached = tokio::time::timeout(request.time_left()?, request.server.backend.reach(join)).await;
+    let reached =
+        tokio::time::timeout(request.time_left()?, request.server.backend.reach(join)).await;
     let reached = reached.map_err(|_| {
-        let detail = format!("{} did not answer in time at {} or {}", profile.name, profile.peer, profile.http);
+        let detail = format!(
+            "{} did not answer in time at {} or {}",
+            profile.name, profile.peer, profile.http
+        );
         Problem::new(ErrorCode::Timeout, detail)
     })?;
     reached.map_err(|found| Problem::new(ErrorCode::AddressUnreachable, found))
@@ -60,12 +71,14 @@ pub fn encode_request(request: &JoinRequest) -> Vec<u8> {
 /// # Errors
 /// If the body is not a join request.
 pub fn decode_request(json: &[u8]) -> Result<JoinRequest, Problem> {
-    serde_json::from_slice(json).map_err(|error| Problem::new(ErrorCode::BadBody, format!("invalid join request: {error}")))
+    serde_json::from_slice(json)
+        .map_err(|error| Problem::new(ErrorCode::BadBody, format!("invalid join request: {error}")))
 }
 
 /// The body of a 200 response.
 pub fn encode_answer(state: &[u8]) -> Vec<u8> {
-    serde_json::to_vec(&JoinAnswer { state_b64: BASE64_STANDARD.encode(state) }).expect("text is JSON")
+    serde_json::to_vec(&JoinAnswer { state_b64: BASE64_STANDARD.encode(state) })
+        .expect("text is JSON")
 }
 
 /// The control group's state in a 200 response; `None` if it is missing or malformed.

@@ -23,17 +23,27 @@ pub(super) fn list<B: Backend>(request: &HttpRequest<'_, B>) -> Response {
 pub(super) async fn create<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let lifetime = match request.query.text("expires")? {
         Some("never") => None,
-        Some(text) => Some(
-            parse_duration(text).map_err(|wrong| Problem::new(ErrorCode::BadParameter, format!("invalid expires: {wrong}, or never")))?,
-        ),
+        Some(text) => Some(parse_duration(text).map_err(|wrong| {
+            Problem::new(ErrorCode::BadParameter, format!("invalid expires: {wrong}, or never"))
+        })?),
         None => Some(JOIN_TOKEN_LIFETIME),
     };
     let revokes_earlier = request.query.switch("rotate")?.unwrap_or(false);
-    let token = tokio::time::timeout(request.time_left()?, request.server.backend.new_join_token()).await;
-    let token = token.map_err(|_| Problem::new(ErrorCode::NoQuorum, "the cluster has no certificate authority yet: try again"))?;
-    let token = token.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot read /dev/urandom: {error}")))?;
-    let lifetime_ms = lifetime.map(|lifetime| u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX));
-    let action = AdminAction::CreateJoinToken { token: TokenHash(token.sha256()), lifetime_ms, revokes_earlier };
+    let token =
+        tokio::time::timeout(request.time_left()?, request.server.backend.new_join_token()).await;
+    let token = token.map_err(|_| {
+        Problem::new(ErrorCode::NoQuorum, "the cluster has no certificate authority yet: try again")
+    })?;
+    let token = token.map_err(|error| {
+        Problem::new(ErrorCode::Internal, format!("cannot read /dev/urandom: {error}"))
+    })?;
+    let lifetime_ms =
+        lifetime.map(|lifetime| u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX));
+    let action = AdminAction::CreateJoinToken {
+        token: TokenHash(token.sha256()),
+        lifetime_ms,
+        revokes_earlier,
+    };
     let response = admin::run(request, action).await?;
     if response.status != StatusCode::OK {
         return Ok(response);

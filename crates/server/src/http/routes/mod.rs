@@ -39,7 +39,9 @@ pub(super) async fn respond<B: Backend>(
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     match route {
-        Route::KvGet(key) if let Some(time) = request.query.wait()? => Box::pin(watch::get_after_change(request, key, time)).await,
+        Route::KvGet(key) if let Some(time) = request.query.wait()? => {
+            Box::pin(watch::get_after_change(request, key, time)).await
+        }
         Route::KvGet(key) => read::get(request, key).await,
         Route::KvPut(key) => write::put(request, key, body).await,
         Route::KvDelete(key) => write::delete(request, key).await,
@@ -79,10 +81,15 @@ pub(super) async fn respond<B: Backend>(
         Route::OpenApi => openapi::document(request),
         Route::Dashboard(file) => Ok(file.response()),
         Route::WrongMethod(allow) => {
-            let problem = Problem::new(ErrorCode::MethodNotAllowed, format!("this path takes {allow}, not {}", request.method()));
+            let problem = Problem::new(
+                ErrorCode::MethodNotAllowed,
+                format!("this path takes {allow}, not {}", request.method()),
+            );
             Ok(Response { allow: Some(allow), ..Response::problem(&problem) })
         }
-        Route::Unknown => Err(Problem::new(ErrorCode::NoRoute, "unknown path: /openapi.json lists all routes")),
+        Route::Unknown => {
+            Err(Problem::new(ErrorCode::NoRoute, "unknown path: /openapi.json lists all routes"))
+        }
     }
 }
 
@@ -106,10 +113,21 @@ fn condition_problem() -> Problem {
 
 fn refusal_problem(refusal: WriteRefusal) -> Problem {
     match refusal {
-        WriteRefusal::NotAnInteger => Problem::new(ErrorCode::NotAnInteger, "the value is not a 64-bit decimal integer"),
-        WriteRefusal::Overflow => Problem::new(ErrorCode::IncrementOverflow, "the sum does not fit into a signed 64-bit integer"),
-        WriteRefusal::IdReused => Problem::new(ErrorCode::IdempotencyKeyReused, "another request used this Idempotency-Key"),
-        WriteRefusal::NotAFloat | WriteRefusal::NotFinite | WriteRefusal::TooLong | WriteRefusal::TooManyRewrites => {
+        WriteRefusal::NotAnInteger => {
+            Problem::new(ErrorCode::NotAnInteger, "the value is not a 64-bit decimal integer")
+        }
+        WriteRefusal::Overflow => Problem::new(
+            ErrorCode::IncrementOverflow,
+            "the sum does not fit into a signed 64-bit integer",
+        ),
+        WriteRefusal::IdReused => Problem::new(
+            ErrorCode::IdempotencyKeyReused,
+            "another request used this Idempotency-Key",
+        ),
+        WriteRefusal::NotAFloat
+        | WriteRefusal::NotFinite
+        | WriteRefusal::TooLong
+        | WriteRefusal::TooManyRewrites => {
             Problem::new(ErrorCode::Internal, "the node answered a Redis command: this is a bug")
         }
         WriteRefusal::TableFull => {
@@ -125,7 +143,10 @@ fn unexpected(reply: Reply, outcome: Outcome) -> Response {
         Reply::Failed(failure) => Response::failure(failure),
         _ => Response {
             outcome: Some(outcome),
-            ..Response::problem(&Problem::new(ErrorCode::Internal, "the node answered a different request: this is a bug"))
+            ..Response::problem(&Problem::new(
+                ErrorCode::Internal,
+                "the node answered a different request: this is a bug",
+            ))
         },
     }
 }

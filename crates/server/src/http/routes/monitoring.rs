@@ -19,15 +19,28 @@ pub(super) fn readyz<B: Backend>(server: &HttpServer<B>) -> Result<Response, Pro
 
 /// `GET /ca.pem`
 pub(super) fn authorities<B: Backend>(server: &HttpServer<B>) -> Result<Response, Problem> {
-    let missing = || Problem::new(ErrorCode::NotReady, "the cluster has no certificate authority yet: try again shortly");
-    Ok(Response::new(StatusCode::OK, "application/x-pem-file", server.backend.authorities().ok_or_else(missing)?))
+    let missing = || {
+        Problem::new(
+            ErrorCode::NotReady,
+            "the cluster has no certificate authority yet: try again shortly",
+        )
+    };
+    Ok(Response::new(
+        StatusCode::OK,
+        "application/x-pem-file",
+        server.backend.authorities().ok_or_else(missing)?,
+    ))
 }
 
 pub(super) fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {
     let mut exposition = Exposition::default();
     server.metrics.write(&mut exposition, server.connections.count());
     let dropped = server.options.audit.as_ref().map_or(0, AuditLog::dropped);
-    exposition.sample(&Sample::counter("flotilla_audit_lines_dropped_total", "Lines of the audit log that could not be written.", dropped));
+    exposition.sample(&Sample::counter(
+        "flotilla_audit_lines_dropped_total",
+        "Lines of the audit log that could not be written.",
+        dropped,
+    ));
     server.backend.write_metrics(&mut exposition);
     Response::new(StatusCode::OK, CONTENT_TYPE, exposition.into_text())
 }

@@ -12,7 +12,8 @@ use hyper::StatusCode;
 
 pub(super) fn document<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let version = Version(u64::from(crc32c::crc32c(OPENAPI.as_bytes())));
-    let document = Reply::Value { version, value: Bytes::from_static(OPENAPI.as_bytes()), expires_at: None };
+    let document =
+        Reply::Value { version, value: Bytes::from_static(OPENAPI.as_bytes()), expires_at: None };
     let response = read::response(document, &request.condition()?);
     Ok(match response.status {
         StatusCode::OK => Response { content_type: Some("application/json"), ..response },
@@ -28,7 +29,8 @@ mod tests {
     use serde_json::{Map, Value};
     use std::collections::BTreeSet;
 
-    const METHODS: [&str; 8] = ["get", "head", "put", "delete", "post", "options", "patch", "trace"];
+    const METHODS: [&str; 8] =
+        ["get", "head", "put", "delete", "post", "options", "patch", "trace"];
 
     fn paths() -> Map<String, Value> {
         let document: Value = serde_json::from_str(OPENAPI).expect("JSON");
@@ -81,7 +83,9 @@ mod tests {
             Route::OpenApi => Route::Dashboard(DashboardFile::Page),
             Route::Dashboard(DashboardFile::Page) => Route::Dashboard(DashboardFile::Script),
             Route::Dashboard(DashboardFile::Script) => Route::Dashboard(DashboardFile::Style),
-            Route::Dashboard(DashboardFile::Style) | Route::WrongMethod(_) | Route::Unknown => return None,
+            Route::Dashboard(DashboardFile::Style) | Route::WrongMethod(_) | Route::Unknown => {
+                return None;
+            }
         })
     }
 
@@ -89,24 +93,39 @@ mod tests {
     fn document_has_exactly_the_routes() {
         let mut documented = Vec::new();
         for (template, item) in paths() {
-            let path = template.replace("{key}", "x").replace("{name}", "x").replace("{shard}", "x").replace("{user}", "x");
-            let methods: BTreeSet<&str> = METHODS.into_iter().filter(|method| item.get(method).is_some()).collect();
+            let path = template
+                .replace("{key}", "x")
+                .replace("{name}", "x")
+                .replace("{shard}", "x")
+                .replace("{user}", "x");
+            let methods: BTreeSet<&str> =
+                METHODS.into_iter().filter(|method| item.get(method).is_some()).collect();
             for method in METHODS {
                 let route = route(method, &path);
                 if item.get(method).is_none() {
                     // A key may end in `/incr`. The other methods of this path belong to `/v1/kv/{key}`.
-                    let of_other_path =
-                        template.ends_with("/incr") && matches!(route, Route::KvGet(_) | Route::KvPut(_) | Route::KvDelete(_));
+                    let of_other_path = template.ends_with("/incr")
+                        && matches!(route, Route::KvGet(_) | Route::KvPut(_) | Route::KvDelete(_));
                     let Route::WrongMethod(allow) = route else {
-                        assert!(of_other_path, "{method} {template} is {route:?} and not documented");
+                        assert!(
+                            of_other_path,
+                            "{method} {template} is {route:?} and not documented"
+                        );
                         continue;
                     };
-                    let allow: BTreeSet<String> = allow.split(", ").map(str::to_lowercase).collect();
-                    assert!(methods.iter().all(|method| allow.contains(*method)), "{template}: {methods:?} are not {allow:?}");
+                    let allow: BTreeSet<String> =
+                        allow.split(", ").map(str::to_lowercase).collect();
+                    assert!(
+                        methods.iter().all(|method| allow.contains(*method)),
+                        "{template}: {methods:?} are not {allow:?}"
+                    );
                     continue;
                 };
 
-                assert!(!matches!(route, Route::WrongMethod(_) | Route::Unknown), "{method} {template} is {route:?}");
+                assert!(
+                    !matches!(route, Route::WrongMethod(_) | Route::Unknown),
+                    "{method} {template} is {route:?}"
+                );
                 documented.push(format!("{route:?}"));
             }
         }
@@ -120,16 +139,33 @@ mod tests {
     #[test]
     fn document_has_exactly_the_parameters() {
         for (template, item) in paths() {
-            let path = template.replace("{key}", "x").replace("{name}", "x").replace("{shard}", "x").replace("{user}", "x");
+            let path = template
+                .replace("{key}", "x")
+                .replace("{name}", "x")
+                .replace("{shard}", "x")
+                .replace("{user}", "x");
             for method in METHODS {
                 let Some(operation) = item.get(method) else { continue };
                 let named = operation["parameters"].as_array().into_iter().flatten();
-                let named = named.map(|parameter| parameter["$ref"].as_str().expect("a reference").rsplit('/').next().expect("a name"));
+                let named = named.map(|parameter| {
+                    parameter["$ref"]
+                        .as_str()
+                        .expect("a reference")
+                        .rsplit('/')
+                        .next()
+                        .expect("a name")
+                });
                 let headers = ["if_match", "if_none_match", "idempotency_key", "last_event_id"];
-                let named: BTreeSet<&str> =
-                    named.filter(|name| !headers.contains(name)).map(|name| name.trim_start_matches("watched_")).collect();
-                let taken: BTreeSet<&str> =
-                    route(method, &path).parameters().expect("documented routes have parameters").iter().copied().collect();
+                let named: BTreeSet<&str> = named
+                    .filter(|name| !headers.contains(name))
+                    .map(|name| name.trim_start_matches("watched_"))
+                    .collect();
+                let taken: BTreeSet<&str> = route(method, &path)
+                    .parameters()
+                    .expect("documented routes have parameters")
+                    .iter()
+                    .copied()
+                    .collect();
                 assert_eq!(named, taken, "{method} {template}");
             }
         }

@@ -10,7 +10,10 @@ use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{Condition, Outcome};
 use hyper::StatusCode;
 
-pub(super) async fn get<B: Backend>(request: &HttpRequest<'_, B>, key: &str) -> Result<Response, Problem> {
+pub(super) async fn get<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    key: &str,
+) -> Result<Response, Problem> {
     let key = decode_key(key)?;
     let condition = request.condition()?;
     let read = match request.query.consistency()? {
@@ -23,14 +26,19 @@ pub(super) async fn get<B: Backend>(request: &HttpRequest<'_, B>, key: &str) -> 
 /// The response to a read, if `condition` allows it.
 pub(super) fn response(reply: Reply, condition: &Condition) -> Response {
     match reply {
-        Reply::Stale { lag_ms, reply } => Response { lag_ms: Some(lag_ms), ..response(*reply, condition) },
+        Reply::Stale { lag_ms, reply } => {
+            Response { lag_ms: Some(lag_ms), ..response(*reply, condition) }
+        }
         Reply::Value { version, value, expires_at } => {
             // RFC 9110, section 13.2.2: `If-Match` comes first.
             let if_match = Condition { if_match: condition.if_match.clone(), if_none_match: None };
             let response = if condition.is_always() || condition.holds(Some(version)) {
                 // Otherwise a website could run the value as a script.
                 let headers = &[("x-content-type-options", "nosniff")];
-                Response { headers, ..Response::new(StatusCode::OK, "application/octet-stream", value) }
+                Response {
+                    headers,
+                    ..Response::new(StatusCode::OK, "application/octet-stream", value)
+                }
             } else if if_match.holds(Some(version)) {
                 Response::empty(StatusCode::NOT_MODIFIED)
             } else {
@@ -39,7 +47,9 @@ pub(super) fn response(reply: Reply, condition: &Condition) -> Response {
             Response { expires_at, ..response.with_etag(Some(version)) }
         }
         Reply::Absent if condition.if_match.is_some() => Response::problem(&condition_problem()),
-        Reply::Absent => Response::problem(&Problem::new(ErrorCode::KeyAbsent, "there is no such key")),
+        Reply::Absent => {
+            Response::problem(&Problem::new(ErrorCode::KeyAbsent, "there is no such key"))
+        }
         other => unexpected(other, Outcome::NotApplied),
     }
 }

@@ -14,7 +14,8 @@ use crate::metrics::add;
 use crate::unread_replies::too_many_unread;
 use flotilla_api::Problem;
 use flotilla_api::http::{
-    Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, ScanParameters, accepts_ndjson, error_line, scan_page, write_item,
+    Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, ScanParameters, accepts_ndjson,
+    error_line, scan_page, write_item,
 };
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
@@ -29,12 +30,21 @@ pub(super) const STREAM_ITEMS_MAX: u32 = 10_000;
 
 pub(super) async fn scan<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let is_stream = accepts_ndjson(request.accept());
-    let parameters = ScanParameters::parse(&request.query, if is_stream { u32::MAX } else { LIMIT_MAX })?;
-    let response = if is_stream { stream(request, parameters).await } else { page(request.server, parameters, request.timeout).await };
+    let parameters =
+        ScanParameters::parse(&request.query, if is_stream { u32::MAX } else { LIMIT_MAX })?;
+    let response = if is_stream {
+        stream(request, parameters).await
+    } else {
+        page(request.server, parameters, request.timeout).await
+    };
     Ok(response.unwrap_or_else(Response::failure))
 }
 
-async fn page<B: Backend>(server: &HttpServer<B>, parameters: ScanParameters, timeout: Duration) -> Result<Response, Failure> {
+async fn page<B: Backend>(
+    server: &HttpServer<B>,
+    parameters: ScanParameters,
+    timeout: Duration,
+) -> Result<Response, Failure> {
     let request = ScanRequest {
         range: parameters.range.clone(),
         reverse: parameters.reverse,
@@ -50,8 +60,12 @@ async fn page<B: Backend>(server: &HttpServer<B>, parameters: ScanParameters, ti
 }
 
 /// Waits for the first page, so that an error before it has its own status.
-async fn stream<B: Backend>(request: &HttpRequest<'_, B>, parameters: ScanParameters) -> Result<Response, Failure> {
-    let (server, caller, timeout) = (request.server.clone(), request.caller.clone(), request.timeout);
+async fn stream<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    parameters: ScanParameters,
+) -> Result<Response, Failure> {
+    let (server, caller, timeout) =
+        (request.server.clone(), request.caller.clone(), request.timeout);
     let request = ScanRequest {
         range: parameters.range,
         reverse: parameters.reverse,
@@ -60,10 +74,21 @@ async fn stream<B: Backend>(request: &HttpRequest<'_, B>, parameters: ScanParame
         bytes_max: PAGE_BYTES_MAX,
         fill: if parameters.skips_damaged { PageFill::Readable } else { PageFill::Shares },
     };
-    let lines = Lines { server, caller, request, timeout, left: parameters.limit.map_or(u64::MAX, u64::from) };
+    let lines = Lines {
+        server,
+        caller,
+        request,
+        timeout,
+        left: parameters.limit.map_or(u64::MAX, u64::from),
+    };
     let page = lines.fetch().await?;
     let first: StepFuture = Box::pin(std::future::ready(lines.step(page)?));
-    Ok(Response { content_type: Some(NDJSON_CONTENT_TYPE), stream: Some(first), close: true, ..Response::empty(StatusCode::OK) })
+    Ok(Response {
+        content_type: Some(NDJSON_CONTENT_TYPE),
+        stream: Some(first),
+        close: true,
+        ..Response::empty(StatusCode::OK)
+    })
 }
 
 fn item_of(ScanItem { key, version, value, expires_at }: &ScanItem) -> Item<'_> {
@@ -84,7 +109,8 @@ struct Lines<B> {
 impl<B: Backend> Lines<B> {
     async fn fetch(&self) -> Result<ScanPage, Failure> {
         let items_max = self.left.min(u64::from(self.request.items_max)) as u32;
-        fetch_page(&self.server, ScanRequest { items_max, ..self.request.clone() }, self.timeout).await
+        fetch_page(&self.server, ScanRequest { items_max, ..self.request.clone() }, self.timeout)
+            .await
     }
 
     /// Formats a page and prepares the next step.
@@ -108,24 +134,38 @@ impl<B: Backend> Lines<B> {
     }
 
     async fn next(self) -> Step {
-        if !self.caller.as_ref().is_some_and(|caller| caller.may_still_read(&*self.server.backend, &self.request.range)) {
+        if !self
+            .caller
+            .as_ref()
+            .is_some_and(|caller| caller.may_still_read(&*self.server.backend, &self.request.range))
+        {
             return Step { bytes: error_line(&forbidden()).into(), next: Next::Abort };
         }
         let step = match self.fetch().await {
             Ok(page) => self.step(page),
             Err(failure) => Err(failure),
         };
-        step.unwrap_or_else(|failure| Step { bytes: error_line(&problem_of(failure)).into(), next: Next::Abort })
+        step.unwrap_or_else(|failure| Step {
+            bytes: error_line(&problem_of(failure)).into(),
+            next: Next::Abort,
+        })
     }
 }
 
-pub(super) async fn fetch_page<B: Backend>(server: &HttpServer<B>, request: ScanRequest, timeout: Duration) -> Result<ScanPage, Failure> {
+pub(super) async fn fetch_page<B: Backend>(
+    server: &HttpServer<B>,
+    request: ScanRequest,
+    timeout: Duration,
+) -> Result<ScanPage, Failure> {
     if timeout.is_zero() {
         return Err(Failure::not_applied(FailureReason::Timeout, "the request ran out of time"));
     }
     match server.request(Request::Scan(request), timeout).await {
         Reply::Page(page) => Ok(page),
         Reply::Failed(failure) => Err(failure),
-        _ => Err(Failure::not_applied(FailureReason::Damaged, "the node answered a different request: this is a bug")),
+        _ => Err(Failure::not_applied(
+            FailureReason::Damaged,
+            "the node answered a different request: this is a bug",
+        )),
     }
 }

@@ -11,10 +11,15 @@ use crate::unread_replies::too_many_unread;
 use flotilla_api::http::{BatchResult, parse_transaction, transaction_response};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::request::{Reply, Request};
-use flotilla_types::{Change, MutationResult, Operation, OperationResult, Outcome, Transaction, TransactionResult};
+use flotilla_types::{
+    Change, MutationResult, Operation, OperationResult, Outcome, Transaction, TransactionResult,
+};
 use hyper::StatusCode;
 
-pub(super) async fn transaction<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody) -> Result<Response, Problem> {
+pub(super) async fn transaction<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
     let request_id = request.request_id()?;
     if !request.condition()?.is_always() {
         return Err(Problem::new(
@@ -23,9 +28,12 @@ pub(super) async fn transaction<B: Backend>(request: &HttpRequest<'_, B>, body: 
         ));
     }
     let value_bytes_max = request.server.options.value_bytes_max;
-    let mut transaction =
-        parse_transaction(&request.read_body(body, Transaction::data_bytes_max(value_bytes_max)).await?, value_bytes_max)?;
-    if !request.caller.as_ref().is_some_and(|caller| caller.rights.allows_transaction(&transaction)) {
+    let mut transaction = parse_transaction(
+        &request.read_body(body, Transaction::data_bytes_max(value_bytes_max)).await?,
+        value_bytes_max,
+    )?;
+    if !request.caller.as_ref().is_some_and(|caller| caller.rights.allows_transaction(&transaction))
+    {
         return Err(forbidden());
     }
     // Reads are safe to repeat, and a reader must not fill the table of ids.
@@ -33,24 +41,41 @@ pub(super) async fn transaction<B: Backend>(request: &HttpRequest<'_, B>, body: 
     if request.server.unread.is_crowded() && transaction.has_gets() && !transaction.is_read_only() {
         return Err(Problem::new(ErrorCode::Overloaded, too_many_unread().detail));
     }
-    let is_delete = |operation: &Operation| operation.mutation().is_some_and(|mutation| mutation.change == Change::Delete);
-    let deletes = [false, true].map(|succeeded| transaction.branch(succeeded).iter().map(is_delete).collect::<Vec<_>>());
+    let is_delete = |operation: &Operation| {
+        operation.mutation().is_some_and(|mutation| mutation.change == Change::Delete)
+    };
+    let deletes = [false, true]
+        .map(|succeeded| transaction.branch(succeeded).iter().map(is_delete).collect::<Vec<_>>());
 
-    let TransactionResult { succeeded, results } = match request.submit(Request::Transaction(Box::new(transaction)))?.await {
+    let TransactionResult { succeeded, results } = match request
+        .submit(Request::Transaction(Box::new(transaction)))?
+        .await
+    {
         Reply::Transaction(result) => result,
         Reply::Written(MutationResult::Refused(refusal)) => return Err(refusal_problem(refusal)),
         other => return Ok(unexpected(other, Outcome::Unknown)),
     };
-    let results = results.into_iter().zip(&deletes[usize::from(succeeded)]).map(|(result, is_delete)| match result {
-        OperationResult::Absent => absent(),
-        OperationResult::Value { version, value, expires_at } => BatchResult::Value { version, value, expires_at },
-        OperationResult::Written(MutationResult::Put { version, created }) => BatchResult::Put { version, created },
-        OperationResult::Written(MutationResult::Deleted { deleted }) if *is_delete => BatchResult::Deleted { deleted },
-        OperationResult::Written(MutationResult::Deleted { .. }) => BatchResult::Expired,
-        OperationResult::Written(_) | OperationResult::Head(_) => lost(true),
-    });
+    let results =
+        results.into_iter().zip(&deletes[usize::from(succeeded)]).map(|(result, is_delete)| {
+            match result {
+                OperationResult::Absent => absent(),
+                OperationResult::Value { version, value, expires_at } => {
+                    BatchResult::Value { version, value, expires_at }
+                }
+                OperationResult::Written(MutationResult::Put { version, created }) => {
+                    BatchResult::Put { version, created }
+                }
+                OperationResult::Written(MutationResult::Deleted { deleted }) if *is_delete => {
+                    BatchResult::Deleted { deleted }
+                }
+                OperationResult::Written(MutationResult::Deleted { .. }) => BatchResult::Expired,
+                OperationResult::Written(_) | OperationResult::Head(_) => lost(true),
+            }
+        });
     Ok(Response::json(
         StatusCode::OK,
-        to_json(results.collect(), &request.server.unread, |results| transaction_response(succeeded, results)),
+        to_json(results.collect(), &request.server.unread, |results| {
+            transaction_response(succeeded, results)
+        }),
     ))
 }

@@ -55,64 +55,103 @@ pub(super) fn list<B: Backend>(request: &HttpRequest<'_, B>) -> Response {
 }
 
 /// `POST /v1/users`
-pub(super) async fn create<B: Backend>(request: &HttpRequest<'_, B>, body: &mut RequestBody) -> Result<Response, Problem> {
+pub(super) async fn create<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
     let invalid = |detail: String| Problem::new(ErrorCode::BadBody, detail);
     let body = request.read_body(body, BODY_BYTES_MAX).await?;
-    let user: UserDocument = serde_json::from_slice(&body).map_err(|error| invalid(format!("invalid user: {error}")))?;
+    let user: UserDocument =
+        serde_json::from_slice(&body).map_err(|error| invalid(format!("invalid user: {error}")))?;
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if !(1..=NAME_BYTES_MAX).contains(&user.name.len()) || !user.name.bytes().all(is_name) {
-        return Err(invalid(format!("invalid name {:?}: expected 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.'", user.name)));
+        return Err(invalid(format!(
+            "invalid name {:?}: expected 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.'",
+            user.name
+        )));
     }
     if user.read.len().max(user.write.len()) > PREFIXES_MAX {
-        return Err(invalid(format!("a user can have up to {PREFIXES_MAX} prefixes to read and to write")));
+        return Err(invalid(format!(
+            "a user can have up to {PREFIXES_MAX} prefixes to read and to write"
+        )));
     }
-    request.audit(format!("user {}: admin {}, read {:?}, write {:?}", user.name, user.admin, user.read, user.write));
+    request.audit(format!(
+        "user {}: admin {}, read {:?}, write {:?}",
+        user.name, user.admin, user.read, user.write
+    ));
     let prefixes = |texts: Vec<String>| texts.into_iter().map(Bytes::from).collect();
-    let rights = Rights { is_admin: user.admin, read: prefixes(user.read), write: prefixes(user.write) };
+    let rights =
+        Rights { is_admin: user.admin, read: prefixes(user.read), write: prefixes(user.write) };
     let (name, (credentials, token)) = (user.name, new_credentials(user.certificate.as_deref())?);
     let action = AdminAction::CreateUser { name: name.clone(), rights, credentials };
     with_token(admin::run(request, action).await?, &name, token.as_ref())
 }
 
 /// `POST /v1/users/{name}/rotate`
-pub(super) async fn rotate<B: Backend>(request: &HttpRequest<'_, B>, name: &str, body: &mut RequestBody) -> Result<Response, Problem> {
+pub(super) async fn rotate<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    name: &str,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
     let body = request.read_body(body, BODY_BYTES_MAX).await?;
     let invalid = |error| Problem::new(ErrorCode::BadBody, format!("invalid credentials: {error}"));
-    let RotationDocument { certificate } =
-        if body.is_empty() { Ok(RotationDocument::default()) } else { serde_json::from_slice(&body) }.map_err(invalid)?;
-    let (name, (credentials, token)) = (decode_segment(name)?, new_credentials(certificate.as_deref())?);
+    let RotationDocument { certificate } = if body.is_empty() {
+        Ok(RotationDocument::default())
+    } else {
+        serde_json::from_slice(&body)
+    }
+    .map_err(invalid)?;
+    let (name, (credentials, token)) =
+        (decode_segment(name)?, new_credentials(certificate.as_deref())?);
     let is_urgent = request.query.switch("now")?.unwrap_or(false);
     let action = AdminAction::RotateToken { name: name.clone(), credentials, is_urgent };
     with_token(admin::run(request, action).await?, &name, token.as_ref())
 }
 
 /// `DELETE /v1/users/{name}`
-pub(super) async fn delete<B: Backend>(request: &HttpRequest<'_, B>, name: &str) -> Result<Response, Problem> {
+pub(super) async fn delete<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    name: &str,
+) -> Result<Response, Problem> {
     admin::run(request, AdminAction::DeleteUser { name: decode_segment(name)? }).await
 }
 
 /// Those of a client certificate in PEM, or a new token.
 fn new_credentials(certificate: Option<&str>) -> Result<(Credentials, Option<Token>), Problem> {
     if let Some(pem) = certificate {
-        let key = CertificateDer::from_pem_slice(pem.as_bytes()).ok().and_then(|certificate| client_key(&certificate));
-        let key = key.ok_or_else(|| Problem::new(ErrorCode::BadBody, "invalid certificate: expected an X.509 v3 certificate in PEM"))?;
+        let key = CertificateDer::from_pem_slice(pem.as_bytes())
+            .ok()
+            .and_then(|certificate| client_key(&certificate));
+        let key = key.ok_or_else(|| {
+            Problem::new(
+                ErrorCode::BadBody,
+                "invalid certificate: expected an X.509 v3 certificate in PEM",
+            )
+        })?;
         return Ok((Credentials::Certificate(key), None));
     }
     let token = random_bytes().map(Token::new);
-    let token = token.map_err(|error| Problem::new(ErrorCode::Internal, format!("cannot read /dev/urandom: {error}")))?;
+    let token = token.map_err(|error| {
+        Problem::new(ErrorCode::Internal, format!("cannot read /dev/urandom: {error}"))
+    })?;
     Ok((Credentials::Token(TokenHash(token.sha256())), Some(token)))
 }
 
 /// Only this response has the token. The cluster stores its hash.
 fn with_token(response: Response, name: &str, token: Option<&Token>) -> Result<Response, Problem> {
     Ok(match response.status {
-        StatusCode::OK => Response::json(StatusCode::OK, format!("{}\n", json!({"name": name, "token": token.map(Token::as_str)}))),
+        StatusCode::OK => Response::json(
+            StatusCode::OK,
+            format!("{}\n", json!({"name": name, "token": token.map(Token::as_str)})),
+        ),
         _ => response,
     })
 }
 
 pub fn users_json(users: &BTreeMap<String, User>) -> Bytes {
-    let texts = |prefixes: &[Bytes]| prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix).into_owned()).collect();
+    let texts = |prefixes: &[Bytes]| {
+        prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix).into_owned()).collect()
+    };
     let document = |(name, User { rights, has_certificate, .. }): (&String, &User)| UserDocument {
         name: name.clone(),
         admin: rights.is_admin,

@@ -32,24 +32,49 @@ pub(in crate::http) fn parse_filter(query: &Query) -> Result<Filter, Problem> {
     let (prefix, is_exact) = match (query.value("key"), query.value("prefix")) {
         (Some(key), None) if !key.is_empty() => (key, true),
         (None, prefix) => (prefix.unwrap_or_default(), false),
-        _ => return Err(Problem::new(ErrorCode::BadParameter, "give either a key or a prefix, or neither for all keys")),
+        _ => {
+            return Err(Problem::new(
+                ErrorCode::BadParameter,
+                "give either a key or a prefix, or neither for all keys",
+            ));
+        }
     };
     if prefix.len() > KEY_BYTES_MAX {
-        return Err(Problem::new(ErrorCode::KeyTooLong, format!("a key or prefix has up to {KEY_BYTES_MAX} bytes")));
+        return Err(Problem::new(
+            ErrorCode::KeyTooLong,
+            format!("a key or prefix has up to {KEY_BYTES_MAX} bytes"),
+        ));
     }
-    Ok(Filter { prefix: Bytes::copy_from_slice(prefix), is_exact, keys_only: query.switch("keys_only")?.unwrap_or(false) })
+    Ok(Filter {
+        prefix: Bytes::copy_from_slice(prefix),
+        is_exact,
+        keys_only: query.switch("keys_only")?.unwrap_or(false),
+    })
 }
 
 pub(super) async fn watch<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
-    let (filter, id, caller) = (parse_filter(&request.query)?, request.resume_id(), request.caller.clone().ok_or_else(forbidden)?);
+    let (filter, id, caller) = (
+        parse_filter(&request.query)?,
+        request.resume_id(),
+        request.caller.clone().ok_or_else(forbidden)?,
+    );
     let (range, keys_only) = (filter.range(), filter.keys_only);
     let watch = match request.query.switch("initial")? {
         Some(true) => Watch::with_list(request.gateway()?, filter, id.as_deref()),
-        _ => Watch::of_changes(request.gateway()?, filter, id.as_deref(), request.time_left()?).await.map_err(feed_problem)?,
+        _ => Watch::of_changes(request.gateway()?, filter, id.as_deref(), request.time_left()?)
+            .await
+            .map_err(feed_problem)?,
     };
     request.connection.is_watch.set(true);
-    let events =
-        Events { server: Rc::clone(request.server), caller, range, keys_only, deadline: request.deadline(), watch, has_ended: false };
+    let events = Events {
+        server: Rc::clone(request.server),
+        caller,
+        range,
+        keys_only,
+        deadline: request.deadline(),
+        watch,
+        has_ended: false,
+    };
     Ok(Response::stream("text/event-stream", Box::new(events).step()))
 }
 
@@ -68,9 +93,21 @@ impl<B: Backend> Events<B> {
     fn step(mut self: Box<Self>) -> StepFuture {
         Box::pin(async move {
             let server = Rc::clone(&self.server);
-            let bytes = server.until(self.deadline, self.next_part()).await.ok().flatten().unwrap_or_default();
+            let bytes = server
+                .until(self.deadline, self.next_part())
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_default();
             add(&server.metrics.body_bytes_out, bytes.len() as u64);
-            Step { next: if bytes.is_empty() || self.has_ended { Next::End } else { Next::Step(self.step()) }, bytes }
+            Step {
+                next: if bytes.is_empty() || self.has_ended {
+                    Next::End
+                } else {
+                    Next::Step(self.step())
+                },
+                bytes,
+            }
         })
     }
 
@@ -78,15 +115,23 @@ impl<B: Backend> Events<B> {
         let (mut text, mut next) = (Vec::with_capacity(256), Some(self.watch.next().await.ok()?));
         while let Some(event) = next.take() {
             // The sweep closes the watches of clients that do not read.
-            while matches!(&event, WatchEvent::Change(change) if !self.server.unread.has_space(2 * change.bytes())) {
+            while matches!(&event, WatchEvent::Change(change) if !self.server.unread.has_space(2 * change.bytes()))
+            {
                 tokio::time::sleep(CROWDED_PAUSE).await;
             }
             self.write(&event, &mut text);
             if text.len() < PART_BYTES {
-                next = self.watch.try_next().inspect_err(|_| self.has_ended = true).unwrap_or_default();
+                next = self
+                    .watch
+                    .try_next()
+                    .inspect_err(|_| self.has_ended = true)
+                    .unwrap_or_default();
             }
         }
-        self.server.unread.add(text.into()).filter(|_| self.caller.may_still_read(&*self.server.backend, &self.range))
+        self.server
+            .unread
+            .add(text.into())
+            .filter(|_| self.caller.may_still_read(&*self.server.backend, &self.range))
     }
 
     fn write(&self, event: &WatchEvent, out: &mut Vec<u8>) {
@@ -101,45 +146,86 @@ impl<B: Backend> Events<B> {
                 ChangeKind::Expire => "expire",
             },
         };
-        ["event: ", name, "\ndata: "].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
+        ["event: ", name, "\ndata: "]
+            .iter()
+            .for_each(|part| out.extend_from_slice(part.as_bytes()));
         match event {
             WatchEvent::Change(KeyChange { key, version, deadline, value, .. }) => {
                 let value = (name == "put" && !self.keys_only).then_some(&value[..]);
                 write_item(out, &Item { key, version: *version, value, expires_at: *deadline });
             }
             WatchEvent::Progress { unavailable } if !unavailable.is_empty() => {
-                out.extend(serde_json::json!({"unavailable_shards": unavailable}).to_string().bytes());
+                out.extend(
+                    serde_json::json!({"unavailable_shards": unavailable}).to_string().bytes(),
+                );
             }
             // Some clients ignore the id of an event without data.
             _ => out.extend_from_slice(b"{}"),
         }
         // The id comes last, so that a client never has it without the data.
-        ["\nid: ", &BASE64_URL_SAFE_NO_PAD.encode(self.watch.id()), "\n\n"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
+        ["\nid: ", &BASE64_URL_SAFE_NO_PAD.encode(self.watch.id()), "\n\n"]
+            .iter()
+            .for_each(|part| out.extend_from_slice(part.as_bytes()));
     }
 }
 
-pub(super) async fn get_after_change<B: Backend>(request: &HttpRequest<'_, B>, key: &str, time: Duration) -> Result<Response, Problem> {
-    let (server, key, condition, deadline) = (request.server, decode_key(key)?, request.condition()?, Instant::now() + time);
+pub(super) async fn get_after_change<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    key: &str,
+    time: Duration,
+) -> Result<Response, Problem> {
+    let (server, key, condition, deadline) =
+        (request.server, decode_key(key)?, request.condition()?, Instant::now() + time);
     if request.query.consistency()? == Consistency::Stale {
-        return Err(Problem::new(ErrorCode::BadParameter, "wait does not work with consistency=stale"));
+        return Err(Problem::new(
+            ErrorCode::BadParameter,
+            "wait does not work with consistency=stale",
+        ));
     }
-    let unchanged = if condition.if_none_match.is_some() { StatusCode::NOT_MODIFIED } else { StatusCode::NOT_FOUND };
+    let unchanged = if condition.if_none_match.is_some() {
+        StatusCode::NOT_MODIFIED
+    } else {
+        StatusCode::NOT_FOUND
+    };
     let filter = Filter { prefix: key.to_bytes(), is_exact: true, keys_only: true };
     loop {
         // The watch begins before the get, so no change falls between them.
-        let mut watch = Watch::of_changes(request.gateway()?, filter.clone(), None, request.timeout).await.map_err(feed_problem)?;
-        let response = read::response(server.request(Request::Get { key: key.clone() }, request.timeout).await, &condition);
-        if !request.caller.as_ref().is_some_and(|caller| caller.may_still_read(&*server.backend, &filter.range())) {
+        let mut watch =
+            Watch::of_changes(request.gateway()?, filter.clone(), None, request.timeout)
+                .await
+                .map_err(feed_problem)?;
+        let response = read::response(
+            server.request(Request::Get { key: key.clone() }, request.timeout).await,
+            &condition,
+        );
+        if !request
+            .caller
+            .as_ref()
+            .is_some_and(|caller| caller.may_still_read(&*server.backend, &filter.range()))
+        {
             return Err(forbidden());
         }
         if response.status != unchanged || Instant::now() >= deadline {
             return Ok(response);
         }
         let change = async { while let Ok(WatchEvent::Progress { .. }) = watch.next().await {} };
-        let (mut change, is_awaited) = (pin!(tokio::time::timeout_at(deadline.into(), change)), &request.connection.awaits_change);
+        let (mut change, is_awaited) = (
+            pin!(tokio::time::timeout_at(deadline.into(), change)),
+            &request.connection.awaits_change,
+        );
         is_awaited.set(true);
-        let waited =
-            server.until(None, poll_fn(|cx| if is_awaited.get() { change.as_mut().poll(cx).map(drop) } else { Poll::Ready(()) })).await;
+        let waited = server
+            .until(
+                None,
+                poll_fn(|cx| {
+                    if is_awaited.get() {
+                        change.as_mut().poll(cx).map(drop)
+                    } else {
+                        Poll::Ready(())
+                    }
+                }),
+            )
+            .await;
         // The client has closed its side.
         if !is_awaited.replace(false) {
             return Ok(response);

@@ -11,12 +11,19 @@ use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, Ttl};
 use hyper::StatusCode;
 
-pub(super) async fn put<B: Backend>(request: &HttpRequest<'_, B>, key: &str, body: &mut RequestBody) -> Result<Response, Problem> {
+pub(super) async fn put<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    key: &str,
+    body: &mut RequestBody,
+) -> Result<Response, Problem> {
     let key = decode_key(key)?;
     let (condition, request_id) = (request.condition()?, request.request_id()?);
     let ttl = request.query.ttl()?.map(Ttl::For);
     if request.has_partial_body() {
-        return Err(Problem::new(ErrorCode::BadBody, "a PUT with Content-Range is not a whole value"));
+        return Err(Problem::new(
+            ErrorCode::BadBody,
+            "a PUT with Content-Range is not a whole value",
+        ));
     }
     if request.expects_continue()
         && let Some(refusal) = request.server.backend.refusal_of_put(&key)
@@ -24,25 +31,38 @@ pub(super) async fn put<B: Backend>(request: &HttpRequest<'_, B>, key: &str, bod
         return Ok(Response::failure(refusal));
     }
     let value = request.read_body(body, request.server.options.value_bytes_max).await?;
-    Ok(write(request, Mutation { key, change: Change::Put { value, ttl }, condition, request_id })?.await)
+    Ok(write(request, Mutation { key, change: Change::Put { value, ttl }, condition, request_id })?
+        .await)
 }
 
-pub(super) async fn delete<B: Backend>(request: &HttpRequest<'_, B>, key: &str) -> Result<Response, Problem> {
+pub(super) async fn delete<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    key: &str,
+) -> Result<Response, Problem> {
     let key = decode_key(key)?;
     let (condition, request_id) = (request.condition()?, request.request_id()?);
     Ok(write(request, Mutation { key, change: Change::Delete, condition, request_id })?.await)
 }
 
-pub(super) async fn increment<B: Backend>(request: &HttpRequest<'_, B>, key: &str, body: &RequestBody) -> Result<Response, Problem> {
+pub(super) async fn increment<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    key: &str,
+    body: &RequestBody,
+) -> Result<Response, Problem> {
     let key = decode_key(key)?;
-    let (condition, request_id, by) = (request.condition()?, request.request_id()?, request.query.by()?);
+    let (condition, request_id, by) =
+        (request.condition()?, request.request_id()?, request.query.by()?);
     if !body.is_read() {
         return Err(Problem::new(ErrorCode::BadBody, "an increment takes no body: use ?by=N"));
     }
-    Ok(write(request, Mutation { key, change: Change::Increment { by }, condition, request_id })?.await)
+    Ok(write(request, Mutation { key, change: Change::Increment { by }, condition, request_id })?
+        .await)
 }
 
-fn write<B: Backend>(request: &HttpRequest<'_, B>, mutation: Mutation) -> Result<impl Future<Output = Response>, Problem> {
+fn write<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    mutation: Mutation,
+) -> Result<impl Future<Output = Response>, Problem> {
     let key = mutation.key.clone();
     let reply = request.submit(Request::Write(mutation))?;
     Ok(async move { response(reply.await, &key) })
@@ -55,11 +75,18 @@ fn response(reply: Reply, key: &Key) -> Response {
             let status = if created { StatusCode::CREATED } else { StatusCode::OK };
             Response::json(status, put_response(key, version)).with_etag(Some(version))
         }
-        MutationResult::Deleted { deleted: true } => Response::json(StatusCode::OK, "{\"deleted\":true}\n"),
-        MutationResult::Deleted { deleted: false } => Response::json(StatusCode::OK, "{\"deleted\":false}\n"),
-        MutationResult::ConditionFailed { present } => Response::problem(&condition_problem()).with_etag(present),
+        MutationResult::Deleted { deleted: true } => {
+            Response::json(StatusCode::OK, "{\"deleted\":true}\n")
+        }
+        MutationResult::Deleted { deleted: false } => {
+            Response::json(StatusCode::OK, "{\"deleted\":false}\n")
+        }
+        MutationResult::ConditionFailed { present } => {
+            Response::problem(&condition_problem()).with_etag(present)
+        }
         MutationResult::Incremented { value, version } => {
-            Response::json(StatusCode::OK, increment_response(value, version)).with_etag(Some(version))
+            Response::json(StatusCode::OK, increment_response(value, version))
+                .with_etag(Some(version))
         }
         MutationResult::Refused(refusal) => Response::problem(&refusal_problem(refusal)),
     }

@@ -24,14 +24,21 @@ pub(super) struct Survivors(BTreeMap<TableId, UserKey>);
 impl Engine {
     /// Drops a table whose rows are all deleted. If there is none and no other merge is due, may merge all tables. Returns whether
     /// it freed anything.
-    pub(super) fn collect_garbage(&self, survivors: &mut Survivors, is_idle: bool) -> Result<bool, StoreError> {
+    pub(super) fn collect_garbage(
+        &self,
+        survivors: &mut Survivors,
+        is_idle: bool,
+    ) -> Result<bool, StoreError> {
         let tables = self.tables();
         let tombstones = tables.only(|table| table.tombstone_count() > 0);
         survivors.0.retain(|id, _| tables.iter().any(|table| table.id() == *id));
         let mut garbage = 0;
         for table in tables.iter().rev() {
             // A table ends where it is full, so its last row is a sample weighted by size.
-            if tombstones.find(table.metadata.key_range.max())?.is_some_and(|row| row.is_tombstone()) {
+            if tombstones
+                .find(table.metadata.key_range.max())?
+                .is_some_and(|row| row.is_tombstone())
+            {
                 if survivors.is_dead(table, &tables)? {
                     return self.drop_tables(&table.metadata.key_range, &tables);
                 }
@@ -54,13 +61,17 @@ impl Engine {
         if free < low {
             return remaining < free + margin;
         }
-        garbage >= margin.max(bytes / GARBAGE_PART) && remaining <= REWRITTEN_BYTES_MAX && free > low + remaining + remaining / 2
+        garbage >= margin.max(bytes / GARBAGE_PART)
+            && remaining <= REWRITTEN_BYTES_MAX
+            && free > low + remaining + remaining / 2
     }
 
     /// Drops all tables within a range, unless one of them is newer than `examined`.
     fn drop_tables(&self, range: &KeyRange, examined: &Tables) -> Result<bool, StoreError> {
         let _writing = lock(&self.writing);
-        let within = |tables: &Tables| tables.iter().filter(|table| range.contains_range(&table.metadata.key_range)).count();
+        let within = |tables: &Tables| {
+            tables.iter().filter(|table| range.contains_range(&table.metadata.key_range)).count()
+        };
         if within(&self.tables()) == within(examined) {
             self.merge(|_| self.tree.drop_range::<&UserKey, _>(range.min()..=range.max()))?;
         }
@@ -74,7 +85,9 @@ impl Survivors {
         let range = &table.metadata.key_range;
         let end = [&**range.max(), &[0]].concat();
         let first_key = |tables: &Tables, from: &[u8], to: &[u8]| {
-            Ok::<_, StoreError>(tables.rows(from, to).next().transpose()?.map(|row| row.key.user_key))
+            Ok::<_, StoreError>(
+                tables.rows(from, to).next().transpose()?.map(|row| row.key.user_key),
+            )
         };
         let others = tables.only(|other| !range.contains_range(&other.metadata.key_range));
         let last_seen = self.0.get(&table.id()).unwrap_or(range.min()).clone();

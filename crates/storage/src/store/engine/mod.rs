@@ -20,7 +20,9 @@ use flotilla_types::ByteSize;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 use lsm_tree::config::PinningPolicy;
-use lsm_tree::{AbstractTree, AnyTree, Cache, Config, SeqNo, SequenceNumberCounter, Table, TableId};
+use lsm_tree::{
+    AbstractTree, AnyTree, Cache, Config, SeqNo, SequenceNumberCounter, Table, TableId,
+};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -114,19 +116,28 @@ impl EngineStore {
         let names = disk.list()?;
         match names.iter().any(|name| name == CURRENT) {
             true => verify_list(&disk, &mut Silent)?,
-            false if has_tables(folder)? => return Err(StoreError::Damaged(format!("the file {} is missing", disk.path(CURRENT)))),
+            false if has_tables(folder)? => {
+                return Err(StoreError::Damaged(format!(
+                    "the file {} is missing",
+                    disk.path(CURRENT)
+                )));
+            }
             false => {}
         }
         // The engine deletes the files that are not listed. First, the list must be durable.
         disk.sync_dir()?;
         let merges = Arc::<Merges>::default();
-        let (next_write, next_number) = (SequenceNumberCounter::new(1), SequenceNumberCounter::new(1));
+        let (next_write, next_number) =
+            (SequenceNumberCounter::new(1), SequenceNumberCounter::new(1));
         let tree = Config::new(folder, next_write.clone(), next_number.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes.0 / 8 * 5)))
             // The cache refuses large blocks, the more cores the sooner. Each read would load a whole index again.
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true))
-            .with_compaction_filter_factory(Some(Arc::new(MergeWatch { merges: merges.clone(), writeback: Writeback::new(folder) })))
+            .with_compaction_filter_factory(Some(Arc::new(MergeWatch {
+                merges: merges.clone(),
+                writeback: Writeback::new(folder),
+            })))
             .open()
             .map_err(|error| store_error("opening", error))?;
         // The engine does not restore its numbers, which decide which of two values is newer.
@@ -168,9 +179,10 @@ impl Engine {
 
     fn error(&self, attempted: &str, error: lsm_tree::Error) -> StoreError {
         match store_error(attempted, error) {
-            StoreError::DiskFull(source) if !self.is_list_in_force() => {
-                StoreError::Io { detail: format!("{attempted}: the disk is full"), source: Some(source) }
-            }
+            StoreError::DiskFull(source) if !self.is_list_in_force() => StoreError::Io {
+                detail: format!("{attempted}: the disk is full"),
+                source: Some(source),
+            },
             error => error,
         }
     }
@@ -188,7 +200,10 @@ impl Engine {
     }
 
     /// Runs a write or a merge. If it fails, deletes the tables that it has not finished.
-    fn change_tables<T>(&self, change: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+    fn change_tables<T>(
+        &self,
+        change: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         let result = {
             let _unfinished = self.unfinished.read().expect("no thread panics with this lock");
             let result = change();
@@ -208,15 +223,21 @@ impl Engine {
     /// Runs a merge, and deletes the tables that nothing uses any more.
     fn merge(&self, compact: impl FnOnce(SeqNo) -> lsm_tree::Result<()>) -> Result<(), StoreError> {
         // Views have their own tables, so a merge keeps only the newest version of a row.
-        let merged = self.change_tables(|| compact(self.tables().number).map_err(|error| self.error("merging tables", error)));
-        let cleaned = self.tree.get_version_history_lock().maintenance(&self.tree.tree_config().path, self.tables().number);
+        let merged = self.change_tables(|| {
+            compact(self.tables().number).map_err(|error| self.error("merging tables", error))
+        });
+        let cleaned = self
+            .tree
+            .get_version_history_lock()
+            .maintenance(&self.tree.tree_config().path, self.tables().number);
         self.delete_unused();
         merged.and(cleaned.map_err(|error| self.error("removing merged tables", error)))
     }
 
     fn delete_unused(&self) {
         // The files are deleted after the lock is released.
-        let unused: Vec<_> = lock(&self.held).extract_if(.., |_, table| Arc::strong_count(table) == 1).collect();
+        let unused: Vec<_> =
+            lock(&self.held).extract_if(.., |_, table| Arc::strong_count(table) == 1).collect();
         drop(unused);
     }
 
@@ -227,9 +248,13 @@ impl Engine {
 
     fn delete_unlisted(&self) -> Result<(), DiskError> {
         let tables = FileDisk::read_only(self.tree.tree_config().path.join(TABLES));
-        let found: Vec<TableId> = tables.list()?.iter().filter_map(|name| name.parse().ok()).collect();
+        let found: Vec<TableId> =
+            tables.list()?.iter().filter_map(|name| name.parse().ok()).collect();
         let held = lock(&self.held);
-        found.iter().filter(|table| !held.contains_key(table)).try_for_each(|table| tables.remove(&table.to_string()))
+        found
+            .iter()
+            .filter(|table| !held.contains_key(table))
+            .try_for_each(|table| tables.remove(&table.to_string()))
     }
 
     fn version_on_disk(&self) -> Result<u64, DiskError> {
@@ -259,7 +284,9 @@ impl StateStore for EngineStore {
 
     fn write_sorted(&self, rows: &mut dyn Iterator<Item = RowWrite>) -> Result<(), StoreError> {
         let engine = &*self.0;
-        for _ in (0..pause_count(engine.tree.l0_run_count())).take_while(|_| engine.merging.try_lock().is_err()) {
+        for _ in (0..pause_count(engine.tree.l0_run_count()))
+            .take_while(|_| engine.merging.try_lock().is_err())
+        {
             #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
             std::thread::sleep(SLOW_PAUSE);
         }
@@ -272,7 +299,10 @@ impl StateStore for EngineStore {
             }
         }
         if engine.tree.l0_run_count() >= RUNS_END {
-            return Err(StoreError::DiskFull(io::Error::new(ErrorKind::StorageFull, "too many tables could not be merged")));
+            return Err(StoreError::DiskFull(io::Error::new(
+                ErrorKind::StorageFull,
+                "too many tables could not be merged",
+            )));
         }
         let write = || {
             let mut tables = engine.tree.ingestion()?;
@@ -305,7 +335,9 @@ impl StateStore for EngineStore {
         let strategy = Arc::new(Leveled::default().with_table_target_size(engine.table_bytes));
         let mut merged = engine.merge(|number| engine.tree.compact(strategy, number));
         let mut has_more = engine.tree.current_version().id() != before;
-        if matches!(merged, Ok(()) | Err(StoreError::DiskFull(_))) && (!has_more || engine.tree.l0_run_count() < RUNS_SLOW / 4) {
+        if matches!(merged, Ok(()) | Err(StoreError::DiskFull(_)))
+            && (!has_more || engine.tree.l0_run_count() < RUNS_SLOW / 4)
+        {
             match engine.collect_garbage(&mut survivors, !has_more) {
                 Ok(false) => {}
                 Ok(true) => (merged, has_more) = (Ok(()), true),
@@ -377,7 +409,11 @@ impl Factory for MergeWatch {
 }
 
 impl CompactionFilter for MergeWatch {
-    fn filter_item(&mut self, item: ItemAccessor<'_>, _context: &Context) -> lsm_tree::Result<Verdict> {
+    fn filter_item(
+        &mut self,
+        item: ItemAccessor<'_>,
+        _context: &Context,
+    ) -> lsm_tree::Result<Verdict> {
         if self.merges.is_stopped() {
             return Err(io::Error::from(ErrorKind::Interrupted).into());
         }
@@ -403,13 +439,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn store_error(attempted: &str, error: lsm_tree::Error) -> StoreError {
     let detail = match &error {
-        lsm_tree::Error::ChecksumMismatch { .. } => format!("{attempted}: a block does not match its checksum"),
+        lsm_tree::Error::ChecksumMismatch { .. } => {
+            format!("{attempted}: a block does not match its checksum")
+        }
         lsm_tree::Error::Io(source) => format!("{attempted}: {source}"),
         _ => format!("{attempted}: {error:?}"),
     };
     match error {
         _ if is_damage(&error) => StoreError::Damaged(detail),
-        lsm_tree::Error::Io(source) if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+        lsm_tree::Error::Io(source)
+            if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+        {
             StoreError::DiskFull(source)
         }
         lsm_tree::Error::Io(source) => StoreError::Io { detail, source: Some(source) },
@@ -421,7 +461,13 @@ fn is_damage(error: &lsm_tree::Error) -> bool {
     match error {
         // The table is too short, has invalid content, or is missing.
         lsm_tree::Error::Io(source) => {
-            matches!(source.kind(), ErrorKind::UnexpectedEof | ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::NotFound)
+            matches!(
+                source.kind(),
+                ErrorKind::UnexpectedEof
+                    | ErrorKind::InvalidData
+                    | ErrorKind::InvalidInput
+                    | ErrorKind::NotFound
+            )
         }
         error => !matches!(error, lsm_tree::Error::InvalidVersion(_)),
     }

@@ -32,10 +32,20 @@ pub struct EngineView {
 
 impl Tables {
     /// The present tables of the engine. Adds new ones to `held`.
-    pub(super) fn of(tree: &AnyTree, number: SeqNo, held: &mut BTreeMap<TableId, Arc<Table>>) -> Arc<Tables> {
-        let mut hold = |table: &Table| Arc::clone(held.entry(table.id()).or_insert_with(|| Arc::new(table.clone())));
+    pub(super) fn of(
+        tree: &AnyTree,
+        number: SeqNo,
+        held: &mut BTreeMap<TableId, Arc<Table>>,
+    ) -> Arc<Tables> {
+        let mut hold = |table: &Table| {
+            Arc::clone(held.entry(table.id()).or_insert_with(|| Arc::new(table.clone())))
+        };
         let version = tree.current_version();
-        let runs = version.iter_levels().flat_map(|level| level.iter()).map(|run| run.iter().map(&mut hold).collect()).collect();
+        let runs = version
+            .iter_levels()
+            .flat_map(|level| level.iter())
+            .map(|run| run.iter().map(&mut hold).collect())
+            .collect();
         Arc::new(Tables { number, runs, skips_damage: false })
     }
 
@@ -45,7 +55,14 @@ impl Tables {
     }
 
     pub(super) fn only(&self, keep: impl Fn(&Table) -> bool) -> Tables {
-        Tables { runs: self.runs.iter().map(|run| run.iter().filter(|table| keep(table)).cloned().collect()).collect(), ..*self }
+        Tables {
+            runs: self
+                .runs
+                .iter()
+                .map(|run| run.iter().filter(|table| keep(table)).cloned().collect())
+                .collect(),
+            ..*self
+        }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -61,7 +78,9 @@ impl Tables {
         let hash = standard_bloom::Builder::get_hash(key);
         for run in &self.runs {
             if let Some(table) = overlapping(run, key, key).first()
-                && let Some(row) = table.get(key, SeqNo::MAX, hash).map_err(|error| store_error("reading a row", error))?
+                && let Some(row) = table
+                    .get(key, SeqNo::MAX, hash)
+                    .map_err(|error| store_error("reading a row", error))?
             {
                 return Ok(Some(row));
             }
@@ -70,14 +89,21 @@ impl Tables {
     }
 
     /// The rows from `from` (inclusive) to `to` (exclusive).
-    pub(super) fn rows(&self, from: &[u8], to: &[u8]) -> impl DoubleEndedIterator<Item = Result<InternalValue, StoreError>> {
+    pub(super) fn rows(
+        &self,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl DoubleEndedIterator<Item = Result<InternalValue, StoreError>> {
         let bounds = (Bound::Included(UserKey::from(from)), Bound::Excluded(UserKey::from(to)));
         let has_skipped = Rc::new(Cell::new(false));
         let runs = self.runs.iter().filter(|_| from < to).map(|run| {
             let (bounds, has_skipped) = (bounds.clone(), Rc::clone(&has_skipped));
             overlapping(run, from, to).iter().flat_map(move |table| {
                 // After an error, the table continues with its next block. It has no more blocks than rows.
-                let (mut skips, has_skipped) = (0..if self.skips_damage { table.metadata.item_count } else { 0 }, Rc::clone(&has_skipped));
+                let (mut skips, has_skipped) = (
+                    0..if self.skips_damage { table.metadata.item_count } else { 0 },
+                    Rc::clone(&has_skipped),
+                );
                 table.range(bounds.clone()).filter(move |row| {
                     let is_skipped = row.as_ref().is_err_and(is_damage) && skips.next().is_some();
                     has_skipped.set(has_skipped.get() || is_skipped);
@@ -85,8 +111,9 @@ impl Tables {
                 })
             })
         });
-        MvccStream::new(Merger::new(runs.collect())).filter(|row| !row.as_ref().is_ok_and(InternalValue::is_tombstone)).filter_map(
-            move |row| {
+        MvccStream::new(Merger::new(runs.collect()))
+            .filter(|row| !row.as_ref().is_ok_and(InternalValue::is_tombstone))
+            .filter_map(move |row| {
                 match row {
                     // A skipped block may have a newer value, or a tombstone.
                     Ok(row) if has_skipped.get() => match self.find(&row.key.user_key) {
@@ -95,8 +122,7 @@ impl Tables {
                     },
                     row => Some(row.map_err(|error| store_error("reading rows", error))),
                 }
-            },
-        )
+            })
     }
 }
 
@@ -132,7 +158,10 @@ impl StoreView for EngineView {
     }
 }
 
-fn visit_rows(rows: impl Iterator<Item = Result<InternalValue, StoreError>>, visit: RowVisitor<'_>) -> Result<(), StoreError> {
+fn visit_rows(
+    rows: impl Iterator<Item = Result<InternalValue, StoreError>>,
+    visit: RowVisitor<'_>,
+) -> Result<(), StoreError> {
     for row in rows {
         let row = row?;
         if visit(&row.key.user_key, &row.value).is_break() {

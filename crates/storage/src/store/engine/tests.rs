@@ -8,7 +8,9 @@ use crate::store::StoreView;
 fn get_does_not_wait_for_the_lock_of_the_engine() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
-    store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
+    store
+        .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
+        .expect("there is space");
     let _syncing = store.0.tree.get_version_history_lock();
     assert_eq!(store.get(b"k").expect("no fault"), Some("v".into()));
     assert_eq!(store.view().and_then(|view| view.get(b"k")).expect("no fault"), Some("v".into()));
@@ -19,7 +21,11 @@ fn writes_slow_down_during_a_long_merge_but_do_not_wait_for_its_end() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
     let _merging = lock(&store.0.merging);
-    let write = || store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
+    let write = || {
+        store
+            .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
+            .expect("there is space")
+    };
     (0..RUNS_SLOW + 2).for_each(|_| write());
     let began = std::time::Instant::now();
     write();
@@ -32,9 +38,12 @@ fn tables_of_a_closed_view_are_freed_without_a_merge() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
     for _ in 0..8 {
-        store.write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter()).expect("there is space");
+        store
+            .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
+            .expect("there is space");
     }
-    let (view, files) = (store.view(), || folder.path().join(TABLES).read_dir().expect("a folder").count());
+    let (view, files) =
+        (store.view(), || folder.path().join(TABLES).read_dir().expect("a folder").count());
     while store.merge().expect("no fault") {}
     assert!(store.merged_bytes() > 0);
     let before = files();
@@ -50,7 +59,8 @@ fn full_disk_is_an_error_if_the_new_list_of_tables_is_in_force() {
     let full = || store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
     assert!(matches!(full(), StoreError::DiskFull(_)));
     let next = store.0.tree.current_version().id() + 1;
-    std::fs::write(folder.path().join(CURRENT), [&next.to_le_bytes()[..], &[0; 17]].concat()).expect("a writable file");
+    std::fs::write(folder.path().join(CURRENT), [&next.to_le_bytes()[..], &[0; 17]].concat())
+        .expect("a writable file");
     assert!(matches!(full(), StoreError::Io { .. }));
 }
 
@@ -61,13 +71,17 @@ fn full_disk_stays_one_while_a_merge_ends() {
     std::thread::scope(|scope| {
         let merges = scope.spawn(|| {
             for _ in 0..40 {
-                let mut rows = (0..500u32).map(|at| RowWrite { key: at.to_be_bytes().to_vec().into(), value: Some(Bytes::new()) });
+                let mut rows = (0..500u32).map(|at| RowWrite {
+                    key: at.to_be_bytes().to_vec().into(),
+                    value: Some(Bytes::new()),
+                });
                 store.write_sorted(&mut rows).expect("there is space");
                 while store.merge().expect("no fault") {}
             }
         });
         while !merges.is_finished() {
-            let full = store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
+            let full =
+                store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
             assert!(matches!(full, StoreError::DiskFull(_)), "{full}");
         }
     });

@@ -8,8 +8,7 @@ use lsm_tree::AbstractTree;
 use std::path::Path;
 use xxhash_rust::xxh3::Xxh3;
 
-const RESEED: &str =
-    "start the node: it replaces the data from its log or from other nodes if it can, and otherwise serves what it can read";
+const RESEED: &str = "start the node: it replaces the data from its log or from other nodes if it can, and otherwise serves what it can read";
 
 impl EngineStore {
     /// Compares all files with their checksums. Fails if one is damaged.
@@ -21,7 +20,12 @@ impl EngineStore {
             let name = table.id().to_string();
             let damage = match checksum(&folder, &name, audience) {
                 Ok((_, checksum)) if checksum == table.checksum().into_u128() => continue,
-                Ok((length, _)) => Finding::damage(folder.path(&name), 0..length, "the table does not match its checksum", RESEED),
+                Ok((length, _)) => Finding::damage(
+                    folder.path(&name),
+                    0..length,
+                    "the table does not match its checksum",
+                    RESEED,
+                ),
                 Err(error) => Finding::unreadable(folder.path(&name), &error),
             };
             result = Err(StoreError::Damaged(format!("{}: {}", damage.file, damage.what)));
@@ -49,7 +53,8 @@ pub(super) fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Resul
     }
     disk.read_at(&file, 0, &mut current)?;
     let (number, expected) = current.split_at(8);
-    let name = format!("v{}", u64::from_le_bytes(number.try_into().expect("the slice has 8 bytes")));
+    let name =
+        format!("v{}", u64::from_le_bytes(number.try_into().expect("the slice has 8 bytes")));
     if !disk.list()?.contains(&name) {
         return damaged(&format!("the list of tables {name} does not exist"));
     }
@@ -62,7 +67,11 @@ pub(super) fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Resul
 }
 
 /// Length and XXH3-128 of a file.
-fn checksum(disk: &FileDisk, name: &str, audience: &mut dyn Audience) -> Result<(u64, u128), DiskError> {
+fn checksum(
+    disk: &FileDisk,
+    name: &str,
+    audience: &mut dyn Audience,
+) -> Result<(u64, u128), DiskError> {
     let file = disk.open(name)?;
     let length = disk.len(&file)?;
     let (mut hash, mut at, mut bytes) = (Xxh3::new(), 0, Vec::new());

@@ -54,7 +54,10 @@ impl Clients {
     pub(super) fn new(addresses: Vec<SocketAddr>) -> Clients {
         Clients {
             addresses,
-            prefix: format!("chaos/{}", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()),
+            prefix: format!(
+                "chaos/{}",
+                SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()
+            ),
             keys: RefCell::default(),
             problems: RefCell::default(),
             acknowledged: Cell::default(),
@@ -94,7 +97,11 @@ impl Clients {
     /// If a key has a problem, or no write was acknowledged.
     pub(super) fn result(&self) -> anyhow::Result<()> {
         ensure!(self.acknowledged.get() > 0, "no write was acknowledged");
-        self.problems.borrow().values().next().map_or(Ok(()), |(_, description)| Err(anyhow!(description.clone())))
+        self.problems
+            .borrow()
+            .values()
+            .next()
+            .map_or(Ok(()), |(_, description)| Err(anyhow!(description.clone())))
     }
 
     /// Reads all keys.
@@ -124,11 +131,17 @@ impl Clients {
 
     /// Writes some keys in turn. Uses one node until a request fails.
     async fn write_keys(self: Rc<Self>, number: usize) {
-        let mut keys: Vec<usize> = (0..KEYS_PER_WRITER).map(|index| number * KEYS_PER_WRITER + index).collect();
-        let (mut node, mut failures, mut turn, mut acknowledged_at) = (self.connect(number), 0, 0, Instant::now());
+        let mut keys: Vec<usize> =
+            (0..KEYS_PER_WRITER).map(|index| number * KEYS_PER_WRITER + index).collect();
+        let (mut node, mut failures, mut turn, mut acknowledged_at) =
+            (self.connect(number), 0, 0, Instant::now());
         loop {
             let key = &mut keys[turn % KEYS_PER_WRITER];
-            let result = if self.read(&mut node, *key).await { self.write(&mut node, *key).await } else { Err(Outcome::NotApplied) };
+            let result = if self.read(&mut node, *key).await {
+                self.write(&mut node, *key).await
+            } else {
+                Err(Outcome::NotApplied)
+            };
             if let Some(gap) = self.gaps.borrow_mut().last_mut() {
                 *gap = acknowledged_at.elapsed().max(*gap);
             }
@@ -161,8 +174,10 @@ impl Clients {
 
     async fn write(&self, node: &mut NodeClient, key: usize) -> Result<(), Outcome> {
         let value = self.expected(key, Expected::begin_write).to_string();
-        let response = timeout(REQUEST_TIMEOUT, node.put(self.name(key).as_bytes(), value.as_bytes())).await;
-        let result = response.map_or(Err(Outcome::Unknown), |result| result.map_err(|error| error.outcome));
+        let response =
+            timeout(REQUEST_TIMEOUT, node.put(self.name(key).as_bytes(), value.as_bytes())).await;
+        let result =
+            response.map_or(Err(Outcome::Unknown), |result| result.map_err(|error| error.outcome));
         self.expected(key, |expected| expected.end_write(result));
         self.acknowledged.set(self.acknowledged.get() + u64::from(result.is_ok()));
         result
@@ -172,11 +187,14 @@ impl Clients {
     async fn read(&self, node: &mut NodeClient, key: usize) -> bool {
         let oldest = self.expected(key, |expected| expected.oldest);
         let name = self.name(key);
-        let Ok(Ok(found)) = timeout(REQUEST_TIMEOUT, node.get(name.as_bytes())).await else { return false };
+        let Ok(Ok(found)) = timeout(REQUEST_TIMEOUT, node.get(name.as_bytes())).await else {
+            return false;
+        };
         let text = found.map(|value| String::from_utf8_lossy(&value).into_owned());
         let value = text.as_ref().map_or(Some(0), |text| text.parse().ok());
         if let Some(problem) = self.expected(key, |expected| expected.check(oldest, value)) {
-            let description = format!("{name} had the value {text:?}, but {oldest} was acknowledged");
+            let description =
+                format!("{name} had the value {text:?}, but {oldest} was acknowledged");
             self.problems.borrow_mut().entry(key).or_insert((problem, description));
         }
         true
@@ -242,9 +260,23 @@ mod tests {
     #[test]
     fn lost_stale_and_wrong_values_are_found() {
         let mut expected = after(&[Ok(()), Ok(())]);
-        let found = [Some(0), Some(1), Some(2), Some(3), None].map(|found| expected.check(2, found));
-        assert_eq!(found, [Some(Problem::Lost), Some(Problem::Lost), None, Some(Problem::Wrong), Some(Problem::Wrong)]);
-        assert_eq!(expected.check(1, Some(1)), None, "this read began before the second write was acknowledged");
+        let found =
+            [Some(0), Some(1), Some(2), Some(3), None].map(|found| expected.check(2, found));
+        assert_eq!(
+            found,
+            [
+                Some(Problem::Lost),
+                Some(Problem::Lost),
+                None,
+                Some(Problem::Wrong),
+                Some(Problem::Wrong)
+            ]
+        );
+        assert_eq!(
+            expected.check(1, Some(1)),
+            None,
+            "this read began before the second write was acknowledged"
+        );
     }
 
     #[test]
@@ -252,7 +284,14 @@ mod tests {
         let mut expected = after(&[Ok(()), Err(Outcome::Unknown)]);
         assert_eq!(expected.check(1, Some(1)), None);
         assert_eq!(expected.check(1, Some(2)), None);
-        assert_eq!(expected.check(expected.oldest, Some(1)), Some(Problem::Lost), "an earlier read returned 2");
-        assert_eq!(after(&[Ok(()), Err(Outcome::NotApplied)]).check(1, Some(2)), Some(Problem::Wrong));
+        assert_eq!(
+            expected.check(expected.oldest, Some(1)),
+            Some(Problem::Lost),
+            "an earlier read returned 2"
+        );
+        assert_eq!(
+            after(&[Ok(()), Err(Outcome::NotApplied)]).check(1, Some(2)),
+            Some(Problem::Wrong)
+        );
     }
 }

@@ -13,7 +13,11 @@ fn profile(name: &str) -> NodeProfile {
 fn control() -> ControlState {
     let mut control = ControlState::genesis(ClusterId(7), NodeId(1), profile("n1"), 2, 3);
     for node in 2..=5 {
-        control.apply(&ControlCommand::AddNode { node: NodeId(node), profile: profile(&format!("n{node}")), replaces: None });
+        control.apply(&ControlCommand::AddNode {
+            node: NodeId(node),
+            profile: profile(&format!("n{node}")),
+            replaces: None,
+        });
     }
     for (group, record) in &mut control.groups {
         record.voters = (1..=3).map(|node| member(group.0, node)).collect();
@@ -48,7 +52,15 @@ fn survey(nodes: &[(u64, Vec<HeldReplica>)]) -> Survey {
     let names: Vec<NodeId> = nodes.iter().map(|(node, _)| NodeId(*node)).collect();
     let of = |(node, replicas): &(u64, Vec<HeldReplica>)| {
         let reaches = names.iter().copied().filter(|other| other.0 != *node).collect();
-        (NodeId(*node), Inventory { reaches, control: control(), under_way: Vec::new(), replicas: replicas.clone() })
+        (
+            NodeId(*node),
+            Inventory {
+                reaches,
+                control: control(),
+                under_way: Vec::new(),
+                replicas: replicas.clone(),
+            },
+        )
     };
     nodes.iter().map(of).collect()
 }
@@ -75,18 +87,25 @@ fn longest_log_of_undamaged_voter_is_kept() {
         learner
     };
     survey.get_mut(&NodeId(4)).unwrap().replicas = vec![learner(95)];
-    let lost = |survey: &Survey| plan_recovery(survey).lost.into_iter().find(|lost| lost.group == GroupId(1)).unwrap();
+    let lost = |survey: &Survey| {
+        plan_recovery(survey).lost.into_iter().find(|lost| lost.group == GroupId(1)).unwrap()
+    };
     let kept = lost(&survey).kept.unwrap();
     assert_eq!((kept.replica, kept.is_voter, kept.keys), (ReplicaId(11), true, 90));
     survey.get_mut(&NodeId(1)).unwrap().replicas[0].is_damaged = true;
-    assert_eq!(lost(&survey).kept.unwrap().replica, ReplicaId(77), "a damaged voter may have lost what it voted for");
+    assert_eq!(
+        lost(&survey).kept.unwrap().replica,
+        ReplicaId(77),
+        "a damaged voter may have lost what it voted for"
+    );
     survey.get_mut(&NodeId(1)).unwrap().replicas.clear();
     let kept = lost(&survey).kept.unwrap();
     assert_eq!((kept.replica, kept.is_voter), (ReplicaId(77), false), "no voter is left");
 
     // Of five voters two are left; the shorter log of the later term is what an election would take.
     let five = Membership::of_voters((1..=5).map(|node| member(1, node)));
-    let of_five = |node, term, last| HeldReplica { membership: five.clone(), ..held(1, node, term, last) };
+    let of_five =
+        |node, term, last| HeldReplica { membership: five.clone(), ..held(1, node, term, last) };
     let survey = self::survey(&[(1, vec![of_five(1, 3, 90)]), (2, vec![of_five(2, 4, 60)])]);
     assert_eq!(lost(&survey).node, NodeId(2));
     assert_eq!(lost(&survey).gone, BTreeSet::from([NodeId(3), NodeId(4), NodeId(5)]));
@@ -96,8 +115,18 @@ fn longest_log_of_undamaged_voter_is_kept() {
 fn joint_membership_requires_both_majorities() {
     let mut joint = held(1, 1, 3, 20);
     joint.membership = Membership {
-        voters: [(ReplicaId(11), NodeId(1)), (ReplicaId(12), NodeId(2)), (ReplicaId(14), NodeId(4))].into(),
-        outgoing: [(ReplicaId(11), NodeId(1)), (ReplicaId(13), NodeId(3)), (ReplicaId(15), NodeId(5))].into(),
+        voters: [
+            (ReplicaId(11), NodeId(1)),
+            (ReplicaId(12), NodeId(2)),
+            (ReplicaId(14), NodeId(4)),
+        ]
+        .into(),
+        outgoing: [
+            (ReplicaId(11), NodeId(1)),
+            (ReplicaId(13), NodeId(3)),
+            (ReplicaId(15), NodeId(5)),
+        ]
+        .into(),
         ..Membership::default()
     };
     let other = HeldReplica { membership: joint.membership.clone(), ..held(1, 2, 3, 20) };
@@ -107,7 +136,11 @@ fn joint_membership_requires_both_majorities() {
     ]));
     assert_eq!(plan.whole, 2);
     assert_eq!(plan.lost.iter().map(|lost| lost.group).collect::<Vec<_>>(), [GroupId(1)]);
-    assert_eq!(plan.gone, BTreeSet::from([NodeId(3), NodeId(4), NodeId(5)]), "all that the group counted on");
+    assert_eq!(
+        plan.gone,
+        BTreeSet::from([NodeId(3), NodeId(4), NodeId(5)]),
+        "all that the group counted on"
+    );
 }
 
 #[test]
@@ -115,7 +148,8 @@ fn groups_without_replicas_begin_empty_on_different_nodes() {
     let survey = survey(&[(4, vec![]), (5, vec![])]);
     let plan = plan_recovery(&survey);
     assert!(plan.lost.iter().all(|lost| lost.kept.is_none()));
-    let homes: Vec<(GroupId, NodeId)> = plan.lost.iter().map(|lost| (lost.group, lost.node)).collect();
+    let homes: Vec<(GroupId, NodeId)> =
+        plan.lost.iter().map(|lost| (lost.group, lost.node)).collect();
     assert_eq!(homes, [(GroupId(0), NodeId(4)), (GroupId(1), NodeId(4)), (GroupId(2), NodeId(5))]);
     assert_eq!(plan.gone, BTreeSet::from([NodeId(1), NodeId(2), NodeId(3)]));
 }
@@ -141,8 +175,11 @@ fn id_depends_only_on_decisions() {
 fn recovered_control_state_has_all_remaining_replicas() {
     let mut survey = survey(&[(1, vec![held(0, 1, 3, 20), held(1, 1, 3, 20)]), (4, vec![])]);
     // Shard 1 is whole: it moved to nodes 1 and 4 by a command that the control group lost. Nothing is left of shard 2.
-    let moved =
-        Membership { voters: [(ReplicaId(11), NodeId(1))].into(), learners: [(ReplicaId(150), NodeId(4))].into(), ..Membership::default() };
+    let moved = Membership {
+        voters: [(ReplicaId(11), NodeId(1))].into(),
+        learners: [(ReplicaId(150), NodeId(4))].into(),
+        ..Membership::default()
+    };
     let mut learner = HeldReplica { membership: moved.clone(), ..held(1, 4, 3, 20) };
     learner.key.replica = ReplicaId(150);
     survey.get_mut(&NodeId(1)).unwrap().replicas[1].membership = moved;
@@ -158,8 +195,14 @@ fn recovered_control_state_has_all_remaining_replicas() {
     assert!(matches!(applied.answer, crate::control::ControlAnswer::Accepted), "{applied:?}");
     assert_eq!(after, ControlState::decode(after.encode()).unwrap(), "its rows are read back");
     assert!(after.epoch > epoch + EPOCH_MARGIN && after.next_replica > 1 << REPLICA_MARGIN_BITS);
-    let standing = |group, replica| after.standing(ReplicaKey { group: GroupId(group), replica: ReplicaId(replica) });
-    assert_eq!(standing(1, 150), Standing::Leaving, "it counts in its group, and must not be taken for removed");
+    let standing = |group, replica| {
+        after.standing(ReplicaKey { group: GroupId(group), replica: ReplicaId(replica) })
+    };
+    assert_eq!(
+        standing(1, 150),
+        Standing::Leaving,
+        "it counts in its group, and must not be taken for removed"
+    );
     assert_eq!(standing(1, 11), Standing::Wanted(Role::Voter));
     assert_eq!(standing(0, 1), Standing::Leaving, "what the control group's new voter is made of");
     assert_eq!(standing(0, 2), Standing::Removed);
