@@ -133,7 +133,7 @@ pub struct Formats {
 
 impl Formats {
     /// The format levels that this release supports.
-    pub const SUPPORTED: Formats = Formats { min: 1, max: 1 };
+    pub const SUPPORTED: Formats = Formats { min: 1, max: 2 };
 }
 
 impl From<(u32, u32)> for Formats {
