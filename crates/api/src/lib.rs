@@ -6,8 +6,11 @@ mod error_code;
 pub mod http;
 mod openapi;
 mod outcome;
+pub mod printable;
 mod problem;
 pub mod redis;
+pub mod secret;
+pub mod text;
 mod token;
 
 pub use error_code::ErrorCode;
