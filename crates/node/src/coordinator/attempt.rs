@@ -6,7 +6,9 @@ use super::client::Client;
 use super::decision::{Answer, decide};
 use super::send;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{Decision, Prepare, ShardReply, Step, TransactionId, Vote};
+use crate::protocol::transaction::{
+    Decision, FENCE_LEVEL, Prepare, ShardReply, Step, TransactionId, Vote,
+};
 use crate::turn::{Context, Turn};
 use flotilla_types::{GroupId, Instant, Outcome, PlantedFault, TransactionResult};
 use std::sync::Arc;
@@ -27,6 +29,10 @@ pub(super) struct Attempt {
     client: Option<Client>,
     /// The first reply that refused a prepare.
     refusal: Option<Reply>,
+    /// A participant has answered its prepare without preparing, so no node can have committed.
+    is_rejected: bool,
+    /// A participant has answered that the coordinator was removed.
+    is_fenced: bool,
 }
 
 #[derive(Debug)]
@@ -47,6 +53,16 @@ enum Contact {
     /// The last request failed. The next one waits for a tick.
     Paused,
     Idle,
+}
+
+/// What the decision to abort means for the client.
+enum Abort {
+    /// Nothing of the attempt takes effect.
+    Certain,
+    /// The other participants have yet to answer.
+    Unconfirmed,
+    /// The attempt may have committed, for this reason.
+    Doubtful(&'static str),
 }
 
 /// A client whose attempt was aborted, and the reply that caused it.
@@ -77,6 +93,8 @@ impl Attempt {
             decision: None,
             client,
             refusal: None,
+            is_rejected: false,
+            is_fenced: false,
         }
     }
 
@@ -94,6 +112,10 @@ impl Attempt {
                 participant.answer = Answer::Committed { succeeded }
             }
             Reply::Shard(ShardReply::Absent { .. }) => participant.answer = Answer::Absent,
+            Reply::Shard(ShardReply::Fenced) => {
+                participant.answer = Answer::Absent;
+                self.is_fenced = true;
+            }
             Reply::Transaction(recorded) => {
                 (participant.answer, participant.recorded) = (Answer::Absent, Some(recorded))
             }
@@ -119,6 +141,7 @@ impl Attempt {
                 self.refusal.get_or_insert(refusal);
             }
         }
+        self.is_rejected |= was_preparing && participant.answer == Answer::Absent;
     }
 
     /// Answers the client if its time has run out, and lets failed requests be repeated.
@@ -144,7 +167,7 @@ impl Attempt {
     /// Does all that the answers so far allow.
     pub(super) fn advance(&mut self, task: u64, cx: &Context, turn: &mut Turn) -> Option<Aborted> {
         self.decide();
-        let aborted = self.answer_client(turn);
+        let aborted = self.answer_client(cx, turn);
         if self.client.is_none() {
             for unsent in self.participants.iter_mut().filter(|one| one.contact == Contact::Unsent)
             {
@@ -201,7 +224,40 @@ impl Attempt {
             self.decision.or_else(|| decide(self.participants.iter().map(|one| one.answer)));
     }
 
-    fn answer_client(&mut self, turn: &mut Turn) -> Option<Aborted> {
+    /// A query finds nothing if a transaction was never prepared. But it also finds nothing if
+    /// other nodes have committed and forgotten it, or if a recovery has lost it.
+    fn check_abort(&self, cx: &Context) -> Abort {
+        let has_unsent = self.participants.iter().any(|one| one.contact == Contact::Unsent);
+        // Nodes of the earlier release forget without a fence, and a dropped shard loses it.
+        let trusts_fences = cx.control.format_level >= FENCE_LEVEL && !cx.is_removed(cx.me);
+        if self.is_fenced {
+            Abort::Doubtful("this node was removed from the cluster during the transaction")
+        } else if self.is_rejected || has_unsent {
+            Abort::Certain
+        } else if !trusts_fences {
+            Abort::Doubtful("the answer of a shard to the transaction was lost")
+        } else if self.committed().next().is_some() {
+            Abort::Doubtful("a recovered shard has lost its part of the transaction")
+        } else if self.participants.iter().all(Participant::has_ended) {
+            Abort::Certain
+        } else {
+            Abort::Unconfirmed
+        }
+    }
+
+    fn answer_client(&mut self, cx: &Context, turn: &mut Turn) -> Option<Aborted> {
+        if self.decision == Some(Decision::Abort) {
+            match self.check_abort(cx) {
+                Abort::Certain => {}
+                Abort::Unconfirmed => return None,
+                Abort::Doubtful(detail) => {
+                    self.client
+                        .take()?
+                        .fail(Failure::unknown(FailureReason::Timeout, detail), turn);
+                    return None;
+                }
+            }
+        }
         let recorded = self
             .participants
             .iter()

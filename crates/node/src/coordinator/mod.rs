@@ -10,10 +10,12 @@ mod decision;
 mod model;
 mod read;
 mod space;
+#[cfg(test)]
+mod tests;
 
 use crate::effect::{ReplyTo, Waiter};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::{ShardReply, Step, TransactionId};
+use crate::protocol::transaction::{FENCE_LEVEL, ShardReply, Step, TransactionId};
 use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;
@@ -48,6 +50,8 @@ pub(crate) struct Coordinator {
     /// The ids of `attempts`.
     ids: BTreeSet<TransactionId>,
     to_forget: BTreeMap<GroupId, Vec<TransactionId>>,
+    /// The same for transactions of removed nodes.
+    to_fence: BTreeMap<GroupId, Vec<TransactionId>>,
     next_forget: Instant,
 }
 
@@ -205,12 +209,8 @@ impl Coordinator {
 
     fn advance(&mut self, task: u64, mut attempt: Box<Attempt>, cx: &Context, turn: &mut Turn) {
         let (id, aborted) = (attempt.id, attempt.advance(task, cx, turn));
-        // A forgotten transaction looks like an aborted one. Only its coordinator knows that no client waits for it.
-        let may_forget = id.coordinator == cx.me
-            || cx.is_removed(id.coordinator)
-            || cx.config.has_fault(PlantedFault::DeleteBeforeAnswer);
-        if may_forget && (attempt.has_ended() || cx.config.has_fault(PlantedFault::DeleteEarly)) {
-            attempt.committed().for_each(|group| self.to_forget.entry(group).or_default().push(id));
+        if attempt.has_ended() || cx.config.has_fault(PlantedFault::DeleteEarly) {
+            self.forget_later(&attempt, cx);
         }
         if attempt.has_ended() || attempt.expires <= cx.now.instant {
             self.ids.remove(&id);
@@ -219,6 +219,37 @@ impl Coordinator {
         }
         if let Some((client, refusal)) = aborted {
             self.retry_or_fail(client, refusal, cx, turn);
+        }
+    }
+
+    /// A forgotten transaction looks like an aborted one, and only its coordinator knows that no
+    /// client waits for it. So its rows stay, unless that node is this one or can be fenced.
+    fn forget_later(&mut self, attempt: &Attempt, cx: &Context) {
+        let coordinator = attempt.id.coordinator;
+        let lists = if coordinator == cx.me || cx.config.has_fault(PlantedFault::DeleteBeforeAnswer)
+        {
+            &mut self.to_forget
+        } else if cx.is_removed(coordinator) && cx.control.format_level >= FENCE_LEVEL {
+            &mut self.to_fence
+        } else {
+            return;
+        };
+        for group in attempt.committed() {
+            lists.entry(group).or_default().push(attempt.id);
+        }
+    }
+
+    fn forget(&mut self, now: Instant, turn: &mut Turn) {
+        // No task gets the reply. If the rows stay, their leader asks again.
+        let mut send_step = |group, step| {
+            let request = Request::Step(group, Arc::new(step));
+            send(turn.next_number(), 0, request, now + RESOLVE_TIMEOUT, turn);
+        };
+        for (group, ids) in std::mem::take(&mut self.to_forget) {
+            send_step(group, Step::Forget(ids));
+        }
+        for (group, ids) in std::mem::take(&mut self.to_fence) {
+            send_step(group, Step::Fence(ids));
         }
     }
 
@@ -313,16 +344,7 @@ impl Coordinator {
         self.start_waiting(cx, turn);
         if now >= self.next_forget {
             self.next_forget = now + FORGET_INTERVAL;
-            for (group, ids) in std::mem::take(&mut self.to_forget) {
-                // No task gets the reply. If the rows stay, their leader asks again.
-                send(
-                    turn.next_number(),
-                    0,
-                    Request::Step(group, Arc::new(Step::Forget(ids))),
-                    now + RESOLVE_TIMEOUT,
-                    turn,
-                );
-            }
+            self.forget(now, turn);
         }
     }
 }

@@ -15,9 +15,11 @@ struct Shard {
     is_prepared: bool,
     is_committed: bool,
     has_floor: bool,
+    is_fenced: bool,
     // The answers that it has given.
     holds: Option<bool>,
     has_refused: bool,
+    has_reported_fence: bool,
     applied: Option<bool>,
     has_applied_twice: bool,
 }
@@ -31,17 +33,37 @@ struct State {
     may_forget: bool,
     /// Whether a shard may still continue from an old replica.
     may_recover: bool,
+    coordinator: Coordinator,
+}
+
+/// A removed coordinator keeps running, while other nodes have its transactions forgotten.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Coordinator {
+    #[default]
+    Member,
+    Removed,
+    RemovedWithoutFence,
+}
+
+impl Shard {
+    fn was_absent(&self) -> bool {
+        self.has_refused || self.has_reported_fence
+    }
+
+    fn has_ended(&self) -> bool {
+        self.applied.is_some() || self.was_absent()
+    }
 }
 
 impl State {
-    fn possible_decisions(&self) -> BTreeSet<Decision> {
+    fn possible_decisions(&self, is_absent: fn(&Shard) -> bool) -> BTreeSet<Decision> {
         let mut combinations = vec![Vec::new()];
         for shard in &self.shards {
             let answers = [
                 Some(Answer::Silent),
                 shard.holds.map(|holds| Answer::Prepared { holds }),
                 shard.applied.map(|succeeded| Answer::Committed { succeeded }),
-                shard.has_refused.then_some(Answer::Absent),
+                is_absent(shard).then_some(Answer::Absent),
             ];
             combinations = combinations
                 .iter()
@@ -64,6 +86,18 @@ impl State {
         }
         let lost = Shard { is_in_flight: false, ..shard };
         next.push(lost);
+        let fences = self.coordinator == Coordinator::Removed;
+        if fences {
+            // For another transaction of the same node.
+            next.push(Shard { is_fenced: true, ..shard });
+        }
+        if self.coordinator != Coordinator::Member && self.shards.iter().all(Shard::has_ended) {
+            next.push(Shard { is_committed: false, is_fenced: fences, ..shard });
+        }
+        if !has_row && shard.is_fenced {
+            next.push(Shard { has_reported_fence: true, ..shard });
+            return next;
+        }
         if !has_row {
             next.push(Shard { has_floor: true, has_refused: true, ..shard });
         }
@@ -117,9 +151,11 @@ impl State {
                 });
             }
         }
-        let mut decisions = self.possible_decisions();
+        let decisions = self.possible_decisions(Shard::was_absent);
         decisions.iter().for_each(|decision| step(&|state| _ = state.decisions.insert(*decision)));
         if self.is_waiting() {
+            // After a fence, the client gets `unknown`, as if the coordinator had stopped.
+            let mut decisions = self.possible_decisions(|shard| shard.has_refused);
             if self.shards.iter().any(|shard| !shard.was_sent)
                 || bug == Some(PlantedFault::AbortOnSilence)
             {
@@ -132,8 +168,7 @@ impl State {
             });
             step(&|state| state.has_stopped = true);
         }
-        let ended =
-            self.shards.iter().filter(|shard| shard.applied.is_some() || shard.has_refused).count();
+        let ended = self.shards.iter().filter(|shard| shard.has_ended()).count();
         let required = if bug == Some(PlantedFault::DeleteEarly) { 1 } else { self.shards.len() };
         if ended >= required
             && (!self.is_waiting() || bug == Some(PlantedFault::DeleteBeforeAnswer))
@@ -161,9 +196,9 @@ impl State {
 }
 
 /// Returns a state that is not safe, or from which some rows stay permanently. A recovery may lose data, so only the latter counts then.
-fn find_violation(shards: usize, may_recover: bool, bug: Option<PlantedFault>) -> Option<State> {
-    let mut states =
-        vec![State { shards: vec![Shard::default(); shards], may_recover, ..State::default() }];
+fn find_violation(shards: usize, rules: State, bug: Option<PlantedFault>) -> Option<State> {
+    let may_recover = rules.may_recover;
+    let mut states = vec![State { shards: vec![Shard::default(); shards], ..rules }];
     let mut predecessors = BTreeMap::from([(states[0].clone(), Vec::new())]);
     for at in 0.. {
         let Some(state) = states.get(at) else { break };
@@ -190,7 +225,7 @@ fn find_violation(shards: usize, may_recover: bool, bug: Option<PlantedFault>) -
 #[test]
 fn every_reachable_state_is_safe_and_can_end() {
     for (shards, may_recover) in [(2, false), (3, false), (4, false), (2, true), (3, true)] {
-        assert_eq!(find_violation(shards, may_recover, None), None);
+        assert_eq!(find_violation(shards, State { may_recover, ..State::default() }, None), None);
     }
 }
 
@@ -198,6 +233,13 @@ fn every_reachable_state_is_safe_and_can_end() {
 fn each_rule_is_needed() {
     use PlantedFault::*;
     for bug in [AbortOnSilence, LatePrepare, DeleteEarly, DeleteBeforeAnswer, ResendPrepare] {
-        assert!(find_violation(2, false, Some(bug)).is_some(), "{}", bug.name());
+        assert!(find_violation(2, State::default(), Some(bug)).is_some(), "{}", bug.name());
     }
+}
+
+#[test]
+fn removed_coordinator_is_safe_only_with_a_fence() {
+    let with = |coordinator| State { coordinator, ..State::default() };
+    assert_eq!(find_violation(2, with(Coordinator::Removed), None), None);
+    assert!(find_violation(2, with(Coordinator::RemovedWithoutFence), None).is_some());
 }

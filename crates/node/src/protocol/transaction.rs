@@ -7,6 +7,9 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{GroupId, Key, NodeId, OperationResult, Slots, Transaction};
 
+/// The first format level with [`Step::Fence`].
+pub const FENCE_LEVEL: u32 = 2;
+
 /// One attempt to commit a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct TransactionId {
@@ -40,6 +43,9 @@ pub enum Step {
     Forget(Vec<TransactionId>),
     Restore(RestoreStep),
     Migrate(MigrationStep),
+    /// Like [`Step::Forget`], for transactions of removed nodes, which may still run. The shard
+    /// then answers them with [`ShardReply::Fenced`]. Needs [`FENCE_LEVEL`].
+    Fence(Vec<TransactionId>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -113,6 +119,9 @@ pub enum ShardReply {
     Sizes(Vec<(u16, u32)>, Option<Key>),
     /// After a recovery, the shard does not know how many of its rows belong to other shards.
     Uncounted,
+    /// Like [`ShardReply::Absent`], but the coordinator was removed. The shard may have committed
+    /// the transaction and forgotten it.
+    Fenced,
 }
 
 /// Whether the checks of a part hold, and the results of each branch that may still run.
@@ -127,7 +136,11 @@ impl Step {
     pub fn transaction(&self) -> Option<&Transaction> {
         match self {
             Step::Run(part) | Step::Prepare(Prepare { part, .. }) => Some(&part.transaction),
-            Step::Resolve(..) | Step::Forget(_) | Step::Restore(_) | Step::Migrate(_) => None,
+            Step::Resolve(..)
+            | Step::Forget(_)
+            | Step::Fence(_)
+            | Step::Restore(_)
+            | Step::Migrate(_) => None,
         }
     }
 
@@ -138,7 +151,7 @@ impl Step {
         if let Step::Migrate(MigrationStep::Load(page)) = self {
             return page.bytes();
         }
-        let ids = if let Step::Forget(ids) = self { ids.len() } else { 1 };
+        let ids = if let Step::Forget(ids) | Step::Fence(ids) = self { ids.len() } else { 1 };
         ids * size_of::<TransactionId>() + self.transaction().map_or(0, Transaction::memory_bytes)
     }
 }

@@ -4,7 +4,7 @@
 
 use super::Shards;
 use crate::protocol::message::PeerMessage;
-use crate::protocol::transaction::{Prepare, TransactionId};
+use crate::protocol::transaction::{FENCE_LEVEL, Prepare, TransactionId};
 use crate::state_machine::open_transactions::OpenTransaction;
 use crate::turn::{Context, FollowUp, Turn};
 use flotilla_types::{GroupId, Instant, Key, KeyRange, Slots};
@@ -173,7 +173,7 @@ impl Locks {
             self.committed.iter_mut().filter(|(_, (_, at))| *at <= now)
         {
             *remind_at = now + COMMITTED_REMINDER;
-            if cx.is_removed(id.coordinator) {
+            if cx.is_removed(id.coordinator) && cx.control.format_level >= FENCE_LEVEL {
                 ask(cx.me, *id, participants);
             } else if is_near(id.coordinator) {
                 ask(id.coordinator, *id, participants);

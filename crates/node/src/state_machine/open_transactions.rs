@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+/// Follows the coordinator in the key of the row that fences it.
+const FENCE_ROW: u64 = 0;
+
 /// Invariant: `locked` and `request_ids` are those of the prepared transactions, and each belongs to only one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenTransactions {
@@ -19,6 +22,8 @@ pub struct OpenTransactions {
     open: BTreeMap<TransactionId, (Arc<OpenTransaction>, usize)>,
     /// For each coordinator, the highest number that the shard has promised not to prepare.
     floors: BTreeMap<NodeId, u64>,
+    /// Removed coordinators whose transactions other nodes have had forgotten.
+    fenced: BTreeSet<NodeId>,
     locked: BTreeSet<Key>,
     request_ids: BTreeSet<RequestId>,
 }
@@ -63,6 +68,7 @@ impl OpenTransactions {
                         .floors
                         .insert(NodeId(node), borsh::from_slice(body).map_err(|_| damaged())?)
                 }
+                [node, FENCE_ROW] => _ = table.fenced.insert(NodeId(node)),
                 [node, run, number] => joined
                     .entry(TransactionId { coordinator: NodeId(node), run, number })
                     .or_default()
@@ -91,6 +97,10 @@ impl OpenTransactions {
 
     pub(super) fn floor(&self, coordinator: NodeId) -> u64 {
         self.floors.get(&coordinator).copied().unwrap_or(0)
+    }
+
+    pub(super) fn is_fenced(&self, coordinator: NodeId) -> bool {
+        self.fenced.contains(&coordinator)
     }
 
     pub(super) fn has_locks(&self) -> bool {
@@ -175,6 +185,15 @@ impl<S: StateStore> Work<'_, S> {
         self.transactions.push((id, open));
     }
 
+    pub(super) fn fence(&mut self, live: &mut Live, coordinator: NodeId) {
+        let Live { state, prefix, .. } = live;
+        if state.transactions.fenced.insert(coordinator) {
+            let rest = [coordinator.0, FENCE_ROW].map(u64::to_be_bytes).concat();
+            state.hash =
+                self.writer.put_row(prefix, RowKind::Transaction, &rest, (&[], &[]), state.hash);
+        }
+    }
+
     pub(super) fn raise_floor(&mut self, live: &mut Live, id: TransactionId) {
         let Live { state, prefix, .. } = live;
         if id.number > state.transactions.floor(id.coordinator) {
@@ -183,6 +202,58 @@ impl<S: StateStore> Work<'_, S> {
             state.hash =
                 self.writer.put_row(prefix, RowKind::Transaction, &rest, (&value, &[]), state.hash);
             self.seen_twice = true;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::SHARD;
+    use crate::protocol::request::Reply;
+    use crate::protocol::transaction::{Part, ShardReply, Step};
+    use crate::state_machine::{Applier, GroupApply, MutationBatch, ReplicaState};
+    use bytes::Bytes;
+    use flotilla_storage::store::SimulatedStore;
+    use flotilla_types::{Entry, EntryKind, LogIndex, Membership, Term, Timestamp};
+
+    /// An entry that fences node 5, with its attempt 7 of run 6.
+    const FENCE: &[u8] = b"\x01\0\0\0\0\0\0\0\0\x07\x06\x01\0\0\0\
+        \x05\0\0\0\0\0\0\0\x06\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0";
+
+    fn apply(applier: &mut Applier<SimulatedStore>, data: Bytes) -> Reply {
+        let index = applier.state(SHARD).expect("it exists").applied.0.next();
+        let entries = vec![Entry { index, term: Term(1), kind: EntryKind::Normal, data }];
+        let job =
+            GroupApply { replica: SHARD, entries, memberships: Vec::new(), answers_wanted: true };
+        let mut applied = applier.apply(vec![job]).expect("the store works").remove(0);
+        applied.answers.remove(0).2.remove(0)
+    }
+
+    #[test]
+    fn fence_keeps_its_format_and_outlasts_a_restart() {
+        let store = SimulatedStore::new();
+        let open = || Applier::open(store.clone(), Default::default()).expect("it opens").0;
+        let mut applier = open();
+        applier.create(SHARD, ReplicaState::new(Membership::default())).expect("it is new");
+        apply(&mut applier, Bytes::from_static(FENCE));
+        let rest = b"\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\0";
+        let row = store.get(&layout::data_row(SHARD, 1, RowKind::Transaction, rest));
+        assert!(row.expect("the store works").is_some());
+        assert_eq!(borsh::to_vec(&ShardReply::Fenced).expect("it is small"), [15]);
+
+        let mut applier = open();
+        assert_eq!(applier.state(SHARD).expect("it exists").applied.0, LogIndex(1));
+        for (node, expected) in [(5, ShardReply::Fenced), (4, ShardReply::Absent { floor: 8 })] {
+            let id = TransactionId { coordinator: NodeId(node), run: 6, number: 8 };
+            let prepare =
+                Prepare { id, participants: Vec::new(), part: Part::default(), may_wait: false };
+            for step in [Step::Resolve(id, None), Step::Prepare(prepare)] {
+                let mut batch = MutationBatch::default();
+                batch.push_step(&step);
+                let reply = apply(&mut applier, batch.finish(Timestamp(0)));
+                assert_eq!(reply, Reply::Shard(expected.clone()));
+            }
         }
     }
 }

@@ -57,14 +57,24 @@ impl<S: StateStore> Work<'_, S> {
             Step::Migrate(step) => self.apply_migration(live, step).map(|()| Reply::Absent),
             Step::Forget(ids) => {
                 for id in ids {
-                    if let Some(OpenTransaction::Committed { .. }) =
-                        live.state.transactions.get(id).as_deref()
-                    {
-                        self.set_transaction(live, id, None);
-                    }
+                    self.forget(live, id);
                 }
                 Ok(Reply::Absent)
             }
+            Step::Fence(ids) => {
+                for id in ids {
+                    self.fence(live, id.coordinator);
+                    self.forget(live, id);
+                }
+                Ok(Reply::Absent)
+            }
+        }
+    }
+
+    fn forget(&mut self, live: &mut Live, id: TransactionId) {
+        if let Some(OpenTransaction::Committed { .. }) = live.state.transactions.get(id).as_deref()
+        {
+            self.set_transaction(live, id, None);
         }
     }
 
@@ -124,6 +134,9 @@ impl<S: StateStore> Work<'_, S> {
         answers_wanted: bool,
     ) -> Result<Reply, EntryError> {
         let (id, part) = (prepare.id, &prepare.part);
+        if live.state.transactions.is_fenced(id.coordinator) {
+            return Ok(Reply::Shard(ShardReply::Fenced));
+        }
         let floor = live.state.transactions.floor(id.coordinator);
         if id.number <= floor && !self.faults.has(PlantedFault::LatePrepare) {
             return Ok(Reply::Shard(ShardReply::Absent { floor }));
@@ -192,6 +205,9 @@ impl<S: StateStore> Work<'_, S> {
             }
             (Some(_), Some(Decision::Abort)) => self.set_transaction(live, id, None),
             (None, _) => self.raise_floor(live, id),
+        }
+        if live.state.transactions.is_fenced(id.coordinator) {
+            return Ok(ShardReply::Fenced);
         }
         Ok(ShardReply::Absent { floor: live.state.transactions.floor(id.coordinator) })
     }

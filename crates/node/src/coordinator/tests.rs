@@ -1,0 +1,55 @@
+//! When a coordinator repeats a transaction. The tests play two shards.
+
+use super::*;
+use crate::event::Ticket;
+use crate::fixtures::{at, context};
+use crate::keyspace::SlotMap;
+use crate::protocol::transaction::Vote;
+use flotilla_types::{Key, Mutation, Operation, Outcome};
+
+const ABSENT: ShardReply = ShardReply::Absent { floor: 1 };
+
+/// The first shard prepares, and the vote of the second is lost. Then both answer once more, the
+/// second one first. Returns the number of retries and the client's outcome.
+fn after_lost_vote(level: u32, first: ShardReply, second: ShardReply) -> (u64, Option<Outcome>) {
+    let mut cx = Context { slots: SlotMap::even(2).into(), ..context() };
+    cx.control.format_level = level;
+    let mut turn = Turn::default();
+    let mut coordinator = Coordinator::new(1);
+    let put = |key| Operation::Write(Mutation::put(Key::new(key).expect("a key"), ""));
+    let waiter = Waiter { to: ReplyTo::Local(Ticket(1)), expires: at(10).instant };
+    coordinator.begin(waiter, Transaction::of(vec![put("a"), put("b")]), &|_| true, &cx, &mut turn);
+    let task = *coordinator.attempts.keys().next().expect("the keys are in two shards");
+
+    let prepared = Reply::Shard(ShardReply::Prepared(Vote::default()));
+    let lost = Reply::Failed(Failure::unknown(FailureReason::Timeout, ""));
+    for (shard, reply) in
+        [(0, prepared), (1, lost), (1, Reply::Shard(second)), (0, Reply::Shard(first))]
+    {
+        coordinator.handle_reply(task, shard, reply, &cx, &mut turn);
+        coordinator.tick(&|_| true, &cx, &mut turn);
+    }
+    let outcome = turn.effects.replies.pop().map(|(_, reply)| match reply {
+        Reply::Failed(failure) => failure.outcome,
+        other => panic!("{other:?}"),
+    });
+    (turn.stats.transaction_retries, outcome)
+}
+
+#[test]
+fn transaction_that_all_shards_have_aborted_is_repeated() {
+    assert_eq!(after_lost_vote(2, ABSENT, ABSENT), (1, None));
+}
+
+#[test]
+fn transaction_that_may_have_committed_is_not_repeated() {
+    let committed = ShardReply::Committed { succeeded: true };
+    for (case, level, first, second) in [
+        ("removal", 2, ABSENT, ShardReply::Fenced),
+        ("removal without fences", 1, ABSENT, ABSENT),
+        ("recovery", 2, committed, ABSENT),
+        ("removal by a recovery", 2, ShardReply::Fenced, ABSENT),
+    ] {
+        assert_eq!(after_lost_vote(level, first, second), (0, Some(Outcome::Unknown)), "{case}");
+    }
+}
