@@ -570,6 +570,7 @@ impl Node {
     pub fn stats(&mut self) -> &NodeStats {
         let stats = &mut self.turn.stats;
         self.shards.add_stats(stats);
+        stats.lock_waiters += self.coordinator.queued() as u64;
         stats.last_backup_ms = self.cx.control.last_backup.0;
         (stats.shards, stats.migrations) =
             (self.cx.slots.shard_count().into(), self.cx.control.layout.ended);

@@ -24,6 +24,8 @@ impl MigrationStatus {
             Stage::Copying => ("copying", to.map_or(0, |report| report.slots.foreign_bytes)),
             Stage::Cleaning => ("cleaning", estimate),
         };
+        let has_begun = from.is_some_and(|report| report.slots.finished == 0);
+        let is_sending = record.stage == Stage::Copying && has_begun && !is_released;
         let waits_for = match (from, to) {
             (None, _) => Some(format!("a leader of shard {}", source.0)),
             _ if record.stage == Stage::Cleaning => None,
@@ -34,10 +36,13 @@ impl MigrationStatus {
             (Some(from), Some(to)) if to.membership.voters.len() < from.membership.voters.len() => {
                 Some(format!("more voters of shard {}", target.0))
             }
-            (_, Some(to)) => to
-                .slots
-                .is_disk_full
-                .then(|| format!("disk space on {}", control.name_of(to.leader))),
+            (_, Some(to)) if to.slots.is_disk_full => {
+                Some(format!("disk space on {}", control.name_of(to.leader)))
+            }
+            (Some(from), _) if is_sending && from.slots.has_transactions => {
+                Some(format!("transactions in shard {}", source.0))
+            }
+            _ => None,
         };
         let eta_ms = to.and_then(|report| {
             (1_000 * estimate.saturating_sub(bytes_done)).checked_div(report.slots.bytes_per_second)
@@ -50,7 +55,7 @@ impl MigrationStatus {
             phase: phase.into(),
             bytes_done,
             bytes_total: estimate.max(bytes_done),
-            eta_ms,
+            eta_ms: if waits_for.is_some() { None } else { eta_ms },
             waits_for,
         }
     }

@@ -4,6 +4,7 @@
 
 use super::client::Client;
 use super::decision::{Answer, decide};
+use super::key_queue::Place;
 use super::send;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{
@@ -27,6 +28,7 @@ pub(super) struct Attempt {
     participants: Vec<Participant>,
     decision: Option<Decision>,
     client: Option<Client>,
+    place: Option<Place>,
     /// The first reply that refused a prepare.
     refusal: Option<Reply>,
     /// A participant has answered its prepare without preparing, so no node can have committed.
@@ -72,9 +74,10 @@ impl Attempt {
     pub(super) fn new(
         id: TransactionId,
         groups: Vec<GroupId>,
-        client: Option<Client>,
+        client: Option<(Client, Place)>,
         now: Instant,
     ) -> Attempt {
+        let (client, place) = client.unzip();
         let (contact, deadline) = client
             .as_ref()
             .map_or((Contact::Idle, now), |client| (Contact::Unsent, client.waiter.expires));
@@ -92,6 +95,7 @@ impl Attempt {
             participants,
             decision: None,
             client,
+            place,
             refusal: None,
             is_rejected: false,
             is_fenced: false,
@@ -295,6 +299,11 @@ impl Attempt {
             (Decision::Abort, _) => return Some((self.client.take()?, self.refusal.take())),
         }
         None
+    }
+
+    /// The client's place in the queues of its keys, once the client has left this attempt.
+    pub(super) fn take_place(&mut self) -> Option<Place> {
+        if self.client.is_some() { None } else { self.place.take() }
     }
 
     /// Whether no participant is prepared, and the client has its answer.

@@ -6,6 +6,7 @@
 mod attempt;
 mod client;
 mod decision;
+mod key_queue;
 #[cfg(test)]
 mod model;
 mod read;
@@ -20,6 +21,7 @@ use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;
 use flotilla_types::{GroupId, Instant, PlantedFault, Transaction};
+use key_queue::{KeyQueue, Place};
 use read::{Progress, Read};
 pub use space::RETURNED_BYTES_MAX;
 use space::Space;
@@ -35,7 +37,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(30);
 /// Whether a request would reach the leader of a group.
 type HasRoute<'a> = &'a dyn Fn(GroupId) -> bool;
 
-/// Each client is in one place: parked, waiting for space, or in a run, a read or an attempt.
+/// Each client is in one place: parked, waiting for space or for its keys, or in a run, a read or
+/// an attempt.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
     run: u64,
@@ -43,6 +46,7 @@ pub(crate) struct Coordinator {
     last_number: u64,
     parked: Vec<Parked>,
     space: Space,
+    key_queue: KeyQueue<Queued>,
     /// Transactions in one shard that may need more space.
     runs: BTreeMap<u64, Client>,
     reads: BTreeMap<u64, Box<Read>>,
@@ -62,6 +66,17 @@ struct Parked {
     not_before: Instant,
     /// Its answer if the time runs out.
     failure: Failure,
+}
+
+/// A client that waits for earlier transactions of this node on the same keys.
+#[derive(Debug)]
+struct Queued {
+    client: Client,
+    until: Instant,
+}
+
+fn needs_space(client: &Client) -> bool {
+    client.space > 0 && client.reservation.is_none()
 }
 
 fn send(task: u64, participant: usize, request: Request, expires: Instant, turn: &mut Turn) {
@@ -115,7 +130,7 @@ impl Coordinator {
     }
 
     fn start(&mut self, client: Client, cx: &Context, turn: &mut Turn) {
-        if client.space > 0 && client.reservation.is_none() {
+        if needs_space(&client) {
             self.space.push(client);
             self.start_waiting(cx, turn);
         } else if let [group] = client.groups[..]
@@ -134,20 +149,51 @@ impl Coordinator {
             let task = turn.next_number();
             self.reads.insert(task, Box::new(Read::begin(task, client, turn)));
         } else {
-            self.last_number += 1;
-            let id = TransactionId { coordinator: cx.me, run: self.run, number: self.last_number };
-            self.add_attempt(
-                Attempt::new(id, client.groups.clone(), Some(client), cx.now.instant),
-                cx,
-                turn,
-            );
+            let keys = client.parts.iter().flat_map(|part| part.transaction.keys());
+            let place = self.key_queue.join(keys);
+            if self.key_queue.may_run(&place) {
+                return self.start_attempt(client, place, cx, turn);
+            }
+            // The other half of its time is for the attempt.
+            let until = cx.now.instant + (client.waiter.expires - cx.now.instant) / 2;
+            self.key_queue.wait(Queued { client, until }, place);
+        }
+    }
+
+    fn start_attempt(&mut self, client: Client, place: Place, cx: &Context, turn: &mut Turn) {
+        self.last_number += 1;
+        let id = TransactionId { coordinator: cx.me, run: self.run, number: self.last_number };
+        let attempt =
+            Attempt::new(id, client.groups.clone(), Some((client, place)), cx.now.instant);
+        self.add_attempt(attempt, cx, turn);
+    }
+
+    /// Starts a client that has a place. It keeps the place, unless it must wait for space.
+    fn resume(&mut self, client: Client, place: Place, cx: &Context, turn: &mut Turn) {
+        if needs_space(&client) {
+            self.key_queue.leave(place);
+            self.space.push(client);
+        } else {
+            self.start_attempt(client, place, cx, turn);
         }
     }
 
     fn start_waiting(&mut self, cx: &Context, turn: &mut Turn) {
+        // A backup pauses writes to find a moment without locks.
+        while !cx.is_paused()
+            && let Some((Queued { mut client, .. }, place)) = self.key_queue.pop()
+        {
+            client.is_contended = true;
+            self.resume(client.regroup(cx), place, cx, turn);
+        }
         while let Some(client) = self.space.pop() {
             self.start(client, cx, turn);
         }
+    }
+
+    /// The number of transactions that wait for their keys.
+    pub(crate) fn queued(&self) -> usize {
+        self.key_queue.len()
     }
 
     /// Finishes a transaction, unless this node is already doing so.
@@ -212,13 +258,16 @@ impl Coordinator {
         if attempt.has_ended() || cx.config.has_fault(PlantedFault::DeleteEarly) {
             self.forget_later(&attempt, cx);
         }
+        let place = attempt.take_place();
         if attempt.has_ended() || attempt.expires <= cx.now.instant {
             self.ids.remove(&id);
         } else {
             self.attempts.insert(task, attempt);
         }
-        if let Some((client, refusal)) = aborted {
-            self.retry_or_fail(client, refusal, cx, turn);
+        let Some(place) = place else { return };
+        match aborted.and_then(|(client, refusal)| self.handle_refusal(client, refusal, cx, turn)) {
+            Some(client) => self.resume(client, place, cx, turn),
+            None => self.key_queue.leave(place),
         }
     }
 
@@ -256,47 +305,75 @@ impl Coordinator {
     /// Nothing of the client's last attempt takes effect.
     fn retry_or_fail(
         &mut self,
-        mut client: Client,
+        client: Client,
         refusal: Option<Reply>,
         cx: &Context,
         turn: &mut Turn,
     ) {
+        if let Some(client) = self.handle_refusal(client, refusal, cx, turn) {
+            self.start(client, cx, turn);
+        }
+    }
+
+    /// Answers or parks the client, or returns it if it can try again at once.
+    fn handle_refusal(
+        &mut self,
+        mut client: Client,
+        refusal: Option<Reply>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> Option<Client> {
+        let now = cx.now.instant;
         match refusal {
             // Less time would only turn a certain outcome into an unknown one.
-            None if client.waiter.expires <= cx.now.instant + RETRY_PAUSE => {
-                return client.fail(
-                    Failure::not_applied(
-                        FailureReason::Timeout,
-                        "the transaction did not get its locks in time",
-                    ),
-                    turn,
-                );
+            None if client.waiter.expires <= now + RETRY_PAUSE => {
+                let detail = "the transaction did not get its locks in time";
+                client.fail(Failure::not_applied(FailureReason::Timeout, detail), turn);
+                return None;
             }
-            None => self.start(client, cx, turn),
+            None => {}
             Some(Reply::Shard(ShardReply::NeedsSpace(bytes))) => {
-                match client.grow(bytes as usize) {
-                    Ok(()) => self.start(client, cx, turn),
-                    Err(failure) => return client.fail(failure, turn),
+                if let Err(failure) = client.grow(bytes as usize) {
+                    client.fail(failure, turn);
+                    return None;
                 }
             }
-            Some(Reply::Failed(failure)) => match failure.reason {
-                FailureReason::Locked if !client.is_contended && !client.is_read_only => {
-                    client.is_contended = true;
-                    self.start(client, cx, turn);
-                }
-                FailureReason::Moved(_) => {
-                    client.reservation = None;
-                    self.parked.push(Parked { client, not_before: cx.now.instant, failure });
-                }
-                FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Timeout => {
-                    let not_before = cx.now.instant + RETRY_PAUSE * (1 << client.pauses.min(3));
-                    (client.pauses, client.reservation) = (client.pauses + 1, None);
-                    self.parked.push(Parked { client, not_before, failure });
-                }
-                _ => return client.fail(failure, turn),
-            },
-            Some(refusal) => return client.answer(refusal, turn),
+            Some(Reply::Failed(Failure { reason: FailureReason::Locked, .. }))
+                if !client.is_contended && !client.is_read_only =>
+            {
+                client.is_contended = true
+            }
+            Some(Reply::Failed(failure)) => {
+                self.park_or_fail(client, failure, now, turn);
+                return None;
+            }
+            Some(refusal) => {
+                client.answer(refusal, turn);
+                return None;
+            }
         }
+        turn.stats.transaction_retries += 1;
+        Some(client)
+    }
+
+    fn park_or_fail(
+        &mut self,
+        mut client: Client,
+        failure: Failure,
+        now: Instant,
+        turn: &mut Turn,
+    ) {
+        let not_before = match failure.reason {
+            FailureReason::Moved(_) => now,
+            FailureReason::NoQuorum | FailureReason::NotLeader | FailureReason::Timeout => {
+                let pause = RETRY_PAUSE * (1 << client.pauses.min(3));
+                client.pauses += 1;
+                now + pause
+            }
+            _ => return client.fail(failure, turn),
+        };
+        client.reservation = None;
+        self.parked.push(Parked { client, not_before, failure });
         turn.stats.transaction_retries += 1;
     }
 
@@ -331,6 +408,10 @@ impl Coordinator {
                 Failure::unknown(FailureReason::Timeout, "the shard did not answer in time"),
                 turn,
             );
+        }
+        for Queued { client, .. } in self.key_queue.take_if(|queued| queued.until <= now) {
+            let detail = "too many transactions wait for the same keys: try again";
+            client.fail(Failure::not_applied(FailureReason::Locked, detail), turn);
         }
         for client in self.space.take_late(now) {
             client.fail(

@@ -100,6 +100,8 @@ pub struct SlotReport {
     pub foreign_bytes: u64,
     /// Of the copy under this leader.
     pub bytes_per_second: u64,
+    /// Whether transactions delay the shard's next step: a release while it sends slots, and
+    /// otherwise its removal.
     pub has_transactions: bool,
     pub is_disk_full: bool,
     /// Only for shards above the size limit.

@@ -4,7 +4,6 @@
 
 use super::clients::{NOT_CONFIRMED, Waiting};
 use super::locks::Holder;
-use super::ownership::HOLD_TIME;
 use super::replica::Replica;
 use super::scan::ScanParts;
 use crate::effect::{ReadJob, StoreJob};
@@ -15,9 +14,13 @@ use crate::state_machine::PageJob;
 use crate::turn::{Context, Turn};
 use flotilla_types::{Instant, Key, KeyRange, PlantedFault};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 const WAITING_MAX: usize = 10_000;
 const WAITING_BYTES_MAX: usize = 64 << 20;
+/// The longest wait of a transaction with locks in lower shards. Their leaders abort it after 5 s,
+/// and with it all older attempts of its node that wait here.
+const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct LockQueue {
@@ -146,24 +149,33 @@ impl Replica {
         if self.find_obstacle(&waiting, number, &mut None, cx).is_none() {
             return self.run(waiting, scans, cx, turn);
         }
-        // A refusal must reach the client's node before that reports an unknown outcome.
-        let is_release =
-            matches!(&waiting, Waiting::Request(_, request) if self.released_by(request).is_some());
-        let mut entry = Entry {
-            number,
-            until: now + if is_release { HOLD_TIME } else { (waiting.expires() - now) * 9 / 10 },
-            waiting,
-            blocker: None,
-        };
+        let until = now + self.begin_wait(&waiting, now);
+        let mut entry = Entry { number, waiting, until, blocker: None };
         match self.judge(&mut entry, cx) {
-            Verdict::Wait
-                if self.lock_queue.len() < WAITING_MAX
-                    && self.lock_queue.bytes < WAITING_BYTES_MAX =>
-            {
-                self.lock_queue.push(entry)
-            }
+            Verdict::Wait if self.has_space_for(&entry.waiting) => self.lock_queue.push(entry),
             verdict => self.end_wait(entry.waiting, verdict, scans, cx, turn),
         }
+    }
+
+    /// A full queue must not keep a migration from ending.
+    fn has_space_for(&self, waiting: &Waiting) -> bool {
+        let is_full =
+            self.lock_queue.len() >= WAITING_MAX || self.lock_queue.bytes >= WAITING_BYTES_MAX;
+        !is_full
+            || matches!(waiting, Waiting::Request(_, request) if self.released_by(request).is_some())
+    }
+
+    /// Returns how long the request may wait.
+    fn begin_wait(&mut self, waiting: &Waiting, now: Instant) -> Duration {
+        // A refusal must reach the client's node before that reports an unknown outcome.
+        let time = (waiting.expires() - now) * 9 / 10;
+        let Waiting::Request(_, request) = waiting else { return time };
+        if self.released_by(request).is_some() {
+            return self.hold.begin_release(now);
+        }
+        let lowest = request.prepare().and_then(|prepare| prepare.participants.first());
+        let has_locks = lowest.is_some_and(|group| *group != self.key.group);
+        if has_locks { time.min(WAIT_WITH_LOCKS_MAX) } else { time }
     }
 
     /// Call this when locks were released, the leader changed, or time has passed.
@@ -190,6 +202,10 @@ impl Replica {
         let is_first_attempt = matches!(waiting, Waiting::Request(_, request) if request.prepare().is_some_and(|prepare| !prepare.may_wait));
         let may_wait = match obstacle {
             _ if !self.is_leader() => return Verdict::Route,
+            // Its locks in higher shards could block the transactions that a release waits for.
+            Obstacle::Hold if is_first_attempt => {
+                return Verdict::Refuse(Obstacle::Queue.failure());
+            }
             Obstacle::UnknownLocks | Obstacle::Hold => true,
             Obstacle::Holder(holder) => {
                 holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt)
@@ -224,7 +240,12 @@ impl Replica {
             Verdict::Refuse(failure) => failure,
         };
         match waiting {
-            Waiting::Request(waiter, _) => turn.answer(waiter.to, Reply::Failed(failure)),
+            Waiting::Request(waiter, request) => {
+                if self.released_by(&request).is_some() {
+                    self.hold.fail_release();
+                }
+                turn.answer(waiter.to, Reply::Failed(failure));
+            }
             Waiting::Scan { part, .. } => scans.finish(part, Err((failure, None)), turn),
         }
     }

@@ -64,8 +64,10 @@ impl Locks {
         range.contains(key.as_bytes()).then(|| &*self.holders[id])
     }
 
+    /// Prefers one that is stuck, since waiting for the others would be in vain.
     pub(super) fn holder_in_slots(&self, slots: Slots) -> Option<&Holder> {
-        self.keys.iter().find(|(key, _)| slots.has_key(key)).map(|(_, id)| &*self.holders[id])
+        let inside = self.keys.iter().filter(|(key, _)| slots.has_key(key));
+        inside.map(|(_, id)| &*self.holders[id]).max_by_key(|holder| holder.stuck_on)
     }
 
     pub(super) fn holder_count(&self) -> usize {

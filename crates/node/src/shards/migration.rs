@@ -38,6 +38,9 @@ pub(super) struct Migrator {
     /// Of the last page, with the serial that the shard has after it.
     pace: Option<(u64, Pace)>,
     release_asked_at: Option<Instant>,
+    /// The request of the last release.
+    release_task: u64,
+    next_release_at: Instant,
     since: Instant,
     copied_bytes: u64,
 }
@@ -64,10 +67,7 @@ impl Migrator {
         };
         let has_voters = replica.group.membership().voters.len() >= voters as usize
             || cx.config.has_fault(PlantedFault::OpenWithFewerVoters);
-        if serial != own.serial
-            || !has_voters
-            || self.release_asked_at.is_some_and(|at| now - at < RELEASE_PAUSE)
-        {
+        if serial != own.serial || !has_voters || now < self.next_release_at {
             return None;
         }
         (self.pace, self.release_asked_at) = (Some((serial, Pace::Urgent)), Some(now));
@@ -214,6 +214,9 @@ impl Shards {
             return;
         };
         let (Some(replica), now) = (self.replicas.get_mut(group), cx.now.instant) else { return };
+        if task == migrator.release_task {
+            migrator.next_release_at = now + RELEASE_PAUSE;
+        }
         migrator.next_at = now
             + match migrator.pace {
                 Some((_, Pace::Urgent)) => Duration::ZERO,
@@ -262,6 +265,7 @@ impl Shards {
             _ => {
                 if let Some(release) = migrator.release(replica, cx) {
                     migrator.send(release, cx, turn);
+                    migrator.release_task = migrator.task;
                 } else if let Some(asked) =
                     migrator.release_asked_at.take_if(|_| replica.ownership.phase == Phase::Idle)
                 {
@@ -282,7 +286,10 @@ impl Shards {
             released: own.released,
             foreign_bytes: own.foreign.bytes.max(0).unsigned_abs(),
             bytes_per_second: self.migrators.get(&replica.key.group).and_then(speed).unwrap_or(0),
-            has_transactions: replica.locks.holder_count() + replica.locks.committed_count() > 0,
+            has_transactions: match own.phase {
+                Phase::Sending(_) => replica.hold.waits_for_locks(),
+                _ => replica.locks.holder_count() + replica.locks.committed_count() > 0,
+            },
             is_disk_full: self.has_full_disk(),
             by_size: replica.slot_stats.by_size,
             by_load: replica

@@ -19,8 +19,11 @@ use crate::turn::{Context, FollowUp, Turn};
 use flotilla_types::{Instant, PlantedFault, Slots};
 use std::time::Duration;
 
-/// How long writes wait for prepared transactions before a release, or for a target that lags.
-pub(super) const HOLD_TIME: Duration = Duration::from_millis(200);
+/// How long writes wait for a target that lags, and for prepared transactions in the first try of
+/// a release.
+const HOLD_TIME: Duration = Duration::from_millis(200);
+/// Each failed release doubles that time, up to 6.4 s. By then, leaders have ended all locks.
+const DOUBLINGS_MAX: u32 = 5;
 /// How long requests wait for a release or an opening that was asked for.
 const SWITCH_TIME_MAX: Duration = Duration::from_secs(5);
 /// Changes must leave the history before it drops them, so a page has this many times more space for them than for rows.
@@ -36,11 +39,25 @@ pub(super) struct Hold {
     full_pages: u32,
     /// Of the last page that was counted.
     serial: u64,
+    /// Releases that locks have prevented.
+    failed_releases: u32,
 }
 
 impl Hold {
-    pub(super) fn extend(&mut self, now: Instant) {
-        self.until = self.until.max(now + HOLD_TIME);
+    /// A release has arrived. Returns how long it may wait for locks.
+    pub(super) fn begin_release(&mut self, now: Instant) -> Duration {
+        let time = HOLD_TIME * (1 << self.failed_releases.min(DOUBLINGS_MAX));
+        self.until = self.until.max(now + time);
+        time
+    }
+
+    pub(super) fn fail_release(&mut self) {
+        self.until = Instant::ZERO;
+        self.failed_releases = self.failed_releases.saturating_add(1);
+    }
+
+    pub(super) fn waits_for_locks(&self) -> bool {
+        self.failed_releases > 0
     }
 
     pub(super) fn begin_switch(&mut self, now: Instant) {
@@ -55,10 +72,10 @@ impl Hold {
         if is_full {
             self.full_pages += 1;
         } else if self.full_pages > 0 {
-            *self = Hold::default();
+            *self = Hold { failed_releases: self.failed_releases, ..Hold::default() };
         }
         if self.full_pages >= FULL_PAGES_MAX {
-            self.extend(now);
+            self.until = self.until.max(now + HOLD_TIME);
         }
     }
 }
