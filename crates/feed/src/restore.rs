@@ -9,6 +9,7 @@ use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply, Step};
 use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
+use flotilla_node::state_machine::VERSION_MARGIN;
 use flotilla_types::{PlantedFault, ShardId, Slots, Version};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -191,11 +192,6 @@ impl Restore {
     /// If keys are missing, or a shard does not answer.
     pub async fn finish(self, end: &End) -> Result<(), FeedError> {
         let (states, now) = (self.states().await?, self.node.time());
-        if now.0 + CLOCK_ERROR_MS < end.point.0 {
-            return Err(FeedError::Invalid(
-                "the restore point is in the future: check the clocks of the nodes, and run the restore again".to_owned(),
-            ));
-        }
         // If a shard is open, an earlier attempt has counted, and clients may have written since.
         let keys: u64 = states.iter().map(|state| state.keys).sum();
         if keys != end.keys
@@ -210,15 +206,17 @@ impl Restore {
         }
         // Clients may have versions from after the backup. A shard uses fewer than one per microsecond.
         let highest = end.positions.iter().max().map_or(0, |position| position.version().0);
-        let since_ms = now.0 + CLOCK_ERROR_MS - end.point.0;
-        let version = Version((highest + 1_000 * since_ms).max(1_000 * now.0)).min(VERSION_MAX);
+        let used_since = match (now.0 + CLOCK_ERROR_MS).checked_sub(end.point.0) {
+            Some(since_ms) => 1_000 * since_ms,
+            // One of the clocks was wrong, so the age of the backup is unknown.
+            None => VERSION_MARGIN,
+        };
+        let point = end.point.min(now);
+        let version = Version((highest + used_since).max(1_000 * now.0)).min(VERSION_MAX);
         let version =
             if self.node.has_fault(PlantedFault::VersionNotRaised) { Version(0) } else { version };
         let finish = |shard| {
-            step(
-                shard,
-                RestoreStep::Finish { expected: self.expected(shard), point: end.point, version },
-            )
+            step(shard, RestoreStep::Finish { expected: self.expected(shard), point, version })
         };
         self.apply(self.shards().map(finish).collect(), |state| !state.is_closed()).await
     }

@@ -359,7 +359,8 @@ impl World {
                     }
                 }
             }
-            // A shard's clock that followed a jump of a wall clock stops until the real time reaches it. So its keys expire later.
+            // A shard's clock that followed a jump of the wall clocks stands still without a
+            // leader. So its keys may expire later.
             if !self.has_correct_clocks() {
                 let rows = &stores.replicas[&view.group].last().expect("just pushed").rows;
                 present =

@@ -7,6 +7,8 @@
 //! Without a majority, or if the time falls back, it continues with the monotonic clock. It never stops: otherwise it would leap later,
 //! and keys written meanwhile would expire early. A node that never heard from a majority uses the earliest clock, if it knows as many
 //! as a quorum of the control group has voters. With fewer, or if they disagree, it accepts no write that needs the time.
+//!
+//! If the clocks of a majority stay behind the time for five seconds, it returns to them.
 
 use crate::event::Now;
 use flotilla_types::{Instant, NodeId, Timestamp};
@@ -15,8 +17,9 @@ use std::time::Duration;
 
 /// How long the clock of a peer counts.
 const FRESH_TIME: Duration = Duration::from_secs(3);
-/// A time that falls back by more is ignored.
+/// A time that falls back by more is ignored, until a majority has shown it for [`RETURN_AFTER`].
 const FALL_BACK_MS_MAX: u64 = 1_000;
+const RETURN_AFTER: Duration = Duration::from_secs(5);
 /// Two clocks that differ do not show which one is wrong.
 const JUDGES_MIN: usize = 3;
 
@@ -26,6 +29,8 @@ pub(super) struct Clock {
     peers: BTreeMap<NodeId, (Timestamp, Instant)>,
     /// The time as it was last known, and when that was.
     last: Option<(Timestamp, Instant)>,
+    /// Since when the time is ahead of the clocks of a majority.
+    ahead_since: Option<Instant>,
 }
 
 /// Numbers of clocks.
@@ -88,6 +93,23 @@ impl Clock {
         if let Some(time) = self.reached(now, |_| needed.majority) {
             self.last = Some((Timestamp(time), now.instant));
         }
+        let Some(time) = self.majority_behind(now, needed) else {
+            self.ahead_since = None;
+            return;
+        };
+        let since = *self.ahead_since.get_or_insert(now.instant);
+        if now.instant - since >= RETURN_AFTER {
+            self.last = Some((time, now.instant));
+            self.ahead_since = None;
+        }
+    }
+
+    /// The latest clock of a majority that is behind the time. A slow minority cannot set it, even
+    /// while other nodes are silent.
+    fn majority_behind(&self, now: Now, needed: Needed) -> Option<Timestamp> {
+        let latest = *self.clocks(now).get(needed.majority - 1)?;
+        let behind_ms = continued(self.last?, now).saturating_sub(latest);
+        (behind_ms > FALL_BACK_MS_MAX).then_some(Timestamp(latest))
     }
 }
 
@@ -106,7 +128,7 @@ mod tests {
             .enumerate()
             .map(|(n, wall)| (NodeId(n as u64), (Timestamp(*wall), at)))
             .collect();
-        Clock { peers, last: None }
+        Clock { peers, ..Clock::default() }
     }
 
     /// A moment of the monotonic clock, and what the wall clock shows.
@@ -198,6 +220,20 @@ mod tests {
             clocks.advance(Now { instant, wall: Timestamp(0) }, both(2));
         }
         assert_eq!(clocks.time(at(12, 0), both(2)), Some(Timestamp(7_000)));
+    }
+
+    #[test]
+    fn time_returns_only_to_a_majority() {
+        for (peer_wall, expected) in [(9_000_000, 9_006_000), (100, 6_000)] {
+            let last = Some((Timestamp(9_000_000), Instant::ZERO));
+            let mut clock = Clock { last, ..Clock::default() };
+            for second in 0..=6 {
+                let now = at(second, 1_000 * second);
+                clock.note(NodeId(1), Timestamp(peer_wall + now.wall.0), now.instant);
+                clock.advance(now, both(2));
+            }
+            assert_eq!(clock.time(at(6, 6_000), both(2)), Some(Timestamp(expected)));
+        }
     }
 
     #[test]

@@ -4,13 +4,17 @@
 //! The apply thread finds the keys. The leader asks it at the next deadline that it knows, and after its election.
 
 use super::Shards;
+use super::replica::Replica;
 use crate::effect::StoreJob;
 use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
 use crate::turn::{Context, Turn};
-use flotilla_types::{Change, GroupId, LogIndex, Mutation, ReplicaKey, Timestamp};
+use flotilla_types::{Change, GroupId, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
 
 /// A read-only shard deletes no keys. It only advances its clock, in steps, so that they still expire.
 const CLOCK_STEP_MS: u64 = 1_000;
+/// A shard that is ahead and has deadlines stores its clock this often, because the next leader
+/// continues from there.
+const AHEAD_CLOCK_STEP_MS: u64 = 5_000;
 /// While the store is stuck, all entries stay in memory.
 const STUCK_CLOCK_STEP_MS: u64 = 60_000;
 
@@ -51,34 +55,45 @@ impl Expiry {
 impl Shards {
     /// Asks the apply thread for the expired keys of the shards led here.
     pub(super) fn find_expired(&mut self, cx: &Context, turn: &mut Turn) {
+        let node_time = cx.time();
+        for replica in self.replicas.values_mut() {
+            replica.read_clock(node_time, cx.now.instant);
+        }
         if self.unapplied_bytes > cx.config.unapplied_bytes_max
             || cx.is_shutting_down
             || cx.is_paused()
         {
             return;
         }
-        let (wall, step_ms) =
-            (cx.time(), if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS });
+        let step_ms = if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
         // A later block of a restore may extend a deadline.
         for (group, replica) in
             self.replicas.iter_mut().filter(|(_, replica)| !replica.is_restoring())
         {
-            let expiry = &mut replica.expiry;
-            let is_idle = !expiry.is_finding
-                && expiry.proposed.is_none()
-                && (!replica.is_read_only || wall.0 >= expiry.clock.0 + step_ms);
-            if is_idle
-                && expiry.is_due(wall)
-                && *group != GroupId::CONTROL
-                && replica.group.serves_reads()
-                && replica.install.is_none()
+            if *group == GroupId::CONTROL
+                || !replica.group.serves_reads()
+                || replica.install.is_some()
             {
+                continue;
+            }
+            let time = replica.time_at(node_time, cx.now.instant);
+            let expiry = &mut replica.expiry;
+            let elapsed_ms = time.0.saturating_sub(expiry.clock.0);
+            let is_busy = expiry.is_finding || expiry.proposed.is_some();
+            if is_busy || (replica.is_read_only && elapsed_ms < step_ms) {
+                continue;
+            }
+            let needs_steps = time > node_time && expiry.due.is_some();
+            if expiry.is_due(time) {
                 expiry.is_finding = true;
                 turn.effects.store.push(StoreJob::FindExpired {
                     replica: replica.key,
-                    clock: wall,
+                    clock: time,
                     is_read_only: replica.is_read_only,
                 });
+            } else if needs_steps && elapsed_ms >= step_ms.max(AHEAD_CLOCK_STEP_MS) {
+                replica.propose_expiry(&[], cx, turn);
+                self.dirty.insert(*group);
             }
         }
     }
@@ -90,7 +105,6 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let clock = cx.time();
         let found =
             found.inspect_err(|detail| self.handle_damaged_rows(key, detail, cx, turn)).ok();
         let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
@@ -107,18 +121,25 @@ impl Shards {
         };
         // There may be more. The next tick asks again when these are deleted.
         replica.expiry.due = Some(Timestamp(0));
-        if !replica.is_leader() || replica.diverged {
+        replica.propose_expiry(&keys, cx, turn);
+        self.dirty.insert(key.group);
+    }
+}
+
+impl Replica {
+    /// Advances the shard's clock, and deletes those of the keys that have expired by then.
+    fn propose_expiry(&mut self, keys: &[Key], cx: &Context, turn: &mut Turn) {
+        if !self.is_leader() || self.diverged {
             return;
         }
         let mut batch = MutationBatch::default();
-        for key in &keys {
+        for key in keys {
             batch.push(&Mutation::new(key.clone(), Change::Expire));
         }
-        if let Ok((_, index)) = replica.group.propose(batch.finish(clock)) {
+        if let Ok((_, index)) = self.group.propose(batch.finish(self.time(cx))) {
             turn.stats.proposals += 1;
             turn.stats.mutations += keys.len() as u64;
-            replica.expiry.proposed = Some(index);
-            self.dirty.insert(key.group);
+            self.expiry.proposed = Some(index);
         }
     }
 }

@@ -307,7 +307,7 @@ impl Replica {
             return self.end_wait(waiting, Verdict::Refuse(Failure::restoring()), scans, cx, turn);
         }
         let released = self.ownership.released;
-        let (waiter, request) = match waiting {
+        let (waiter, mut request) = match waiting {
             Waiting::Scan { part, slots, .. } if !self.slots(cx).covers(slots) => {
                 return scans.finish(part, Err((Failure::moved(released), None)), turn);
             }
@@ -317,6 +317,7 @@ impl Replica {
             Waiting::Scan { part, .. } => return scans.note_ready(part, self),
             Waiting::Request(waiter, request) => (waiter, request),
         };
+        self.adapt_deadlines(&mut request, cx);
         let (to, replica) = (waiter.to, self.key);
         let page = |job| StoreJob::ReadPage { to, replica, job: Box::new(job) };
         turn.stats.reads += u64::from(!request.is_write());
@@ -334,7 +335,7 @@ impl Replica {
                     to,
                     replica,
                     read,
-                    now: cx.time(),
+                    now: self.time(cx),
                 }),
                 ShardRead::List(request) => {
                     turn.effects.store.push(page(PageJob::List(request.clone())))
