@@ -8,6 +8,7 @@
 use crate::Group;
 use crate::entry_cache::entry_bytes;
 use crate::message::Message;
+use flotilla_types::LogIndex;
 use flotilla_types::{NodeId, ReplicaId};
 use raft::{GetEntriesContext, ProgressState, StateRole};
 
@@ -212,6 +213,11 @@ impl Group {
             progress.recent_active = true;
         }
         true
+    }
+
+    /// The size of the entries after `from`, up to and including `to`, that the log still has.
+    pub fn bytes_between(&self, from: LogIndex, to: LogIndex) -> usize {
+        self.bytes_after(from.0).saturating_sub(self.bytes_after(to.0))
     }
 
     /// Whether a replica could become a voter without delaying commits: it has installed its

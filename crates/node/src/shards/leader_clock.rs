@@ -73,9 +73,14 @@ impl Replica {
         }
         match request {
             // The retry of a mutation is recognized by its bytes.
-            Request::Write(mutation) if mutation.request_id.is_none() => make_relative(mutation, time),
+            Request::Write(mutation) if mutation.request_id.is_none() => {
+                make_relative(mutation, time)
+            }
             Request::Step(_, step) => {
-                let (Step::Run(part) | Step::Prepare(Prepare { part, .. })) = Arc::make_mut(step) else { return };
+                let (Step::Run(part) | Step::Prepare(Prepare { part, .. })) = Arc::make_mut(step)
+                else {
+                    return;
+                };
                 let transaction = &mut part.transaction;
                 for operation in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
                     if let Operation::Write(mutation) = operation {
@@ -102,7 +107,9 @@ fn make_relative(mutation: &mut Mutation, time: Timestamp) {
     let relative = Some(Ttl::For(Duration::from_millis(deadline.0 - time.0)));
     if let Change::Put { ttl, .. } = &mut mutation.change {
         *ttl = relative;
-    } else if let Change::Edit(edit) = &mut mutation.change && let Edit::SetDeadline { ttl, .. } = &mut **edit {
+    } else if let Change::Edit(edit) = &mut mutation.change
+        && let Edit::SetDeadline { ttl, .. } = &mut **edit
+    {
         *ttl = relative;
     }
 }

@@ -104,6 +104,8 @@ enum Obstacle<'a> {
     Queue,
     /// A slot is about to change its owner.
     Hold,
+    /// A new replica cannot catch up with the writes.
+    CatchUp,
 }
 
 enum Verdict {
@@ -128,6 +130,10 @@ impl Obstacle<'_> {
                 format!(
                     "a key is locked by a transaction on the shards {participants:?}: try again"
                 )
+            }
+            Obstacle::CatchUp => {
+                let detail = "writes are slowed until a new replica has caught up: try again";
+                return Failure::not_applied(FailureReason::Overloaded, detail);
             }
             Obstacle::Hold => return Failure::migrating(),
             Obstacle::Queue => "other requests wait for the same keys: try again".to_owned(),
@@ -206,7 +212,7 @@ impl Replica {
             Obstacle::Hold if is_first_attempt => {
                 return Verdict::Refuse(Obstacle::Queue.failure());
             }
-            Obstacle::UnknownLocks | Obstacle::Hold => true,
+            Obstacle::UnknownLocks | Obstacle::Hold | Obstacle::CatchUp => true,
             Obstacle::Holder(holder) => {
                 holder.stuck_on.is_none() && (holder.is_decided || !is_first_attempt)
             }
@@ -259,6 +265,11 @@ impl Replica {
     ) -> Option<Obstacle<'_>> {
         let holder = match waiting {
             _ if self.is_held(waiting, cx) => return Some(Obstacle::Hold),
+            Waiting::Request(_, request)
+                if self.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request)) =>
+            {
+                return Some(Obstacle::CatchUp);
+            }
             Waiting::Request(_, request) if let Some(slots) = self.released_by(request) => self
                 .locks
                 .holder_in_slots(slots)
@@ -318,6 +329,9 @@ impl Replica {
             Waiting::Request(waiter, request) => (waiter, request),
         };
         self.adapt_deadlines(&mut request, cx);
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.charge(&request);
+        }
         let (to, replica) = (waiter.to, self.key);
         let page = |job| StoreJob::ReadPage { to, replica, job: Box::new(job) };
         turn.stats.reads += u64::from(!request.is_write());

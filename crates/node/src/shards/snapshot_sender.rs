@@ -87,6 +87,12 @@ impl Transfers {
         of_group.max_by_key(|o| o.bytes_done).map(sending)
     }
 
+    /// The bytes that the transfer to a replica has sent so far.
+    pub(super) fn bytes_sent(&self, group: GroupId, to: ReplicaId) -> u64 {
+        let found = self.outgoing.values().find(|o| o.source.group == group && o.to == to);
+        found.map_or(0, |outgoing| outgoing.bytes_done)
+    }
+
     /// Memory for the chunks that wait to be sent.
     pub(super) fn bytes(&self) -> usize {
         self.outgoing
