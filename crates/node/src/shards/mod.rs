@@ -13,13 +13,16 @@
 //! | `fast_followers`, `write_batch` | a busy leader sends entries to a quorum first, and in fuller batches |
 //! | `log_queue`, `apply_queue` | work for the log and apply threads |
 //! | `snapshot_sender`, `snapshot_receiver` | snapshots for replicas that lack purged entries |
+//! | `catch_up` | slows writes that a new replica cannot catch up with |
 //! | `membership`, `leadership` | the desired members and leaders of each group |
 //! | `migration`, `ownership`, `slot_stats` | splits and merges: the steps, the requests meanwhile, the borders |
 //! | `damage`, `divergence`, `scrub`, `recovery` | damaged replicas and their replacement |
+//! | `leader_clock` | the time of new entries |
 //! | `expiry`, `lag` | expired keys; the age of stale reads |
 //! | `report` | what other nodes and the status document show of the replicas here |
 
 mod apply_queue;
+mod catch_up;
 mod clients;
 mod cursors;
 mod damage;
@@ -28,6 +31,7 @@ mod expiry;
 mod fast_followers;
 mod history;
 mod lag;
+mod leader_clock;
 mod leadership;
 mod lock_queue;
 mod locks;
@@ -198,6 +202,7 @@ impl Shards {
         self.find_expired(cx, turn);
         self.step_scrubs(cx, turn);
         self.pace_transfers(cx, turn);
+        self.pace_writes(cx, turn);
         turn.effects
             .store
             .extend(std::mem::take(&mut self.is_sweep_due).then_some(StoreJob::Sweep));

@@ -1,9 +1,11 @@
 //! One member of a Raft group: the Raft state, the clients that wait for it, and the position of its state machine.
 
+use super::catch_up::CatchUp;
 use super::clients::{Clients, Waiting};
 use super::expiry::Expiry;
 use super::history::History;
 use super::lag::Freshness;
+use super::leader_clock::LeaderClock;
 use super::lock_queue::LockQueue;
 use super::locks::Locks;
 use super::ownership::Hold;
@@ -141,6 +143,8 @@ pub(super) struct Replica {
     pub(super) checkpoints: BTreeMap<LogIndex, BTreeMap<ReplicaId, u64>>,
     pub(super) load: Load,
     pub(super) expiry: Expiry,
+    pub(super) leader_clock: LeaderClock,
+    pub(super) catch_up: Option<CatchUp>,
     pub(super) scrub: Scrub,
 
     // Damage.
@@ -188,6 +192,8 @@ impl Replica {
             checkpoints: BTreeMap::new(),
             load: Load::default(),
             expiry: Expiry::default(),
+            leader_clock: LeaderClock::default(),
+            catch_up: None,
             scrub: Scrub::new(now),
             diverged: false,
             is_read_only: false,

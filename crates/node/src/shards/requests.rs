@@ -144,24 +144,19 @@ impl Shards {
                 replica.clients.add_read(read);
                 self.reads.note_waiting(group);
             }
-            Request::Write(_) | Request::Step(..) => {
-                if replica.released_by(&request).is_some() {
-                    replica.hold.extend(cx.now.instant);
+            Request::Write(_) | Request::Step(..) => match refusal {
+                Some((reason, detail)) => {
+                    turn.stats.refused += u64::from(matches!(
+                        reason,
+                        FailureReason::DiskFull | FailureReason::Overloaded
+                    ));
+                    turn.refuse(waiter.to, reason, detail);
                 }
-                match refusal {
-                    Some((reason, detail)) => {
-                        turn.stats.refused += u64::from(matches!(
-                            reason,
-                            FailureReason::DiskFull | FailureReason::Overloaded
-                        ));
-                        turn.refuse(waiter.to, reason, detail);
-                    }
-                    None => {
-                        replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
-                        self.dirty.insert(group);
-                    }
+                None => {
+                    replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
+                    self.dirty.insert(group);
                 }
-            }
+            },
             // No node of this version sends these to a shard.
             Request::Transaction(_)
             | Request::Scan(_)
@@ -199,7 +194,7 @@ impl Shards {
         let share = if request.is_large() { 2 } else { 1 };
         // Otherwise the moving slots of a damaged shard would have no owner.
         let aborts = request.migration_step().is_some_and(MigrationStep::aborts);
-        let releases_locks = matches!(request, Request::Step(_, step) if matches!(**step, Step::Resolve(..) | Step::Forget(_)));
+        let releases_locks = matches!(request, Request::Step(_, step) if matches!(**step, Step::Resolve(..) | Step::Forget(_) | Step::Fence(_)));
         if !(replica.accepts_writes() || aborts || (releases_locks && !replica.diverged)) {
             let detail = "the shard's replicas differ or are damaged and no majority agrees, so writes are refused: see `flotilla cluster status`";
             return Some((FailureReason::Damaged, detail));

@@ -29,7 +29,7 @@ impl Shards {
             self.waiting.insert(group);
             return;
         }
-        let clock = cx.time();
+        let clock = replica.time(cx);
         let mut bytes_here = 0;
         while replica.clients.has_pending() {
             if self.log.unsynced_bytes() + bytes_here > cx.config.unsynced_bytes_max {
