@@ -151,6 +151,8 @@ impl World {
                 self.join_answered(host, reply)
             }
             Waiter::Joiner { .. } => {}
+            #[cfg(test)]
+            Waiter::Test(slot) => *slot.borrow_mut() = Some(reply.clone()),
             Waiter::Operator if matches!(reply, Reply::Admin(_) | Reply::Failed(_)) => {
                 self.operator_reply = Some(reply.clone())
             }
@@ -169,6 +171,8 @@ impl World {
             Some((Waiter::Task(task, slot), _)) => self.answer_task(task, &slot, None),
             Some((Waiter::Teller(order), _)) => self.finish_order(*order, None),
             Some((Waiter::StaleReader(read), _)) => self.finish_stale_read(read, None),
+            #[cfg(test)]
+            Some((Waiter::Test(_), _)) => {}
             Some((Waiter::Joiner { .. } | Waiter::Operator, _)) | None => {}
         }
     }

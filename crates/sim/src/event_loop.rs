@@ -239,6 +239,7 @@ impl World {
                     (message.entry_count() > 0).then_some(*group)
                 }
                 PeerMessage::SnapshotChunk { group, .. } => Some(*group),
+                PeerMessage::ControlCopy(_) => Some(GroupId::CONTROL),
                 _ => None,
             };
             match &mut self.last_messages {

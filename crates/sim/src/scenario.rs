@@ -6,6 +6,7 @@ use crate::coverage::Fault;
 use crate::workload::WorkloadConfig;
 use flotilla_node::NodeConfig;
 use flotilla_node::control::ShardRules;
+use flotilla_node::protocol::request::Formats;
 use flotilla_storage::log::LogOptions;
 use flotilla_types::{PlantedFault, Rng};
 use std::time::Duration;
@@ -64,6 +65,8 @@ pub struct Scenario {
     pub grows: bool,
     pub shards: u32,
     pub replicas: u32,
+    /// The format levels that the nodes support.
+    pub formats: Formats,
     pub node: NodeConfig,
     pub log: LogOptions,
     pub workload: WorkloadConfig,
@@ -117,6 +120,7 @@ impl Scenario {
                 1 | 2 if hosts == 5 => 5,
                 _ => 3,
             },
+            formats: Formats::SUPPORTED,
             node: draw_node_config(&mut rng, plant),
             log: LogOptions {
                 segment_bytes: 1 << rng.between(16, 19),

@@ -238,6 +238,8 @@ impl World {
         NodeProfile {
             zone,
             weight: 1,
+            formats: self.scenario.formats,
+            data_format: self.scenario.formats.max,
             ..NodeProfile::new(
                 &host.name,
                 &format!("{}:7070", host.name),

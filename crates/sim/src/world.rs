@@ -84,13 +84,21 @@ pub(crate) enum SimEvent {
 /// Who waits for the reply to a ticket.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiter {
-    Client { operation: usize, client: u32 },
+    Client {
+        operation: usize,
+        client: u32,
+    },
     Scanner(Box<PendingScan>),
     Teller(Box<Order>),
     Task(usize, ReplySlot),
     StaleReader(PendingStaleRead),
-    Joiner { host: HostNumber, incarnation: u64 },
+    Joiner {
+        host: HostNumber,
+        incarnation: u64,
+    },
     Operator,
+    #[cfg(test)]
+    Test(ReplySlot),
 }
 
 /// The requests that clients send now.

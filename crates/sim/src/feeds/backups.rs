@@ -13,7 +13,7 @@ use flotilla_feed::{Backup, Block, End, FeedError, Gateway, Place, Restore, Sequ
 use flotilla_node::keyspace::shard_of;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::{Reply, Request};
-use flotilla_types::{Key, Mutation, Timestamp};
+use flotilla_types::{Key, Mutation};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -112,8 +112,8 @@ async fn restore(port: Rc<Port>, blocks: Vec<Block>) -> Result<(), String> {
     let Some(Sequel::End(end)) = blocks.last().map(|last| last.sequel.clone()) else {
         return Err("no backup is complete".to_owned());
     };
-    // The time of this world begins again.
-    let (end, mut may_be_open) = (End { point: Timestamp(0), ..end }, false);
+    // The time of this world begins again, so the restore point is usually in its future.
+    let mut may_be_open = false;
     loop {
         port.reconnect().await;
         let attempt = async {
@@ -184,5 +184,39 @@ impl World {
         world.heal();
         world.finish_tasks();
         world.violation.map_or(Ok(()), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
+    use flotilla_types::{GroupId, Slots, Timestamp, Version};
+
+    #[test]
+    fn backup_from_the_future_is_restored_with_higher_versions() {
+        let positions = vec![Position::of(Version(1 << 50))];
+        let end = End { point: Timestamp(1 << 42), keys: 0, positions };
+        let block = Block {
+            backup: 1,
+            number: 1,
+            ranges_total: 1,
+            discarded: Vec::new(),
+            changes: Vec::new(),
+            sequel: Sequel::End(end),
+        };
+        let mut world = crate::tests::three_voters(1, None);
+        world.spawn(BACKUP, |port| async move {
+            restore(port.clone(), vec![block]).await?;
+            // `Idempotency-Key` is refused until 15 minutes after the stored point.
+            let read = Request::ReadShard(GroupId(1), ShardRead::State(Slots::ALL).into());
+            let reply = port.send(read, Duration::from_secs(5)).await;
+            let Reply::Shard(ShardReply::State(state)) = reply else { panic!("{reply:?}") };
+            let restored = state.restore.expect("a restore");
+            assert!(restored.point.expect("the shard is open") <= port.time());
+            Ok(())
+        });
+        world.finish_tasks();
+        assert_eq!(world.violation, None);
     }
 }

@@ -1,9 +1,14 @@
 //! Tests of single situations with whole nodes.
 
+mod busy_move;
+mod clock_jump;
+mod contention;
 mod dead_leader;
+mod driver;
 mod lost_quorum;
 mod migrations;
 mod only_replica;
+mod removed_coordinator;
 mod restart;
 mod slow_hosts;
 mod transactions;

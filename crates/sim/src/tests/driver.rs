@@ -1,0 +1,106 @@
+//! Runs a cluster whose only requests and faults come from the test.
+
+use super::seconds;
+use crate::feeds::ReplySlot;
+use crate::network::HostNumber;
+use crate::scenario::{Family, Latency, Scenario};
+use crate::trace::Lines;
+use crate::world::{Load, Waiter, World};
+use flotilla_node::{Event, NodeConfig, Reply, Request, Ticket};
+use flotilla_types::{Change, Key, Mutation, Operation, Slots, Transaction};
+use std::time::Duration;
+
+const STEP: Duration = Duration::from_millis(2);
+
+/// Fast machines with the default settings. Shards split only for an operator.
+pub(super) fn quiet(hosts: usize, shards: u32) -> Scenario {
+    let fast = Latency { min_us: 50, max_us: 1_000 };
+    let mut scenario = Scenario {
+        hosts,
+        shards,
+        grows: false,
+        replicas: 3,
+        tellers: 0,
+        drift_ppm_max: 0,
+        node: NodeConfig { shard_rules: None, ..NodeConfig::default() },
+        link: fast,
+        disk: fast,
+        store: fast,
+        ..Scenario::draw(1, None, Some(Family::Transactions))
+    };
+    scenario.workload.clients = 0;
+    scenario
+}
+
+pub(super) fn start(scenario: Scenario) -> World {
+    let mut world = World::new(1, scenario, Lines::Dropped);
+    world.healed = true;
+    world.load = Load::Nothing;
+    run_for(&mut world, seconds(15));
+    world
+}
+
+pub(super) fn run_for(world: &mut World, time: Duration) {
+    world.run_until(world.now + time);
+    assert_eq!(world.violation, None);
+}
+
+/// Sends a request without waiting for its reply.
+pub(super) fn send(
+    world: &mut World,
+    host: HostNumber,
+    request: Request,
+    timeout: Duration,
+) -> ReplySlot {
+    let slot = ReplySlot::default();
+    let ticket = Ticket(world.add_waiter(Waiter::Test(slot.clone()), host));
+    let expires = world.hosts[host].clock.now(world.now).instant + timeout;
+    world.deliver(host, Event::Request { ticket, request, expires });
+    slot
+}
+
+pub(super) fn keys_in(slots: Slots) -> impl Iterator<Item = Key> {
+    let keys = (0..u32::MAX).map(|number| Key::new(format!("k{number}")).expect("a key"));
+    keys.filter(move |key| slots.has_key(key))
+}
+
+pub(super) fn key_in(slots: Slots) -> Key {
+    keys_in(slots).next().expect("each slot has keys")
+}
+
+pub(super) fn increment_all(keys: impl IntoIterator<Item = Key>) -> Request {
+    let increment = |key| Operation::Write(Mutation::new(key, Change::Increment { by: 1 }));
+    Request::Transaction(Box::new(Transaction::of(keys.into_iter().map(increment).collect())))
+}
+
+/// Clients on the first three nodes. Each repeats its request as soon as it has the reply.
+pub(super) struct Repeaters {
+    clients: Vec<(Request, Option<ReplySlot>)>,
+}
+
+impl Repeaters {
+    pub(super) fn new(requests: impl Iterator<Item = Request>) -> Repeaters {
+        Repeaters { clients: requests.map(|request| (request, None)).collect() }
+    }
+
+    pub(super) fn add(&mut self, request: Request) {
+        self.clients.push((request, None));
+    }
+
+    /// Returns the replies that arrive in this time.
+    pub(super) fn run_for(&mut self, world: &mut World, time: Duration) -> Vec<Reply> {
+        let end = world.now + time;
+        let mut replies = Vec::new();
+        while world.now < end {
+            for (number, (request, in_flight)) in self.clients.iter_mut().enumerate() {
+                if let Some(slot) = in_flight {
+                    let Some(reply) = slot.take() else { continue };
+                    replies.push(reply);
+                }
+                *in_flight = Some(send(world, number % 3, request.clone(), seconds(10)));
+            }
+            run_for(world, STEP);
+        }
+        replies
+    }
+}

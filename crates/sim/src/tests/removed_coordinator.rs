@@ -1,0 +1,68 @@
+//! A coordinator continues after its removal, through a node that does not know of the removal.
+
+use super::driver::{increment_all, key_in, quiet, run_for, send, start};
+use super::{leader, request, seconds};
+use crate::verdict::{desired, views};
+use flotilla_node::keyspace::even_range;
+use flotilla_node::protocol::admin::{AdminAction, AdminRequest, RemovalMode};
+use flotilla_node::{Reply, Request};
+use flotilla_types::{GroupId, Outcome};
+use std::time::Duration;
+
+const COORDINATOR: usize = 3;
+
+/// Returns the number of committed transactions that the replicas still store.
+fn resume_after_removal(format_level: u32) -> usize {
+    let mut scenario = quiet(4, 2);
+    scenario.formats.max = format_level;
+    let mut world = start(scenario);
+    world.request_as_operator(AdminAction::Drain { node: "n4".into() });
+    run_for(&mut world, seconds(20));
+    assert!(views(&world).iter().all(|(host, _)| *host != COORDINATOR));
+
+    // The shards prepare and commit, but their votes do not arrive.
+    let keys = [0, 1].map(|shard| key_in(even_range(shard, 2)));
+    for other in 0..COORDINATOR {
+        world.network.cut(other, COORDINATOR);
+    }
+    let reply = send(&mut world, COORDINATOR, increment_all(keys.clone()), seconds(60));
+    run_for(&mut world, Duration::from_millis(200));
+    world.hosts[COORDINATOR].paused_until = world.now + seconds(25);
+    for other in 0..COORDINATOR {
+        world.close_end(COORDINATOR, other, false);
+    }
+    run_for(&mut world, seconds(8));
+
+    let control_leader = leader(&world, GroupId::CONTROL).expect("a leader");
+    let relay = (control_leader + 1) % COORDINATOR;
+    world.isolated = Some((GroupId::CONTROL, relay));
+    let action = AdminAction::Remove { node: "n4".into(), mode: RemovalMode::Force };
+    let removal = AdminRequest { action, dry_run: false, token: None };
+    world.send_operator_request(control_leader, removal);
+    run_for(&mut world, seconds(16));
+    assert_eq!(desired(&world).expect("a leader").0.members().count(), 3);
+    let stored = views(&world).iter().map(|(_, view)| view.committed).sum();
+
+    world.network.mend(relay, COORDINATOR);
+    run_for(&mut world, seconds(5));
+    for key in keys {
+        let read = request(&mut world, control_leader, Request::Get { key }, seconds(5));
+        assert!(matches!(&read, Some(Reply::Value { value, .. }) if value == "1"), "{read:?}");
+    }
+    let reply = reply.take();
+    assert!(
+        matches!(&reply, Some(Reply::Failed(failure)) if failure.outcome == Outcome::Unknown),
+        "{reply:?}"
+    );
+    stored
+}
+
+#[test]
+fn removed_coordinator_does_not_repeat_a_forgotten_transaction() {
+    assert_eq!(resume_after_removal(2), 0);
+}
+
+#[test]
+fn level_1_keeps_the_transactions_of_a_removed_coordinator() {
+    assert_eq!(resume_after_removal(1), 6);
+}
