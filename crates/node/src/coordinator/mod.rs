@@ -148,6 +148,10 @@ impl Coordinator {
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
             self.reads.insert(task, Box::new(Read::begin(task, client, turn)));
+        } else if client.has_grown {
+            // It has waited for its keys before, and its reservation must not wait in their queues.
+            let place = self.key_queue.join(std::iter::empty());
+            self.start_attempt(client, place, cx, turn);
         } else {
             let keys = client.parts.iter().flat_map(|part| part.transaction.keys());
             let place = self.key_queue.join(keys);
