@@ -3,18 +3,16 @@
 use super::space::Reservation;
 use crate::effect::Waiter;
 use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::protocol::transaction::Part;
+use crate::protocol::transaction::{Part, ShardReply};
 use crate::turn::{Context, Turn};
 use flotilla_types::{
-    GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult,
+    ByteSize, GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
 /// The space for the values of a branch in the first try: for each get, and at least.
 const FIRST_GET_BYTES: usize = 1 << 10;
 const FIRST_BYTES_MIN: usize = 16 << 10;
-/// A branch may return this much, however many others there are.
-const SHARE_BYTES_MIN: usize = 8 << 20;
 
 #[derive(Debug)]
 pub(super) struct Client {
@@ -33,6 +31,8 @@ pub(super) struct Client {
     pub(super) pauses: u32,
     /// The most bytes of values that all parts return.
     pub(super) space: usize,
+    /// The most bytes of values that each part has reported for one branch.
+    needs: Vec<Option<usize>>,
     pub(super) has_grown: bool,
     pub(super) reservation: Option<Reservation>,
     /// It waits for space until then.
@@ -45,6 +45,20 @@ fn readers(part: &Part) -> usize {
         .into_iter()
         .filter(|succeeded| part.transaction.branch(*succeeded).iter().any(Operation::is_get))
         .count()
+}
+
+fn value_bytes(results: &[OperationResult]) -> usize {
+    let length = |result: &OperationResult| match result {
+        OperationResult::Value { value, .. } => value.len(),
+        _ => 0,
+    };
+    results.iter().map(length).sum()
+}
+
+fn too_large() -> Failure {
+    let limit = ByteSize(Transaction::RESULT_BYTES_MAX as u64);
+    let detail = format!("the values in the results exceed {limit}: read fewer at once");
+    Failure::not_applied(FailureReason::TooLarge, detail)
 }
 
 fn space_of(parts: &[Part]) -> usize {
@@ -88,6 +102,7 @@ impl Client {
             (space_of(&parts), cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4);
         let (is_contended, may_be_repeated, pauses, has_grown, reservation) = Default::default();
         Client {
+            needs: vec![None; parts.len()],
             waiter,
             groups,
             parts,
@@ -146,21 +161,48 @@ impl Client {
         }
     }
 
-    /// Gives each part more space than one of them needed, so that few tries are enough.
-    pub(super) fn grow(&mut self, needed: usize) -> Result<(), Failure> {
-        let share = (Transaction::RESULT_BYTES_MAX
-            / self.parts.iter().map(readers).sum::<usize>().max(1))
-        .max(SHARE_BYTES_MIN);
-        if needed > share {
-            let detail = format!(
-                "the values from one shard have {needed} bytes, but the limit is {share}: read fewer at once"
-            );
-            return Err(Failure::not_applied(FailureReason::TooLarge, detail));
+    /// Records the size of a participant's values, if its reply shows it.
+    pub(super) fn note_size(&mut self, participant: usize, reply: &Reply) {
+        let bytes = match reply {
+            Reply::Shard(ShardReply::NeedsSpace(bytes)) => *bytes as usize,
+            Reply::Shard(
+                ShardReply::Prepared(vote) | ShardReply::Read { vote: Some(vote), .. },
+            ) => value_bytes(&vote.then).max(value_bytes(&vote.otherwise)),
+            _ => return,
+        };
+        self.needs[participant] = self.needs[participant].max(Some(bytes));
+    }
+
+    /// The bytes of values that the participants have reported.
+    pub(super) fn known_bytes(&self) -> usize {
+        self.needs.iter().flatten().fold(0, |sum, need| sum.saturating_add(*need))
+    }
+
+    /// Divides the limit again after a part was refused because it has `refused_bytes` of values.
+    /// Each part gets what it needs, and a margin from the rest, so that few tries are enough.
+    pub(super) fn grow(&mut self, refused_bytes: usize) -> Result<(), Failure> {
+        if let [only] = &mut self.needs[..] {
+            *only = Some(refused_bytes);
         }
-        self.parts.iter_mut().for_each(|part| {
-            part.value_bytes_max = part.value_bytes_max.max(share.min(2 * needed) as u32)
-        });
-        (self.space, self.has_grown, self.reservation) = (space_of(&self.parts), true, None);
+        let limit = Transaction::RESULT_BYTES_MAX;
+        let spare = limit.checked_sub(self.known_bytes()).ok_or_else(too_large)?;
+        let reading_parts = self.parts.iter().filter(|part| readers(part) > 0).count();
+        let margin_max = spare / reading_parts.max(1);
+        let mut has_more = false;
+        for (part, need) in self.parts.iter_mut().zip(&self.needs) {
+            // Both branches of a part must fit into one message.
+            let Some(part_max) = limit.checked_div(readers(part)) else { continue };
+            let margin = need.unwrap_or(refused_bytes.saturating_mul(2)).max(FIRST_BYTES_MIN);
+            let space = (need.unwrap_or(0) + margin.min(margin_max)).min(part_max);
+            has_more |= space >= refused_bytes && space > part.value_bytes_max as usize;
+            part.value_bytes_max = space as u32;
+        }
+        if !has_more {
+            return Err(too_large());
+        }
+        self.space = space_of(&self.parts);
+        self.has_grown = true;
+        self.reservation = None;
         Ok(())
     }
 

@@ -3,8 +3,8 @@
 
 use super::client::Client;
 use super::send;
-use crate::protocol::request::Request;
-use crate::protocol::transaction::{ShardRead, Vote};
+use crate::protocol::request::{Reply, Request};
+use crate::protocol::transaction::{ShardRead, ShardReply, Vote};
 use crate::turn::Turn;
 use std::sync::Arc;
 
@@ -19,6 +19,8 @@ pub(super) struct Read {
     rounds: usize,
     missing: usize,
     has_changed: bool,
+    /// The size of the values of a part that had too little space in this round.
+    refused_bytes: Option<u64>,
 }
 
 pub(super) enum Progress {
@@ -35,6 +37,7 @@ impl Read {
             rounds: 0,
             missing: 0,
             has_changed: false,
+            refused_bytes: None,
         };
         read.begin_round(task, turn);
         read
@@ -52,6 +55,22 @@ impl Read {
                 turn,
             );
         }
+    }
+
+    /// Returns the reply to act on. `NeedsSpace` is held back until the round is complete, so that
+    /// the next try knows all sizes, and no values arrive after their reservation has ended.
+    pub(super) fn collect_sizes(&mut self, participant: usize, reply: Reply) -> Option<Reply> {
+        self.client.note_size(participant, &reply);
+        match reply {
+            Reply::Shard(ShardReply::NeedsSpace(bytes)) => self.refused_bytes = Some(bytes),
+            Reply::Shard(ShardReply::Read { .. }) if self.refused_bytes.is_some() => {}
+            reply => return Some(reply),
+        }
+        self.missing -= 1;
+        if self.missing > 0 {
+            return None;
+        }
+        self.refused_bytes.map(|bytes| Reply::Shard(ShardReply::NeedsSpace(bytes)))
     }
 
     pub(super) fn handle_reply(

@@ -1,7 +1,9 @@
 //! Limits the memory for the values that transactions return.
 //!
-//! A shard refuses a part whose values exceed the space that it was given, before anything takes effect. The first try has little
-//! space, so that many can run. Those that need more take turns, and wait while too many of their values have not reached the clients.
+//! A shard refuses a part whose values exceed the space that it was given, before anything takes
+//! effect. The first try has little space, so that many can run. Those that need more take turns,
+//! and wait while too many of their values have not reached the clients. Large results have their
+//! own pool, so that a client that reads one slowly delays only other large results.
 
 use super::client::Client;
 use bytes::Bytes;
@@ -10,13 +12,30 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// For first tries, which rarely use their space, and for later ones, which must fit into the queue of a link.
-const POOL_BYTES: [usize; 2] = [256 << 20, 32 << 20];
-/// Values that were returned and not dropped yet. A Redis pipeline keeps them until its slowest shard answers.
+/// Values that were returned and not dropped yet. A Redis pipeline keeps them until its slowest
+/// shard answers, and an HTTP response until they are sent.
 pub const RETURNED_BYTES_MAX: usize = 128 << 20;
+/// A transaction with more space is large.
+const MEDIUM_BYTES_MAX: usize = 2 << 20;
+
+/// First tries rarely use their space. Later ones must fit into the queue of a link.
+const FIRST: Limits = Limits { reserved_bytes: 256 << 20, total_bytes: usize::MAX };
+const MEDIUM: Limits = Limits { reserved_bytes: 16 << 20, total_bytes: 32 << 20 };
+const LARGE: Limits = Limits { reserved_bytes: 32 << 20, total_bytes: RETURNED_BYTES_MAX };
+
+struct Limits {
+    /// For running transactions. A single one may have more, up to the limit of its results.
+    reserved_bytes: usize,
+    /// For these and the returned values.
+    total_bytes: usize,
+}
 
 #[derive(Debug, Default)]
-pub(super) struct Space([Pool; 2]);
+pub(super) struct Space {
+    first: Pool,
+    medium: Pool,
+    large: Pool,
+}
 
 #[derive(Debug, Default)]
 struct Pool {
@@ -39,29 +58,23 @@ struct Returned(Arc<Counts>, Bytes);
 
 impl Space {
     pub(super) fn push(&mut self, client: Client) {
-        self.0[usize::from(client.has_grown)].waiting.push_back(client);
+        let pool = match client.space {
+            _ if !client.has_grown => &mut self.first,
+            ..=MEDIUM_BYTES_MAX => &mut self.medium,
+            _ => &mut self.large,
+        };
+        pool.waiting.push_back(client);
     }
 
-    /// The next client that can start, with its reservation. A single one may exceed its pool.
+    /// The next client that can start, with its reservation.
     pub(super) fn pop(&mut self) -> Option<Client> {
-        self.0.iter_mut().zip(POOL_BYTES).find_map(|(pool, limit)| {
-            if pool.counts.returned.load(Relaxed) > RETURNED_BYTES_MAX {
-                return None;
-            }
-            let reserved = pool.counts.reserved.load(Relaxed);
-            let mut client = pool
-                .waiting
-                .pop_front_if(|client| reserved == 0 || reserved + client.space <= limit)?;
-            pool.counts.reserved.fetch_add(client.space, Relaxed);
-            client.reservation = Some(Reservation(Arc::clone(&pool.counts), client.space));
-            Some(client)
-        })
+        self.first.pop(FIRST).or_else(|| self.medium.pop(MEDIUM)).or_else(|| self.large.pop(LARGE))
     }
 
     /// Takes the clients that have too little time left. Starting them would only turn a certain outcome into an unknown one.
     pub(super) fn take_late(&mut self, now: Instant) -> VecDeque<Client> {
         let mut late = VecDeque::new();
-        for pool in &mut self.0 {
+        for pool in [&mut self.first, &mut self.medium, &mut self.large] {
             for client in std::mem::take(&mut pool.waiting) {
                 if client.start_by <= now {
                     late.push_back(client)
@@ -71,6 +84,21 @@ impl Space {
             }
         }
         late
+    }
+}
+
+impl Pool {
+    fn pop(&mut self, limits: Limits) -> Option<Client> {
+        let reserved = self.counts.reserved.load(Relaxed);
+        let total = reserved + self.counts.returned.load(Relaxed);
+        let mut client = self.waiting.pop_front_if(|client| {
+            let can_run = reserved == 0 || reserved + client.space <= limits.reserved_bytes;
+            let can_return = total == 0 || total + client.known_bytes() <= limits.total_bytes;
+            can_run && can_return
+        })?;
+        self.counts.reserved.fetch_add(client.space, Relaxed);
+        client.reservation = Some(Reservation(Arc::clone(&self.counts), client.space));
+        Some(client)
     }
 }
 
@@ -112,19 +140,21 @@ mod tests {
     use crate::turn::Turn;
     use flotilla_types::{Key, Operation, Transaction, Version};
 
+    fn reader_of(bytes: usize) -> Client {
+        let waiter = Waiter { to: ReplyTo::Local(Ticket(0)), expires: at(10).instant };
+        let get = Operation::Get(Key::new("k").expect("short"));
+        let mut client = Client::new(waiter, Transaction::of(vec![get]), &context());
+        client.grow(bytes).expect("it fits");
+        client
+    }
+
     #[test]
-    fn large_values_wait_until_earlier_ones_are_dropped() {
-        let (mut space, mut turn, value) =
-            (Space::default(), Turn::default(), Bytes::from(vec![0; 8 << 20]));
-        for ticket in 0..20 {
-            let waiter = Waiter { to: ReplyTo::Local(Ticket(ticket)), expires: at(10).instant };
-            let mut client = Client::new(
-                waiter,
-                Transaction::of(vec![Operation::Get(Key::new("k").expect("short"))]),
-                &context(),
-            );
-            client.grow(value.len()).expect("it fits");
-            space.push(client);
+    fn only_large_values_wait_until_earlier_ones_are_dropped() {
+        let mut space = Space::default();
+        let mut turn = Turn::default();
+        let value = Bytes::from(vec![0; 8 << 20]);
+        for _ in 0..20 {
+            space.push(reader_of(value.len()));
         }
         while let Some(client) = space.pop() {
             let result = OperationResult::Value {
@@ -134,7 +164,9 @@ mod tests {
             };
             client.succeed(true, [vec![result]].into_iter(), &mut turn);
         }
-        assert_eq!(turn.effects.replies.len(), RETURNED_BYTES_MAX / value.len() + 1);
+        assert_eq!(turn.effects.replies.len(), RETURNED_BYTES_MAX / value.len());
+        space.push(reader_of(100_000));
+        assert_eq!(space.pop().map(|client| client.known_bytes()), Some(100_000));
         turn.effects.replies.clear();
         assert!(space.pop().is_some());
     }
