@@ -158,11 +158,11 @@ fn limits_are_errors_and_the_connection_continues() {
             "SET k {large} -> -ERR the command is too large
              SETRANGE k 8388607 x -> :8388608
              APPEND k x -> -ERR string exceeds
-             MGET k k k k k k k k k -> -ERR the values from one shard
+             MGET k k k k k k k k k -> -ERR the values in the results exceed 64MiB
              MULTI -> +OK
              MGET k k k k k k k k -> +QUEUED
              GETDEL k -> +QUEUED
-             EXEC -> -ERR the values from one shard
+             EXEC -> -ERR the values in the results exceed 64MiB
              WATCH k {keys} -> -ERR
              MULTI -> +OK
              DEL k -> +QUEUED
@@ -184,7 +184,8 @@ fn limits_are_errors_and_the_connection_continues() {
         );
         client.expect(&script).await;
         Client::open(address).await.expect("PING -> -ERR max number of clients").await;
-        assert_eq!(server.ask("GET", "/livez", "").await.0, 503);
+        assert_eq!(server.ask("GET", "/v1/kv/k", "").await.0, 503);
+        assert_eq!(server.ask("GET", "/livez", "").await.0, 200);
         client.expect("POST / HTTP/1.1 -> -ERR\nFLUSHALL -> closed").await;
         server.stop().await;
     });

@@ -5,7 +5,7 @@ use super::backend::Backend;
 use super::connections::{ConnectionState, Registration, Verdict};
 use super::handler::handle;
 use super::plain_requests::serve_plain_requests;
-use super::refuse;
+use super::response::raw_problem;
 use super::stream::HttpStream;
 use crate::admission::Place;
 use crate::tls::Socket;
@@ -17,6 +17,8 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 /// Enough for the longest key, percent-encoded, and many headers.
@@ -24,6 +26,14 @@ const HEAD_BYTES_MAX: usize = 80 << 10;
 /// hyper's buffer has space for a whole head. It grows only to the size of one read, which [`HttpStream`] limits, because an
 /// idle connection keeps its buffer.
 const BUFFER_BYTES_MAX: usize = 96 << 10;
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Whether a connection serves more than one request.
+#[derive(PartialEq, Eq)]
+pub(super) enum Reuse {
+    KeepAlive,
+    Never,
+}
 
 pub(super) async fn serve_connection<B: Backend>(
     server: Rc<HttpServer<B>>,
@@ -58,6 +68,15 @@ pub(super) async fn serve_connection<B: Backend>(
         return;
     };
     stream.put_back(received);
+    serve_with_hyper(&server, &state, stream, Reuse::KeepAlive).await;
+}
+
+pub(super) async fn serve_with_hyper<B: Backend>(
+    server: &Rc<HttpServer<B>>,
+    state: &Rc<ConnectionState>,
+    stream: HttpStream,
+    reuse: Reuse,
+) {
     let service = service_fn(|request| {
         let response = handle(server.clone(), state.clone(), request);
         async { Ok::<_, Infallible>(response.await) }
@@ -65,6 +84,7 @@ pub(super) async fn serve_connection<B: Backend>(
     let connection = http1::Builder::new()
         // Clients such as `nc` close their side and still read the response.
         .half_close(true)
+        .keep_alive(reuse == Reuse::KeepAlive)
         .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(BUFFER_BYTES_MAX)
         .header_read_timeout(None)
@@ -74,14 +94,14 @@ pub(super) async fn serve_connection<B: Backend>(
     let mut connection = pin!(connection);
     let mut draining = false;
     let serving = poll_fn(|cx| {
-        if server.connections.dismisses(&state) && !draining {
+        if server.connections.dismisses(state) && !draining {
             draining = true;
             connection.as_mut().graceful_shutdown();
         }
         // An error only means that the client disconnected, or already has its response.
         connection.as_mut().poll(cx).map(drop)
     });
-    until_closed(&state, serving).await;
+    until_closed(state, serving).await;
 }
 
 /// Runs `serving` until it ends. `None` if the sweep closes the connection.
@@ -95,4 +115,15 @@ async fn until_closed<T>(state: &ConnectionState, serving: impl Future<Output = 
         serving.as_mut().poll(cx).map(Some)
     })
     .await
+}
+
+/// Responds with an error before the request is read.
+pub(super) async fn refuse(mut socket: Socket, problem: &Problem) {
+    let respond = async {
+        socket.write_all(&raw_problem(problem)).await?;
+        socket.shutdown().await?;
+        // Closing a socket with unread data resets the connection, and the response is lost.
+        tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(REFUSAL_TIMEOUT, respond).await;
 }

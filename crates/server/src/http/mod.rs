@@ -23,17 +23,18 @@ mod response;
 mod response_body;
 mod route;
 mod routes;
+mod socket_options;
 mod stream;
+mod surplus;
 
 pub(crate) use access::USERS_UNKNOWN;
 pub use backend::Backend;
 pub use options::HttpOptions;
 pub use routes::{join, join_tokens_json, users_json};
+pub(crate) use socket_options::set_socket_options;
 
 use crate::admission::Admission;
 use crate::clock::Clock;
-use crate::metrics::increment;
-use crate::tls::{Acceptor, Socket};
 use crate::unread_replies::UnreadReplies;
 use access::Caller;
 use connection::serve_connection;
@@ -43,25 +44,16 @@ use flotilla_node::protocol::request::{Reply, Request};
 use hyper::header::HeaderValue;
 use metrics::HttpMetrics;
 use recent_stats::RecentStats;
-use response::raw_problem;
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
-use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, TcpStream};
+use surplus::Surplus;
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
-
-/// Unsent bytes in the kernel at which a socket takes no more. The default allows megabytes per connection. A few clients
-/// that do not read could then use up the TCP memory of the machine, and connections between nodes would stall.
-#[cfg(target_os = "linux")]
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
-/// Connections over the limit that get a response at the same time. Further ones are only closed.
-const REFUSALS_MAX: usize = 64;
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state that all connections share.
 struct HttpServer<B> {
@@ -112,7 +104,7 @@ pub async fn serve<B: Backend>(
     let mut sweeps = tokio::time::interval(server.options.sweep_interval());
     sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut connections = JoinSet::new();
-    let mut refusals = JoinSet::new();
+    let mut surplus = Surplus::default();
     let mut shutdown = pin!(shutdown);
     let mut listener = Some(listener);
     while !(server.connections.draining.get() && connections.is_empty()) {
@@ -143,10 +135,7 @@ pub async fn serve<B: Backend>(
                         let registration = server.connections.register(Some(from.ip()));
                         connections.spawn_local(serve_connection(server.clone(), socket, registration, place));
                     } else {
-                        increment(&server.metrics.connections_refused);
-                        if refusals.len() < REFUSALS_MAX {
-                            refusals.spawn_local(refuse_connection(socket, server.options.tls.clone()));
-                        }
+                        surplus.add(Rc::clone(&server), socket, from.ip()).await;
                     }
                 }
                 Err(error) => {
@@ -156,7 +145,6 @@ pub async fn serve<B: Backend>(
                 }
             },
             Some(_) = connections.join_next() => {}
-            Some(_) = refusals.join_next() => {}
         }
     }
 }
@@ -199,35 +187,4 @@ impl<B: Backend> HttpServer<B> {
 
 fn current_date() -> HeaderValue {
     httpdate::fmt_http_date(SystemTime::now()).try_into().expect("dates are visible ASCII")
-}
-
-/// Errors are ignored: the connection also works without these options.
-pub(crate) fn set_socket_options(socket: &TcpStream) {
-    // A response is one write, so there is nothing to wait for.
-    let _ = socket.set_nodelay(true);
-    #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-}
-
-/// Answers a connection over the limit, with TLS if the client uses it.
-async fn refuse_connection(stream: TcpStream, tls: Option<Acceptor>) {
-    let accepted = match tls {
-        Some(tls) => tokio::time::timeout(REFUSAL_TIMEOUT, Socket::accept(stream, &tls)).await,
-        None => Ok(Ok(Socket::Plain(stream))),
-    };
-    if let Ok(Ok(socket)) = accepted {
-        let detail = "this node has too many connections: use another node, or try again later";
-        refuse(socket, &Problem::new(ErrorCode::Overloaded, detail)).await;
-    }
-}
-
-/// Responds with an error before the request is read.
-async fn refuse(mut socket: Socket, problem: &Problem) {
-    let respond = async {
-        socket.write_all(&raw_problem(problem)).await?;
-        socket.shutdown().await?;
-        // Closing a socket with unread data resets the connection, and the client loses the response.
-        tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
-    };
-    let _ = tokio::time::timeout(REFUSAL_TIMEOUT, respond).await;
 }

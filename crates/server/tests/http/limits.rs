@@ -266,7 +266,6 @@ fn connections_are_limited() {
                 first.request("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.status,
                 200
             );
-            // The server does not read the request.
             let refused = server.request("PUT", "/v1/kv/a", &[], "v").await;
             assert_eq!(refused.problem(), (503, "overloaded".to_owned(), Some("not-applied")));
             assert_eq!(
@@ -282,4 +281,24 @@ fn connections_are_limited() {
             assert_eq!(*server.node.seen.borrow(), []);
         },
     );
+}
+
+#[test]
+fn liveness_and_metrics_are_served_over_the_connection_limit() {
+    let options = HttpOptions { connections_max: 1, ..HttpOptions::default() };
+    with_server(options, |server| async move {
+        let mut silent = Vec::new();
+        for _ in 0..100 {
+            silent.push(server.connect().await);
+        }
+        for (start, status) in
+            [("GET /livez", 200), ("HEAD /livez", 200), ("GET /metrics", 200), ("GET /readyz", 503)]
+        {
+            let rest = "HTTP/1.1\r\nHost: localhost\r\n\r\n";
+            let mut client = server.connect().await;
+            let response = client.request(&format!("{start} {rest}GET /v1/kv/a {rest}")).await;
+            assert_eq!(response.status, status, "{start}");
+            assert!(client.is_closed().await, "a second request is not served");
+        }
+    });
 }
