@@ -2,18 +2,16 @@
 
 use flotilla_types::ByteSize;
 
-/// The lowest limit in bytes per second. Below it, replacing the replicas of a lost node takes days.
+/// Lower limits get a warning: replacing the replicas of a lost node would take days.
 pub const MOVE_RATE_MIN: ByteSize = ByteSize(64 << 10);
 
-/// Parses bytes per second, such as `64MiB`. `0` means no limit.
+/// Parses bytes per second, such as `64MiB` or `1048576`. `0` means no limit.
 ///
 /// # Errors
-/// If the unit is missing or the rate is below [`MOVE_RATE_MIN`].
+/// If the text is not a size.
 pub fn parse_move_rate(text: &str) -> Result<ByteSize, String> {
-    let has_unit = text.ends_with('B');
-    let rate =
-        text.parse().ok().filter(|rate| *rate == ByteSize(0) || has_unit && *rate >= MOVE_RATE_MIN);
-    rate.ok_or_else(|| format!("expected bytes per second with a unit, such as 10MiB, at least {MOVE_RATE_MIN}; 0 means no limit"))
+    let expected = "expected bytes per second, such as 10MiB; 0 means no limit";
+    text.parse().map_err(|_| expected.to_owned())
 }
 
 #[cfg(test)]
@@ -21,14 +19,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn move_rate_requires_unit_and_minimum() {
-        assert_eq!(parse_move_rate("10MiB"), Ok(ByteSize(10 << 20)));
-        assert_eq!(parse_move_rate("0"), Ok(ByteSize(0)));
-        for invalid in ["10", "10485760", "10KiB", "63KiB", "", "MiB", "10MB"] {
-            assert!(
-                parse_move_rate(invalid).expect_err(invalid).contains("such as 10MiB"),
-                "{invalid}"
-            );
+    fn move_rate_is_any_size() {
+        for (text, bytes) in [("10MiB", 10 << 20), ("1000", 1_000), ("32KiB", 32 << 10), ("0", 0)] {
+            assert_eq!(parse_move_rate(text), Ok(ByteSize(bytes)));
+        }
+        for invalid in ["", "MiB", "10MB", "-1"] {
+            assert!(parse_move_rate(invalid).expect_err(invalid).contains("such as 10MiB"));
         }
     }
 }

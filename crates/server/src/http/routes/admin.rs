@@ -5,13 +5,13 @@ use super::unexpected;
 use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
-use flotilla_api::http::{decode_segment, parse_move_rate};
+use flotilla_api::http::{MOVE_RATE_MIN, decode_segment, parse_move_rate};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::admin::{
     AdminAction, AdminReply, AdminRequest, AdminStatus, RemovalMode,
 };
 use flotilla_node::protocol::request::{Reply, Request};
-use flotilla_types::{Outcome, Timestamp};
+use flotilla_types::{ByteSize, Outcome, Timestamp};
 use hyper::StatusCode;
 use std::str::FromStr;
 use std::time::UNIX_EPOCH;
@@ -88,13 +88,22 @@ pub(super) async fn request_shards<B: Backend>(
 pub(super) async fn rebalance<B: Backend>(
     request: &HttpRequest<'_, B>,
 ) -> Result<Response, Problem> {
-    let rate = request.query.text("bytes_per_second")?.map(parse_move_rate).transpose();
-    let rate = rate.map_err(|wrong| {
-        Problem::new(ErrorCode::BadParameter, format!("invalid bytes_per_second: {wrong}"))
-    })?;
+    let rate = rate_of(request)?;
     let paused = request.query.switch("paused")?;
     run(request, AdminAction::SetRebalancing { paused, bytes_per_second: rate.map(|rate| rate.0) })
         .await
+}
+
+/// `?bytes_per_second=`
+pub(super) fn rate_of<B>(request: &HttpRequest<'_, B>) -> Result<Option<ByteSize>, Problem> {
+    let Some(text) = request.query.text("bytes_per_second")? else { return Ok(None) };
+    let rate = parse_move_rate(text).map_err(|error| {
+        Problem::new(ErrorCode::BadParameter, format!("invalid bytes_per_second: {error}"))
+    })?;
+    if rate != ByteSize(0) && rate < MOVE_RATE_MIN {
+        tracing::warn!("bytes_per_second is only {rate}: copying the data may take days");
+    }
+    Ok(Some(rate))
 }
 
 /// `POST /v1/backup`

@@ -1,5 +1,6 @@
 //! `GET /v1/backup` and `POST /v1/restore`: the blocks of a backup as a stream.
 
+use super::admin::rate_of;
 use super::feed_problem;
 use crate::data_dir::random_bytes;
 use crate::http::HttpServer;
@@ -11,7 +12,7 @@ use crate::http::response::Response;
 use crate::http::response_body::{Next, Step, StepFuture};
 use crate::metrics::add;
 use bytes::Bytes;
-use flotilla_api::http::{TIMEOUT_DEFAULT, parse_move_rate};
+use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{Backup, BlockError, BlockReader, End, Restore, Sequel, error_block};
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest};
@@ -26,10 +27,7 @@ const RATE_DEFAULT: ByteSize = ByteSize(64 << 20);
 const PART_BYTES_MAX: u64 = 512 << 10;
 
 pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
-    let rate = request.query.text("bytes_per_second")?.map_or(Ok(RATE_DEFAULT), parse_move_rate);
-    let ByteSize(rate) = rate.map_err(|error| {
-        Problem::new(ErrorCode::BadParameter, format!("bytes_per_second: {error}"))
-    })?;
+    let ByteSize(rate) = rate_of(request)?.unwrap_or(RATE_DEFAULT);
     let records = request.query.switch("record")?.unwrap_or(true);
     let random = random_bytes().map_err(|error| {
         Problem::new(ErrorCode::Internal, format!("no random numbers: {error}"))
