@@ -3,20 +3,24 @@
 //! The body is `{"ops":[{"put":{...}},{"get":{...}},{"delete":{...}}]}`. One malformed operation refuses the whole batch.
 
 use super::json::{Text, bytes_from_field, write_bytes_field, write_number_field};
+use super::json_input::{JsonBody, Object};
 use super::path::key_of;
-use super::query::TTL_MAX;
+use super::query::{TTL_MAX, parse_ttl};
 use crate::{ErrorCode, Problem};
 use bytes::Bytes;
 use flotilla_types::{Change, Condition, Key, Match, Mutation, Outcome, Timestamp, Ttl, Version};
 use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, SeqAccess, Visitor};
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub const BATCH_PARAMETERS: &[&str] = &["timeout"];
 pub const BATCH_OPS_MAX: usize = 10_000;
 /// Some JSON parsers cannot represent larger integers.
 const EXPIRES_AT_MS_MAX: u64 = (1 << 53) - 1;
+/// As seconds, these are the years 2001 to 5138. As milliseconds, they are before 1974.
+const LIKE_SECONDS: RangeInclusive<u64> = 1_000_000_000..=100_000_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BatchOp {
@@ -67,8 +71,8 @@ impl BatchOp {
 /// # Errors
 /// If the body or one of its operations is invalid.
 pub fn parse_batch(json: &[u8], value_bytes_max: usize) -> Result<Vec<BatchOp>, Problem> {
-    let body: Body<'_> =
-        serde_json::from_slice(json).map_err(|error| bad(format!("invalid batch: {error}")))?;
+    let json = JsonBody::decode("batch", json)?;
+    let body: Body<'_> = json.parse()?;
     if body.ops.0.len() > BATCH_OPS_MAX {
         return Err(bad(format!(
             "invalid batch: expected a list of at most {BATCH_OPS_MAX} operations"
@@ -171,16 +175,17 @@ struct Body<'a> {
     ops: List<Op<'a>>,
 }
 
-/// It keeps at most one item more than [`BATCH_OPS_MAX`].
+/// A list of objects. It keeps at most one item more than [`BATCH_OPS_MAX`].
 pub(super) struct List<T>(pub(super) Vec<T>);
 
+/// Exactly one field must be present. An enum would report that as a syntax error.
 #[derive(Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Op<'a> {
+#[serde(deny_unknown_fields)]
+pub(super) struct Op<'a> {
     #[serde(borrow)]
-    Put(Put<'a>),
-    Get(Get<'a>),
-    Delete(Delete<'a>),
+    put: Option<Object<Put<'a>>>,
+    get: Option<Object<Get<'a>>>,
+    delete: Option<Object<Delete<'a>>>,
 }
 
 #[derive(Deserialize)]
@@ -191,6 +196,7 @@ pub(super) struct Put<'a> {
     key_b64: Option<Text<'a>>,
     value: Option<Text<'a>>,
     value_b64: Option<Text<'a>>,
+    ttl: Option<Text<'a>>,
     ttl_ms: Option<u64>,
     expires_at_ms: Option<u64>,
     if_version: Option<u64>,
@@ -253,7 +259,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<List<T>, A::Error> {
         while self.0.len() <= BATCH_OPS_MAX {
-            let Some(item) = items.next_element()? else { return Ok(self) };
+            let Some(Object(item)) = items.next_element()? else { return Ok(self) };
             self.0.push(item);
         }
         while items.next_element::<IgnoredAny>()?.is_some() {}
@@ -263,8 +269,9 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for List<T> {
 
 impl Op<'_> {
     pub(super) fn check(self, value_bytes_max: usize) -> Result<BatchOp, Problem> {
-        Ok(match self {
-            Op::Put(put) => {
+        Ok(match (self.put, self.get, self.delete) {
+            (Some(Object(put)), None, None) => {
+                let ttl = put.expiry()?;
                 let value = required("value", put.value, put.value_b64)?;
                 if value.len() > value_bytes_max {
                     let detail = format!(
@@ -274,40 +281,66 @@ impl Op<'_> {
                     return Err(Problem::new(ErrorCode::TooLarge, detail));
                 }
                 let key = key_of(required("key", put.key, put.key_b64)?)?;
-                let change =
-                    Change::Put { value: value.into(), ttl: ttl(put.ttl_ms, put.expires_at_ms)? };
+                let change = Change::Put { value: value.into(), ttl };
                 BatchOp::Write(Mutation {
                     condition: condition(put.if_version),
                     ..Mutation::new(key, change)
                 })
             }
-            Op::Get(get) => BatchOp::Get { key: key_of(required("key", get.key, get.key_b64)?)? },
-            Op::Delete(delete) => {
+            (None, Some(Object(get)), None) => {
+                BatchOp::Get { key: key_of(required("key", get.key, get.key_b64)?)? }
+            }
+            (None, None, Some(Object(delete))) => {
                 let key = key_of(required("key", delete.key, delete.key_b64)?)?;
                 BatchOp::Write(Mutation {
                     condition: condition(delete.if_version),
                     ..Mutation::new(key, Change::Delete)
                 })
             }
+            _ => return Err(bad("expected exactly one of put, get and delete")),
         })
     }
 }
 
-fn ttl(ttl_ms: Option<u64>, expires_at_ms: Option<u64>) -> Result<Option<Ttl>, Problem> {
-    match (ttl_ms, expires_at_ms) {
-        (None, None) => Ok(None),
-        (Some(ms), None) if (1..=TTL_MAX.as_millis()).contains(&u128::from(ms)) => {
-            Ok(Some(Ttl::For(Duration::from_millis(ms))))
-        }
-        (Some(ms), None) => {
-            Err(bad(format!("invalid ttl_ms {ms}: expected 1 to {}", TTL_MAX.as_millis())))
-        }
-        (None, Some(ms @ ..=EXPIRES_AT_MS_MAX)) => Ok(Some(Ttl::Until(Timestamp(ms)))),
-        (None, Some(ms)) => Err(bad(format!(
-            "invalid expires_at_ms {ms}: expected milliseconds since 1970, at most {EXPIRES_AT_MS_MAX}"
-        ))),
-        (Some(_), Some(_)) => Err(bad("give ttl_ms or expires_at_ms, not both")),
+impl Put<'_> {
+    fn expiry(&self) -> Result<Option<Ttl>, Problem> {
+        let ttl = match (&self.ttl, self.ttl_ms, self.expires_at_ms) {
+            (None, None, None) => return Ok(None),
+            (Some(Text(text)), None, None) => {
+                Ttl::For(parse_ttl(text.as_bytes()).map_err(|problem| bad(problem.detail))?)
+            }
+            (None, Some(ms), None) => {
+                let ms_max = TTL_MAX.as_millis();
+                if !(1..=ms_max).contains(&u128::from(ms)) {
+                    return Err(bad(format!("invalid ttl_ms {ms}: expected 1 to {ms_max}")));
+                }
+                Ttl::For(Duration::from_millis(ms))
+            }
+            (None, None, Some(ms)) => {
+                check_expires_at_ms(ms).map_err(bad)?;
+                Ttl::Until(Timestamp(ms))
+            }
+            _ => return Err(bad("give at most one of ttl, ttl_ms and expires_at_ms")),
+        };
+        Ok(Some(ttl))
     }
+}
+
+/// # Errors
+/// If the deadline is too large, or seems to be in seconds: such a put would delete its key.
+pub fn check_expires_at_ms(ms: u64) -> Result<(), String> {
+    if LIKE_SECONDS.contains(&ms) {
+        return Err(format!(
+            "invalid expires_at_ms {ms}: this looks like seconds; multiply it by 1000"
+        ));
+    }
+    if ms > EXPIRES_AT_MS_MAX {
+        return Err(format!(
+            "invalid expires_at_ms {ms}: expected milliseconds since 1970, \
+             at most {EXPIRES_AT_MS_MAX}"
+        ));
+    }
+    Ok(())
 }
 
 /// Version 0 means that the key must not exist.
@@ -377,13 +410,13 @@ mod tests {
     #[test]
     fn invalid_batches_are_refused() {
         for (body, code, words) in [
-            ("", ErrorCode::BadBody, "EOF"),
+            ("", ErrorCode::BadBody, "empty"),
             ("[]", ErrorCode::BadBody, "invalid batch"),
             (r#"{"ops":[]}x"#, ErrorCode::BadBody, "trailing"),
             (r#"{"ops":[],"more":1}"#, ErrorCode::BadBody, "more"),
             (r#"{"ops":[],"ops":[]}"#, ErrorCode::BadBody, "duplicate"),
             (r#"{"ops":[{"incr":{"key":"a"}}]}"#, ErrorCode::BadBody, "incr"),
-            (r#"{"ops":[{"get":{"key":"a"},"put":{}}]}"#, ErrorCode::BadBody, "invalid batch"),
+            (r#"{"ops":[{"get":{"key":"a"},"put":{}}]}"#, ErrorCode::BadBody, "exactly one"),
             (
                 r#"{"ops":[{"get":{"key":"a"}},{"get":{}}]}"#,
                 ErrorCode::BadBody,
@@ -394,9 +427,9 @@ mod tests {
             (r#"{"ops":[{"put":{"key":"a","value":"123456789"}}]}"#, ErrorCode::TooLarge, "ops[0]"),
             (r#"{"ops":[{"put":{"key":"a"}}]}"#, ErrorCode::BadBody, "value or value_b64"),
             (
-                r#"{"ops":[{"put":{"key":"a","value":"v","ttl":"30s"}}]}"#,
+                r#"{"ops":[{"put":{"key":"a","value":"v","ttl":"0s"}}]}"#,
                 ErrorCode::BadBody,
-                "unknown field `ttl`",
+                "ops[0]: invalid ttl",
             ),
             (
                 r#"{"ops":[{"put":{"key":"a","value":"v","ttl_ms":0}}]}"#,
@@ -416,7 +449,7 @@ mod tests {
             (
                 r#"{"ops":[{"put":{"key":"a","value":"v","ttl_ms":1,"expires_at_ms":1}}]}"#,
                 ErrorCode::BadBody,
-                "not both",
+                "at most one",
             ),
             (
                 r#"{"ops":[{"get":{"key":"a","version":1}}]}"#,
@@ -486,7 +519,7 @@ mod tests {
     proptest! {
         #[test]
         fn written_put_is_parsed(key in prop::collection::vec(any::<u8>(), 1..9), value in prop::collection::vec(any::<u8>(), 0..9),
-            if_version: Option<u64>, expires_at_ms in prop::option::of(0..=EXPIRES_AT_MS_MAX)) {
+            if_version: Option<u64>, expires_at_ms in prop::option::of(LIKE_SECONDS.end() + 1..=EXPIRES_AT_MS_MAX)) {
             let mut json = b"{\"ops\":[".to_vec();
             PutOp { key: &key, value: &value, if_version, expires_at_ms }.write(&mut json);
             json.extend_from_slice(b"]}");

@@ -6,6 +6,7 @@
 mod batch;
 mod etag;
 mod json;
+mod json_input;
 mod move_rate;
 mod path;
 mod query;
@@ -14,10 +15,12 @@ mod scan;
 mod transaction;
 
 pub use batch::{
-    BATCH_OPS_MAX, BATCH_PARAMETERS, BatchOp, BatchResult, PutOp, batch_response, parse_batch,
+    BATCH_OPS_MAX, BATCH_PARAMETERS, BatchOp, BatchResult, PutOp, batch_response,
+    check_expires_at_ms, parse_batch,
 };
 pub use etag::{parse_if_match, parse_if_none_match, write_etag};
 pub use json::{Text, bytes_from_field, write_bytes_field, write_json_string};
+pub use json_input::{JsonBody, JsonError, Object, parse_json};
 pub use move_rate::{MOVE_RATE_MIN, parse_move_rate};
 pub use path::{decode_key, decode_segment, encode_key, encode_segment};
 pub use query::{

@@ -74,7 +74,7 @@ impl Query {
     /// # Errors
     /// If it is not a duration from 1 ms to [`TTL_MAX`].
     pub fn ttl(&self) -> Result<Option<Duration>, Problem> {
-        self.value("ttl").map(|value| duration("ttl", value, TTL_MAX, "3650d")).transpose()
+        self.value("ttl").map(parse_ttl).transpose()
     }
 
     /// # Errors
@@ -130,6 +130,10 @@ impl Query {
             )),
         }
     }
+}
+
+pub(super) fn parse_ttl(value: &[u8]) -> Result<Duration, Problem> {
+    duration("ttl", value, TTL_MAX, "3650d")
 }
 
 fn duration(name: &str, value: &[u8], max: Duration, max_text: &str) -> Result<Duration, Problem> {

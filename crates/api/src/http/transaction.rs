@@ -2,6 +2,7 @@
 
 use super::batch::{BatchOp, BatchResult, List, Op, bad, required, response};
 use super::json::{Text, bytes_from_field};
+use super::json_input::JsonBody;
 use super::path::key_of;
 use crate::{ErrorCode, Problem};
 use flotilla_types::{Check, Expected, Operation, Transaction, Version};
@@ -31,8 +32,8 @@ struct Condition<'a> {
 /// # Errors
 /// If the body, a condition or an operation is invalid, or there are too many of them.
 pub fn parse_transaction(json: &[u8], value_bytes_max: usize) -> Result<Transaction, Problem> {
-    let body: Body<'_> = serde_json::from_slice(json)
-        .map_err(|error| bad(format!("invalid transaction: {error}")))?;
+    let json = JsonBody::decode("transaction", json)?;
+    let body: Body<'_> = json.parse()?;
     if body.r#if.0.len() + body.then.0.len() + body.r#else.0.len() > Transaction::OPERATIONS_MAX {
         let detail = format!(
             "a transaction has at most {} conditions and operations",

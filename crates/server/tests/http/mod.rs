@@ -7,6 +7,7 @@ mod batch;
 pub(crate) mod client;
 mod cluster;
 mod fake_node;
+mod json_bodies;
 mod keys;
 mod limits;
 mod plain_requests;

@@ -11,8 +11,9 @@ use crate::http::response::Response;
 use crate::tls::hash_of_node_key;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use flotilla_api::http::JsonBody;
 use flotilla_api::{ErrorCode, Problem};
-use flotilla_node::protocol::request::{JoinRequest, Reply, Request};
+use flotilla_node::protocol::request::{JoinRequest, NodeProfile, Reply, Request};
 use flotilla_types::{NodeId, Outcome};
 use hyper::StatusCode;
 
@@ -71,8 +72,10 @@ pub fn encode_request(request: &JoinRequest) -> Vec<u8> {
 /// # Errors
 /// If the body is not a join request.
 pub fn decode_request(json: &[u8]) -> Result<JoinRequest, Problem> {
-    serde_json::from_slice(json)
-        .map_err(|error| Problem::new(ErrorCode::BadBody, format!("invalid join request: {error}")))
+    let body = JsonBody::decode("join request", json)?;
+    // Errors in a flattened struct do not name their field.
+    body.parse::<NodeProfile>()?;
+    body.parse()
 }
 
 /// The body of a 200 response.

@@ -8,7 +8,7 @@ use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
 use crate::tls::client_key;
 use bytes::Bytes;
-use flotilla_api::http::decode_segment;
+use flotilla_api::http::{JsonBody, decode_segment};
 use flotilla_api::{ErrorCode, Problem, Token};
 use flotilla_node::control::User;
 use flotilla_node::protocol::access::{Rights, TokenHash};
@@ -61,8 +61,7 @@ pub(super) async fn create<B: Backend>(
 ) -> Result<Response, Problem> {
     let invalid = |detail: String| Problem::new(ErrorCode::BadBody, detail);
     let body = request.read_body(body, BODY_BYTES_MAX).await?;
-    let user: UserDocument =
-        serde_json::from_slice(&body).map_err(|error| invalid(format!("invalid user: {error}")))?;
+    let user: UserDocument = JsonBody::decode("user", &body)?.parse()?;
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if !(1..=NAME_BYTES_MAX).contains(&user.name.len()) || !user.name.bytes().all(is_name) {
         return Err(invalid(format!(
@@ -94,13 +93,11 @@ pub(super) async fn rotate<B: Backend>(
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let body = request.read_body(body, BODY_BYTES_MAX).await?;
-    let invalid = |error| Problem::new(ErrorCode::BadBody, format!("invalid credentials: {error}"));
     let RotationDocument { certificate } = if body.is_empty() {
-        Ok(RotationDocument::default())
+        RotationDocument::default()
     } else {
-        serde_json::from_slice(&body)
-    }
-    .map_err(invalid)?;
+        JsonBody::decode("credentials", &body)?.parse()?
+    };
     let (name, (credentials, token)) =
         (decode_segment(name)?, new_credentials(certificate.as_deref())?);
     let is_urgent = request.query.switch("now")?.unwrap_or(false);
@@ -119,6 +116,8 @@ pub(super) async fn delete<B: Backend>(
 /// Those of a client certificate in PEM, or a new token.
 fn new_credentials(certificate: Option<&str>) -> Result<(Credentials, Option<Token>), Problem> {
     if let Some(pem) = certificate {
+        // A script may have copied the byte order mark of a file.
+        let pem = pem.trim_start_matches('\u{feff}');
         let key = CertificateDer::from_pem_slice(pem.as_bytes())
             .ok()
             .and_then(|certificate| client_key(&certificate));
