@@ -29,10 +29,18 @@ impl<'a> LoopbackConflict<'a> {
                 let (own, theirs) = ((&*node.name, address), (&*other.name, other_address));
                 match (is_loopback(address), is_loopback(other_address)) {
                     (true, false) => {
-                        return Some(LoopbackConflict { flag, on_loopback: own, elsewhere: theirs });
+                        return Some(LoopbackConflict {
+                            flag,
+                            on_loopback: own,
+                            elsewhere: theirs,
+                        });
                     }
                     (false, true) => {
-                        return Some(LoopbackConflict { flag, on_loopback: theirs, elsewhere: own });
+                        return Some(LoopbackConflict {
+                            flag,
+                            on_loopback: theirs,
+                            elsewhere: own,
+                        });
                     }
                     _ => {}
                 }

@@ -13,12 +13,16 @@ pub fn put_response(key: &Key, version: Version) -> Vec<u8> {
     json
 }
 
-/// `{"value":...,"version":...}`.
+/// `{"value":...,"version":...,"value_text":"..."}`. JavaScript rounds numbers above 2^53.
 pub fn increment_response(value: i64, version: Version) -> Vec<u8> {
-    let mut json = Vec::with_capacity(64);
+    let mut json = Vec::with_capacity(96);
+    let mut digits = itoa::Buffer::new();
+    let digits = digits.format(value).as_bytes();
     json.extend_from_slice(b"{\"value\":");
-    json.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
+    json.extend_from_slice(digits);
     write_number_field(&mut json, "version", version.0);
+    json.push(b',');
+    write_bytes_field(&mut json, "value_text", digits);
     json.extend_from_slice(b"}\n");
     json
 }
@@ -29,10 +33,11 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn increment_response_has_number() {
+    fn increment_response_has_number_and_exact_digits() {
         assert_eq!(
             increment_response(i64::MIN, Version(7)),
-            b"{\"value\":-9223372036854775808,\"version\":7}\n"
+            b"{\"value\":-9223372036854775808,\"version\":7,\
+              \"value_text\":\"-9223372036854775808\"}\n"
         );
     }
 

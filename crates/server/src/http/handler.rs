@@ -5,7 +5,7 @@ use super::backend::Backend;
 use super::connections::{ConnectionState, Phase};
 use super::request::{HttpRequest, is_write, may_start_later};
 use super::request_body::RequestBody;
-use super::response::Response;
+use super::response::{EVENT_STREAM, Response};
 use super::response_body::ResponseBody;
 use super::route::{Route, RouteKind};
 use super::routes;
@@ -65,7 +65,8 @@ pub(super) async fn respond<B: Backend>(
         Err(Problem { code: ErrorCode::NotReady, .. })
             if route == Route::Watch && may_start_later(parts) =>
         {
-            Ok(Response::new(StatusCode::OK, "text/event-stream", ": the node is starting\n\n"))
+            // An empty line would end an event without an id, and erase the id of the client.
+            Ok(Response::new(StatusCode::OK, EVENT_STREAM, ": the node is starting\n"))
         }
         Err(problem) => Err(problem),
     };

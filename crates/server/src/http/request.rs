@@ -105,15 +105,7 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
                 "other websites may not use this node",
             ));
         }
-        // hyper removes only the chunks, so the value would be stored compressed.
-        if parts
-            .headers
-            .get_all(TRANSFER_ENCODING)
-            .iter()
-            .any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
-        {
-            return Err(not_built("a Transfer-Encoding other than chunked"));
-        }
+        check_transfer_encoding(&parts.headers)?;
         let query = match (route.parameters(), parts.uri.query()) {
             (Some(allowed), query @ Some(_)) => Query::parse(query, allowed)?,
             _ => Query::default(),
@@ -277,6 +269,16 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
 
     fn header(&self, name: HeaderName) -> impl Iterator<Item = &[u8]> {
         self.parts.headers.get_all(name).into_iter().map(HeaderValue::as_bytes)
+    }
+}
+
+/// hyper removes one layer of chunks. Any other coding would become part of the value.
+fn check_transfer_encoding(headers: &HeaderMap) -> Result<(), Problem> {
+    let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
+    match (codings.next(), codings.next()) {
+        (None, _) => Ok(()),
+        (Some(coding), None) if coding.as_bytes().eq_ignore_ascii_case(b"chunked") => Ok(()),
+        _ => Err(not_built("a Transfer-Encoding other than a single chunked")),
     }
 }
 

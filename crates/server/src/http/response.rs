@@ -13,6 +13,9 @@ use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Method, StatusCode};
 use std::rc::Rc;
 
+/// Without a charset, some clients decode `text/*` as Latin-1.
+pub(super) const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
+
 pub(super) struct Response {
     pub(super) status: StatusCode,
     pub(super) body: Bytes,

@@ -191,7 +191,11 @@ impl<'a> Session<'a> {
             ConnectionCall::Id => return Ok(Value::Integer(self.id as i64)),
             ConnectionCall::Info => return Ok(self.info()),
             ConnectionCall::GetName => {
-                return Ok(if self.name.is_empty() { Value::Null } else { Value::bulk(&self.name) });
+                return Ok(if self.name.is_empty() {
+                    Value::Null
+                } else {
+                    Value::bulk(&self.name)
+                });
             }
             ConnectionCall::SetName(name) => self.name = name,
             ConnectionCall::SetLibrary(name) => self.library = name,

@@ -66,12 +66,10 @@ impl Document {
             }
             return errors;
         };
-        let content_type = response
-            .header("content-type")
-            .unwrap_or_default()
-            .split(';')
-            .next()
-            .unwrap_or_default();
+        let content_type = response.header("content-type").unwrap_or_default();
+        if content_type.starts_with("text/") && !content_type.ends_with("; charset=utf-8") {
+            errors.push(format!("content type {content_type:?} has no charset"));
+        }
         let Some(content) = contents.get(content_type) else {
             errors.push(format!("content type {content_type:?} is not documented"));
             return errors;

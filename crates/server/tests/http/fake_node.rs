@@ -27,6 +27,7 @@ pub(crate) struct FakeNode {
     pub(crate) lookups_left: Cell<Option<usize>>,
     /// While set, no request gets a reply.
     pub(crate) paused: Cell<bool>,
+    pub(crate) is_starting: Cell<bool>,
     pub(crate) resumed: Notify,
     /// No request gets a reply before this number of requests has arrived.
     pub(crate) awaited: Cell<usize>,
@@ -38,6 +39,10 @@ pub(crate) struct FakeNode {
 }
 
 impl Backend for FakeNode {
+    fn starting(&self) -> Option<String> {
+        self.is_starting.get().then(|| "the node is starting".to_owned())
+    }
+
     async fn request(&self, request: Request, _permit: Permit, _timeout: Duration) -> Reply {
         self.seen.borrow_mut().push(request.clone());
         self.in_flight.set(self.in_flight.get() + 1);

@@ -47,10 +47,10 @@ fn integers_are_incremented() {
         let first = server.request("POST", "/v1/kv/n/incr", &[], "").await;
         assert_eq!(
             (first.status, first.header("etag"), first.text()),
-            (200, Some("\"1\""), "{\"value\":1,\"version\":1}\n")
+            (200, Some("\"1\""), "{\"value\":1,\"version\":1,\"value_text\":\"1\"}\n")
         );
         let second = server.request("POST", "/v1/kv/n/incr?by=-43&timeout=5s", &[], "").await;
-        assert_eq!(second.text(), "{\"value\":-42,\"version\":2}\n");
+        assert_eq!(second.text(), "{\"value\":-42,\"version\":2,\"value_text\":\"-42\"}\n");
         assert_eq!(
             server.request("POST", "/v1/kv/n/incr", &["If-Match: \"1\""], "").await.status,
             412

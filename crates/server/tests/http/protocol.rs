@@ -162,3 +162,13 @@ fn pipelined_requests_are_answered_in_order() {
         assert!(client.is_closed().await);
     });
 }
+
+#[test]
+fn starting_node_sends_no_event_to_a_watcher() {
+    with_server(HttpOptions::default(), |server| async move {
+        server.node.is_starting.set(true);
+        let response = server.request("GET", "/v1/watch", &["Last-Event-ID: abc"], "").await;
+        assert_eq!(response.text(), ": the node is starting\n");
+        assert_eq!(response.header("content-type"), Some("text/event-stream; charset=utf-8"));
+    });
+}

@@ -107,7 +107,7 @@ fn invalid_requests_are_refused() {
                 ("POST", "/v1/cluster/split", &[], "", 400, "bad_parameter"),
                 (
                     "POST",
-                    "/v1/cluster/rebalance?bytes_per_second=10",
+                    "/v1/cluster/rebalance?bytes_per_second=fast",
                     &[],
                     "",
                     400,
@@ -139,6 +139,7 @@ fn invalid_requests_are_refused() {
                     400,
                     "malformed_request",
                 ),
+                ("PUT", "/v1/kv/a", &["Transfer-Encoding: chunked"; 2], "", 501, "not_built"),
                 ("PUT", "/v1/kv/a", &["Transfer-Encoding: gzip, chunked"], "", 501, "not_built"),
                 ("PUT", "/v1/kv/a b", &[], "v", 400, "malformed_request"),
                 ("P T", "/v1/kv/a", &[], "v", 400, "malformed_request"),

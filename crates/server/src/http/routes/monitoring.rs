@@ -9,7 +9,7 @@ use flotilla_api::{ErrorCode, Problem};
 use hyper::StatusCode;
 
 pub(super) fn livez() -> Response {
-    Response::new(StatusCode::OK, "text/plain", "ok\n")
+    Response::new(StatusCode::OK, "text/plain; charset=utf-8", "ok\n")
 }
 
 pub(super) fn readyz<B: Backend>(server: &HttpServer<B>) -> Result<Response, Problem> {

@@ -5,7 +5,7 @@ use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};
 use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
-use crate::http::response::Response;
+use crate::http::response::{EVENT_STREAM, Response};
 use crate::http::response_body::{Next, Step, StepFuture};
 use crate::metrics::add;
 use base64::Engine;
@@ -75,7 +75,7 @@ pub(super) async fn watch<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Re
         watch,
         has_ended: false,
     };
-    Ok(Response::stream("text/event-stream", Box::new(events).step()))
+    Ok(Response::stream(EVENT_STREAM, Box::new(events).step()))
 }
 
 /// The rest of a stream. After any failure it simply ends: the client resumes, and gets the error as a status.
