@@ -35,6 +35,18 @@ pub(crate) fn write_node_metrics(handle: &NodeHandle, exposition: &mut Expositio
         "Wall clock of the machine, in Unix time.",
         clock,
     ));
+    exposition.samples([
+        Sample::measure(
+            "flotilla_time_ahead_seconds",
+            "How far the time that this node uses is ahead of its wall clock.",
+            Duration::from_millis(node.time_ahead_ms).as_secs_f64(),
+        ),
+        Sample::measure(
+            "flotilla_shard_clock_ahead_seconds",
+            "The most that the clock of a shard led here is ahead of that time.",
+            Duration::from_millis(node.shard_clock_ahead_ms).as_secs_f64(),
+        ),
+    ]);
     if let Some(time) = handle.0.certificate.remaining() {
         let (name, help) = (
             "flotilla_certificate_remaining_seconds",
