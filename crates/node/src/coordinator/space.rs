@@ -15,8 +15,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// Values that were returned and not dropped yet. A Redis pipeline keeps them until its slowest
 /// shard answers, and an HTTP response until they are sent.
 pub const RETURNED_BYTES_MAX: usize = 128 << 20;
-/// A transaction with more space is large.
-const MEDIUM_BYTES_MAX: usize = 2 << 20;
+/// A transaction with more space is large. All medium results of a Redis pipeline must fit into
+/// their pool together.
+const MEDIUM_BYTES_MAX: usize = 1 << 20;
 
 /// First tries rarely use their space. Later ones must fit into the queue of a link.
 const FIRST: Limits = Limits { reserved_bytes: 256 << 20, total_bytes: usize::MAX };
