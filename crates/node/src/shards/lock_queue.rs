@@ -155,7 +155,7 @@ impl Replica {
         if self.find_obstacle(&waiting, number, &mut None, cx).is_none() {
             return self.run(waiting, scans, cx, turn);
         }
-        let until = now + self.begin_wait(&waiting, now);
+        let until = now + self.begin_wait(&waiting, cx);
         let mut entry = Entry { number, waiting, until, blocker: None };
         match self.judge(&mut entry, cx) {
             Verdict::Wait if self.has_space_for(&entry.waiting) => self.lock_queue.push(entry),
@@ -172,12 +172,16 @@ impl Replica {
     }
 
     /// Returns how long the request may wait.
-    fn begin_wait(&mut self, waiting: &Waiting, now: Instant) -> Duration {
+    fn begin_wait(&mut self, waiting: &Waiting, cx: &Context) -> Duration {
+        let now = cx.now.instant;
         // A refusal must reach the client's node before that reports an unknown outcome.
         let time = (waiting.expires() - now) * 9 / 10;
         let Waiting::Request(_, request) = waiting else { return time };
         if self.released_by(request).is_some() {
             return self.hold.begin_release(now);
+        }
+        if cx.config.has_fault(PlantedFault::UnorderedWaits) {
+            return time;
         }
         let lowest = request.prepare().and_then(|prepare| prepare.participants.first());
         let has_locks = lowest.is_some_and(|group| *group != self.key.group);
