@@ -2,9 +2,13 @@
 //!
 //! A write is sent to another endpoint only if it was certainly not applied: the connection failed, or the response says so.
 //! Each request has its own connection, because a command makes only one or two.
+//! Each address of a name counts as an endpoint, because it may be another node.
 
 use crate::socket::{Socket, Stream};
-use crate::{Authorities, ClientError, Endpoint, Request, Response, ResponseStream};
+use crate::{
+    Authorities, ClientError, Endpoint, LookupError, Request, Resolver, Response, ResponseStream,
+    dial,
+};
 use bytes::Bytes;
 use flotilla_types::Outcome;
 use http_body_util::{BodyExt, Channel, Either, Full};
@@ -12,8 +16,8 @@ use hyper::Method;
 use hyper::client::conn::http1;
 use hyper::http::response::Parts;
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(3);
@@ -25,6 +29,8 @@ pub struct Client {
     endpoints: Vec<Endpoint>,
     timeout: Duration,
     authorities: Option<Authorities>,
+    resolver: Resolver,
+    address: Option<SocketAddr>,
 }
 
 impl Client {
@@ -34,13 +40,25 @@ impl Client {
     /// If there are no endpoints.
     pub fn new(endpoints: Vec<Endpoint>, timeout: Duration) -> Client {
         assert!(!endpoints.is_empty(), "a client needs an endpoint");
-        Client { endpoints, timeout, authorities: None }
+        Client {
+            endpoints,
+            timeout,
+            authorities: None,
+            resolver: Resolver::default(),
+            address: None,
+        }
     }
 
     /// Needed for endpoints with `https`.
     #[must_use]
     pub fn with_authorities(self, authorities: Option<Authorities>) -> Client {
         Client { authorities, ..self }
+    }
+
+    /// Connects only to this address. Requests and TLS still use the name of the endpoint.
+    #[must_use]
+    pub fn at(self, address: SocketAddr) -> Client {
+        Client { address: Some(address), ..self }
     }
 
     pub fn timeout(&self) -> Duration {
@@ -106,7 +124,9 @@ impl Client {
             tokio::time::sleep(self.timeout).await;
         };
         let exchange = async {
-            let (head, stream) = self.open(endpoint, request, Either::Right(body), time).await?;
+            let mut addresses = self.resolve(endpoint, time.read_by).await?;
+            let (head, stream) =
+                self.open(endpoint, &mut addresses, request, Either::Right(body), time).await?;
             whole(head, stream, Instant::now() + self.timeout).await?.into_success()
         };
         tokio::select! {
@@ -124,54 +144,88 @@ impl Client {
         let mut last = ClientError::OutOfTime { timeout: self.timeout };
         for (endpoint, time) in self.attempts() {
             let by = time.response_by(request);
-            let result = match self
-                .open(endpoint, request, Either::Left(Full::new(request.body.clone())), time)
-                .await
-            {
-                Ok((head, stream)) if head.status.is_success() => read(head, stream, by).await,
-                Ok((head, stream)) => whole(head, stream, by)
-                    .await
-                    .and_then(|response| Err(ClientError::Refused(Box::new(response)))),
-                Err(error) => Err(error),
+            let mut untried = match self.resolve(endpoint, time.read_by).await {
+                Ok(addresses) => addresses,
+                Err(_) if matches!(last, ClientError::Refused(_)) => continue,
+                Err(error) => {
+                    last = error;
+                    continue;
+                }
             };
-            match result {
-                Err(ClientError::Refused(response)) if can_retry(request, &response) => {
-                    last = ClientError::Refused(response)
+            let mut is_first = true;
+            while !untried.is_empty() && Instant::now() < time.read_by {
+                let body = Either::Left(Full::new(request.body.clone()));
+                let result = match self.open(endpoint, &mut untried, request, body, time).await {
+                    Ok((head, stream)) if head.status.is_success() => read(head, stream, by).await,
+                    Ok((head, stream)) => whole(head, stream, by)
+                        .await
+                        .and_then(|response| Err(ClientError::Refused(Box::new(response)))),
+                    Err(error) => Err(error),
+                };
+                match result {
+                    Err(ClientError::Refused(response)) if can_retry(request, &response) => {
+                        last = ClientError::Refused(response)
+                    }
+                    Ok(_) | Err(ClientError::Refused(_)) => return result,
+                    Err(error)
+                        if request.is_write()
+                            && !matches!(
+                                error,
+                                ClientError::Connect { .. } | ClientError::HandshakeTimedOut { .. }
+                            ) =>
+                    {
+                        return Err(ClientError::WriteUnknown(Box::new(error)));
+                    }
+                    // A response explains more than a failed connection.
+                    Err(_) if matches!(last, ClientError::Refused(_)) => {}
+                    // So does the failure of an address that has accepted the connection.
+                    Err(ClientError::Connect { .. }) if !is_first => {}
+                    Err(error) => last = error,
                 }
-                Ok(_) | Err(ClientError::Refused(_)) => return result,
-                Err(error)
-                    if request.is_write()
-                        && !matches!(
-                            error,
-                            ClientError::Connect { .. } | ClientError::HandshakeTimedOut { .. }
-                        ) =>
-                {
-                    return Err(ClientError::WriteUnknown(Box::new(error)));
-                }
-                // A response explains more than a failed connection.
-                Err(_) if matches!(last, ClientError::Refused(_)) => {}
-                Err(error) => last = error,
+                is_first = false;
             }
         }
         Err(last)
     }
 
-    async fn connect(
+    async fn resolve(
         &self,
         endpoint: &Endpoint,
         by: Instant,
+    ) -> Result<Vec<SocketAddr>, ClientError> {
+        if let Some(address) = self.address {
+            return Ok(vec![address]);
+        }
+        let name = endpoint.authority();
+        timeout_at(by, self.resolver.resolve(name))
+            .await
+            .unwrap_or_else(|_| Err(LookupError::new(name, "the resolver did not answer in time")))
+            .map_err(|error| ClientError::Connect {
+                endpoint: endpoint.clone(),
+                source: error.into(),
+            })
+    }
+
+    /// Removes the address that accepts the connection from `untried`, or all if none does.
+    async fn connect(
+        &self,
+        endpoint: &Endpoint,
+        untried: &mut Vec<SocketAddr>,
+        by: Instant,
     ) -> Result<Box<dyn Stream>, ClientError> {
-        let by = by.min(Instant::now() + CONNECT_TIME_MAX);
         let failed = |source| ClientError::Connect { endpoint: endpoint.clone(), source };
-        let connected = timeout_at(by, TcpStream::connect(endpoint.authority())).await;
-        let stream =
+        let addresses = std::mem::take(untried);
+        let connected = timeout_at(by, dial(&addresses, CONNECT_TIME_MAX)).await;
+        let (stream, used) =
             connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(failed)?;
+        untried.extend(addresses.into_iter().filter(|address| *address != used));
         if !endpoint.is_tls() {
             return Ok(Box::new(stream));
         }
         let unknown = "https:// needs --ca: run `sudo flotilla cluster ca > ca.pem` on a node, then pass --ca ca.pem";
         let authorities =
             self.authorities.as_ref().ok_or_else(|| failed(io::Error::other(unknown)))?;
+        let by = by.min(Instant::now() + CONNECT_TIME_MAX);
         let secured = timeout_at(by, authorities.connect(endpoint.host(), stream)).await;
         Ok(Box::new(
             secured
@@ -198,11 +252,12 @@ impl Client {
     async fn open(
         &self,
         endpoint: &Endpoint,
+        untried: &mut Vec<SocketAddr>,
         request: &Request,
         body: Either<Full<Bytes>, Channel<Bytes>>,
         time: AttemptTime,
     ) -> Result<(Parts, ResponseStream), ClientError> {
-        let socket = self.connect(endpoint, time.read_by).await?;
+        let socket = self.connect(endpoint, untried, time.read_by).await?;
         let by = time.response_by(request);
         let path = request.path_with_timeout(by.saturating_duration_since(Instant::now()));
         let mut message = hyper::Request::builder()

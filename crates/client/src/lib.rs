@@ -5,25 +5,30 @@
 //! - [`Connection`] is one raw connection that costs as little CPU time as possible. `flotilla bench` and the fault
 //!   tests use it.
 //!
-//! All speak HTTP/1.1, and `Client` also HTTPS.
+//! All speak HTTP/1.1, and `Client` also HTTPS. [`Resolver`] and [`dial()`] turn a name into a
+//! connection, also for the links between nodes.
 
 mod authorities;
 mod client;
 mod connection;
+mod dial;
 mod endpoint;
 mod error;
 mod node_client;
 mod request;
+mod resolver;
 mod response;
 mod socket;
 
 pub use authorities::{Authorities, CLUSTER_NAME};
 pub use client::Client;
 pub use connection::{Connection, RawResponse, encode_command, encode_request};
+pub use dial::dial;
 pub use endpoint::Endpoint;
 pub use error::ClientError;
 pub use hyper::Method;
 pub use node_client::{NodeClient, WriteError, lacks_headers};
 pub use request::Request;
+pub use resolver::{LookupError, Resolver, look_up};
 pub use response::{ProblemDocument, Response, ResponseStream};
 pub use socket::Stream;

@@ -113,3 +113,24 @@ fn failures_are_distinguished() {
         assert!(matches!(error, ClientError::Refused(_)), "{error:?}");
     });
 }
+
+#[test]
+fn write_goes_to_the_next_address_of_a_name_only_if_it_was_not_applied() {
+    // The name lists the ports of its addresses.
+    let resolver = Resolver::with(|name| {
+        let ports = name.trim_end_matches(":1").split('-');
+        Ok(ports.map(|port| format!("127.0.0.1:{port}").parse().expect("a port")).collect())
+    });
+    run(async {
+        for (response, status, repeats) in [(NOT_APPLIED, 200, 1), (UNKNOWN, 503, 0)] {
+            let (first, _) = serve(response).await;
+            let (second, requests) = serve(OK).await;
+            let ports = [first, second].map(|at| at.authority().replace("127.0.0.1:", ""));
+            let name = format!("{}:1", ports.join("-")).parse().expect("a name");
+            let mut client = Client::new(vec![name], Duration::from_secs(20));
+            client.resolver = resolver.clone();
+            assert_eq!(client.send(&put()).await.expect("a response").status, status);
+            assert_eq!(requests.get(), repeats);
+        }
+    });
+}

@@ -1,15 +1,14 @@
 //! `flotilla bench`: generates load and prints throughput, latency and CPU time.
 
 use super::{CommandError, Target, print_line};
-use anyhow::Context;
 use clap::{Args, ValueEnum};
 use flotilla::load::{Distribution, LoadPlan, Protocol, ShardMap, preload, run};
 use flotilla_api::http::parse_duration;
-use flotilla_client::Endpoint;
+use flotilla_client::{Resolver, dial};
 use flotilla_types::ByteSize;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -112,14 +111,26 @@ impl BenchArgs {
 
     async fn plan(&self) -> Result<LoadPlan, CommandError> {
         let endpoints = self.target.endpoints();
-        let targets: Vec<SocketAddr> = endpoints.iter().map(resolve).collect::<Result<_, _>>()?;
+        let resolver = Resolver::default();
+        let mut targets = Vec::new();
+        for endpoint in &endpoints {
+            let addresses = resolver.resolve(endpoint.authority()).await?;
+            targets.push(choose_address(&addresses, self.target.timeout).await);
+        }
         if self.leader_direct && ![0, targets.len()].contains(&self.redis.len()) {
             return Err(CommandError::Usage(
                 "with --leader-direct, --redis needs one address for each endpoint".to_owned(),
             ));
         }
         let leaders = if self.leader_direct {
-            let status = self.target.cluster_status().await?;
+            let mut status = self.target.cluster_status().await?;
+            // Nodes may advertise names.
+            for http in status.nodes.iter_mut().filter_map(|node| node.http.as_mut()) {
+                let addresses = resolver.resolve(http).await.unwrap_or_default();
+                if let Some(target) = targets.iter().find(|target| addresses.contains(target)) {
+                    *http = target.to_string();
+                }
+            }
             Some(
                 ShardMap::of(&status, &targets)
                     .map_err(|error| CommandError::Usage(format!("--leader-direct: {error}")))?,
@@ -161,15 +172,12 @@ impl BenchArgs {
     }
 }
 
-fn resolve(endpoint: &Endpoint) -> anyhow::Result<SocketAddr> {
-    let addresses = endpoint
-        .authority()
-        .to_socket_addrs()
-        .with_context(|| format!("cannot resolve {endpoint}"))?;
-    // `localhost` may also be an IPv6 address, but nodes listen on 127.0.0.1 by default.
-    let addresses: Vec<SocketAddr> = addresses.collect();
-    let first = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
-    first.copied().with_context(|| format!("{endpoint} has no address"))
+/// The address of a name that accepts connections. If the node is down, the run counts failures.
+async fn choose_address(addresses: &[SocketAddr], time_max: Duration) -> SocketAddr {
+    if let [only] = addresses {
+        return *only;
+    }
+    dial(addresses, time_max).await.map_or(addresses[0], |(_, address)| address)
 }
 
 fn progress_bar() -> ProgressBar {
