@@ -2,23 +2,43 @@
 //!
 //! Flags override `FLOTILLA_*` variables, which override the file of `--config`. The server checks all settings.
 
+mod logging;
+
+use super::CommandError;
 use super::environment::{unknown_variable, unknown_variables};
-use super::{CommandError, print_line};
 use clap::ArgMatches;
 use flotilla::local_cluster::free_addresses;
+use flotilla_api::printable;
 use flotilla_node::boot::StartKind;
 use flotilla_server::first_access::FirstAccess;
 use flotilla_server::server::{Started, serve_blocking};
-use flotilla_server::{ConfigError, LogFormat, ServerConfig, Settings, is_loopback};
+use flotilla_server::{
+    ConfigError, LogFormat, ServerConfig, Settings, is_loopback, output, shutdown,
+};
+use logging::log_to_stderr;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
-use tracing_subscriber::EnvFilter;
 
 /// `flags` are those of `settings`. They override the file of `--config`.
 pub(super) fn run(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandError> {
+    shutdown::ignore_output_signals();
+    // The caller would wait for a blocked standard error, and the process would never end.
+    let code = serve(settings, flags).unwrap_or_else(|error| {
+        let message = match &error {
+            CommandError::Usage(message) => message.clone(),
+            CommandError::Failed(error) => format!("{error:#}"),
+        };
+        output::STDERR.push(format!("flotilla: {}\n", printable::message(&message)));
+        error.exit_code()
+    });
+    output::flush();
+    Ok(code)
+}
+
+fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandError> {
     hide_join_token()?;
     let settings = settings.load(flags).map_err(|error| usage(&error))?;
     let format = settings.log_format.unwrap_or_default();
@@ -66,7 +86,7 @@ fn usage(error: &ConfigError) -> CommandError {
     CommandError::Usage(error.to_string())
 }
 
-/// Prints where the node runs and how to start the next one. The node also serves if standard output is closed.
+/// Prints where the node runs and how to start the next one.
 fn announce(started: &Started, data_dir: &Path) {
     let how = match started.kind {
         StartKind::CreatedCluster => "has created cluster",
@@ -74,26 +94,25 @@ fn announce(started: &Started, data_dir: &Path) {
         StartKind::Restarted => "has restarted with the data of cluster",
     };
     let (http, peer) = (&started.advertised_http, &started.advertised_peer);
-    let _ = print_line(&format!(
-        "node {} {how} {}; its data is in {}",
-        started.name,
-        started.cluster,
-        data_dir.display()
-    ));
+    let data_dir = printable::message(&data_dir.to_string_lossy());
     let scheme = if started.requires_tls { "https" } else { "http" };
-    let _ = print_line(&format!("{scheme}://{http}  (other nodes reach it at {peer})"));
+    let mut lines = vec![
+        format!("node {} {how} {}; its data is in {data_dir}", started.name, started.cluster),
+        format!("{scheme}://{http}  (other nodes reach it at {peer})"),
+    ];
     if let Some(address) = &started.advertised_resp {
-        let _ = print_line(&format!("Redis clients reach it at {address}"));
+        lines.push(format!("Redis clients reach it at {address}"));
     }
     if let Some(FirstAccess { admin, .. }) = &started.first_access {
-        let _ = print_line(&format!("admin token, shown only once: {}", admin.as_str()));
+        lines.push(format!("admin token, shown only once: {}", admin.as_str()));
     }
     if started.kind == StartKind::CreatedCluster {
-        let _ = print_line(&next_node(started, &data_dir.display().to_string()));
+        lines.push(next_node(started, &data_dir));
         if started.advertised_resp.is_some() {
-            let _ = print_line("For Redis clients, give each node its own --resp-addr.");
+            lines.push("For Redis clients, give each node its own --resp-addr.".to_owned());
         }
     }
+    output::STDOUT.push(lines.join("\n") + "\n");
 }
 
 const JOIN_ADVICE: &str = "On this machine, `flotilla cluster join-token` lets other nodes join, and `flotilla user create` adds users.";
@@ -144,56 +163,6 @@ fn next_node(started: &Started, data_dir: &str) -> String {
             format!(
                 "Nodes on other machines cannot join: {flag} is on loopback and {other} is not. Start this node with both on the same address."
             )
-        }
-    }
-}
-
-fn log_to_stderr(level: &str, format: LogFormat) -> Result<(), CommandError> {
-    let filter = parse_filter(level)
-        .map_err(|error| CommandError::Usage(format!("--log-level {level:?}: {error}")))?;
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    match format {
-        LogFormat::Text => subscriber.with_ansi(std::io::stderr().is_terminal()).init(),
-        LogFormat::Json => subscriber
-            .json()
-            .flatten_event(true)
-            .with_span_list(false)
-            .with_current_span(false)
-            .init(),
-    }
-    Ok(())
-}
-
-/// Parses levels and `module=level`, separated by commas.
-fn parse_filter(text: &str) -> Result<EnvFilter, String> {
-    let parts: Vec<&str> = text.split(',').map(str::trim).collect();
-    for part in &parts {
-        // The library would accept a misspelled level as the name of a module.
-        let level = part.rsplit_once('=').map_or(*part, |(_, level)| level);
-        if !["off", "error", "warn", "info", "debug", "trace"]
-            .contains(&level.to_ascii_lowercase().as_str())
-        {
-            return Err(format!(
-                "invalid level {level:?}: expected error, warn, info, debug, trace or off, or MODULE=LEVEL"
-            ));
-        }
-    }
-    EnvFilter::try_new(parts.join(",")).map_err(|error| error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn filter_has_levels_and_modules() {
-        for filter in
-            ["info", "INFO", "off", "warn,flotilla_server::peer=debug", "info, flotilla_node=trace"]
-        {
-            assert!(parse_filter(filter).is_ok(), "{filter}");
-        }
-        for filter in ["", "wran", "flotilla_node", "info,", "flotilla_node=loud", "info;debug"] {
-            assert!(parse_filter(filter).is_err(), "{filter}");
         }
     }
 }
