@@ -337,6 +337,7 @@ pub async fn run(
     running.spawn_local(driver.run());
     let stopped = tokio::select! {
         stopped = running.join_all() => stopped,
+        reason = links.superseded() => vec![Err(duplicate_error(&reason, &config))],
         never = announce => never,
         never = stop => never,
     };
@@ -397,6 +398,14 @@ fn listen(
     let listener = peer::bind(address).map_err(refuse)?;
     let bound = listener.local_addr().map_err(refuse)?;
     Ok((listener, bound))
+}
+
+fn duplicate_error(reason: &str, config: &ServerConfig) -> String {
+    format!(
+        "{reason}: one data directory is a copy of the other, and the cluster uses that process; \
+         do not start {} again, and use an empty data directory to join as another node",
+        config.data_dir.display()
+    )
 }
 
 /// Deletes a damaged store that was set aside after all its replicas are replaced. If the cluster was ever recovered, an operator

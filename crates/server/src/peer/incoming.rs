@@ -1,7 +1,7 @@
 //! Accepts connections from peers and receives their messages.
 //!
 //! Connections and handshakes are limited, and each frame is checked. If a peer opens a second connection for a channel, it
-//! replaces the first one.
+//! replaces the first one, unless that belongs to another process that still runs.
 
 use super::frame::FrameReader;
 use super::handshake::{self, Answer, Hello};
@@ -32,7 +32,9 @@ const READ_TURN_BYTES: usize = 1 << 20;
 
 /// The newest connection of a peer and channel.
 pub(super) struct Current {
-    incarnation: u64,
+    pub(super) incarnation: u64,
+    /// From its hello.
+    pub(super) address: Option<String>,
     number: u64,
     /// False once a newer connection has replaced it.
     is_current: Rc<Cell<bool>>,
@@ -129,7 +131,15 @@ async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
         socket::set_options(&stream)?;
         let mut stream = Socket::accept(stream, &links.0.acceptor).await?;
         let hello = handshake::accept(&mut stream).await?;
-        let answer = links.answer(&hello, stream.peer_key().as_deref());
+        let key = stream.peer_key();
+        let mut answer = links.answer(&hello, key.as_deref());
+        if matches!(answer, Answer::Accepted { .. }) {
+            answer = match links.find_duplicate(&hello).await {
+                Some(reason) => Answer::Refused { reason },
+                // The node may have been removed meanwhile.
+                None => links.answer(&hello, key.as_deref()),
+            };
+        }
         handshake::answer(&mut stream, &answer).await?;
         Ok::<_, handshake::HandshakeError>((hello, answer, stream))
     };
@@ -170,6 +180,9 @@ async fn serve(links: Links, hello: Hello, stream: Socket) {
     };
     if let Some(old) = replaced {
         old.end();
+        if main && old.incarnation != hello.incarnation {
+            links.leave_process(hello.node);
+        }
         if main {
             links.main_changed(hello.node, false);
         }
@@ -185,13 +198,14 @@ async fn serve(links: Links, hello: Hello, stream: Socket) {
     let (incarnation, number) = (hello.incarnation, hello.number);
     let current = Current {
         incarnation,
+        address: hello.address,
         number,
         is_current: Rc::clone(&is_current),
         task: task.abort_handle(),
     };
     links.0.incoming.borrow_mut().insert(key, current);
-    links.note_address(hello.node, hello.address);
     if main {
+        links.follow_address(hello.node);
         links.main_changed(hello.node, false);
         links.dial_now(hello.node);
     }

@@ -10,10 +10,12 @@
 //! - [`frame`]: encoding of messages; [`handshake`]: the first bytes of a connection
 //! - [`outgoing`]: dialing and sending, with [`connection`]; [`incoming`]: listening and receiving
 //! - [`reach`]: checks the address of a joining node; [`socket`]: socket options
+//! - [`duplicate`]: two processes with one node id
 //!
 //! Links use TLS, and each node proves the key that the cluster lists for it. Two nodes omit TLS if both accept plain connections.
 
 mod connection;
+mod duplicate;
 pub mod frame;
 pub mod handshake;
 mod incoming;
@@ -31,6 +33,7 @@ use crate::mailbox::Inbox;
 use crate::tls::Acceptor;
 use crate::tls::{NodeKey, TlsError};
 use crate::unread_replies::too_many_unread;
+use flotilla_client::Resolver;
 use flotilla_node::effect::PeerAddress;
 use flotilla_node::event::Event;
 use flotilla_node::protocol::message::{Channel, PeerMessage};
@@ -43,6 +46,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use tokio::sync::SetOnce;
 
 #[derive(Clone, Debug)]
 pub struct LinkOptions {
@@ -60,7 +64,9 @@ pub struct LinkOptions {
     /// Limit for handshakes in progress, and for plain connections of unknown nodes.
     pub connections_max: usize,
     pub handshake_time_max: Duration,
+    /// For each address of a peer. The lookup of its name has no limit.
     pub connect_time_max: Duration,
+    pub resolver: Resolver,
 }
 
 impl LinkOptions {
@@ -75,6 +81,7 @@ impl LinkOptions {
             connections_max: 512,
             handshake_time_max: Duration::from_secs(5),
             connect_time_max: Duration::from_secs(2),
+            resolver: Resolver::default(),
         }
     }
 }
@@ -140,6 +147,8 @@ struct Shared {
     refused: Cell<u64>,
     /// Messages to nodes that are not peers.
     misdirected: Cell<u64>,
+    /// Set when this process must exit in favor of another one with its id.
+    duplicate: SetOnce<String>,
 }
 
 struct Peer {
@@ -147,6 +156,8 @@ struct Peer {
     bulk: Outgoing,
     count: PeerCount,
     reported: Reported,
+    /// Since when it refuses this process because it is linked with another one of the same id.
+    prefers_other_since: Option<tokio::time::Instant>,
 }
 
 /// The state of a link that was last reported to the node.
@@ -187,6 +198,7 @@ impl Links {
             counts: RefCell::default(),
             refused: Cell::new(0),
             misdirected: Cell::new(0),
+            duplicate: SetOnce::new(),
         })))
     }
 
@@ -200,23 +212,46 @@ impl Links {
         self.0.removed.replace(removed);
     }
 
-    /// Reports a peer's address from its handshake if it is new.
-    fn note_address(&self, node: NodeId, address: Option<String>) {
-        let Some(address) = address else { return };
-        let is_new =
-            self.0.peers.borrow().get(&node).is_some_and(|peer| !peer.main.is_at(&address));
-        if is_new {
+    /// The address in the hello of a node's main connection, while that is open.
+    fn announced_address(&self, node: NodeId) -> Option<String> {
+        let key = (node, incoming::channel_number(Channel::Main));
+        self.0.incoming.borrow().get(&key)?.address.clone()
+    }
+
+    /// Dials a peer at the address of its hello if that is new, and reports it to the node.
+    fn follow_address(&self, node: NodeId) {
+        let peers = self.0.peers.borrow();
+        if let Some(peer) = peers.get(&node)
+            && let Some(address) = self.announced_address(node)
+            && !peer.main.is_at(&address)
+        {
+            peer.main.move_to(&address);
+            peer.bulk.move_to(&address);
             self.0.inbox.push(Event::PeerAt { peer: node, address });
         }
     }
 
-    /// Sets the peers and their addresses.
+    /// Ends the other connections with a process whose main connection was replaced. Otherwise,
+    /// this node could send to one process and hear from another.
+    fn leave_process(&self, node: NodeId) {
+        let bulk = (node, incoming::channel_number(Channel::Bulk));
+        if let Some(current) = self.0.incoming.borrow().get(&bulk) {
+            current.close();
+        }
+        if let Some(peer) = self.0.peers.borrow().get(&node) {
+            peer.main.reconnect();
+            peer.bulk.reconnect();
+        }
+    }
+
+    /// Sets the peers and their addresses. The address in a connected peer's hello takes precedence.
     pub fn set_peers(&self, desired: Vec<(NodeId, PeerAddress)>) {
         let desired: BTreeMap<NodeId, PeerAddress> =
             desired.into_iter().filter(|(node, _)| *node != self.0.options.node).collect();
         let mut peers = self.0.peers.borrow_mut();
         peers.retain(|node, _| desired.contains_key(node));
-        for (node, address) in desired {
+        let mut added = Vec::new();
+        for (node, mut address) in desired {
             if let Some(peer) = peers.get(&node) {
                 if !peer.main.has_key(&address.security.public_key) {
                     self.0
@@ -224,18 +259,34 @@ impl Links {
                         .borrow()
                         .range((node, 0)..=(node, u8::MAX))
                         .for_each(|(_, current)| current.close());
+                } else if let Some(announced) = self.announced_address(node) {
+                    address.address = announced;
                 }
                 peer.main.set_address(&address);
                 peer.bulk.set_address(&address);
             } else {
+                added.push(node);
                 let count = self.count_of(node);
                 let dial =
                     |channel| Outgoing::start(self, node, channel, &address, Rc::clone(&count));
                 let (main, bulk) = (dial(Channel::Main), dial(Channel::Bulk));
-                peers.insert(node, Peer { main, bulk, count, reported: Reported::Nothing });
+                peers.insert(
+                    node,
+                    Peer {
+                        main,
+                        bulk,
+                        count,
+                        reported: Reported::Nothing,
+                        prefers_other_since: None,
+                    },
+                );
             }
         }
         drop(peers);
+        // A node says hello only once, possibly before it is a peer.
+        for node in added {
+            self.follow_address(node);
+        }
         self.drop_unused_counts();
     }
 

@@ -9,6 +9,7 @@
 use super::connection::{self, Encryption};
 use super::handshake::{self, Answer, Hello};
 use super::{Links, PeerCount, count, frame::FrameWriter, socket};
+use flotilla_client::dial;
 use flotilla_node::effect::PeerAddress;
 use flotilla_node::protocol::message::{Channel, PeerMessage};
 use flotilla_types::{GroupId, NodeId};
@@ -118,6 +119,21 @@ impl Outgoing {
         }
     }
 
+    /// Changes the address at once.
+    pub(super) fn move_to(&self, address: &str) {
+        address.clone_into(&mut self.shared.state.borrow_mut().address.address);
+        self.reconnect();
+    }
+
+    /// Ends the connection, if there is one, and dials again.
+    pub(super) fn reconnect(&self) {
+        let mut state = self.shared.state.borrow_mut();
+        if state.stream.is_some() {
+            state.broken = Some(io::Error::other("the peer has another address or process"));
+        }
+        self.shared.work.notify_one();
+    }
+
     pub(super) fn is_at(&self, address: &str) -> bool {
         self.shared.state.borrow().address.address == address
     }
@@ -221,6 +237,17 @@ impl State {
     }
 }
 
+impl Shared {
+    /// Resolves when the peer's address is no longer `address`. Sets `was_woken` if it takes a
+    /// notification that has another reason.
+    async fn moved_from(&self, address: &str, was_woken: &mut bool) {
+        while self.state.borrow().address.address == address {
+            self.work.notified().await;
+            *was_woken = true;
+        }
+    }
+}
+
 /// Dials and serves connections until [`Outgoing`] is dropped.
 async fn run(links: Links, shared: Rc<Shared>) {
     let (peer, bulk) = (shared.peer, shared.channel == Channel::Bulk);
@@ -232,7 +259,20 @@ async fn run(links: Links, shared: Rc<Shared>) {
             }
         }
         let address = shared.state.borrow().address.clone();
-        let refused = match connect(&links, &shared, &address).await {
+        let mut was_woken = false;
+        let connected = tokio::select! {
+            biased;
+            // The lookup of an old name may take long, and another process may run there.
+            () = shared.moved_from(&address.address, &mut was_woken) => continue,
+            connected = connect(&links, &shared, &address) => connected,
+        };
+        if was_woken {
+            shared.work.notify_one();
+        }
+        if !bulk {
+            links.note_refusal(peer, connected.as_ref().err().and_then(NotConnected::rejection));
+        }
+        let refused = match connected {
             Ok((stream, encryption)) => {
                 let (since, stream) = (Instant::now(), Rc::new(stream));
                 count(&shared.count, |stats| stats.connects += 1);
@@ -320,6 +360,15 @@ enum NotConnected {
     Unknown,
 }
 
+impl NotConnected {
+    fn rejection(&self) -> Option<&str> {
+        match self {
+            NotConnected::Rejected(reason) => Some(reason),
+            _ => None,
+        }
+    }
+}
+
 async fn connect(
     links: &Links,
     shared: &Shared,
@@ -327,14 +376,17 @@ async fn connect(
 ) -> Result<(TcpStream, Encryption), NotConnected> {
     let options = &links.0.options;
     let slow = || NotConnected::Io(ErrorKind::TimedOut.into());
-    let stream = match timeout(options.connect_time_max, TcpStream::connect(&address.address)).await
-    {
-        Err(_) => return Err(slow()),
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+    let resolved = options.resolver.resolve(&address.address).await;
+    if let Some(failure) = options.resolver.failure(&address.address) {
+        links.warn_once(format!("link to node {}: {failure}", shared.peer));
+    }
+    let addresses = resolved.map_err(|error| NotConnected::Io(error.into()))?;
+    let stream = match dial(&addresses, options.connect_time_max).await {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
             return Err(NotConnected::Refused);
         }
-        Ok(Err(error)) => return Err(NotConnected::Io(error)),
-        Ok(Ok(stream)) => stream,
+        Err(error) => return Err(NotConnected::Io(error)),
+        Ok((stream, _)) => stream,
     };
     socket::set_options(&stream).map_err(NotConnected::Io)?;
     let hello = Hello {

@@ -8,6 +8,7 @@ use super::handshake::{self, Answer, Hello};
 use super::{Links, connection, socket};
 use crate::tls::Acceptor;
 use crate::tls::Socket;
+use flotilla_client::{Resolver, dial};
 use flotilla_node::effect::PeerAddress;
 use flotilla_node::protocol::message::Channel;
 use flotilla_node::protocol::request::NodeProfile;
@@ -47,9 +48,10 @@ pub async fn answer_while_joining(listener: &TcpListener, node: NodeId, tls: &Ac
 
 /// Whether a node with this id runs at `address`. It answers this also without TLS.
 pub async fn runs_at(address: &str, cluster: ClusterId, node: NodeId) -> bool {
+    let Ok(mut stream) = open(&Resolver::default(), address, RUNS_TIME_MAX).await else {
+        return false;
+    };
     let ask = async {
-        let mut stream = TcpStream::connect(address).await.ok()?;
-        socket::set_options(&stream).ok()?;
         let hello = Hello {
             formats: handshake::LINK_FORMATS,
             cluster,
@@ -65,6 +67,14 @@ pub async fn runs_at(address: &str, cluster: ClusterId, node: NodeId) -> bool {
     matches!(timeout(RUNS_TIME_MAX, ask).await, Ok(Some(Answer::Yourself)))
 }
 
+/// `time_max` does not include the lookup.
+async fn open(resolver: &Resolver, address: &str, time_max: Duration) -> io::Result<TcpStream> {
+    let addresses = resolver.resolve(address).await?;
+    let (stream, _) = dial(&addresses, time_max).await?;
+    socket::set_options(&stream)?;
+    Ok(stream)
+}
+
 impl Links {
     /// Connects to both addresses of a joining node.
     ///
@@ -73,25 +83,20 @@ impl Links {
     pub async fn reach(&self, node: NodeId, profile: &NodeProfile) -> Result<(), String> {
         let NodeProfile { peer, http, security, .. } = profile;
         let address = PeerAddress { address: peer.clone(), security: security.clone() };
-        let late = || "no answer".to_owned();
-        let found = timeout(REACH_TIME_MAX, self.reach_peer(node, &address))
-            .await
-            .unwrap_or_else(|_| Err(late()));
-        found.map_err(|found| format!("{peer} (--advertise-peer, or --peer-addr): {found}"))?;
         // The node's HTTP server already listens, but may not answer yet.
-        let connected = timeout(REACH_TIME_MAX, TcpStream::connect(http))
-            .await
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let connecting = open(&self.0.options.resolver, http, REACH_TIME_MAX);
+        let (found, connected) = tokio::join!(self.reach_peer(node, &address), connecting);
+        found.map_err(|found| format!("{peer} (--advertise-peer, or --peer-addr): {found}"))?;
         connected
             .map(|_| ())
             .map_err(|error| format!("{http} (--advertise-http, or --http-addr): {error}"))
     }
 
     async fn reach_peer(&self, node: NodeId, address: &PeerAddress) -> Result<(), String> {
-        let stream =
-            TcpStream::connect(&address.address).await.map_err(|error| error.to_string())?;
-        socket::set_options(&stream).map_err(|error| error.to_string())?;
         let options = &self.0.options;
+        let stream = open(&options.resolver, &address.address, REACH_TIME_MAX)
+            .await
+            .map_err(|error| error.to_string())?;
         let hello = Hello {
             formats: handshake::LINK_FORMATS,
             cluster: options.cluster,
@@ -103,8 +108,9 @@ impl Links {
             channel: Channel::Main,
             address: None,
         };
-        match connection::greet(options, address, stream, &hello).await.map(|(_, _, answer)| answer)
-        {
+        let greeting = connection::greet(options, address, stream, &hello);
+        let greeted = timeout(REACH_TIME_MAX, greeting).await.map_err(|_| "no answer")?;
+        match greeted.map(|(_, _, answer)| answer) {
             Ok(Answer::Joining) => Ok(()),
             // It is a member: it sent the join request to two members, or has a new address.
             Ok(Answer::Accepted { .. } | Answer::Unknown) => Ok(()),

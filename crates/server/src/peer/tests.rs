@@ -1,5 +1,7 @@
 //! Tests links over loopback sockets, between nodes and with invalid clients.
 
+mod addresses;
+
 use super::handshake::{self, Answer, Hello, LINK_FORMATS};
 use super::*;
 use bytes::{BufMut, Bytes, BytesMut};

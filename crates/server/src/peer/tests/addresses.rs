@@ -1,0 +1,48 @@
+//! Finding the right process of a peer.
+
+use super::*;
+
+#[test]
+fn address_in_a_hello_before_the_first_turn_is_used() {
+    run(|| async {
+        let end = End::new(2);
+        let [old, new] = [End::new(8), End::new(1)];
+        let address = new.address.address.clone();
+        let _early = dial(&end, &Hello { address: Some(address.clone()), ..hello(&end, 1) }).await;
+        while end.links.0.incoming.borrow().is_empty() {
+            tokio::task::yield_now().await;
+        }
+        // The second list is that of a control state with the old address.
+        for _ in 0..2 {
+            end.links.set_peers(vec![(new.node, old.address.clone())]);
+            assert!(end.links.0.peers.borrow()[&new.node].main.is_at(&address));
+        }
+        assert_eq!(end.next().await, format!("1 at {address}"));
+        assert_eq!(end.next().await, "up 1");
+    });
+}
+
+#[test]
+fn silent_process_is_replaced_but_one_that_sends_is_not() {
+    run(|| async {
+        let (a, b) = linked().await;
+        let sending = async {
+            loop {
+                a.send(&b, &gone(1));
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let refusals = async {
+            for channel in [Channel::Main, Channel::Bulk] {
+                let reason = refusal(&b, Hello { channel, ..hello(&b, 1) }).await;
+                assert!(reason.starts_with("another process runs with this node's id"), "{reason}");
+            }
+        };
+        tokio::select! {
+            () = sending => {}
+            () = refusals => {}
+        }
+        assert_eq!(counted(&a).connects, 1, "its link was not interrupted");
+        assert!(matches!(dial(&b, &hello(&b, 2)).await.1, Answer::Accepted { .. }));
+    });
+}
