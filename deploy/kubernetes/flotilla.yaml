@@ -48,7 +48,9 @@ spec:
             - {name: FLOTILLA_ADVERTISE_HTTP, value: "$(FLOTILLA_NAME).flotilla:7070"}
             - {name: FLOTILLA_ADVERTISE_PEER, value: "$(FLOTILLA_NAME).flotilla:7071"}
             - {name: FLOTILLA_HOST_NAMES, value: "flotilla,flotilla.default.svc,flotilla.default.svc.cluster.local"}
-            # Without this secret, the first pod creates the cluster. With it, each new pod joins.
+            - {name: FLOTILLA_FIRST_NODE, value: flotilla-0}
+            # With this secret, each new pod joins. Without it, flotilla-0 creates the cluster, and
+            # the other pods exit and are restarted.
             - {name: FLOTILLA_JOIN, valueFrom: {secretKeyRef: {name: flotilla-join, key: FLOTILLA_JOIN, optional: true}}}
             - {name: FLOTILLA_JOIN_TOKEN, valueFrom: {secretKeyRef: {name: flotilla-join, key: FLOTILLA_JOIN_TOKEN, optional: true}}}
           ports:

@@ -54,6 +54,8 @@ pub struct ServerConfig {
     pub host_names: Vec<String>,
     /// HTTP addresses of members.
     pub join: Vec<Endpoint>,
+    /// The name of the only node that may create a cluster. By default, any node may.
+    pub first_node: Option<String>,
     pub join_token: Option<Token>,
     /// Set if the token file is unusable. A member can still restart, but a new node must not join.
     pub join_token_error: Option<ConfigError>,
@@ -113,6 +115,23 @@ pub enum ConfigError {
         "--join with https:// needs --join-token: run `flotilla cluster join-token` on a machine of the cluster"
     )]
     NoJoinToken,
+    #[error(
+        "only {0} may create the cluster (--first-node): start this node with --join, and with a \
+         token from `flotilla cluster join-token`"
+    )]
+    NotFirstNode(String),
+}
+
+impl ServerConfig {
+    /// Whether a node without a cluster and without `--join` may create one.
+    pub(crate) fn check_may_create(&self) -> Result<(), ConfigError> {
+        if let Some(first) = &self.first_node
+            && self.name.as_ref() != Some(first)
+        {
+            return Err(ConfigError::NotFirstNode(first.clone()));
+        }
+        Ok(())
+    }
 }
 
 impl Settings {
@@ -127,6 +146,9 @@ impl Settings {
             .unwrap_or_else(default_data_dir);
         if let Some(name) = &self.name {
             check_name("--name", name)?;
+        }
+        if let Some(name) = &self.first_node {
+            check_name("--first-node", name)?;
         }
         let zone = self.zone.unwrap_or_else(|| "default".to_owned());
         check_name("--zone", &zone)?;
@@ -229,7 +251,7 @@ impl Settings {
             size("--value-bytes-max", self.value_bytes_max, 8 << 20, 1, VALUE_BYTES_CEILING)?;
         // Otherwise, each large value would make watches and migrations start over.
         let history_bytes_min = (2 * value_bytes_max.0).max(1 << 20);
-        Ok(ServerConfig {
+        let config = ServerConfig {
             audit_log,
             data_dir,
             name: self.name,
@@ -240,6 +262,7 @@ impl Settings {
             redis,
             host_names,
             join,
+            first_node: self.first_node,
             join_token,
             join_token_error,
             certificate: self
@@ -324,7 +347,11 @@ impl Settings {
                     u64::MAX,
                 )?,
             },
-        })
+        };
+        if config.join.is_empty() && !has_data {
+            config.check_may_create()?;
+        }
+        Ok(config)
     }
 }
 

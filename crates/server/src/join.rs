@@ -1,22 +1,30 @@
 //! Asks the nodes of `--join` to add this node to their cluster, or which cluster it is.
 
+mod round;
+
 use crate::config::ServerConfig;
 use crate::error::chain;
 use crate::http::join::{decode_answer, encode_request};
+use crate::loopback::is_loopback;
 use crate::start_progress::StartProgress;
 use crate::tls::{NodeKey, to_pem};
 use bytes::Bytes;
 use flotilla_api::{ErrorCode, Token};
-use flotilla_client::{Authorities, Client, ClientError, Endpoint, Method, Request, Response};
+use flotilla_client::{
+    Authorities, Client, ClientError, Endpoint, Method, Request, Resolver, Response,
+};
 use flotilla_node::cluster_health::HealthLevel;
 use flotilla_node::control::ControlState;
 use flotilla_node::protocol::request::JoinRequest;
 use flotilla_node::status::{ClusterStatus, ShardStatus};
 use flotilla_types::{ClusterId, NodeId};
+use round::{Round, Seed};
 use serde_json::Value;
 use std::io;
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// After this time without a join, the start fails.
 pub const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
@@ -25,7 +33,7 @@ const JOIN_REQUEST_TIME_MAX: Duration = Duration::from_secs(12);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// With `--replace`, the old node may have stopped only a moment ago. The cluster has this time to notice it.
 const REPLACE_WAIT_MAX: Duration = Duration::from_secs(15);
-/// Limit of all requests of a node that already has data.
+/// Limit of all requests of a node that already has data, without the lookups of names.
 const FIND_TIME_MAX: Duration = Duration::from_secs(2);
 /// After this time, the status shows the effects of a lost node.
 const DOWN_MS_MIN: u64 = 3_000;
@@ -37,6 +45,9 @@ const ASK_TIME_MAX: Duration = Duration::from_secs(15);
 pub struct Seeds {
     endpoints: Vec<Endpoint>,
     authorities: Option<Authorities>,
+    resolver: Resolver,
+    /// This node's HTTP listener, which is not a seed.
+    listener: SocketAddr,
 }
 
 impl Seeds {
@@ -48,7 +59,7 @@ impl Seeds {
             .filter(Token::is_for_join)
             .map(Authorities::of_cluster)
             .transpose()?;
-        Ok(Seeds::new(&config.join, config.join_token.as_ref(), authorities))
+        Ok(Seeds::new(config.http_addr, &config.join, config.join_token.as_ref(), authorities))
     }
 
     /// For a member, which proves its key. It trusts only the present authorities: the one in its token may have been stolen and
@@ -85,7 +96,7 @@ impl Seeds {
             && config.join_token.is_none()
             && !config.join.iter().any(Endpoint::is_tls)
         {
-            return Seeds::new(endpoints, None, None);
+            return Seeds::new(config.http_addr, endpoints, None, None);
         }
         let is_listed =
             control.members().any(|(_, record)| record.profile.security.public_key == key.public());
@@ -94,11 +105,12 @@ impl Seeds {
             key.client_certificate(),
         ) {
             Ok(authorities) => Seeds::new(
+                config.http_addr,
                 endpoints,
                 config.join_token.as_ref().filter(|_| !is_listed),
                 Some(authorities),
             ),
-            Err(_) => Seeds::new(&[], None, None),
+            Err(_) => Seeds::new(config.http_addr, &[], None, None),
         }
     }
 
@@ -106,7 +118,12 @@ impl Seeds {
         self.authorities.is_some()
     }
 
+    fn round(&self) -> Round {
+        Round::start(&self.endpoints, &self.resolver, self.listener)
+    }
+
     fn new(
+        listener: SocketAddr,
         endpoints: &[Endpoint],
         token: Option<&Token>,
         authorities: Option<Authorities>,
@@ -123,6 +140,8 @@ impl Seeds {
                 .map(|endpoint| secured(endpoint).with_token(token.cloned()))
                 .collect(),
             authorities,
+            resolver: Resolver::default(),
+            listener,
         }
     }
 }
@@ -143,6 +162,8 @@ pub enum JoinError {
 enum Failure {
     /// Another attempt may succeed.
     Temporary(String),
+    /// The same, but without an answer.
+    Unreachable(String),
     /// The address does not belong to a Flotilla node.
     NotANode(String),
     Refused(String),
@@ -151,7 +172,7 @@ enum Failure {
 /// Asks the seeds in turn until one of them adds the node to its cluster. Sets `progress` to the last failure.
 ///
 /// # Errors
-/// If one refuses permanently, none is a node, or `limit` passes.
+/// If one refuses permanently and no other accepts, none is a node, or `limit` passes.
 pub async fn join(
     seeds: &Seeds,
     request: &JoinRequest,
@@ -162,27 +183,17 @@ pub async fn join(
     progress.set(format!("waiting for {} to answer", targets.join(" or ")));
     let message = post(request, "10s");
     let (start, deadline) = (Instant::now(), Instant::now() + limit);
+    let mut last = format!("no answer from {}", targets.join(" or "));
     loop {
-        let mut other_servers = Vec::new();
-        let mut last = String::new();
-        for target in &seeds.endpoints {
-            let time =
-                JOIN_REQUEST_TIME_MAX.min(deadline.saturating_duration_since(Instant::now()));
-            let may_be_replaced_soon = request.replace && start.elapsed() < REPLACE_WAIT_MAX;
-            match join_through(seeds, target, &message, time, may_be_replaced_soon).await {
-                Ok(state) => return Ok(state),
-                Err(Failure::Temporary(reason)) => {
-                    progress.set(format!("{reason}; trying again"));
-                    last = reason;
-                }
-                Err(Failure::NotANode(reason)) => other_servers.push(reason),
-                Err(Failure::Refused(reason)) => {
-                    return Err(JoinError::Refused { target: target.clone(), reason });
-                }
+        let transient = transient_codes(request, start.elapsed());
+        let asking = ask_all(seeds, &message, &transient);
+        match timeout_at(deadline, asking).await {
+            Ok(ControlFlow::Break(result)) => return result,
+            Ok(ControlFlow::Continue(reason)) => {
+                progress.set(format!("{reason}; trying again"));
+                last = reason;
             }
-        }
-        if last.is_empty() {
-            return Err(JoinError::NoNode(other_servers.join("; ")));
+            Err(_) => {}
         }
         if Instant::now() + RETRY_INTERVAL >= deadline {
             return Err(JoinError::OutOfTime { limit, last });
@@ -191,13 +202,66 @@ pub async fn join(
     }
 }
 
-/// With `may_be_replaced_soon`, a name in use is a temporary failure.
+/// The refusals that may end without an operator.
+fn transient_codes(request: &JoinRequest, elapsed: Duration) -> Vec<ErrorCode> {
+    let mut codes = Vec::new();
+    if request.replace && elapsed < REPLACE_WAIT_MAX {
+        codes.push(ErrorCode::NameTaken);
+    }
+    // The name of a new container is often published only after it has started.
+    let is_name = |address: &str| address.parse::<SocketAddr>().is_err() && !is_loopback(address);
+    if is_name(&request.profile.peer) || is_name(&request.profile.http) {
+        codes.push(ErrorCode::AddressUnreachable);
+    }
+    codes
+}
+
+/// Asks each seed once. If another round may succeed, continues with the reason of this failure.
+async fn ask_all(
+    seeds: &Seeds,
+    message: &Request,
+    transient: &[ErrorCode],
+) -> ControlFlow<Result<ControlState, JoinError>, String> {
+    let mut refusal = None;
+    let mut answers = Vec::new();
+    let mut unreachable = Vec::new();
+    let mut other_servers = Vec::new();
+    let mut round = seeds.round();
+    while let Some(seed) = round.next().await {
+        let seed = match seed {
+            Ok(seed) => seed,
+            Err(reason) => {
+                unreachable.push(reason);
+                continue;
+            }
+        };
+        match join_through(seeds, &seed, message, JOIN_REQUEST_TIME_MAX, transient).await {
+            Ok(state) => return ControlFlow::Break(Ok(state)),
+            Err(Failure::Temporary(reason)) => answers.push(reason),
+            Err(Failure::Unreachable(reason)) => unreachable.push(reason),
+            Err(Failure::NotANode(reason)) => other_servers.push(reason),
+            // An outdated address may belong to another cluster by now.
+            Err(Failure::Refused(reason)) => {
+                refusal.get_or_insert(JoinError::Refused { target: seed.endpoint, reason });
+            }
+        }
+    }
+    if let Some(refusal) = refusal {
+        return ControlFlow::Break(Err(refusal));
+    }
+    // An answer explains more than a failed connection.
+    match answers.pop().or(unreachable.pop()) {
+        Some(reason) => ControlFlow::Continue(reason),
+        None => ControlFlow::Break(Err(JoinError::NoNode(other_servers.join("; ")))),
+    }
+}
+
 async fn join_through(
     seeds: &Seeds,
-    target: &Endpoint,
+    target: &Seed,
     request: &Request,
     time: Duration,
-    may_be_replaced_soon: bool,
+    transient: &[ErrorCode],
 ) -> Result<ControlState, Failure> {
     let response = seeds.send(target, request, time).await?;
     if response.status == 200 {
@@ -215,9 +279,13 @@ async fn join_through(
             response.status
         )));
     };
+    // Its reason may quote this node's reason, which would then grow with each round.
+    if problem.code == ErrorCode::NotReady.as_str() {
+        return Err(Failure::Unreachable(format!("{target} is still starting")));
+    }
     // The cluster has no leader, or the node is overloaded or shuts down.
     let is_temporary = response.status >= 500 || matches!(response.status, 408 | 429);
-    if is_temporary || may_be_replaced_soon && problem.code == ErrorCode::NameTaken.as_str() {
+    if is_temporary || transient.iter().any(|code| problem.code == code.as_str()) {
         return Err(Failure::Temporary(format!("{target}: {}", problem.reason())));
     }
     Err(Failure::Refused(problem.reason()))
@@ -236,11 +304,13 @@ impl Seeds {
     pub async fn introduce(&self, request: &JoinRequest) -> Vec<ControlState> {
         let message = post(request, "500ms");
         let mut states = Vec::new();
-        for seed in &self.endpoints {
-            match join_through(self, seed, &message, FIND_TIME_MAX, false).await {
+        let mut round = self.round();
+        while let Some(seed) = round.next_usable().await {
+            match join_through(self, &seed, &message, FIND_TIME_MAX, &[]).await {
                 Ok(state) => states.push(state),
                 Err(
                     Failure::Temporary(reason)
+                    | Failure::Unreachable(reason)
                     | Failure::NotANode(reason)
                     | Failure::Refused(reason),
                 ) => {
@@ -254,27 +324,27 @@ impl Seeds {
     /// Asks the seeds in turn which cluster they belong to. `None` if none responds soon.
     pub async fn find_cluster(&self, node: NodeId) -> Option<ClusterInfo> {
         let request = Request::new(Method::GET, "/v1/cluster?timeout=1s");
-        let find = async {
-            for target in &self.endpoints {
-                let Ok(response) = self.send(target, &request, FIND_TIME_MAX / 2).await else {
-                    continue;
-                };
-                let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-                let Some(cluster) = status["cluster_id"].as_str().and_then(|id| id.parse().ok())
-                else {
-                    continue;
-                };
-                let own = status["nodes"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .find(|entry| entry["id"] == node.to_string());
-                let own_peer = own.and_then(|entry| Some(entry["peer"].as_str()?.to_owned()));
-                return Some(ClusterInfo { target: target.to_string(), cluster, own_peer });
-            }
-            None
-        };
-        timeout(FIND_TIME_MAX, find).await.ok().flatten()
+        let mut round = self.round();
+        let mut waited = Duration::ZERO;
+        while waited < FIND_TIME_MAX {
+            let target = round.next_usable().await?;
+            let began = Instant::now();
+            let sent = self.send(&target, &request, FIND_TIME_MAX / 2).await;
+            waited += began.elapsed();
+            let Ok(response) = sent else { continue };
+            let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            let Some(cluster) = status["cluster_id"].as_str().and_then(|id| id.parse().ok()) else {
+                continue;
+            };
+            let own = status["nodes"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .find(|entry| entry["id"] == node.to_string());
+            let own_peer = own.and_then(|entry| Some(entry["peer"].as_str()?.to_owned()));
+            return Some(ClusterInfo { target: target.to_string(), cluster, own_peer });
+        }
+        None
     }
 
     /// Whether the control group's leader soon reports that all shards serve while this node is down.
@@ -284,8 +354,9 @@ impl Seeds {
             // The cluster may be waiting for this node. So only members that have just noticed its loss get more time.
             let (began, mut is_loss_recent) = (Instant::now(), false);
             while is_loss_recent || began.elapsed() < ASK_TIME_MIN {
-                for target in &self.endpoints {
-                    let Ok(response) = self.send(target, &request, FIND_TIME_MAX / 2).await else {
+                let mut round = self.round();
+                while let Some(target) = round.next_usable().await {
+                    let Ok(response) = self.send(&target, &request, FIND_TIME_MAX / 2).await else {
                         continue;
                     };
                     let Ok(status) = serde_json::from_slice(&response.body) else { continue };
@@ -306,12 +377,13 @@ impl Seeds {
 
     async fn send(
         &self,
-        target: &Endpoint,
+        target: &Seed,
         request: &Request,
         time_max: Duration,
     ) -> Result<Response, Failure> {
-        let client =
-            Client::new(vec![target.clone()], time_max).with_authorities(self.authorities.clone());
+        let client = Client::new(vec![target.endpoint.clone()], time_max)
+            .at(target.address)
+            .with_authorities(self.authorities.clone());
         let error = match client.send(request).await {
             Ok(response) => return Ok(response),
             // A repeated join has no further effect.
@@ -331,7 +403,7 @@ impl Seeds {
                     "{reason}; create a token with `flotilla cluster join-token`"
                 ))
             }
-            error => Failure::Temporary(chain(&error)),
+            error => Failure::Unreachable(chain(&error)),
         })
     }
 }
@@ -388,8 +460,10 @@ mod tests {
                 let _ = stream.write_all(response.as_bytes()).await;
             }
         };
-        let (seeds, progress) =
-            (Seeds::new(std::slice::from_ref(&target), None, None), StartProgress::default());
+        let (seeds, progress) = (
+            Seeds::new(([127, 0, 0, 1], 0).into(), std::slice::from_ref(&target), None, None),
+            StartProgress::default(),
+        );
         let joined = tokio::select! {
             joined = join(&seeds, &request, Duration::from_millis(600), &progress) => joined,
             () = serve => unreachable!("the server never stops"),
@@ -407,7 +481,20 @@ mod tests {
     #[tokio::test]
     async fn failures_are_distinguished() {
         let replace = JoinRequest { replace: true, ..request() };
+        let named = JoinRequest { profile: NodeProfile::new("n2", "n2:1", "n2:2"), ..request() };
+        let no_name = r#"{"code":"address_unreachable","detail":"no such name"}"#;
+        let starting = r#"{"code":"not_ready","detail":"the reason of another node"}"#;
         for (request, response, expected) in [
+            (
+                named,
+                response("409 Conflict", no_name),
+                "cannot join the cluster: tried for 0 s; last failure: TARGET: no such name",
+            ),
+            (
+                request(),
+                response("503 Busy", starting),
+                "cannot join the cluster: tried for 0 s; last failure: TARGET is still starting",
+            ),
             (
                 request(),
                 response("404 Not Found", "nginx"),
@@ -443,7 +530,7 @@ mod tests {
 
     #[tokio::test]
     async fn node_does_not_wait_long_for_members_that_are_down() {
-        let seeds = Seeds::new(&[], None, None);
+        let seeds = Seeds::new(([127, 0, 0, 1], 0).into(), &[], None, None);
         assert_eq!(
             timeout(ASK_TIME_MAX - RETRY_INTERVAL, seeds.serve_without(NodeId(1))).await,
             Ok(false)

@@ -33,6 +33,7 @@ pub mod output;
 pub mod peer;
 mod profile;
 pub mod redis;
+mod route;
 pub mod server;
 pub mod shutdown;
 mod start_progress;

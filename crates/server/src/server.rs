@@ -4,7 +4,7 @@ use crate::admission::{Admission, AdmissionLimits};
 use crate::audit::AuditLog;
 use crate::backend::NodeBackend;
 use crate::clock::Clock;
-use crate::config::ServerConfig;
+use crate::config::{ConfigError, ServerConfig};
 use crate::data_dir::{self, DataDir, DataDirError};
 use crate::disk_space::DiskSpace;
 use crate::driver::Driver;
@@ -84,6 +84,8 @@ pub struct Started {
 /// Why a node could not start, or had to stop: one line with the next step.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
     #[error("cannot listen on {setting} {address}: {reason}")]
     Bind { setting: &'static str, address: SocketAddr, reason: String },
     #[error(transparent)]

@@ -6,9 +6,11 @@ use crate::error::chain;
 use crate::join::{self, ClusterInfo, Seeds};
 use crate::loopback::LoopbackConflict;
 use crate::peer;
+use crate::route::leads_to;
 use crate::server::ServerError;
 use crate::start_progress::StartProgress;
 use crate::tls::NodeKey;
+use flotilla_client::Endpoint;
 use flotilla_node::boot::{Boot, BootOptions, BootStep, Identity, NewNode, NodeData, StartKind};
 use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::state_machine::ApplyError;
@@ -58,16 +60,7 @@ pub(crate) async fn start_up(
                 if let Some(error) = &config.join_token_error {
                     return Err(ServerError::Mismatch(error.to_string()));
                 }
-                let own = [request.profile.http.clone(), config.http_addr.to_string()];
-                if let Some(target) = config
-                    .join
-                    .iter()
-                    .find(|target| own.iter().any(|own| own == target.authority()))
-                {
-                    return Err(ServerError::Mismatch(format!(
-                        "{target} of --join is this node itself: give the URL of another node, or leave --join out to create a cluster"
-                    )));
-                }
+                check_join(config, &request.profile)?;
                 let acceptor = key.acceptor()?;
                 boot.join_accepted(tokio::select! {
                     joined = join::join(seeds, &request, join::JOIN_TIME_MAX, progress) => joined?,
@@ -127,6 +120,7 @@ pub(crate) async fn start_up(
         tracing::warn!("starting without a token: {error}");
     }
     if data.start == StartKind::Restarted {
+        progress.set("looking for the cluster");
         check_cluster(
             find_cluster(config, key, seeds, &data.identity).await,
             data_dir,
@@ -139,7 +133,7 @@ pub(crate) async fn start_up(
 }
 
 fn boot_options(config: &ServerConfig, profile: &NodeProfile, rng: &mut Rng) -> BootOptions {
-    let new_node = if config.join.is_empty() {
+    let new_node = if config.join.is_empty() && config.check_may_create().is_ok() {
         NewNode::CreateCluster {
             shards: config.shards.unwrap_or(SHARDS_DEFAULT),
             replicas: config.replicas.unwrap_or(REPLICAS_DEFAULT),
@@ -154,6 +148,23 @@ fn boot_options(config: &ServerConfig, profile: &NodeProfile, rng: &mut Rng) -> 
         new_ids: (NodeId(rng.next_u64()), cluster),
         new_node,
     }
+}
+
+/// Refuses a join that cannot succeed. All nodes may have the same `--join`, which includes them.
+fn check_join(config: &ServerConfig, profile: &NodeProfile) -> Result<(), ServerError> {
+    let Some(first) = config.join.first() else { return Ok(config.check_may_create()?) };
+    let is_own = |target: &Endpoint| {
+        let address = target.authority();
+        address == profile.http
+            || address.parse().is_ok_and(|address| leads_to(address, config.http_addr))
+    };
+    if config.join.iter().all(is_own) {
+        return Err(ServerError::Mismatch(format!(
+            "{first} of --join is this node itself: give the URL of another node, or leave --join \
+             out to create a cluster"
+        )));
+    }
+    Ok(())
 }
 
 /// Asks the nodes of `--join` for their cluster. A single node also tries its token: it may have created a cluster by mistake.

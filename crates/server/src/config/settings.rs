@@ -47,6 +47,10 @@ pub struct Settings {
     #[arg(long, value_name = "URL,URL", env = "FLOTILLA_JOIN", value_delimiter = ',')]
     #[serde(deserialize_with = "list")]
     pub join: Option<Vec<String>>,
+    /// Only the node with this name may create a cluster; all others need --join. For nodes that
+    /// share their settings.
+    #[arg(long, value_name = "NAME", env = "FLOTILLA_FIRST_NODE")]
+    pub first_node: Option<String>,
     /// Allow plain connections without credentials on addresses other than loopback. Only for trusted networks.
     #[arg(long, env = "FLOTILLA_INSECURE", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub insecure: Option<bool>,
