@@ -3,19 +3,25 @@
 //!
 //! `config/flotilla.toml` documents all settings. A test compares it with [`Settings`].
 
+mod addresses;
+mod file;
 mod settings;
 
+pub use addresses::Aliases;
 pub use settings::{LogFormat, Settings};
 
 use crate::audit::AuditTarget;
 use crate::data_dir::DataDir;
 use crate::redis::RedisConfig;
 use crate::tls::CertificateFiles;
+use addresses::{Routes, address, advertised, is_host_name, join_target};
+use file::read_token;
 use flotilla_api::Token;
+use flotilla_api::secret::{self, Secret};
 use flotilla_client::Endpoint;
 use flotilla_node::protocol::request::Formats;
 use flotilla_types::ByteSize;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,7 +32,7 @@ const VALUE_BYTES_CEILING: u64 = 64 << 20;
 const LOG_BYTES_MIN: u64 = 256 << 20;
 const SCRUB_BYTES_CEILING: u64 = 1 << 40;
 const NAME_BYTES_MAX: usize = 63;
-const HTTP_PORT: u16 = 7070;
+pub(crate) const HTTP_PORT: u16 = 7070;
 const PEER_PORT: u16 = 7071;
 /// Shards of a new cluster.
 pub const SHARDS_DEFAULT: u32 = 6;
@@ -45,6 +51,7 @@ pub struct ServerConfig {
     pub name: Option<String>,
     pub http_addr: SocketAddr,
     pub peer_addr: SocketAddr,
+    pub aliases: Aliases,
     /// The default is the address of the listener.
     pub advertise_http: Option<String>,
     /// The default is the address of the listener.
@@ -109,6 +116,8 @@ pub enum ConfigError {
     File(String),
     #[error("invalid {setting} {value:?}: expected {expected}")]
     Invalid { setting: &'static str, value: String, expected: String },
+    #[error("{given} needs {missing}: set both or neither, as flags, variables or in the file")]
+    Incomplete { given: &'static str, missing: &'static str },
     #[error("invalid --join-token: {0}")]
     JoinToken(String),
     #[error(
@@ -130,12 +139,16 @@ impl ServerConfig {
         {
             return Err(ConfigError::NotFirstNode(first.clone()));
         }
+        // A token shows that the cluster exists already.
+        if self.join_token.is_some() {
+            return Err(ConfigError::Incomplete { given: "--join-token", missing: "--join" });
+        }
         Ok(())
     }
 }
 
 impl Settings {
-    /// Checks all settings and sets the defaults.
+    /// Checks all settings and sets the defaults. Blocks while it looks up names.
     ///
     /// # Errors
     /// At the first invalid setting.
@@ -158,16 +171,14 @@ impl Settings {
             .iter()
             .map(|url| join_target(url))
             .collect::<Result<Vec<Endpoint>, _>>()?;
-        let host = join
-            .iter()
-            .find_map(|target| local_address(target.authority()))
-            .unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let routes = Routes::to(&join);
+        let mut aliases = Aliases::new();
         let http_addr = match &self.http_addr {
-            Some(text) => address("--http-addr", text)?,
-            None => SocketAddr::new(host, HTTP_PORT),
+            Some(text) => address("--http-addr", text, &mut aliases)?,
+            None => SocketAddr::new(routes.default_host(), HTTP_PORT),
         };
         let peer_addr = match &self.peer_addr {
-            Some(text) => address("--peer-addr", text)?,
+            Some(text) => address("--peer-addr", text, &mut aliases)?,
             None => SocketAddr::new(http_addr.ip(), PEER_PORT),
         };
         if http_addr == peer_addr && http_addr.port() != 0 {
@@ -193,11 +204,14 @@ impl Settings {
             return Err(ConfigError::NoJoinToken);
         }
         let advertise_http =
-            advertised("--advertise-http", self.advertise_http, "--http-addr", http_addr, &join)?;
+            advertised("--advertise-http", self.advertise_http, "--http-addr", http_addr, &routes)?;
         let advertise_peer =
-            advertised("--advertise-peer", self.advertise_peer, "--peer-addr", peer_addr, &join)?;
+            advertised("--advertise-peer", self.advertise_peer, "--peer-addr", peer_addr, &routes)?;
         let redis = match (
-            self.resp_addr.as_deref().map(|text| address("--resp-addr", text)).transpose()?,
+            self.resp_addr
+                .as_deref()
+                .map(|text| address("--resp-addr", text, &mut aliases))
+                .transpose()?,
             self.advertise_resp,
         ) {
             (Some(address), _)
@@ -211,16 +225,14 @@ impl Settings {
             }
             (Some(address), given) => {
                 let advertised =
-                    advertised("--advertise-resp", given, "--resp-addr", address, &join)?;
+                    advertised("--advertise-resp", given, "--resp-addr", address, &routes)?;
                 Some(RedisConfig { address, advertised, requires_tls: !is_open(address) })
             }
             (None, Some(given)) => return invalid("--advertise-resp", given, "--resp-addr too"),
             (None, None) => None,
         };
         let mut host_names = self.host_names.unwrap_or_default();
-        if let Some(name) =
-            host_names.iter().find(|name| name.is_empty() || name.contains([':', '/', '@', ' ']))
-        {
+        if let Some(name) = host_names.iter().find(|name| !is_host_name(name)) {
             return invalid(
                 "--host-names",
                 name,
@@ -257,6 +269,7 @@ impl Settings {
             name: self.name,
             http_addr,
             peer_addr,
+            aliases,
             advertise_http,
             advertise_peer,
             redis,
@@ -265,10 +278,7 @@ impl Settings {
             first_node: self.first_node,
             join_token,
             join_token_error,
-            certificate: self
-                .tls_cert
-                .zip(self.tls_key)
-                .map(|(certificate, private_key)| CertificateFiles { certificate, private_key }),
+            certificate: certificate_files(self.tls_cert, self.tls_key)?,
             require_credentials,
             requires_tls: !is_open(http_addr),
             accepts_plain_links: is_open(peer_addr) && !require_credentials,
@@ -360,7 +370,12 @@ fn invalid<T>(
     value: impl ToString,
     expected: impl Into<String>,
 ) -> Result<T, ConfigError> {
-    Err(ConfigError::Invalid { setting, value: value.to_string(), expected: expected.into() })
+    let value = value.to_string();
+    let mut expected = expected.into();
+    if matches!(secret::find(&value), Some(Secret::Token | Secret::Password)) {
+        expected.push_str("; a token belongs in --join-token");
+    }
+    Err(ConfigError::Invalid { setting, value: secret::hide(&value).into_owned(), expected })
 }
 
 /// Names are parts of URLs and file names.
@@ -376,101 +391,22 @@ fn check_name(setting: &'static str, name: &str) -> Result<(), ConfigError> {
     if is_valid { Ok(()) } else { invalid(setting, name, expected()) }
 }
 
-fn address(setting: &'static str, text: &str) -> Result<SocketAddr, ConfigError> {
-    if let Ok(address) = text.parse() {
-        return Ok(address);
-    }
-    let resolved = text.to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
-    resolved.map_or_else(
-        || {
-            invalid(
-                setting,
-                text,
-                "HOST:PORT with a name or address of this machine, such as 127.0.0.1",
-            )
-        },
-        Ok,
-    )
-}
-
-/// The advertised HOST:PORT. By default, a node that listens on all addresses uses the one that routes to the members of `--join`, or
-/// to other networks.
-fn advertised(
-    setting: &'static str,
-    given: Option<String>,
-    bound_setting: &'static str,
-    bound: SocketAddr,
-    join: &[Endpoint],
-) -> Result<Option<String>, ConfigError> {
-    let Some(text) = given else {
-        if !bound.ip().is_unspecified() {
-            return Ok(None);
+fn certificate_files(
+    certificate: Option<PathBuf>,
+    private_key: Option<PathBuf>,
+) -> Result<Option<CertificateFiles>, ConfigError> {
+    match (certificate, private_key) {
+        (Some(certificate), Some(private_key)) => {
+            Ok(Some(CertificateFiles { certificate, private_key }))
         }
-        // Any address outside shows the default route.
-        let targets = join.iter().map(Endpoint::authority).chain(["192.0.2.1:9"]);
-        let local = targets.filter_map(local_address).next().filter(|_| bound.port() != 0);
-        return match local {
-            Some(ip) => Ok(Some(SocketAddr::new(ip, bound.port()).to_string())),
-            None => invalid(
-                bound_setting,
-                bound,
-                format!("also {setting} HOST:PORT, the address where other nodes reach this one"),
-            ),
-        };
-    };
-    match host_and_port(&text) {
-        Some(_) => Ok(Some(text)),
-        None => invalid(setting, text, "HOST:PORT that other machines can reach"),
-    }
-}
-
-/// This machine's address on the route to `target`. Connecting a UDP socket sends nothing.
-fn local_address(target: &str) -> Option<IpAddr> {
-    let target = target.to_socket_addrs().ok()?.next()?;
-    let any: IpAddr =
-        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(target).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-}
-
-fn host_and_port(text: &str) -> Option<(&str, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let port = port.parse().ok().filter(|port| *port != 0)?;
-    let is_valid = match text.parse::<SocketAddr>() {
-        Ok(address) => !address.ip().is_unspecified(),
-        Err(_) => !host.is_empty() && !host.contains([':', '/', '@', ' ']),
-    };
-    is_valid.then_some((host, port))
-}
-
-fn join_target(url: &str) -> Result<Endpoint, ConfigError> {
-    let endpoint = url
-        .trim()
-        .parse::<Endpoint>()
-        .ok()
-        .filter(|endpoint| host_and_port(endpoint.authority()).is_some());
-    endpoint.map_or_else(
-        || {
-            invalid(
-                "--join",
-                url,
-                "URLs of members, such as https://HOST:PORT, separated by commas",
-            )
-        },
-        Ok,
-    )
-}
-
-/// A token, or `@FILE`.
-fn read_token(text: &str) -> Result<Token, String> {
-    let content = match text.strip_prefix('@') {
-        Some(file) => {
-            std::fs::read_to_string(file).map_err(|error| format!("cannot read {file}: {error}"))?
+        (Some(_), None) => {
+            Err(ConfigError::Incomplete { given: "--tls-cert", missing: "--tls-key" })
         }
-        None => text.to_owned(),
-    };
-    Token::parse(content.trim()).map_err(str::to_owned)
+        (None, Some(_)) => {
+            Err(ConfigError::Incomplete { given: "--tls-key", missing: "--tls-cert" })
+        }
+        (None, None) => Ok(None),
+    }
 }
 
 fn default_data_dir() -> PathBuf {
@@ -558,11 +494,11 @@ mod tests {
             .collect();
         let all = Settings {
             config: Some(PathBuf::new()),
-            ..Settings::from_toml(&uncommented).expect("valid settings")
+            ..file::parse_settings(&uncommented).expect("valid settings")
         };
         let debug = format!("{all:?}");
         assert!(!debug.contains("None"), "a setting is missing in the sample: {debug}");
-        let sample = Settings::from_toml(text).expect("valid settings");
+        let sample = file::parse_settings(text).expect("valid settings");
         let defaults = settings(|s| {
             s.data_dir = Some("/var/lib/flotilla".into());
             (s.shards, s.replicas) = (Some(SHARDS_DEFAULT), Some(REPLICAS_DEFAULT));
@@ -572,7 +508,7 @@ mod tests {
 
     #[test]
     fn unknown_settings_are_refused() {
-        assert!(Settings::from_toml("data-dri = \"x\"").is_err());
+        assert!(file::parse_settings("data-dri = \"x\"").is_err());
     }
 
     #[test]

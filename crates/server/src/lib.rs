@@ -17,6 +17,7 @@ pub mod config;
 pub mod data_dir;
 mod disk_space;
 mod driver;
+mod early_probes;
 pub mod error;
 mod file_limit;
 pub mod first_access;

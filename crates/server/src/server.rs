@@ -4,10 +4,11 @@ use crate::admission::{Admission, AdmissionLimits};
 use crate::audit::AuditLog;
 use crate::backend::NodeBackend;
 use crate::clock::Clock;
-use crate::config::{ConfigError, ServerConfig};
+use crate::config::{ConfigError, ServerConfig, Settings};
 use crate::data_dir::{self, DataDir, DataDirError};
 use crate::disk_space::DiskSpace;
 use crate::driver::Driver;
+use crate::early_probes;
 use crate::error::chain;
 use crate::file_limit;
 use crate::first_access::FirstAccess;
@@ -36,8 +37,9 @@ use flotilla_types::{ClusterId, NodeId};
 use rustls::pki_types::DnsName;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -76,6 +78,7 @@ pub struct Started {
     /// Whether clients must use HTTPS.
     pub requires_tls: bool,
     pub requires_credentials: bool,
+    pub data_dir: PathBuf,
     pub kind: StartKind,
     /// For the first start of a cluster that requires credentials.
     pub first_access: Option<FirstAccess>,
@@ -226,6 +229,7 @@ pub async fn run(
         advertised_resp: profile.resp.clone(),
         requires_tls: config.requires_tls,
         requires_credentials: config.require_credentials,
+        data_dir: config.data_dir.clone(),
         kind: start,
         first_access: None,
     };
@@ -354,9 +358,9 @@ pub async fn run(
 /// Runs a node on this thread, with its own runtime, until a signal stops it.
 ///
 /// # Errors
-/// As [`run`].
+/// If a setting is invalid, and as [`run`].
 pub fn serve_blocking(
-    config: ServerConfig,
+    settings: Settings,
     on_started: impl FnOnce(&Started),
 ) -> Result<(), ServerError> {
     crate::shutdown::end_on_panic();
@@ -367,12 +371,14 @@ pub fn serve_blocking(
         .build_local(tokio::runtime::LocalOptions::default())
         .map_err(failed("start the runtime"))?;
     let result = runtime.block_on(async {
-        run(
-            config,
-            on_started,
-            crate::shutdown::signal_received().map_err(failed("catch signals"))?,
-        )
-        .await
+        let signal = crate::shutdown::signal_received().map_err(failed("catch signals"))?;
+        let mut signal = pin!(signal);
+        let mut config = tokio::select! {
+            () = &mut signal => return Ok(()),
+            checked = early_probes::check(settings) => checked?,
+        };
+        config.prints_secrets = io::stdout().is_terminal();
+        run(config, on_started, signal).await
     });
     // A name lookup that hangs must not keep the process alive.
     runtime.shutdown_background();

@@ -13,13 +13,11 @@ use flotilla_node::boot::StartKind;
 use flotilla_server::first_access::FirstAccess;
 use flotilla_server::server::{Started, serve_blocking};
 use flotilla_server::{
-    ConfigError, LogFormat, ServerConfig, Settings, is_loopback, output, shutdown,
+    ConfigError, LogFormat, ServerError, Settings, is_loopback, output, shutdown,
 };
 use logging::log_to_stderr;
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
 use std::process::{Command, ExitCode};
 
 /// `flags` are those of `settings`. They override the file of `--config`.
@@ -46,11 +44,9 @@ fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandErro
     for name in unknown_variables() {
         tracing::warn!("{}", unknown_variable(&name));
     }
-    let config = settings.check().map_err(|error| usage(&error))?;
-    let config = ServerConfig { prints_secrets: std::io::stdout().is_terminal(), ..config };
-    let data_dir = config.data_dir.clone();
-    match serve_blocking(config, |started| announce(started, &data_dir)) {
+    match serve_blocking(settings, announce) {
         Ok(()) => Ok(ExitCode::SUCCESS),
+        Err(ServerError::Config(error)) => Err(usage(&error)),
         // Programs that read the log also need this error.
         Err(error) if format == LogFormat::Json && tracing::enabled!(tracing::Level::ERROR) => {
             tracing::error!("{error}");
@@ -87,14 +83,14 @@ fn usage(error: &ConfigError) -> CommandError {
 }
 
 /// Prints where the node runs and how to start the next one.
-fn announce(started: &Started, data_dir: &Path) {
+fn announce(started: &Started) {
     let how = match started.kind {
         StartKind::CreatedCluster => "has created cluster",
         StartKind::JoinedCluster => "has joined cluster",
         StartKind::Restarted => "has restarted with the data of cluster",
     };
     let (http, peer) = (&started.advertised_http, &started.advertised_peer);
-    let data_dir = printable::message(&data_dir.to_string_lossy());
+    let data_dir = printable::message(&started.data_dir.to_string_lossy());
     let scheme = if started.requires_tls { "https" } else { "http" };
     let mut lines = vec![
         format!("node {} {how} {}; its data is in {data_dir}", started.name, started.cluster),

@@ -1,6 +1,7 @@
 //! The flags of `flotilla serve`, with their environment variables and the file of `--config`.
 
 use super::ConfigError;
+use super::file::read_settings;
 use clap::builder::BoolishValueParser;
 use clap::{ArgMatches, Args, FromArgMatches, ValueEnum};
 use flotilla_types::ByteSize;
@@ -55,10 +56,10 @@ pub struct Settings {
     #[arg(long, env = "FLOTILLA_INSECURE", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub insecure: Option<bool>,
     /// Certificate of the HTTP API, with its chain, as PEM. By default, the cluster's own authority issues one.
-    #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_CERT", requires = "tls_key")]
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_CERT", hide_env_values = true)]
     pub tls_cert: Option<PathBuf>,
     /// Private key of --tls-cert. Both files are read again when they change.
-    #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_KEY", requires = "tls_cert")]
+    #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_KEY", hide_env_values = true)]
     pub tls_key: Option<PathBuf>,
     /// Lifetime of the certificates that the node issues. It renews them after two thirds of it [default: 30d].
     #[arg(long, value_name = "TIME", env = "FLOTILLA_CERTIFICATE_LIFETIME")]
@@ -148,26 +149,16 @@ impl Settings {
     /// If the file cannot be read or has an invalid setting.
     pub fn load(self, flags: &ArgMatches) -> Result<Settings, ConfigError> {
         let Some(path) = &self.config else { return Ok(self) };
-        let invalid = |error: String| {
-            ConfigError::File(format!("invalid configuration file {}: {error}", path.display()))
-        };
-        let text = std::fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?;
-        let mut settings =
-            Settings::from_toml(&text).map_err(|error| invalid(error.to_string()))?;
+        let mut settings = read_settings(path)?;
         settings.update_from_arg_matches(flags).expect("the flags are already parsed");
         Ok(settings)
-    }
-
-    pub(super) fn from_toml(text: &str) -> Result<Settings, ConfigError> {
-        toml::from_str(text)
-            .map_err(|error| ConfigError::File(error.to_string().trim_end().to_owned()))
     }
 }
 
 /// A list, or a text with commas as in the flag.
 fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged)]
+    #[serde(untagged, expecting = "expected a string or a list of strings")]
     enum List {
         Text(String),
         Items(Vec<String>),

@@ -1,0 +1,134 @@
+//! Checks the addresses in the settings, and finds the defaults of the others.
+
+use super::{ConfigError, invalid};
+use crate::route::source_address;
+use flotilla_api::secret;
+use flotilla_client::{Endpoint, look_up};
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+
+/// This machine's addresses on the routes to the members of `--join`. Names are looked up at most
+/// once, and only if a default depends on them.
+pub(super) struct Routes<'a> {
+    join: &'a [Endpoint],
+    sources: OnceCell<Vec<IpAddr>>,
+}
+
+impl Routes<'_> {
+    pub(super) fn to(join: &[Endpoint]) -> Routes<'_> {
+        Routes { join, sources: OnceCell::new() }
+    }
+
+    /// Where a node listens by default.
+    pub(super) fn default_host(&self) -> IpAddr {
+        let usual = Ipv4Addr::LOCALHOST.into();
+        match self.sources().first() {
+            // Commands look for a node on the usual loopback address.
+            Some(first) if first.is_loopback() && self.sources().contains(&usual) => usual,
+            Some(first) => *first,
+            None => usual,
+        }
+    }
+
+    /// Where others reach a node that listens on all addresses.
+    fn reachable_host(&self, bound: SocketAddr) -> Option<IpAddr> {
+        let is_bound = |ip: &IpAddr| ip.is_ipv4() || bound.is_ipv6();
+        // Any address outside shows the default route.
+        let outside = ([192, 0, 2, 1], 9).into();
+        self.sources().iter().copied().find(is_bound).or_else(|| source_address(outside))
+    }
+
+    fn sources(&self) -> &[IpAddr] {
+        self.sources.get_or_init(|| {
+            let mut all = self.join.iter().map(sources_to);
+            all.find(|sources| !sources.is_empty()).unwrap_or_default()
+        })
+    }
+}
+
+fn sources_to(target: &Endpoint) -> Vec<IpAddr> {
+    match look_up(target.authority()) {
+        Ok(addresses) => addresses.into_iter().filter_map(source_address).collect(),
+        Err(error) => {
+            tracing::warn!("this node cannot choose its address by the route to --join: {error}");
+            Vec::new()
+        }
+    }
+}
+
+/// For the address of a listener on loopback, the other loopback addresses of its name.
+pub type Aliases = BTreeMap<SocketAddr, Vec<IpAddr>>;
+
+/// The address of a listener. Adds its aliases.
+pub(super) fn address(
+    setting: &'static str,
+    text: &str,
+    aliases: &mut Aliases,
+) -> Result<SocketAddr, ConfigError> {
+    const EXPECTED: &str = "HOST:PORT with a name or address of this machine, such as 127.0.0.1";
+    if let Ok(address) = text.parse() {
+        return Ok(address);
+    }
+    let has_port = text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if !has_port || secret::find(text).is_some() {
+        return invalid(setting, text, EXPECTED);
+    }
+    let all =
+        look_up(text).or_else(|error| invalid(setting, text, format!("{EXPECTED} ({error})")))?;
+    let mut own = all.iter().filter(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
+    let first = *own.next().unwrap_or(&all[0]);
+    if first.ip().is_loopback() {
+        aliases.insert(first, own.map(SocketAddr::ip).filter(IpAddr::is_loopback).collect());
+    }
+    Ok(first)
+}
+
+/// The advertised HOST:PORT. By default, a node that listens on all addresses uses the one that
+/// routes to the members of `--join`, or to other networks.
+pub(super) fn advertised(
+    setting: &'static str,
+    given: Option<String>,
+    bound_setting: &'static str,
+    bound: SocketAddr,
+    routes: &Routes,
+) -> Result<Option<String>, ConfigError> {
+    match given {
+        Some(text) if is_host_and_port(&text) => Ok(Some(text)),
+        Some(text) => invalid(setting, text, "HOST:PORT that other machines can reach"),
+        None if !bound.ip().is_unspecified() => Ok(None),
+        None => match routes.reachable_host(bound) {
+            Some(ip) if bound.port() != 0 => {
+                Ok(Some(SocketAddr::new(ip, bound.port()).to_string()))
+            }
+            _ => invalid(
+                bound_setting,
+                bound,
+                format!("also {setting} HOST:PORT, the address where other nodes reach this one"),
+            ),
+        },
+    }
+}
+
+pub(super) fn join_target(url: &str) -> Result<Endpoint, ConfigError> {
+    const EXPECTED: &str = "URLs of members, such as https://HOST:PORT, separated by commas";
+    match url.trim().parse::<Endpoint>() {
+        Ok(endpoint) if is_host_and_port(endpoint.authority()) => Ok(endpoint),
+        _ => invalid("--join", url, EXPECTED),
+    }
+}
+
+fn is_host_and_port(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    let has_host = match text.parse::<SocketAddr>() {
+        Ok(address) => !address.ip().is_unspecified(),
+        Err(_) => is_host_name(host),
+    };
+    has_host && port.parse().is_ok_and(|port: u16| port != 0)
+}
+
+/// A token is not a name: a lookup would send it to the resolver.
+pub(super) fn is_host_name(name: &str) -> bool {
+    let is_invalid = |c: char| c.is_control() || ":/@ ".contains(c);
+    !name.is_empty() && !name.contains(is_invalid) && secret::find(name).is_none()
+}
