@@ -23,6 +23,7 @@ mod file_limit;
 pub mod first_access;
 pub mod handle;
 pub mod http;
+mod https_ready;
 mod job_queue;
 pub mod join;
 pub mod listener;

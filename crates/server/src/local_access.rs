@@ -10,11 +10,13 @@ use crate::tls::NodeKey;
 use flotilla_api::Token;
 use flotilla_client::Authorities;
 use serde::{Deserialize, Serialize};
+use std::cell::Cell;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 /// What the file says about a node.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +35,7 @@ pub(crate) struct LocalAccess {
     node: LocalNode,
     /// The lock shows that the node runs. A killed node leaves its file behind.
     locked: File,
+    has_authorities: Rc<Cell<bool>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +64,13 @@ impl LocalAccess {
             let key_file = std::path::absolute(DataDir::key_file(&config.data_dir))?;
             let node =
                 LocalNode { url, key_file, token: token.as_str().to_owned(), authorities: None };
-            Ok(LocalAccess { locked: node.write(&file)?, file: file.clone(), token, node })
+            Ok(LocalAccess {
+                locked: node.write(&file)?,
+                file: file.clone(),
+                token,
+                node,
+                has_authorities: Rc::default(),
+            })
         };
         create().map_err(|source| LocalAccessError { path: file.clone(), source })
     }
@@ -70,8 +79,14 @@ impl LocalAccess {
         &self.token
     }
 
+    /// Becomes true with [`LocalAccess::set_authorities`].
+    pub(crate) fn has_authorities(&self) -> Rc<Cell<bool>> {
+        Rc::clone(&self.has_authorities)
+    }
+
     /// Adds the certificates of the cluster's authorities. Without them, commands cannot use HTTPS.
     pub(crate) fn set_authorities(&mut self, authorities: &str) {
+        self.has_authorities.set(true);
         if self.node.authorities.as_deref() != Some(authorities) {
             self.node.authorities = Some(authorities.to_owned());
             if let Err(error) = self.node.write(&self.file).map(|locked| self.locked = locked) {

@@ -14,6 +14,7 @@ use crate::file_limit;
 use crate::first_access::FirstAccess;
 use crate::handle::{DriverStats, NodeHandle, Shared};
 use crate::http::{self, HttpOptions};
+use crate::https_ready;
 use crate::join::JoinError;
 use crate::local_access::LocalAccess;
 use crate::mailbox::{Inbox, Mailbox};
@@ -313,6 +314,8 @@ pub async fn run(
     }
     tasks.spawn_local(remove_damaged_store(handle.clone(), data_dir.clone()));
     tasks.spawn_local(profile::report(handle.clone(), profile, config.clone(), key, data_dir));
+    let has_authorities = local_access.as_ref().map(LocalAccess::has_authorities);
+    let https_works = https_ready::wait(&handle, certificate.clone(), has_authorities);
     tasks.spawn_local(tls::maintain(
         handle.clone(),
         certificate,
@@ -322,6 +325,10 @@ pub async fn run(
     ));
     tracing::info!(node = %started.name, id = %started.node, cluster = %started.cluster, http = %http_address, peer = %peer_address, "serving");
     let announce = async {
+        let redis_requires_tls = config.redis.as_ref().is_some_and(|redis| redis.requires_tls);
+        if config.require_credentials || redis_requires_tls {
+            https_works.await;
+        }
         let needs_access = start == StartKind::CreatedCluster
             && config.require_credentials
             && config.prints_secrets;
