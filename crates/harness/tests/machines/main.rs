@@ -1,7 +1,8 @@
 //! Nodes on several machines, started by the commands that the program prints. Each machine is a network namespace.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
-mod requirements;
+mod name_server;
+mod names;
 
 use flotilla::local_cluster::{spawn_bound, wait_settled};
 use flotilla_api::Token;
@@ -141,7 +142,7 @@ fn put(key: usize) -> Request {
 
 /// The commands in a section of the README.
 fn readme_commands(section: &str) -> Vec<String> {
-    let (_, text) = include_str!("../../../README.md")
+    let (_, text) = include_str!("../../../../README.md")
         .split_once(&format!("\n## {section}\n"))
         .expect("the section");
     let mut commands: Vec<String> = Vec::new();
@@ -159,15 +160,8 @@ fn readme_commands(section: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root, iproute2, curl and redis-tools"]
 fn first_five_minutes_of_the_readme_work() {
-    if !requirements::has_root_and(&[
-        ("ip", "iproute2"),
-        ("iptables", "iptables"),
-        ("curl", "curl"),
-        ("redis-cli", "redis-tools"),
-    ]) {
-        return;
-    }
     let mut machines = Machines::create(1);
     let printed = machines.start(0, r#"env TMPDIR="$PWD" flotilla demo"#, "Ctrl-C");
     let kill = printed.lines().find(|line| line.contains("kill -9")).expect("a node to kill");
@@ -195,10 +189,8 @@ fn first_five_minutes_of_the_readme_work() {
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and iptables"]
 fn printed_command_adds_nodes_to_secure_cluster() {
-    if !requirements::has_root_and(&[("ip", "iproute2"), ("iptables", "iptables")]) {
-        return;
-    }
     let mut machines = Machines::create(3);
     // Only a terminal shows the tokens.
     let on_terminal = |line: &str| format!("script -qefc '{line}' /dev/null");
@@ -260,10 +252,8 @@ fn printed_command_adds_nodes_to_secure_cluster() {
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and iptables"]
 fn printed_command_starts_nodes_on_other_machines() {
-    if !requirements::has_root_and(&[("ip", "iproute2"), ("iptables", "iptables")]) {
-        return;
-    }
     let mut machines = Machines::create(3);
     let first = machines.networks.address(0);
     let line = format!(

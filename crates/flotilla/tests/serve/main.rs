@@ -1,0 +1,63 @@
+//! `flotilla serve` in difficult surroundings: broken output, wrong settings, moved and copied data.
+#![allow(clippy::disallowed_methods, reason = "tests of processes need clocks and files")]
+
+mod members;
+mod output;
+mod settings;
+
+use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready};
+use flotilla_client::Client;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// `FLOTILLA_BINARY` selects another build.
+fn binary() -> PathBuf {
+    std::env::var_os("FLOTILLA_BINARY").unwrap_or(env!("CARGO_BIN_EXE_flotilla").into()).into()
+}
+
+/// A node on free ports.
+fn spec(name: &str, dir: &Path, join: Option<&NodeSpec>) -> NodeSpec {
+    let addresses = free_addresses(2, None).expect("free ports");
+    let join = join.iter().map(|seed| seed.http).collect();
+    let mut spec = NodeSpec::new(name, dir, addresses[0], addresses[1], join);
+    spec.flags.push("--shards=2".into());
+    spec.environment.push(("XDG_RUNTIME_DIR".into(), dir.into()));
+    spec
+}
+
+fn start(spec: &NodeSpec) -> NodeProcess {
+    spec.start(&binary()).expect("started")
+}
+
+fn start_ready(spec: &NodeSpec) -> NodeProcess {
+    let mut process = start(spec);
+    block_on(wait_ready(spec, &mut process, WAIT_MAX)).expect("ready");
+    process
+}
+
+fn client(spec: &NodeSpec) -> Client {
+    Client::new(vec![spec.endpoint()], Duration::from_secs(10))
+}
+
+fn exit_code(process: &mut NodeProcess) -> Option<i32> {
+    wait_for("end of the process", || process.ended().expect("our child")).code()
+}
+
+fn block_on<F: Future>(future: F) -> F::Output {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(future)
+}
+
+/// Polls until `probe` returns a value.
+fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        if let Some(value) = probe() {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "no {what} after {WAIT_MAX:?}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}

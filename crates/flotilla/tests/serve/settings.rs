@@ -1,0 +1,111 @@
+//! Settings from flags, variables and files, as users write them.
+
+use super::binary;
+use flotilla_api::Token;
+use std::net::TcpListener;
+use std::process::Command;
+
+/// The port is taken, so valid settings end with this error.
+const ACCEPTED: &str = "in use by another process";
+const KEY_LINE: &str = "c2VjcmV0IGJ5dGVz";
+
+fn token() -> String {
+    Token::for_join(b"authority", 1, [1; 24]).as_str().to_owned()
+}
+
+fn key() -> String {
+    format!("-----BEGIN PRIVATE KEY-----\n{KEY_LINE}\n-----END PRIVATE KEY-----\n")
+}
+
+/// Runs `serve` beside a file named `file`. Words in capitals are variables.
+#[track_caller]
+fn assert_prints(file: impl AsRef<[u8]>, words: &[&str], expected: &str) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    std::fs::write(dir.path().join("file"), file).expect("written");
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = taken.local_addr().expect("bound").to_string();
+    let mut command = Command::new(binary());
+    command.args(["serve", "--data-dir=data", "--http-addr", &address]);
+    command.current_dir(dir.path()).env_clear();
+    for word in words {
+        match word.split_once('=') {
+            Some((name, value)) if name.starts_with("FLOTILLA_") => command.env(name, value),
+            _ => command.arg(word),
+        };
+    }
+    let output = command.output().expect("the binary runs");
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+    assert!(text.contains(expected), "{expected:?} is not in {text:?}");
+    assert!(!text.contains(&token()[3..]) && !text.contains(KEY_LINE), "{text}");
+    assert!(!text.contains(|c: char| c.is_control() && c != '\n'), "{text:?}");
+}
+
+#[test]
+fn rules_apply_to_the_merged_settings() {
+    assert_prints("tls-cert = 'c'", &["--config=file"], "--tls-cert needs --tls-key");
+    assert_prints("tls-key = 'k'", &["--config=file"], "--tls-key needs --tls-cert");
+    assert_prints("", &["--tls-cert=c"], "--tls-cert needs --tls-key");
+    assert_prints("tls-cert = 'c'", &["--config=file", "--tls-key=k"], ACCEPTED);
+    assert_prints("tls-key = 'k'", &["--config=file", "FLOTILLA_TLS_CERT=c"], ACCEPTED);
+    assert_prints(token(), &["--join-token=@file"], "--join-token needs --join");
+}
+
+#[test]
+fn files_are_read_in_any_unicode_encoding() {
+    let encodings: [fn(&str) -> Vec<u8>; 4] = [
+        |text| text.into(),
+        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        |text| text.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect(),
+    ];
+    for encode in encodings {
+        for mark in ["", "\u{feff}"] {
+            let settings = encode(&format!("{mark}zone = 'Zürich'\r\n"));
+            assert_prints(settings, &["--config=file"], "invalid --zone \"Zürich\"");
+            let token = encode(&format!("{mark}{}\r\n", token()));
+            assert_prints(token, &["--join=127.0.0.1:1", "--join-token=@file"], ACCEPTED);
+        }
+    }
+    assert_prints(b"\n# Z\xfcrich", &["--config=file"], "file: line 2 is not UTF-8");
+    assert_prints(b"\x1f\x8b\x08", &["--join-token=@file"], "file: it is gzip");
+    assert_prints(vec![b'#'; 2 << 20], &["--config=file"], "larger than 1 MiB");
+}
+
+#[test]
+fn error_in_the_file_names_its_cause_but_no_secret() {
+    for (file, expected) in [
+        ("\njoin-token = TOKEN", "line 2, join-token: string values must be quoted"),
+        ("join_token = 'TOKEN'", "line 1: unknown setting `join_token`: write `join-token`"),
+        ("join-token = \"TOKEN", "line 1, join-token: "),
+        ("shards = 'TOKEN'", "expected a positive integer"),
+        ("insecure = 'yes'", "expected true or false"),
+        ("join = 5", "line 1, join: expected a string or a list"),
+        ("\"a\\u001b[2J\" = 1", "unknown setting"),
+        ("name = \x1b[2J", "line 1, name: "),
+        ("advertise-http = \"a\\u001b:1\"", "invalid --advertise-http"),
+        ("TOKEN", "it contains a token"),
+        (&key(), "it contains a key"),
+        ("join-token: TOKEN", "it is YAML"),
+        ("{\"join-token\": \"TOKEN\"}", "it is JSON"),
+        ("FLOTILLA_JOIN_TOKEN=TOKEN", "environment variables"),
+    ] {
+        assert_prints(file.replace("TOKEN", &token()), &["--config=file"], expected);
+    }
+}
+
+#[test]
+fn misplaced_secret_is_not_repeated() {
+    for (flag, expected) in [
+        ("--join=TOKEN", "a token belongs in --join-token"),
+        ("--join=https://TOKEN@127.0.0.1:1", "a token belongs in --join-token"),
+        ("--peer-addr=TOKEN", "a token belongs in --join-token"),
+        ("--join-token=@TOKEN", "pass the token itself without @"),
+        ("--join-token='TOKEN'", "remove the text around the token"),
+        ("--join-token=@file", "it is a key"),
+        ("--config=TOKEN", "pass the path of a file"),
+        ("--log-level=TOKEN", "invalid level"),
+    ] {
+        assert_prints(key(), &[&flag.replace("TOKEN", &token())], expected);
+    }
+    assert_prints("", &["--help", &format!("FLOTILLA_TLS_KEY={}", key())], "FLOTILLA_TLS_KEY");
+}
