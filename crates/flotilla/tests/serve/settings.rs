@@ -74,7 +74,7 @@ fn files_are_read_in_any_unicode_encoding() {
 #[test]
 fn error_in_the_file_names_its_cause_but_no_secret() {
     for (file, expected) in [
-        ("\njoin-token = TOKEN", "line 2, join-token: string values must be quoted"),
+        ("\njoin-token = TOKEN", "line 2, join-token: expected text in quotes"),
         ("join_token = 'TOKEN'", "line 1: unknown setting `join_token`: write `join-token`"),
         ("join-token = \"TOKEN", "line 1, join-token: "),
         ("shards = 'TOKEN'", "expected a positive integer"),

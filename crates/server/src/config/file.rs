@@ -89,11 +89,17 @@ fn other_format(text: &str) -> Option<&'static str> {
 
 /// Names the line and its setting.
 fn describe(error: &toml::de::Error, text: &str) -> String {
-    let message = in_plain_words(error.message());
+    let mut message = in_plain_words(error.message());
     let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return message };
     let index = before.matches('\n').count();
     let line = text.lines().nth(index).unwrap_or_default();
-    let key = line.split('=').next().unwrap_or_default().trim();
+    let (key, value) = line.split_once('=').unwrap_or((line, ""));
+    let key = key.trim();
+    // The parser takes a token for a misspelled `false`, and an address for a number.
+    let is_bare = !value.trim().is_empty() && !value.contains(['"', '\'', '[']);
+    if is_setting(key) && is_bare && line.parse::<toml::Table>().is_err() {
+        "expected text in quotes, a number, true or false".clone_into(&mut message);
+    }
     if is_setting(key) {
         format!("line {}, {key}: {message}", index + 1)
     } else {
