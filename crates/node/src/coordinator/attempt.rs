@@ -103,6 +103,9 @@ impl Attempt {
     }
 
     pub(super) fn handle_reply(&mut self, at: usize, reply: Reply, cx: &Context) {
+        if let Some(client) = &mut self.client {
+            client.note_size(at, &reply);
+        }
         let participant = &mut self.participants[at];
         let was_preparing =
             std::mem::replace(&mut participant.contact, Contact::Idle) == Contact::Preparing;
@@ -162,8 +165,7 @@ impl Attempt {
                 .find(|one| one.answer == Answer::Silent)
                 .unwrap_or(&self.participants[0]);
             let detail = format!("the leader of {} did not answer in time", silent.group);
-            let can_commit = self.participants.iter().all(|one| one.contact != Contact::Unsent);
-            let outcome = if can_commit { Outcome::Unknown } else { Outcome::NotApplied };
+            let outcome = if self.can_commit() { Outcome::Unknown } else { Outcome::NotApplied };
             client.fail(Failure { reason: FailureReason::Timeout, outcome, detail }, turn);
         }
     }
@@ -228,15 +230,19 @@ impl Attempt {
             self.decision.or_else(|| decide(self.participants.iter().map(|one| one.answer)));
     }
 
+    /// Whether each participant may have prepared.
+    fn can_commit(&self) -> bool {
+        !self.is_rejected && self.participants.iter().all(|one| one.contact != Contact::Unsent)
+    }
+
     /// A query finds nothing if a transaction was never prepared. But it also finds nothing if
     /// other nodes have committed and forgotten it, or if a recovery has lost it.
     fn check_abort(&self, cx: &Context) -> Abort {
-        let has_unsent = self.participants.iter().any(|one| one.contact == Contact::Unsent);
         // Nodes of the earlier release forget without a fence, and a dropped shard loses it.
         let trusts_fences = cx.control.format_level >= FENCE_LEVEL && !cx.is_removed(cx.me);
         if self.is_fenced {
             Abort::Doubtful("this node was removed from the cluster during the transaction")
-        } else if self.is_rejected || has_unsent {
+        } else if !self.can_commit() {
             Abort::Certain
         } else if !trusts_fences {
             Abort::Doubtful("the answer of a shard to the transaction was lost")
@@ -275,6 +281,8 @@ impl Attempt {
             .any(|one| one.answer == Answer::Absent && one.recorded.is_none());
         let has_lost_record =
             self.participants.iter().any(|one| matches!(one.answer, Answer::Prepared { .. }));
+        let awaits_sizes = matches!(self.refusal, Some(Reply::Shard(ShardReply::NeedsSpace(_))))
+            && self.participants.iter().any(|one| one.contact == Contact::Preparing);
         let participants = self.participants.iter_mut();
         match (self.decision?, recorded) {
             (Decision::Commit { succeeded }, _) => {
@@ -296,6 +304,8 @@ impl Attempt {
                     turn,
                 );
             }
+            // The next attempt needs the sizes of all parts.
+            (Decision::Abort, None) if awaits_sizes => {}
             (Decision::Abort, _) => return Some((self.client.take()?, self.refusal.take())),
         }
         None

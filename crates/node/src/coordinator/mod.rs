@@ -242,6 +242,10 @@ impl Coordinator {
                 reply => client.answer(reply, turn),
             }
         } else if let Some(mut read) = self.reads.remove(&task) {
+            let Some(reply) = read.collect_sizes(participant, reply) else {
+                self.reads.insert(task, read);
+                return;
+            };
             let Reply::Shard(ShardReply::Read { stamp, vote }) = reply else {
                 return self.retry_or_fail(read.client, Some(reply), cx, turn);
             };
