@@ -16,7 +16,7 @@ use flotilla_node::Location;
 use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
 use flotilla_node::status::Figures;
-use flotilla_types::{Key, NodeId, Timestamp};
+use flotilla_types::{GroupId, Key, NodeId, Timestamp};
 use std::cell::OnceCell;
 use std::io;
 use std::rc::Rc;
@@ -67,8 +67,12 @@ impl Backend for NodeBackend {
         self.node().request(request, Some(permit), timeout)
     }
 
+    fn group_of(&self, key: &Key) -> GroupId {
+        self.node().with_node(|node| node.slots().shard_of(key).group())
+    }
+
     fn is_crowded(&self) -> bool {
-        self.node.get().is_some_and(|node| node.0.unread.is_crowded())
+        self.node.get().is_some_and(|node| node.0.unread.watches.is_crowded())
     }
 
     fn gateway(&self) -> Option<Rc<dyn Gateway>> {

@@ -318,3 +318,23 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
         target.stop().await;
     });
 }
+
+#[test]
+fn backups_and_restores_share_a_limit_of_memory() {
+    on_one_thread(async |directory| {
+        let mut config = config(directory.path(), |_| ());
+        config.limits.request_bytes_max = ByteSize(17 << 20);
+        let server = start(config).await.expect("a start");
+        server.put("a", &"x".repeat(200_000)).await;
+        let backup = server.send("GET", "/v1/backup", &[], "").await.body;
+        let client = Client::new(vec![server.started.http.into()], Duration::from_secs(30));
+        let request = Request::new(Method::GET, "/v1/backup?bytes_per_second=1000").endless();
+        let slow = client.stream(&request).await.expect("a stream");
+        assert_eq!(server.ask("HEAD", "/v1/backup", "").await.0, 503);
+        assert_eq!(server.send("POST", "/v1/restore", &[], &backup).await.status, 503);
+        assert_eq!(server.ask("GET", "/v1/kv", "").await.0, 200);
+        drop((slow, client));
+        server.ask_until(200, "HEAD", "/v1/backup", "").await;
+        server.stop().await;
+    });
+}

@@ -1,7 +1,10 @@
 //! `POST /v1/txn` on a real node. The simulation tests the protocol.
 
 use crate::servers::{Server, config, on_one_thread, start};
+use flotilla_types::ByteSize;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 pub(crate) async fn send(server: &Server, headers: &[&str], body: &Value) -> (u16, Value) {
     let response = server.send("POST", "/v1/txn", headers, body.to_string()).await;
@@ -110,6 +113,33 @@ fn rights_and_limits_apply_to_conditions_and_both_branches() {
                 body.to_string()
             );
         }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn slow_readers_do_not_block_small_transactions() {
+    on_one_thread(async |directory| {
+        let mut config = config(directory.path(), |_| ());
+        config.limits.request_bytes_max = ByteSize(3 << 20);
+        let server = start(config).await.expect("a start");
+        server.put("large", &"\0".repeat(2 << 20)).await;
+        let swap = json!({
+            "if": [{"key": "a", "version": 0}],
+            "then": [put("a", "1")],
+            "else": [{"get": {"key": "a"}}],
+        });
+        let mut readers = Vec::new();
+        for target in ["watch?key=large&initial=true", "kv?prefix=large"] {
+            let mut reader = TcpStream::connect(server.started.http).await.expect("a connection");
+            let request = format!("GET /v1/{target} HTTP/1.0\r\n\r\n");
+            reader.write_all(request.as_bytes()).await.expect("a write");
+            reader.read_exact(&mut [0; 2_000]).await.expect("the start of the value");
+            readers.push(reader);
+            assert_eq!(send(&server, &[], &swap).await.0, 200, "{target}");
+        }
+        assert_eq!(server.ask("GET", "/v1/kv?prefix=large", "").await.0, 503);
+        drop(readers);
         server.stop().await;
     });
 }

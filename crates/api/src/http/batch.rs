@@ -5,6 +5,7 @@
 use super::json::{Text, bytes_from_field, write_bytes_field, write_number_field};
 use super::json_input::{JsonBody, Object};
 use super::path::key_of;
+use super::pieces::Pieces;
 use super::query::{TTL_MAX, parse_ttl};
 use crate::{ErrorCode, Problem};
 use bytes::Bytes;
@@ -109,26 +110,25 @@ impl PutOp<'_> {
 }
 
 /// `{"results":[...]}`, in the order of the operations.
-pub fn batch_response(results: &[BatchResult]) -> Vec<u8> {
+pub fn batch_response(results: &[BatchResult]) -> Pieces {
     response("{", results)
 }
 
-pub(super) fn response(start: &str, results: &[BatchResult]) -> Vec<u8> {
-    let bytes = results.iter().map(|result| {
-        if let BatchResult::Value { value, .. } = result { 48 + value.len() } else { 48 }
-    });
-    let mut json = Vec::with_capacity(40 + bytes.sum::<usize>());
-    json.extend_from_slice(start.as_bytes());
-    json.extend_from_slice(b"\"results\":[");
+pub(super) fn response(start: &str, results: &[BatchResult]) -> Pieces {
+    let mut pieces = Pieces::default();
+    pieces.text().reserve(40 + 48 * results.len());
+    pieces.text().extend_from_slice(start.as_bytes());
+    pieces.text().extend_from_slice(b"\"results\":[");
     for (number, result) in results.iter().enumerate() {
-        json.extend_from_slice(if number == 0 { b"\n" } else { b",\n" });
-        write_result(&mut json, result);
+        pieces.text().extend_from_slice(if number == 0 { b"\n" } else { b",\n" });
+        write_result(&mut pieces, result);
     }
-    json.extend_from_slice(b"]}\n");
-    json
+    pieces.text().extend_from_slice(b"]}\n");
+    pieces
 }
 
-fn write_result(json: &mut Vec<u8>, result: &BatchResult) {
+fn write_result(pieces: &mut Pieces, result: &BatchResult) {
+    let json = pieces.text();
     match result {
         BatchResult::Put { version, created } => {
             json.extend_from_slice(if *created { b"{\"status\":201" } else { b"{\"status\":200" });
@@ -137,7 +137,8 @@ fn write_result(json: &mut Vec<u8>, result: &BatchResult) {
         BatchResult::Expired => json.extend_from_slice(b"{\"status\":200,\"expired\":true"),
         BatchResult::Value { version, value, expires_at } => {
             json.extend_from_slice(b"{\"status\":200,");
-            write_bytes_field(json, "value", value);
+            pieces.write_value(value);
+            let json = pieces.text();
             write_number_field(json, "version", version.0);
             if let Some(deadline) = expires_at {
                 write_number_field(json, "expires_at_ms", deadline.0);
@@ -165,7 +166,7 @@ fn write_result(json: &mut Vec<u8>, result: &BatchResult) {
             }
         }
     }
-    json.push(b'}');
+    pieces.text().push(b'}');
 }
 
 #[derive(Deserialize)]
@@ -502,7 +503,8 @@ mod tests {
             failed(None, None),
         ];
         let json: serde_json::Value =
-            serde_json::from_slice(&batch_response(&results)).expect("valid JSON");
+            serde_json::from_slice(&Vec::from_iter(batch_response(&results).flatten()))
+                .expect("valid JSON");
         let condition =
             serde_json::json!({"status":412,"code":"condition_failed","detail":"a \"d\""});
         let mut with_outcome = condition.clone();

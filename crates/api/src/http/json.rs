@@ -61,7 +61,22 @@ pub(super) fn write_number_field(out: &mut Vec<u8>, name: &str, number: u64) {
 /// Appends a string with its quotes (RFC 8259, section 7).
 pub fn write_json_string(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
-    let mut rest = text.as_bytes();
+    write_escaped(out, text.as_bytes());
+    out.push(b'"');
+}
+
+/// The number of bytes that [`write_escaped`] appends.
+pub(super) fn escaped_length(text: &[u8]) -> usize {
+    let length = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 2,
+        ..0x20 => 6,
+        _ => 1,
+    };
+    text.iter().map(length).sum()
+}
+
+/// Appends a part of a string. It may begin and end inside a character.
+pub(super) fn write_escaped(out: &mut Vec<u8>, mut rest: &[u8]) {
     while let Some(position) =
         rest.iter().position(|&byte| byte < 0x20 || byte == b'"' || byte == b'\\')
     {
@@ -82,5 +97,4 @@ pub fn write_json_string(out: &mut Vec<u8>, text: &str) {
         rest = &rest[position + 1..];
     }
     out.extend_from_slice(rest);
-    out.push(b'"');
 }

@@ -9,6 +9,7 @@ mod json;
 mod json_input;
 mod move_rate;
 mod path;
+mod pieces;
 mod query;
 mod response;
 mod scan;
@@ -23,12 +24,14 @@ pub use json::{Text, bytes_from_field, write_bytes_field, write_json_string};
 pub use json_input::{JsonBody, JsonError, Object, parse_json};
 pub use move_rate::{MOVE_RATE_MIN, parse_move_rate};
 pub use path::{decode_key, decode_segment, encode_key, encode_segment};
+pub use pieces::Pieces;
 pub use query::{
     Consistency, Query, TIMEOUT_DEFAULT, TIMEOUT_MAX, TTL_MAX, WAIT_MAX, parse_duration,
 };
 pub use response::{increment_response, put_response};
 pub use scan::{
     DELETE_RANGE_PARAMETERS, Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, SCAN_PARAMETERS,
-    ScanParameters, accepts_ndjson, error_line, parse_range, scan_page, write_item,
+    ScanParameters, SharedItem, accepts_ndjson, error_line, parse_range, scan_page, scan_response,
+    write_item,
 };
 pub use transaction::{parse_transaction, transaction_response};

@@ -4,6 +4,7 @@
 //! `start`, `end` and `reverse`. A request with a cursor repeats these parameters or omits all of them.
 
 use super::json::{write_bytes_field, write_json_string, write_number_field};
+use super::pieces::Pieces;
 use super::query::Query;
 use crate::{ErrorCode, Problem};
 use base64::Engine;
@@ -146,33 +147,79 @@ pub struct Item<'a> {
 
 /// Appends `{"key","value","version","expires_at_ms"}`, with `key_b64` and `value_b64` for bytes that are not UTF-8.
 pub fn write_item(out: &mut Vec<u8>, item: &Item<'_>) {
-    out.push(b'{');
-    write_bytes_field(out, "key", item.key.as_bytes());
+    write_item_start(out, item.key);
     if let Some(value) = item.value {
         out.push(b',');
         write_bytes_field(out, "value", value);
     }
-    write_number_field(out, "version", item.version.0);
-    if let Some(deadline) = item.expires_at {
+    write_item_end(out, item.version, item.expires_at);
+}
+
+/// An [`Item`] whose value a response can keep without a copy.
+#[derive(Clone, Copy, Debug)]
+pub struct SharedItem<'a> {
+    pub key: &'a Key,
+    pub version: Version,
+    pub value: Option<&'a Bytes>,
+    pub expires_at: Option<Timestamp>,
+}
+
+impl SharedItem<'_> {
+    /// Appends the same text as [`write_item`].
+    pub fn write(&self, pieces: &mut Pieces) {
+        write_item_start(pieces.text(), self.key);
+        if let Some(value) = self.value {
+            pieces.text().push(b',');
+            pieces.write_value(value);
+        }
+        write_item_end(pieces.text(), self.version, self.expires_at);
+    }
+}
+
+fn write_item_start(out: &mut Vec<u8>, key: &Key) {
+    out.push(b'{');
+    write_bytes_field(out, "key", key.as_bytes());
+}
+
+fn write_item_end(out: &mut Vec<u8>, version: Version, expires_at: Option<Timestamp>) {
+    write_number_field(out, "version", version.0);
+    if let Some(deadline) = expires_at {
         write_number_field(out, "expires_at_ms", deadline.0);
     }
     out.push(b'}');
 }
 
-/// `{"items":[...],"cursor":...}`.
+/// [`scan_response`] in one piece.
 pub fn scan_page<'a>(items: impl Iterator<Item = Item<'a>>, cursor: Option<&str>) -> Vec<u8> {
-    let mut json = b"{\"items\":[".to_vec();
+    let copies = Vec::from_iter(items.map(|item| (item, item.value.map(Bytes::copy_from_slice))));
+    let items = copies.iter().map(|(item, value)| SharedItem {
+        key: item.key,
+        version: item.version,
+        value: value.as_ref(),
+        expires_at: item.expires_at,
+    });
+    scan_response(items, cursor).flatten().collect()
+}
+
+/// `{"items":[...],"cursor":...}`.
+pub fn scan_response<'a>(
+    items: impl Iterator<Item = SharedItem<'a>>,
+    cursor: Option<&str>,
+) -> Pieces {
+    let mut pieces = Pieces::default();
+    pieces.text().extend_from_slice(b"{\"items\":[");
     for (number, item) in items.enumerate() {
-        json.extend_from_slice(if number == 0 { b"\n" } else { b",\n" });
-        write_item(&mut json, &item);
+        pieces.text().extend_from_slice(if number == 0 { b"\n" } else { b",\n" });
+        item.write(&mut pieces);
     }
+    let json = pieces.text();
     json.extend_from_slice(b"],\"cursor\":");
     match cursor {
-        Some(cursor) => write_json_string(&mut json, cursor),
+        Some(cursor) => write_json_string(json, cursor),
         None => json.extend_from_slice(b"null"),
     }
     json.extend_from_slice(b"}\n");
-    json
+    pieces
 }
 
 /// The last line of a stream that failed: `{"error":{...}}`.
@@ -382,10 +429,12 @@ mod tests {
         fn page_is_json(key in prop::collection::vec(any::<u8>(), 1..9), value in prop::option::of(prop::collection::vec(any::<u8>(), 0..9)), version: u64,
             expires_at_ms in prop::option::of(any::<u64>())) {
             let key = Key::new(key).expect("a key");
-            let page = scan_page(
-                [Item { key: &key, version: Version(version), value: value.as_deref(), expires_at: expires_at_ms.map(Timestamp) }; 2].into_iter(),
+            let bytes = value.clone().map(Bytes::from);
+            let page = scan_response(
+                [SharedItem { key: &key, version: Version(version), value: bytes.as_ref(), expires_at: expires_at_ms.map(Timestamp) }; 2].into_iter(),
                 Some("c"),
             );
+            let page = Vec::from_iter(page.flatten());
             let page: serde_json::Value = serde_json::from_slice(&page).expect("valid JSON");
             prop_assert_eq!(&page["cursor"], "c");
             let item = page["items"][1].as_object().expect("an item");

@@ -4,6 +4,7 @@ use super::batch::{BatchOp, BatchResult, List, Op, bad, required, response};
 use super::json::{Text, bytes_from_field};
 use super::json_input::JsonBody;
 use super::path::key_of;
+use super::pieces::Pieces;
 use crate::{ErrorCode, Problem};
 use flotilla_types::{Check, Expected, Operation, Transaction, Version};
 use serde::Deserialize;
@@ -73,6 +74,6 @@ fn check(
 }
 
 /// `{"succeeded":true,"results":[...]}`
-pub fn transaction_response(succeeded: bool, results: &[BatchResult]) -> Vec<u8> {
+pub fn transaction_response(succeeded: bool, results: &[BatchResult]) -> Pieces {
     response(if succeeded { r#"{"succeeded":true,"# } else { r#"{"succeeded":false,"# }, results)
 }

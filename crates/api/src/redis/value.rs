@@ -38,6 +38,11 @@ impl Value {
         Value::Bulk(text.to_string().into())
     }
 
+    /// Begins an array whose items the caller writes.
+    pub fn write_array_start(length: usize, out: &mut Vec<u8>) {
+        write_number(b'*', length, out);
+    }
+
     pub fn write(&self, protocol: Protocol, out: &mut Vec<u8>) {
         let is_resp3 = protocol == Protocol::Resp3;
         match self {

@@ -11,7 +11,7 @@ use flotilla_node::Location;
 use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
 use flotilla_node::status::Figures;
-use flotilla_types::{Key, NodeId};
+use flotilla_types::{GroupId, Key, NodeId};
 use std::future::Future;
 use std::io;
 use std::rc::Rc;
@@ -33,7 +33,10 @@ pub trait Backend: 'static {
         timeout: Duration,
     ) -> impl Future<Output = Reply>;
 
-    /// Whether memory for replies that no task has taken is short.
+    /// The group that stores a key, from this node's own data.
+    fn group_of(&self, key: &Key) -> GroupId;
+
+    /// Whether memory for the changes that watches have fetched is short.
     fn is_crowded(&self) -> bool {
         false
     }

@@ -35,7 +35,7 @@ pub(crate) use socket_options::set_socket_options;
 
 use crate::admission::Admission;
 use crate::clock::Clock;
-use crate::unread_replies::UnreadReplies;
+use crate::unread_replies::{Budget, UnreadReplies};
 use access::Caller;
 use connection::serve_connection;
 use connections::Connections;
@@ -62,8 +62,10 @@ struct HttpServer<B> {
     options: HttpOptions,
     metrics: HttpMetrics,
     recent: RecentStats,
-    /// Pages of scans that wait for their clients. The node counts values when it reads them.
+    /// Encoded responses that wait for their clients. The node counts values when it reads them.
     unread: UnreadReplies,
+    /// The blocks of backups and restores.
+    blocks: Budget,
     connections: Rc<Connections>,
     /// Sends the requests that need no credentials.
     anyone: Rc<Caller>,
@@ -90,6 +92,7 @@ pub async fn serve<B: Backend>(
     let server = Rc::new(HttpServer {
         backend,
         admission,
+        blocks: Budget::new(options.unread_bytes_max / 2),
         options,
         metrics,
         recent,
@@ -111,7 +114,7 @@ pub async fn serve<B: Backend>(
         tokio::select! {
             _ = sweeps.tick() => {
                 let now_ms = began.elapsed().as_millis() as u64;
-                server.connections.sweep(now_ms, server.unread.is_crowded() || server.backend.is_crowded(), &server.options);
+                server.connections.sweep(now_ms, server.unread.watches.is_crowded() || server.backend.is_crowded(), &server.options);
                 server.date.replace(current_date());
                 if let Some(audit) = &server.options.audit {
                     audit.sweep(server.clock.now().wall.0);

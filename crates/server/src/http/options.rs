@@ -26,7 +26,7 @@ pub struct HttpOptions {
     pub value_bytes_max: usize,
     /// Of all listeners together. Further ones get 503.
     pub connections_max: usize,
-    /// Memory for responses to scans that clients have not read yet. Further scans get 503.
+    /// Memory for large responses that clients have not read yet. Further ones get 503.
     pub unread_bytes_max: usize,
     /// From the first to the last byte of a request head; then 408.
     pub head_timeout: Duration,

@@ -1,9 +1,10 @@
 //! Builds HTTP responses.
 
 use super::connections::ConnectionState;
-use super::response_body::{ResponseBody, StepFuture};
+use super::response_body::{Next, ResponseBody, Step, StepFuture};
+use crate::unread_replies::Reservation;
 use bytes::Bytes;
-use flotilla_api::http::write_etag;
+use flotilla_api::http::{Pieces, write_etag};
 use flotilla_api::{
     EXPIRES_HEADER, ErrorCode, LAG_HEADER, OUTCOME_HEADER, PROBLEM_CONTENT_TYPE, Problem,
 };
@@ -19,8 +20,10 @@ pub(super) const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 pub(super) struct Response {
     pub(super) status: StatusCode,
     pub(super) body: Bytes,
-    /// Replaces `body`. The connection closes after the stream.
+    /// Replaces `body`.
     pub(super) stream: Option<StepFuture>,
+    /// Without a length, the connection must close after the stream.
+    pub(super) stream_length: Option<u64>,
     pub(super) content_type: Option<&'static str>,
     pub(super) etag: Option<Version>,
     pub(super) expires_at: Option<Timestamp>,
@@ -49,6 +52,7 @@ impl Response {
             status,
             body: Bytes::new(),
             stream: None,
+            stream_length: None,
             content_type: None,
             etag: None,
             expires_at: None,
@@ -77,6 +81,19 @@ impl Response {
         Response::new(status, "application/json", body)
     }
 
+    /// A 200 response with values. `space` stays reserved until it is written.
+    pub(super) fn json_pieces(pieces: Pieces, space: Reservation) -> Response {
+        let length = pieces.encoded_bytes();
+        match Step::of_pieces(pieces, space, Next::End) {
+            Step { bytes, next: Next::End } => Response::json(StatusCode::OK, bytes),
+            first => Response {
+                stream: Some(Box::pin(std::future::ready(first))),
+                stream_length: Some(length),
+                ..Response::json(StatusCode::OK, Bytes::new())
+            },
+        }
+    }
+
     /// An error. If the request is a write, it was not applied.
     pub(super) fn problem(problem: &Problem) -> Response {
         let status =
@@ -103,11 +120,11 @@ impl Response {
         self
     }
 
-    /// The length of the body that is sent; `None` for a stream.
+    /// The length of the body that is sent; `None` if it is not known.
     pub(super) fn sent_length(&self, method: &Method) -> Option<u64> {
         match self.stream {
             _ if *method == Method::HEAD || self.status == StatusCode::NOT_MODIFIED => Some(0),
-            Some(_) => None,
+            Some(_) => self.stream_length,
             None => Some(self.body.len() as u64),
         }
     }
@@ -144,7 +161,7 @@ impl Response {
             );
         });
         let body = match self.stream {
-            Some(first) => ResponseBody::stream(first, connection.clone()),
+            Some(first) => ResponseBody::stream(first, self.stream_length, connection.clone()),
             None => ResponseBody::new(self.body),
         };
         let mut response = hyper::Response::new(body);

@@ -1,7 +1,9 @@
 //! The body of a response: complete bytes, or a stream.
 
 use super::connections::ConnectionState;
+use crate::unread_replies::Reservation;
 use bytes::Bytes;
+use flotilla_api::http::Pieces;
 use hyper::body::{Body, Frame, SizeHint};
 use std::future::Future;
 use std::pin::Pin;
@@ -16,6 +18,8 @@ pub(super) enum ResponseBody {
 /// A body that is produced while the client reads it.
 pub(super) struct ResponseStream {
     next: Next,
+    /// The remaining bytes, if they are known.
+    length: Option<u64>,
     connection: Rc<ConnectionState>,
 }
 
@@ -41,20 +45,37 @@ pub(super) enum Next {
 #[error("the response was aborted: its last line contains the error")]
 pub(super) struct Aborted;
 
+impl Step {
+    /// The first of the steps that send `pieces`. `space` stays reserved until the last is written.
+    pub(super) fn of_pieces(mut pieces: Pieces, space: Reservation, after: Next) -> Step {
+        let is_last = pieces.is_at_last();
+        let bytes = pieces.next().unwrap_or_default();
+        if is_last {
+            return Step { bytes: space.attach(bytes), next: after };
+        }
+        let rest = async move { Step::of_pieces(pieces, space, after) };
+        Step { bytes, next: Next::Step(Box::pin(rest)) }
+    }
+}
+
 impl ResponseBody {
     pub(super) fn new(bytes: Bytes) -> ResponseBody {
         ResponseBody::Complete(bytes)
     }
 
-    pub(super) fn stream(first: StepFuture, connection: Rc<ConnectionState>) -> ResponseBody {
-        ResponseBody::Stream(ResponseStream { next: Next::Step(first), connection })
+    pub(super) fn stream(
+        first: StepFuture,
+        length: Option<u64>,
+        connection: Rc<ConnectionState>,
+    ) -> ResponseBody {
+        ResponseBody::Stream(ResponseStream { next: Next::Step(first), length, connection })
     }
 
-    /// The length; `None` for a stream.
+    /// The length; `None` if it is not known.
     pub(super) fn len(&self) -> Option<u64> {
         match self {
             ResponseBody::Complete(bytes) => Some(bytes.len() as u64),
-            ResponseBody::Stream(_) => None,
+            ResponseBody::Stream(stream) => stream.length,
         }
     }
 }
@@ -88,6 +109,7 @@ impl Body for ResponseBody {
                 }
             };
             stream.next = step.next;
+            stream.length = stream.length.map(|length| length - step.bytes.len() as u64);
             if !step.bytes.is_empty() {
                 // hyper polls again as soon as its buffer has space.
                 stream.connection.awaits_reader.set(true);

@@ -2,7 +2,7 @@
 
 use super::pipeline::Pipeline;
 use super::session::Session;
-use super::stream::Stream;
+use super::stream::{Stream, StreamError};
 use super::{Activity, RedisServer, Wait};
 use crate::admission::Place;
 use crate::tls::Socket;
@@ -36,8 +36,18 @@ pub(super) async fn serve(
     }
     let mut session = Session::new(&server, id, addresses, socket.client_key());
     let mut stream = Stream::new(socket, &server, &activity);
-    serve_commands(&server, &mut session, &mut stream).await?;
-    stream.flush().await?;
+    match serve_commands(&server, &mut session, &mut stream).await {
+        Ok(()) => {}
+        Err(StreamError::Socket(error)) => return Err(error),
+        Err(limit) => {
+            tracing::warn!(client = %addresses.0, "closing a Redis connection: {limit}");
+            if matches!(limit, StreamError::RepliesFull) {
+                return Ok(());
+            }
+            stream.replies.push(Value::error(limit), session.protocol);
+        }
+    }
+    stream.finish().await?;
     close(stream.socket, b"").await
 }
 
@@ -71,7 +81,7 @@ async fn serve_commands(
     server: &RedisServer,
     session: &mut Session<'_>,
     stream: &mut Stream<'_>,
-) -> io::Result<()> {
+) -> Result<(), StreamError> {
     let (mut reader, mut pipeline, mut input) =
         (Reader::default(), Pipeline::new(server), Vec::with_capacity(INPUT_BYTES_MIN));
     let mut permit = None;
@@ -100,13 +110,13 @@ async fn serve_commands(
                     matches!(alone, Some(Call::Exec))
                         || session.multi.bytes() <= UNCOUNTED_BYTES_MAX
                 });
-                pipeline.run(session.protocol, &mut stream.replies).await;
+                pipeline.run(session.protocol, stream).await?;
                 if let Some(call) = alone {
                     let reply = match call {
                         Call::Reply(reply) => reply,
                         call => Box::pin(session.run(call)).await.unwrap_or_else(|error| error),
                     };
-                    reply.write(session.protocol, &mut stream.replies);
+                    stream.replies.push(reply, session.protocol);
                 }
                 if reader.is_stranger {
                     stream.flush().await?
@@ -134,7 +144,7 @@ async fn serve_commands(
                 }
             }
         }
-        pipeline.run(session.protocol, &mut stream.replies).await;
+        pipeline.run(session.protocol, stream).await?;
         stream.make_room().await?;
         let desired = (4 * input.len()).clamp(INPUT_BYTES_MIN, INPUT_BYTES_MAX);
         if input.len() == input.capacity() || input.capacity() > 4 * desired {

@@ -4,6 +4,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `connection`, `stream` | reads commands and writes replies |
+//! | `replies`, `backlog` | unsent replies; commands that wait until the client reads them |
 //! | `session`, `access` | the state of a connection; users and rights |
 //! | `pipeline` | runs consecutive commands together |
 //! | `multi` | `MULTI`, `EXEC` and `WATCH` |
@@ -11,12 +12,14 @@
 //! | `info` | `INFO`, `CONFIG`, `CLUSTER` |
 
 mod access;
+mod backlog;
 mod connection;
 mod info;
 mod keyspace;
 mod metrics;
 mod multi;
 mod pipeline;
+mod replies;
 mod session;
 mod stream;
 
@@ -25,12 +28,12 @@ pub use metrics::RedisMetrics;
 use crate::handle::NodeHandle;
 use crate::http::{HttpOptions, set_socket_options};
 use crate::metrics::increment;
-use crate::unread_replies::{SMALL_BYTES_MAX, UnreadReplies, too_many_unread};
+use crate::unread_replies::{Budget, too_many_unread};
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
 use flotilla_node::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_types::{OperationResult, Outcome, Rng, Transaction, TransactionResult};
+use flotilla_types::{Operation, OperationResult, Outcome, Rng, Transaction, TransactionResult};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -45,6 +48,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// A client that reads none of its replies for this long is disconnected. The shorter time applies if memory for replies is short.
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(60);
 const CROWDED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
+/// While memory for replies is short, commands with larger ones are refused.
+const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
 /// Connections over the limit that get a reply at the same time. Further ones are only closed.
 const REFUSALS_MAX: usize = 64;
 /// The error code of Redis for a disk that it cannot write to.
@@ -65,7 +70,9 @@ struct RedisServer {
     advertised: String,
     options: HttpOptions,
     /// Encoded replies that sockets have not taken yet.
-    unread: UnreadReplies,
+    unread: Budget,
+    /// Received commands that wait until their clients read.
+    backlogs: Budget,
     open: RefCell<BTreeMap<u64, (Rc<Activity>, AbortHandle)>>,
     /// Connections that have yet to authenticate.
     strangers: RefCell<BTreeSet<u64>>,
@@ -89,6 +96,12 @@ enum Wait {
     ClientToRead,
 }
 
+enum Submission<F> {
+    Sent(Result<F, Failure>),
+    /// It writes, so its reply cannot be refused later. Its size is checked first.
+    Held(Box<Transaction>),
+}
+
 /// Serves until `shutdown` resolves and all commands in flight have ended. Runs inside a `LocalSet`.
 pub(crate) async fn serve(
     listener: TcpListener,
@@ -99,13 +112,14 @@ pub(crate) async fn serve(
     shutdown: impl Future<Output = ()>,
 ) {
     let (open, strangers, sweeps, is_draining, keys) = Default::default();
-    // At the limit, connections are closed. Refusals begin long before.
-    let unread = UnreadReplies::new(2 * options.unread_bytes_max);
+    let unread = Budget::new(options.unread_bytes_max);
+    let backlogs = Budget::new(options.unread_bytes_max);
     let server = Rc::new(RedisServer {
         node,
         advertised,
         options,
         unread,
+        backlogs,
         open,
         strangers,
         sweeps,
@@ -180,7 +194,11 @@ impl RedisServer {
                     Wait::ClientToRead => waited > unread_time_max,
                 }
         };
-        for (id, (_, task)) in self.open.borrow_mut().extract_if(.., must_close) {
+        for (id, (activity, task)) in self.open.borrow_mut().extract_if(.., must_close) {
+            if activity.get().0 == Wait::ClientToRead && !task.is_finished() {
+                let seconds = unread_time_max.as_secs();
+                tracing::warn!(id, "closing a Redis connection: it read no reply for {seconds} s");
+            }
             task.abort();
             self.strangers.borrow_mut().remove(&id);
         }
@@ -190,31 +208,59 @@ impl RedisServer {
         self.node.with_node(|node| Arc::clone(node.slots()))
     }
 
-    /// Passes a request to the node at once, not when the future is polled. A failure becomes an error reply.
+    /// Passes a request to the node at once, not when the future is polled, unless it is
+    /// [`Submission::Held`]. A failure becomes an error reply.
     fn request(&self, request: Request) -> impl Future<Output = Result<Reply, Value>> {
         let is_read = !request.may_change_something();
-        let permit = match &request {
+        let submission = match request {
             Request::Transaction(transaction)
                 if !is_read && self.unread.is_crowded() && transaction.has_gets() =>
             {
-                Err(too_many_unread())
+                Submission::Held(transaction)
             }
-            request => self.node.0.admission.admit_bytes(request.bytes()),
+            request => Submission::Sent(self.submit(request)),
         };
-        let reply = permit.map(|permit| self.node.request(request, Some(permit), TIMEOUT_DEFAULT));
         async move {
+            let reply = match submission {
+                Submission::Sent(reply) => reply,
+                Submission::Held(transaction) => Box::pin(self.check_reply_size(&transaction))
+                    .await
+                    .and_then(|()| self.submit(Request::Transaction(transaction))),
+            };
             match reply.map_err(|failure| self.failure_reply(failure))?.await {
                 Reply::Failed(failure) => Err(self.failure_reply(failure)),
                 reply
                     if is_read
                         && self.unread.is_crowded()
-                        && reply.value_bytes() > SMALL_BYTES_MAX =>
+                        && reply.value_bytes() > CROWDED_REPLY_BYTES_MAX =>
                 {
                     Err(self.failure_reply(too_many_unread()))
                 }
                 reply => Ok(reply),
             }
         }
+    }
+
+    fn submit(&self, request: Request) -> Result<impl Future<Output = Reply> + use<>, Failure> {
+        let permit = self.node.0.admission.admit_bytes(request.bytes())?;
+        Ok(self.node.request(request, Some(permit), TIMEOUT_DEFAULT))
+    }
+
+    /// Refuses a transaction whose gets would return large values.
+    async fn check_reply_size(&self, transaction: &Transaction) -> Result<(), Failure> {
+        let gets = transaction.operations().filter(|operation| operation.is_get());
+        let heads = gets.map(|get| Operation::Head(get.key().clone())).collect();
+        let results = match self.submit(pipeline::request_of(heads))?.await {
+            Reply::Transaction(result) => result.results,
+            Reply::Failed(failure) => return Err(failure),
+            _ => return Err(too_many_unread()),
+        };
+        let length = |result: &OperationResult| match result {
+            OperationResult::Head(head) => head.value_bytes as usize,
+            _ => 0,
+        };
+        let bytes: usize = results.iter().map(length).sum();
+        if bytes > CROWDED_REPLY_BYTES_MAX { Err(too_many_unread()) } else { Ok(()) }
     }
 
     async fn transact(&self, transaction: Transaction) -> Result<TransactionResult, Value> {

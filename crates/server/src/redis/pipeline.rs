@@ -4,6 +4,7 @@
 //! other reads run on their own. Different shards run in parallel. If a full disk refuses a transaction, its reads and deletes run
 //! one by one.
 
+use super::stream::{Stream, StreamError};
 use super::{DISK_FULL, RedisServer, result_of};
 use flotilla_api::redis::{Call, Plan, Protocol, Shape, Value};
 use flotilla_node::keyspace::SlotMap;
@@ -109,9 +110,13 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Runs the commands, and appends their replies.
-    pub(super) async fn run(&mut self, protocol: Protocol, out: &mut Vec<u8>) {
+    pub(super) async fn run(
+        &mut self,
+        protocol: Protocol,
+        stream: &mut Stream<'_>,
+    ) -> Result<(), StreamError> {
         if self.commands.is_empty() {
-            return;
+            return Ok(());
         }
         let (server, began, size, mut read) =
             (self.server, Instant::now(), std::mem::take(&mut self.size), 1);
@@ -123,9 +128,8 @@ impl<'a> Pipeline<'a> {
             && let Some((_, Plan { operations, shape })) = self.commands.pop()
         {
             let result = server.request(request_of(operations)).await.and_then(result_of);
-            result
-                .map_or_else(|error| error, |result| reply(shape, &result.results))
-                .write(protocol, out);
+            let value = result.map_or_else(|error| error, |result| reply(shape, &result.results));
+            stream.replies.push(value, protocol);
         }
         while !self.commands.is_empty() {
             let (requests, places) = combine(
@@ -142,8 +146,14 @@ impl<'a> Pipeline<'a> {
                 results.push(reply.await.and_then(result_of));
             }
             for Place { request, operations, shape, fallback } in places {
-                let value = match (&results[request], fallback) {
-                    (Ok(result), _) => reply(shape, &result.results[operations]),
+                let value = match (&mut results[request], fallback) {
+                    (Ok(result), _) => {
+                        let own = &mut result.results[operations];
+                        let value = reply(shape, own);
+                        // Its values are freed as soon as they are encoded.
+                        own.fill(OperationResult::Absent);
+                        value
+                    }
                     (Err(Value::Error(error)), Some(operations))
                         if error.starts_with(DISK_FULL) =>
                     {
@@ -153,7 +163,11 @@ impl<'a> Pipeline<'a> {
                     }
                     (Err(error), _) => error.clone(),
                 };
-                value.write(protocol, out);
+                stream.replies.push(value, protocol);
+            }
+            if !self.commands.is_empty() {
+                // Otherwise its own replies could take the space of the remaining commands.
+                stream.make_room().await?;
             }
         }
         if size.reads > 0 && read > 1 {
@@ -161,6 +175,7 @@ impl<'a> Pipeline<'a> {
                 .clamp(1, READS_MAX.min(self.reads_max.max(4 * size.reads)));
         }
         server.options.redis.durations.record(began.elapsed());
+        Ok(())
     }
 }
 

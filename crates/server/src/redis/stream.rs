@@ -1,32 +1,52 @@
-//! The socket of a connection with its unsent replies.
+//! The socket of a connection, with its flow control.
 //!
-//! Many clients send a whole pipeline before they read. If the listener waited for them to read, both would block. So it continues
-//! to read while replies wait, up to a limit.
+//! With too many unsent replies, the listener runs no further commands. That slows down a client
+//! that reads. But many clients send a whole pipeline before they read, and both sides would block.
+//! So if a client takes no replies, the listener continues to receive into a [`Backlog`].
 
+use super::backlog::Backlog;
+use super::replies::Replies;
 use super::{Activity, RedisServer, Wait};
 use crate::tls::Socket;
-use bytes::{Buf, Bytes};
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 
-/// With more unsent bytes, no commands are read. The smaller limit applies if memory for replies is short.
+/// The limit of unsent replies grows with the backlog. So a pipeline needs little memory if either
+/// its commands or its replies are small.
+const UNSENT_BYTES_MIN: usize = 4 << 20;
 const UNSENT_BYTES_MAX: usize = 64 << 20;
-const CROWDED_UNSENT_BYTES_MAX: usize = 0;
-/// Unsent replies are joined into pieces of at least this size, which count towards the shared limit.
-const PIECE_BYTES: usize = 16 << 10;
+/// A client that takes no replies for this long is probably blocked in its own write.
+const STALL_TIME: Duration = Duration::from_millis(50);
+/// The time that a client with a full backlog has to begin reading.
+const FULL_TIME_MAX: Duration = Duration::from_secs(1);
+/// Input that a closing connection discards, so that its client gets to read the last replies.
+const DISCARDED_BYTES_MAX: usize = 256 << 20;
 
 pub(super) struct Stream<'a> {
     pub(super) socket: Socket,
-    /// Replies after those in `pieces`.
-    pub(super) replies: Vec<u8>,
-    pieces: VecDeque<Bytes>,
-    piece_bytes: usize,
+    pub(super) replies: Replies<'a>,
+    backlog: Backlog<'a>,
+    /// The socket has taken nothing for [`STALL_TIME`].
+    is_stalled: bool,
     server: &'a RedisServer,
     activity: &'a Activity,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StreamError {
+    #[error(
+        "the pipeline is too long, so this command and all later ones were not run: \
+         read replies while sending, or raise --request-bytes-max"
+    )]
+    BacklogFull,
+    #[error("unread replies exceed twice --request-bytes-max")]
+    RepliesFull,
+    #[error(transparent)]
+    Socket(#[from] io::Error),
 }
 
 impl<'a> Stream<'a> {
@@ -35,14 +55,9 @@ impl<'a> Stream<'a> {
         server: &'a RedisServer,
         activity: &'a Activity,
     ) -> Stream<'a> {
-        Stream {
-            socket,
-            replies: Vec::new(),
-            pieces: VecDeque::new(),
-            piece_bytes: 0,
-            server,
-            activity,
-        }
+        let replies = Replies::new(&server.unread);
+        let backlog = Backlog::new(&server.backlogs);
+        Stream { socket, replies, backlog, is_stalled: false, server, activity }
     }
 
     /// Sends replies until there is more input. Returns 0 at its end, or if the server shuts down.
@@ -51,8 +66,9 @@ impl<'a> Stream<'a> {
             let is_flushed = self.poll_flush(cx)?.is_ready();
             let read = if self.server.is_draining.get() {
                 Poll::Ready(Ok(0))
-            } else if self.is_full() {
-                Poll::Pending
+            } else if let Some(chunk) = self.backlog.pop() {
+                *input = chunk;
+                Poll::Ready(Ok(input.len()))
             } else {
                 pin!(self.socket.read_buf(input)).poll(cx)
             };
@@ -62,26 +78,29 @@ impl<'a> Stream<'a> {
     }
 
     /// Call this after adding replies. Waits while too many are unsent.
-    pub(super) async fn make_room(&mut self) -> io::Result<()> {
-        if self.replies.len() < PIECE_BYTES {
+    pub(super) async fn make_room(&mut self) -> Result<(), StreamError> {
+        if self.replies.counted_bytes() == 0 {
             return Ok(());
         }
-        self.piece_bytes += self.replies.len();
-        self.replies.shrink_to_fit();
-        self.pieces.push_back(
-            self.server
-                .unread
-                .add(std::mem::take(&mut self.replies).into())
-                .ok_or(io::ErrorKind::OutOfMemory)?,
-        );
-        poll_fn(|cx| {
-            let _ = self.poll_flush(cx)?;
-            self.note(
-                Wait::ClientToRead,
-                if self.is_full() { Poll::Pending } else { Poll::Ready(Ok(())) },
-            )
-        })
-        .await
+        let _ = poll_fn(|cx| Poll::Ready(self.poll_flush(cx))).await?;
+        if self.is_full() { Box::pin(self.wait_for_room()).await } else { Ok(()) }
+    }
+
+    async fn wait_for_room(&mut self) -> Result<(), StreamError> {
+        let other_bytes = self.server.unread.used() - self.replies.counted_bytes();
+        if other_bytes > (2 * self.server.options.unread_bytes_max).max(UNSENT_BYTES_MAX) {
+            return Err(StreamError::RepliesFull);
+        }
+        while self.is_full() {
+            if !self.is_stalled {
+                self.is_stalled = !self.sends_within(STALL_TIME).await?;
+            } else if !self.backlog.is_full() {
+                self.send_or_receive().await?;
+            } else if !self.sends_within(FULL_TIME_MAX).await? && self.backlog.is_full() {
+                return Err(StreamError::BacklogFull);
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn flush(&mut self) -> io::Result<()> {
@@ -92,40 +111,71 @@ impl<'a> Stream<'a> {
         .await
     }
 
-    fn is_full(&self) -> bool {
-        self.piece_bytes
-            > if self.server.unread.is_crowded() {
-                CROWDED_UNSENT_BYTES_MAX
-            } else {
-                UNSENT_BYTES_MAX
+    /// Sends the last replies, and discards further commands.
+    pub(super) async fn finish(&mut self) -> io::Result<()> {
+        let mut discarded = 0;
+        while !self.replies.front().is_empty() {
+            self.backlog.clear();
+            discarded += self.send_or_receive().await?;
+            if discarded > DISCARDED_BYTES_MAX {
+                return Err(io::ErrorKind::QuotaExceeded.into());
             }
+        }
+        self.flush().await
+    }
+
+    fn is_full(&self) -> bool {
+        let unsent_max = if self.server.unread.is_crowded() {
+            0
+        } else if self.backlog.is_full() {
+            UNSENT_BYTES_MAX
+        } else {
+            self.backlog.bytes().clamp(UNSENT_BYTES_MIN, UNSENT_BYTES_MAX)
+        };
+        self.replies.counted_bytes() > unsent_max
+    }
+
+    async fn sends_within(&mut self, time: Duration) -> io::Result<bool> {
+        match tokio::time::timeout(time, poll_fn(|cx| self.poll_send(cx))).await {
+            Ok(sent) => sent.map(|()| true),
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// Waits for progress in either direction. Returns the number of received bytes.
+    async fn send_or_receive(&mut self) -> io::Result<usize> {
+        poll_fn(|cx| {
+            let progress = match self.poll_send(cx)? {
+                Poll::Ready(()) => Poll::Ready(Ok(0)),
+                Poll::Pending => self.backlog.poll_receive(&mut self.socket, cx),
+            };
+            self.note(Wait::ClientToRead, progress)
+        })
+        .await
     }
 
     /// Only progress of the socket wakes the task, so each call restarts the time.
     fn note<T>(&self, wait: Wait, poll: Poll<T>) -> Poll<T> {
-        self.activity
-            .set((if poll.is_ready() { Wait::Node } else { wait }, self.server.sweeps.get()));
+        let wait = if poll.is_ready() { Wait::Node } else { wait };
+        self.activity.set((wait, self.server.sweeps.get()));
         poll
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        loop {
-            let next = self.pieces.front().map_or(&self.replies[..], |piece| piece);
-            if next.is_empty() {
-                return Pin::new(&mut self.socket).poll_flush(cx);
-            }
-            match (
-                ready!(Pin::new(&mut self.socket).poll_write(cx, next))?,
-                self.pieces.front_mut(),
-            ) {
-                (0, _) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                (written, Some(piece)) => {
-                    piece.advance(written);
-                    self.piece_bytes -= written;
-                    self.pieces.pop_front_if(|piece| piece.is_empty());
-                }
-                (written, None) => _ = self.replies.drain(..written),
-            }
+        while !self.replies.front().is_empty() {
+            ready!(self.poll_send(cx))?;
         }
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    /// Writes once. There must be unsent replies.
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let sent = ready!(Pin::new(&mut self.socket).poll_write(cx, self.replies.front()))?;
+        if sent == 0 {
+            return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+        }
+        self.replies.advance(sent);
+        self.is_stalled = false;
+        Poll::Ready(Ok(()))
     }
 }

@@ -4,6 +4,7 @@ use super::client::{Server, with_server};
 use flotilla_api::Token;
 use flotilla_node::protocol::access::{Rights, TokenHash};
 use flotilla_node::protocol::request::Request;
+use flotilla_node::protocol::transaction::ShardRead;
 use flotilla_server::http::HttpOptions;
 use flotilla_types::{Rng, Version};
 
@@ -299,6 +300,9 @@ fn random_requests_reach_only_keys_within_the_prefixes() {
         assert!(seen.len() > 50);
         for request in seen.iter() {
             let is_inside = match request {
+                Request::ReadShard(_, read) if let ShardRead::Part { part, .. } = &**read => {
+                    part.transaction.keys().all(|key| key.as_bytes().starts_with(b"b"))
+                }
                 Request::Get { key } => key.as_bytes().starts_with(b"b"),
                 Request::Write(write) => write.key.as_bytes().starts_with(b"bb"),
                 Request::Scan(scan) => scan.range.end.as_ref().is_some_and(|end| {

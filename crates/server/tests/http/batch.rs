@@ -100,8 +100,8 @@ fn key_is_not_written_after_unknown_outcome() {
         let seen = server.node.seen.borrow();
         assert_eq!(
             (seen.len(), seen.iter().filter(|request| request.is_write()).count()),
-            (3, 2),
-            "the key is still read"
+            (4, 2),
+            "the key is still read, with two tries"
         );
     });
 }
@@ -151,5 +151,38 @@ fn invalid_batch_is_refused_as_a_whole() {
             assert_eq!(refused.problem(), (status, code.to_owned(), Some("not-applied")));
         }
         assert!(server.node.seen.borrow().is_empty());
+    });
+}
+
+#[test]
+fn values_beyond_the_limit_are_not_read() {
+    with_server(HttpOptions::default(), |server| async move {
+        let value = Bytes::from(vec![b'v'; 9 << 20]);
+        let mut gets = Vec::new();
+        for key in (0..40).map(|number| format!("k{number}")) {
+            gets.push(json!({"get": {"key": key}}));
+            server.node.rows.borrow_mut().insert(key.into(), (Version(1), value.clone()));
+        }
+        let results = batch(&server, json!(gets)).await;
+        assert_eq!(results.iter().filter(|result| result["status"] == 413).count(), 39);
+        let seen = server.node.seen.borrow();
+        assert_eq!(seen.iter().filter(|request| matches!(request, Request::Get { .. })).count(), 1);
+    });
+}
+
+#[test]
+fn response_in_pieces_has_a_length_and_keeps_its_connection() {
+    with_server(HttpOptions::default(), |server| async move {
+        let value = "\0ä\"".repeat(50_000);
+        server.request("PUT", "/v1/kv/a", &[], &value).await;
+        let body = json!({"ops": [{"get": {"key": "a"}}]}).to_string();
+        let rest = "HTTP/1.1\r\nHost: localhost\r\n";
+        let mut client = server.connect().await;
+        let text = format!("POST /v1/batch {rest}Content-Length: {}\r\n\r\n{body}", body.len());
+        assert_eq!(client.request(&text).await.json()["results"][0]["value"], value);
+        let head = client.request(&format!("HEAD /v1/kv {rest}\r\n")).await;
+        let page = client.request(&format!("GET /v1/kv {rest}\r\n")).await;
+        assert_eq!(page.json()["items"][0]["value"], value);
+        assert_eq!(head.header("content-length"), Some(&*page.body.len().to_string()));
     });
 }

@@ -5,11 +5,13 @@ use flotilla_node::Location;
 use flotilla_node::protocol::access::{Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
+use flotilla_node::protocol::transaction::{Part, ShardRead, ShardReply, Vote};
 use flotilla_server::admission::Permit;
 use flotilla_server::http::Backend;
 use flotilla_server::metrics::Exposition;
 use flotilla_types::{
-    Change, Key, Mutation, MutationResult, NodeId, RequestId, ShardId, Version, WriteRefusal,
+    Change, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, RequestId, ShardId,
+    Version, WriteRefusal,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -85,6 +87,10 @@ impl Backend for FakeNode {
         if join.profile.name == "silent" { std::future::pending().await } else { Ok(()) }
     }
 
+    fn group_of(&self, key: &Key) -> GroupId {
+        self.locate(key).shard.group()
+    }
+
     fn name(&self) -> String {
         "n1".to_owned()
     }
@@ -138,6 +144,9 @@ impl FakeNode {
                 }
                 None => Reply::Absent,
             },
+            Request::ReadShard(_, ref read) if let ShardRead::Part { part, .. } = &**read => {
+                self.read(part)
+            }
             Request::GetStale { .. } => Reply::Stale { lag_ms: 17, reply: Box::new(Reply::Absent) },
             Request::Write(mutation) => Reply::Written(self.write(mutation)),
             Request::Scan(scan) => self.page(&scan),
@@ -148,6 +157,23 @@ impl FakeNode {
             Request::ClusterStatus => Reply::Status(Bytes::from_static(b"{\"nodes\":[]}")),
             other => panic!("tests with real nodes cover {other:?}"),
         }
+    }
+
+    /// Reads a part with one get.
+    fn read(&self, part: &Part) -> Reply {
+        let result = match self.reply(Request::Get { key: part.transaction.then[0].key().clone() })
+        {
+            Reply::Value { value, .. } if value.len() > part.value_bytes_max as usize => {
+                return Reply::Shard(ShardReply::NeedsSpace(value.len() as u64));
+            }
+            Reply::Value { version, value, expires_at } => {
+                OperationResult::Value { version, value, expires_at }
+            }
+            Reply::Absent => OperationResult::Absent,
+            failed => return failed,
+        };
+        let vote = Vote { holds: true, then: vec![result], otherwise: Vec::new() };
+        Reply::Shard(ShardReply::Read { stamp: 0, vote: Some(vote) })
     }
 
     fn write(&self, Mutation { key, change, condition, request_id }: Mutation) -> MutationResult {

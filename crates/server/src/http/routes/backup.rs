@@ -11,6 +11,7 @@ use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
 use crate::http::response_body::{Next, Step, StepFuture};
 use crate::metrics::add;
+use crate::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::{ErrorCode, Problem};
@@ -25,6 +26,16 @@ use std::time::{Duration, Instant};
 const RATE_DEFAULT: ByteSize = ByteSize(64 << 20);
 /// A block is sent in parts, so that the rate does not cause long silence after a large value.
 const PART_BYTES_MAX: u64 = 512 << 10;
+/// A block has up to this many bytes before its last value.
+const BLOCK_START_BYTES: usize = 256 << 10;
+/// A restore has each block as received, decoded, and in log entries.
+const RESTORE_COPIES: usize = 3;
+
+fn too_many_blocks() -> Problem {
+    let detail =
+        "this node runs too many backups and restores: use another one, or try again later";
+    Problem::new(ErrorCode::Overloaded, detail)
+}
 
 pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let ByteSize(rate) = rate_of(request)?.unwrap_or(RATE_DEFAULT);
@@ -32,6 +43,8 @@ pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<R
     let random = random_bytes().map_err(|error| {
         Problem::new(ErrorCode::Internal, format!("no random numbers: {error}"))
     })?;
+    let block_bytes = BLOCK_START_BYTES + request.server.options.value_bytes_max;
+    let space = request.server.blocks.reserve(block_bytes).ok_or_else(too_many_blocks)?;
     let backup = Backup::open(
         request.gateway()?,
         u64::from_le_bytes(random),
@@ -54,6 +67,7 @@ pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<R
         due: Instant::now(),
         unsent: Bytes::new(),
         point: None,
+        _space: space,
     };
     Ok(Response::stream("application/octet-stream", Box::new(blocks).step()))
 }
@@ -69,6 +83,8 @@ struct Blocks<B> {
     records: bool,
     due: Instant,
     unsent: Bytes,
+    /// For the largest block, so that a backup that has begun never lacks memory.
+    _space: Reservation,
     /// Set with the last block.
     point: Option<Timestamp>,
 }
@@ -168,12 +184,20 @@ async fn load<B: Backend>(
 ) -> Result<End, Problem> {
     let (server, mut reader, mut restore) = (request.server, BlockReader::default(), None);
     let invalid = |error: BlockError| Problem::new(ErrorCode::BadBackup, error.to_string());
+    let mut space = server.blocks.charge(0);
+    let mut buffered_bytes = 0;
     while let Some(piece) =
         body.read_piece(request.connection, server.connections.now_ms.get()).await?
     {
         add(&server.metrics.body_bytes_in, piece.len() as u64);
+        buffered_bytes += piece.len();
+        // The reader keeps its largest buffer.
+        if !space.resize(space.bytes().max(RESTORE_COPIES * buffered_bytes)) {
+            return Err(too_many_blocks());
+        }
         reader.push(&piece);
-        while let Some((block, _)) = reader.next_block().map_err(invalid)? {
+        while let Some((block, bytes)) = reader.next_block().map_err(invalid)? {
+            buffered_bytes -= bytes.len();
             if !request
                 .caller
                 .as_ref()

@@ -14,8 +14,8 @@ use crate::metrics::add;
 use crate::unread_replies::too_many_unread;
 use flotilla_api::Problem;
 use flotilla_api::http::{
-    Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, ScanParameters, accepts_ndjson,
-    error_line, scan_page, write_item,
+    LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, Pieces, ScanParameters, SharedItem,
+    accepts_ndjson, error_line, scan_response,
 };
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
@@ -55,8 +55,9 @@ async fn page<B: Backend>(
     };
     let ScanPage { items, rest } = fetch_page(server, request, timeout).await?;
     let cursor = rest.map(|rest| parameters.cursor(rest));
-    let json = server.unread.add(scan_page(items.iter().map(item_of), cursor.as_deref()).into());
-    Ok(Response::json(StatusCode::OK, json.ok_or_else(too_many_unread)?))
+    let pieces = scan_response(items.iter().map(item_of), cursor.as_deref());
+    let space = server.unread.reads.reserve(pieces.memory_bytes()).ok_or_else(too_many_unread)?;
+    Ok(Response::json_pieces(pieces, space))
 }
 
 /// Waits for the first page, so that an error before it has its own status.
@@ -91,8 +92,8 @@ async fn stream<B: Backend>(
     })
 }
 
-fn item_of(ScanItem { key, version, value, expires_at }: &ScanItem) -> Item<'_> {
-    Item { key, version: *version, value: value.as_deref(), expires_at: *expires_at }
+fn item_of(ScanItem { key, version, value, expires_at }: &ScanItem) -> SharedItem<'_> {
+    SharedItem { key, version: *version, value: value.as_ref(), expires_at: *expires_at }
 }
 
 /// The rest of a stream.
@@ -115,13 +116,16 @@ impl<B: Backend> Lines<B> {
 
     /// Formats a page and prepares the next step.
     fn step(mut self, page: ScanPage) -> Result<Step, Failure> {
-        let mut text = Vec::with_capacity(page.items.iter().map(|item| item.bytes() + 32).sum());
+        let mut pieces = Pieces::default();
+        let bytes: usize = page.items.iter().map(|item| item.bytes() + 32).sum();
+        pieces.text().reserve(bytes.min(2 * PAGE_BYTES_MAX as usize));
         for item in &page.items {
-            write_item(&mut text, &item_of(item));
-            text.push(b'\n');
+            item_of(item).write(&mut pieces);
+            pieces.text().push(b'\n');
         }
-        let bytes = self.server.unread.add(text.into()).ok_or_else(too_many_unread)?;
-        add(&self.server.metrics.body_bytes_out, bytes.len() as u64);
+        let budget = &self.server.unread.reads;
+        let space = budget.reserve(pieces.memory_bytes()).ok_or_else(too_many_unread)?;
+        add(&self.server.metrics.body_bytes_out, pieces.encoded_bytes());
         self.left -= page.items.len() as u64;
         let next = match page.rest {
             Some(rest) if self.left > 0 => {
@@ -130,7 +134,7 @@ impl<B: Backend> Lines<B> {
             }
             _ => Next::End,
         };
-        Ok(Step { bytes, next })
+        Ok(Step::of_pieces(pieces, space, next))
     }
 
     async fn next(self) -> Step {

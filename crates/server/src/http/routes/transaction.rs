@@ -1,6 +1,6 @@
 //! `POST /v1/txn`: conditions and operations on any keys, atomically.
 
-use super::batch::{absent, lost, to_json};
+use super::batch::{absent, lost};
 use super::{refusal_problem, unexpected};
 use crate::http::access::forbidden;
 use crate::http::backend::Backend;
@@ -14,7 +14,9 @@ use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_types::{
     Change, MutationResult, Operation, OperationResult, Outcome, Transaction, TransactionResult,
 };
-use hyper::StatusCode;
+
+/// The node returns about this much for each get without reserving memory until it is sent.
+const GET_BYTES: usize = 1 << 10;
 
 pub(super) async fn transaction<B: Backend>(
     request: &HttpRequest<'_, B>,
@@ -38,7 +40,10 @@ pub(super) async fn transaction<B: Backend>(
     }
     // Reads are safe to repeat, and a reader must not fill the table of ids.
     transaction.request_id = request_id.filter(|_| !transaction.is_read_only());
-    if request.server.unread.is_crowded() && transaction.has_gets() && !transaction.is_read_only() {
+    // Results cannot be refused after the commit. The node reserves memory for large values.
+    let budget = &request.server.unread.reads;
+    let gets = transaction.operations().filter(|operation| operation.is_get()).count();
+    if !budget.has_space(gets * GET_BYTES) {
         return Err(Problem::new(ErrorCode::Overloaded, too_many_unread().detail));
     }
     let is_delete = |operation: &Operation| {
@@ -72,10 +77,7 @@ pub(super) async fn transaction<B: Backend>(
                 OperationResult::Written(_) | OperationResult::Head(_) => lost(true),
             }
         });
-    Ok(Response::json(
-        StatusCode::OK,
-        to_json(results.collect(), &request.server.unread, |results| {
-            transaction_response(succeeded, results)
-        }),
-    ))
+    let pieces = transaction_response(succeeded, &results.collect::<Vec<_>>());
+    let space = budget.charge(pieces.memory_bytes());
+    Ok(Response::json_pieces(pieces, space))
 }

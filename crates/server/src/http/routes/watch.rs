@@ -8,10 +8,11 @@ use crate::http::request::HttpRequest;
 use crate::http::response::{EVENT_STREAM, Response};
 use crate::http::response_body::{Next, Step, StepFuture};
 use crate::metrics::add;
+use crate::unread_replies::Reservation;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use flotilla_api::http::{Consistency, Item, Query, decode_key, write_item};
+use flotilla_api::http::{Consistency, Pieces, Query, SharedItem, decode_key};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::{Watch, WatchEvent};
 use flotilla_node::Request;
@@ -93,48 +94,43 @@ impl<B: Backend> Events<B> {
     fn step(mut self: Box<Self>) -> StepFuture {
         Box::pin(async move {
             let server = Rc::clone(&self.server);
-            let bytes = server
-                .until(self.deadline, self.next_part())
-                .await
-                .ok()
-                .flatten()
-                .unwrap_or_default();
-            add(&server.metrics.body_bytes_out, bytes.len() as u64);
-            Step {
-                next: if bytes.is_empty() || self.has_ended {
-                    Next::End
-                } else {
-                    Next::Step(self.step())
-                },
-                bytes,
-            }
+            let Ok(Some((pieces, space))) = server.until(self.deadline, self.next_part()).await
+            else {
+                return Step { bytes: Bytes::new(), next: Next::End };
+            };
+            add(&server.metrics.body_bytes_out, pieces.encoded_bytes());
+            let next = if self.has_ended { Next::End } else { Next::Step(self.step()) };
+            Step::of_pieces(pieces, space, next)
         })
     }
 
-    async fn next_part(&mut self) -> Option<Bytes> {
-        let (mut text, mut next) = (Vec::with_capacity(256), Some(self.watch.next().await.ok()?));
+    async fn next_part(&mut self) -> Option<(Pieces, Reservation)> {
+        let budget = &self.server.unread.watches;
+        let mut next = Some(self.watch.next().await.ok()?);
+        let mut pieces = Pieces::default();
+        pieces.text().reserve(256);
         while let Some(event) = next.take() {
             // The sweep closes the watches of clients that do not read.
-            while matches!(&event, WatchEvent::Change(change) if !self.server.unread.has_space(2 * change.bytes()))
+            while matches!(&event, WatchEvent::Change(change) if !budget.has_space(change.bytes()))
             {
                 tokio::time::sleep(CROWDED_PAUSE).await;
             }
-            self.write(&event, &mut text);
-            if text.len() < PART_BYTES {
-                next = self
-                    .watch
-                    .try_next()
-                    .inspect_err(|_| self.has_ended = true)
-                    .unwrap_or_default();
+            self.write(&event, &mut pieces);
+            if pieces.memory_bytes() < PART_BYTES {
+                match self.watch.try_next() {
+                    Ok(event) => next = event,
+                    Err(_) => self.has_ended = true,
+                }
             }
         }
-        self.server
-            .unread
-            .add(text.into())
-            .filter(|_| self.caller.may_still_read(&*self.server.backend, &self.range))
+        if !self.caller.may_still_read(&*self.server.backend, &self.range) {
+            return None;
+        }
+        let space = budget.charge(pieces.memory_bytes());
+        Some((pieces, space))
     }
 
-    fn write(&self, event: &WatchEvent, out: &mut Vec<u8>) {
+    fn write(&self, event: &WatchEvent, out: &mut Pieces) {
         let name = match event {
             WatchEvent::Reset => "reset",
             WatchEvent::Synced => "synced",
@@ -148,24 +144,24 @@ impl<B: Backend> Events<B> {
         };
         ["event: ", name, "\ndata: "]
             .iter()
-            .for_each(|part| out.extend_from_slice(part.as_bytes()));
+            .for_each(|part| out.text().extend_from_slice(part.as_bytes()));
         match event {
             WatchEvent::Change(KeyChange { key, version, deadline, value, .. }) => {
-                let value = (name == "put" && !self.keys_only).then_some(&value[..]);
-                write_item(out, &Item { key, version: *version, value, expires_at: *deadline });
+                let value = (name == "put" && !self.keys_only).then_some(value);
+                SharedItem { key, version: *version, value, expires_at: *deadline }.write(out);
             }
             WatchEvent::Progress { unavailable } if !unavailable.is_empty() => {
-                out.extend(
+                out.text().extend(
                     serde_json::json!({"unavailable_shards": unavailable}).to_string().bytes(),
                 );
             }
             // Some clients ignore the id of an event without data.
-            _ => out.extend_from_slice(b"{}"),
+            _ => out.text().extend_from_slice(b"{}"),
         }
         // The id comes last, so that a client never has it without the data.
         ["\nid: ", &BASE64_URL_SAFE_NO_PAD.encode(self.watch.id()), "\n\n"]
             .iter()
-            .for_each(|part| out.extend_from_slice(part.as_bytes()));
+            .for_each(|part| out.text().extend_from_slice(part.as_bytes()));
     }
 }
 

@@ -1,12 +1,14 @@
 //! The Redis listener of a real node, where it differs from Redis. `flotilla-harness compare-redis` tests where it does not.
 
+mod slow_readers;
+
 use crate::secure;
 use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_api::redis::COMMANDS;
 use flotilla_client::{Connection, Stream, encode_command};
 use flotilla_server::ServerConfig;
-use flotilla_types::ByteSize;
-use std::collections::BTreeSet;
+use flotilla_types::{ByteSize, Key};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -252,6 +254,41 @@ fn open_transactions_leave_space_for_requests() {
             clients.push(client);
         }
         assert_eq!(server.ask("PUT", "/v1/kv/k", &value.repeat(2)).await.0, 201);
+        server.stop().await;
+    });
+}
+
+#[test]
+fn limit_of_results_does_not_depend_on_the_shards() {
+    on_one_thread(async |directory| {
+        let (server, address) =
+            start_with(directory.path(), |config| config.shards = Some(16)).await;
+        let mut client = Client::open(address).await;
+        let mut of_shard = BTreeMap::new();
+        for key in (0..200).map(|number| format!("k{number}")) {
+            let slot = Key::new(key.clone()).expect("a key").slot();
+            of_shard.insert(slot.0 / 1_024, key);
+        }
+        let keys = Vec::from_iter(of_shard.into_values());
+        assert_eq!(keys.len(), 16);
+        for key in &keys {
+            server.put(key, &"x".repeat(64 << 10)).await;
+        }
+        let each = keys.join(" ") + " ";
+        let too_large = "-ERR the values in the results exceed 64MiB";
+        // With the other shards, this is exactly the limit.
+        let mostly_one = format!("{} ", keys[7]).repeat(1_008) + &each;
+        for (keys, reply, writes) in [(each.repeat(65), too_large, 0), (mostly_one, "*", 1)] {
+            let script = format!(
+                "MGET {keys} -> {reply}
+                 MULTI -> +OK
+                 INCR writes -> +QUEUED
+                 MGET {keys} -> +QUEUED
+                 EXEC -> {reply}
+                 INCRBY writes 0 -> :{writes}"
+            );
+            client.expect(&script).await;
+        }
         server.stop().await;
     });
 }

@@ -5,6 +5,8 @@
 //! again, because the first write may still be applied. With an `Idempotency-Key`, a refused write stops them too: a retry would apply it
 //! after them.
 
+mod gets;
+
 use super::{condition_problem, refusal_problem};
 use crate::admission::Permit;
 use crate::http::access::{Caller, forbidden};
@@ -12,15 +14,14 @@ use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::{Response, problem_of};
-use crate::unread_replies::{UnreadReplies, too_many_unread};
+use crate::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::{BatchOp, BatchResult, batch_response, parse_batch};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::access::KeyAccess;
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{Change, Key, Mutation, MutationResult, Outcome, RequestId};
-use hyper::StatusCode;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
@@ -29,10 +30,6 @@ use tokio::task::JoinSet;
 
 /// Keys that a batch works on in parallel.
 const CHAINS_MAX: usize = 1_024;
-/// Parallel reads of a batch. Each may return a value of the maximum size.
-const GETS_MAX: usize = 64;
-/// Total size of the values in a response. Further reads fail with 413.
-const VALUES_BYTES_MAX: usize = 16 << 20;
 
 struct Batch<B> {
     backend: Rc<B>,
@@ -43,8 +40,8 @@ struct Batch<B> {
     /// The `Idempotency-Key`. The id of each write is derived from it.
     id: Option<Bytes>,
     gets: Semaphore,
-    /// Remaining space for values in the response.
-    bytes_left: Cell<usize>,
+    /// For the values in the response.
+    space: RefCell<Reservation>,
 }
 
 /// The operations on one key, with their places in the batch.
@@ -67,7 +64,7 @@ pub(super) async fn batch<B: Backend>(
     let ops = parse_batch(&json, value_bytes_max)?;
     drop(json);
     let deadline = Instant::now() + request.time_left()?;
-    let (gets, bytes_left) = (Semaphore::new(GETS_MAX), Cell::new(VALUES_BYTES_MAX));
+    let budget = &request.server.unread.reads;
     let permit = RefCell::new(request.permit()?);
     let caller = request.caller.clone().expect("the route is not public");
     let batch = Batch {
@@ -76,31 +73,16 @@ pub(super) async fn batch<B: Backend>(
         permit,
         deadline,
         id,
-        gets,
-        bytes_left,
+        gets: Semaphore::new(gets::PARALLEL_MAX),
+        space: RefCell::new(budget.charge(0)),
     };
     let results = run(batch, ops).await;
     if results.iter().any(|result| matches!(result, BatchResult::Failed { problem, .. } if problem.code == ErrorCode::Forbidden)) {
         request.audit("some operations were refused".to_owned());
     }
-    Ok(Response::json(StatusCode::OK, to_json(results, &request.server.unread, batch_response)))
-}
-
-/// Without space for the values, the response still reports the writes.
-pub(super) fn to_json(
-    mut results: Vec<BatchResult>,
-    unread: &UnreadReplies,
-    encode: impl Fn(&[BatchResult]) -> Vec<u8>,
-) -> Bytes {
-    unread.add(encode(&results).into()).unwrap_or_else(|| {
-        results.iter_mut().filter(|result| matches!(result, BatchResult::Value { .. })).for_each(
-            |result| {
-                *result =
-                    failed(Problem::new(ErrorCode::Overloaded, too_many_unread().detail), None);
-            },
-        );
-        encode(&results).into()
-    })
+    let pieces = batch_response(&results);
+    let space = budget.charge(pieces.memory_bytes());
+    Ok(Response::json_pieces(pieces, space))
 }
 
 async fn run<B: Backend>(batch: Batch<B>, ops: Vec<BatchOp>) -> Vec<BatchResult> {
@@ -166,69 +148,59 @@ impl<B: Backend> Batch<B> {
         if !self.caller.rights.allows_key(access, op.key().as_bytes()) {
             return failed(forbidden(), is_write.then_some(Outcome::NotApplied));
         }
-        let _permit = if is_write { None } else { self.gets.acquire().await.ok() };
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            let problem = Problem::new(
-                ErrorCode::Timeout,
-                "the batch ran out of time before this operation started",
-            );
-            return failed(problem, is_write.then_some(Outcome::NotApplied));
-        }
-        let (request, is_put) = match op {
-            BatchOp::Get { key } => (Request::Get { key }, false),
+        match op {
+            BatchOp::Get { key } => result_of(Box::pin(self.get(key)).await, is_write),
             BatchOp::Write(mutation) => {
                 let request_id = self.id.as_ref().map(|id| RequestId::of_part(id, place as u64));
                 let is_put = matches!(mutation.change, Change::Put { .. });
-                (Request::Write(Mutation { request_id, ..mutation }), is_put)
+                match self.send(Request::Write(Mutation { request_id, ..mutation })).await {
+                    Reply::Written(MutationResult::Deleted { .. }) if is_put => {
+                        BatchResult::Expired
+                    }
+                    reply => result_of(reply, is_write),
+                }
             }
-        };
-        let permit = self.permit.borrow_mut().split(request.bytes());
-        let reply = match permit {
-            Ok(permit) => self.backend.request(request, permit, left).await,
-            Err(failure) => Reply::Failed(failure),
-        };
-        match reply {
-            Reply::Written(MutationResult::Deleted { .. }) if is_put => BatchResult::Expired,
-            reply => self.result_of(reply, is_write),
         }
     }
 
-    fn result_of(&self, reply: Reply, is_write: bool) -> BatchResult {
-        match reply {
-            Reply::Written(MutationResult::Put { version, created }) => {
-                BatchResult::Put { version, created }
-            }
-            Reply::Value { version, value, expires_at } => {
-                match self.bytes_left.get().checked_sub(value.len()) {
-                    Some(left) => {
-                        self.bytes_left.set(left);
-                        BatchResult::Value { version, value, expires_at }
-                    }
-                    None => {
-                        let detail = format!(
-                            "the values of this batch exceed {VALUES_BYTES_MAX} bytes: get this key separately"
-                        );
-                        failed(Problem::new(ErrorCode::TooLarge, detail), None)
-                    }
-                }
-            }
-            Reply::Absent => absent(),
-            Reply::Written(MutationResult::Deleted { deleted }) => BatchResult::Deleted { deleted },
-            Reply::Written(MutationResult::ConditionFailed { present }) => BatchResult::Failed {
-                problem: condition_problem(),
-                outcome: Some(Outcome::NotApplied),
-                present,
-            },
-            Reply::Written(MutationResult::Refused(refusal)) => {
-                failed(refusal_problem(refusal), Some(Outcome::NotApplied))
-            }
-            Reply::Failed(failure) => {
-                let outcome = is_write.then_some(failure.outcome);
-                failed(problem_of(failure), outcome)
-            }
-            _ => lost(is_write),
+    async fn send(&self, request: Request) -> Reply {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            let detail = "the batch ran out of time before this operation started: \
+                          give a longer ?timeout=, or send the rest again";
+            return Reply::Failed(Failure::not_applied(FailureReason::Timeout, detail));
         }
+        let permit = self.permit.borrow_mut().split(request.bytes());
+        match permit {
+            Ok(permit) => self.backend.request(request, permit, left).await,
+            Err(failure) => Reply::Failed(failure),
+        }
+    }
+}
+
+fn result_of(reply: Reply, is_write: bool) -> BatchResult {
+    match reply {
+        Reply::Written(MutationResult::Put { version, created }) => {
+            BatchResult::Put { version, created }
+        }
+        Reply::Value { version, value, expires_at } => {
+            BatchResult::Value { version, value, expires_at }
+        }
+        Reply::Absent => absent(),
+        Reply::Written(MutationResult::Deleted { deleted }) => BatchResult::Deleted { deleted },
+        Reply::Written(MutationResult::ConditionFailed { present }) => BatchResult::Failed {
+            problem: condition_problem(),
+            outcome: Some(Outcome::NotApplied),
+            present,
+        },
+        Reply::Written(MutationResult::Refused(refusal)) => {
+            failed(refusal_problem(refusal), Some(Outcome::NotApplied))
+        }
+        Reply::Failed(failure) => {
+            let outcome = is_write.then_some(failure.outcome);
+            failed(problem_of(failure), outcome)
+        }
+        _ => lost(is_write),
     }
 }
 

@@ -1,0 +1,62 @@
+//! Commands that were received, but wait until their client reads earlier replies.
+
+use crate::tls::Socket;
+use crate::unread_replies::{Budget, Reservation};
+use std::collections::VecDeque;
+use std::io;
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
+use tokio::io::AsyncReadExt;
+
+const CHUNK_BYTES: usize = 64 << 10;
+
+pub(super) struct Backlog<'a> {
+    /// All but the last one are full.
+    chunks: VecDeque<(Vec<u8>, Reservation)>,
+    /// The client has closed its side.
+    has_ended: bool,
+    budget: &'a Budget,
+}
+
+impl<'a> Backlog<'a> {
+    pub(super) fn new(budget: &'a Budget) -> Backlog<'a> {
+        Backlog { chunks: VecDeque::new(), has_ended: false, budget }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.chunks.len() * CHUNK_BYTES
+    }
+
+    /// Each connection may have one chunk, whatever the others use.
+    pub(super) fn is_full(&self) -> bool {
+        let needs_chunk = self.chunks.back().is_some_and(|(last, _)| last.len() >= CHUNK_BYTES);
+        needs_chunk && !self.budget.has_space(CHUNK_BYTES)
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Vec<u8>> {
+        self.chunks.pop_front().map(|(chunk, _)| chunk).filter(|chunk| !chunk.is_empty())
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.chunks.clear();
+    }
+
+    /// Reads once, and returns the number of bytes. After the end of the input, it stays pending.
+    pub(super) fn poll_receive(
+        &mut self,
+        socket: &mut Socket,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        if self.has_ended {
+            return Poll::Pending;
+        }
+        if self.chunks.back().is_none_or(|(last, _)| last.len() >= CHUNK_BYTES) {
+            let space = self.budget.charge(CHUNK_BYTES);
+            self.chunks.push_back((Vec::with_capacity(CHUNK_BYTES), space));
+        }
+        let (last, _) = self.chunks.back_mut().expect("a missing chunk was just added");
+        let count = ready!(pin!(socket.read_buf(last)).poll(cx))?;
+        self.has_ended = count == 0;
+        Poll::Ready(Ok(count))
+    }
+}

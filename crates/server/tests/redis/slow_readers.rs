@@ -1,0 +1,86 @@
+//! Clients that send commands and read the replies late.
+
+use super::{Client, start_with};
+use crate::servers::{Server, on_one_thread};
+use flotilla_client::encode_command;
+use flotilla_types::ByteSize;
+use std::net::SocketAddr;
+use std::path::Path;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+async fn start_with_limit(directory: &Path, bytes: u64) -> (Server, SocketAddr) {
+    start_with(directory, |config| config.limits.request_bytes_max = ByteSize(bytes)).await
+}
+
+/// Sends all commands, and only then reads until the end.
+async fn send_then_read(address: SocketAddr, commands: &[u8]) -> Vec<u8> {
+    let mut socket = TcpStream::connect(address).await.expect("a connection");
+    socket.write_all(commands).await.expect("the node takes all commands");
+    socket.shutdown().await.expect("no reset");
+    let mut replies = Vec::new();
+    socket.read_to_end(&mut replies).await.expect("no reset");
+    replies
+}
+
+/// Distinct commands of 100 KB, and their replies.
+fn echoes(count: usize) -> (Vec<u8>, Vec<u8>) {
+    let mut commands = Vec::new();
+    let mut replies = Vec::new();
+    for number in 0..count {
+        let text = format!("{number:05}").repeat(20_000);
+        commands.extend_from_slice(&encode_command(&["ECHO", &text]));
+        replies.extend_from_slice(format!("$100000\r\n{text}\r\n").as_bytes());
+    }
+    (commands, replies)
+}
+
+#[test]
+fn long_pipeline_completes_before_its_client_reads() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with_limit(directory.path(), 64 << 20).await;
+        let (commands, replies) = echoes(900);
+        assert!(send_then_read(address, &commands).await == replies);
+        server.stop().await;
+    });
+}
+
+#[test]
+fn pipeline_beyond_the_limit_ends_with_the_reason() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with_limit(directory.path(), 1 << 20).await;
+        let (mut commands, expected) = echoes(600);
+        commands.extend_from_slice(b"SET last 1\r\n");
+        let replies = String::from_utf8(send_then_read(address, &commands).await).expect("text");
+        let (answered, error) = replies.split_once("-ERR ").expect("an error");
+        assert!(answered.ends_with("\r\n") && expected.starts_with(answered.as_bytes()));
+        assert!(error.starts_with("the pipeline is too long"), "{error:.100}");
+        Client::open(address).await.expect("EXISTS last -> :0").await;
+        server.stop().await;
+    });
+}
+
+#[test]
+fn slow_reader_delays_only_large_replies() {
+    on_one_thread(async |directory| {
+        let (server, address) = start_with_limit(directory.path(), 4 << 20).await;
+        server.put("large", &"x".repeat(1 << 20)).await;
+        let mut slow = TcpStream::connect(address).await.expect("a connection");
+        let command = format!("MGET{}\r\n", " large".repeat(16));
+        slow.write_all(command.as_bytes()).await.expect("a write");
+        assert_eq!(slow.read_u8().await.expect("a reply"), b'*');
+        // A client without any progress would be disconnected.
+        let sending = tokio::task::spawn_local(async move {
+            while slow.write_all(b"PING\r\n").await.is_ok() {
+                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            }
+        });
+        let script = "GETSET small 1 -> $-1
+                      GETDEL small -> $1 1
+                      GETDEL large -> -TRYAGAIN
+                      EXISTS large -> :1";
+        Client::open(address).await.expect(script).await;
+        sending.abort();
+        server.stop().await;
+    });
+}
