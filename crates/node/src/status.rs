@@ -1,5 +1,6 @@
 //! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view` builds it from the parts of the node.
 
+mod json;
 mod view;
 
 use crate::cluster_health::Health;
