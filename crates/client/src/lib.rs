@@ -14,6 +14,7 @@ mod connection;
 mod dial;
 mod endpoint;
 mod error;
+pub mod key_files;
 mod node_client;
 mod request;
 mod resolver;
