@@ -1,5 +1,6 @@
 //! Access tokens, of users (`ft_`) and for new nodes (`fj_`).
 
+use crate::text::BYTE_ORDER_MARK;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
@@ -71,7 +72,7 @@ impl Token {
     /// # Errors
     /// Never.
     pub fn unchecked(text: &str) -> Result<Token, Infallible> {
-        Ok(Token(text.trim().to_owned()))
+        Ok(Token(text.trim_start_matches(BYTE_ORDER_MARK).trim().to_owned()))
     }
 
     pub fn as_str(&self) -> &str {

@@ -1,10 +1,10 @@
 //! The certificate authorities that a client trusts.
 
+use crate::key_files;
 use flotilla_api::Token;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
@@ -28,7 +28,7 @@ pub struct Authorities {
 }
 
 impl Authorities {
-    /// The certificates in a PEM file, such as the one of `GET /ca.pem`.
+    /// The certificates in a PEM or DER file, such as the one of `GET /ca.pem`.
     ///
     /// # Errors
     /// If the text has no valid certificate.
@@ -37,6 +37,11 @@ impl Authorities {
             connector: Arc::new(trust(text)?.with_no_client_auth()).into(),
             name: None,
         })
+    }
+
+    /// Asks a node for the certificate that its cluster has issued, even if it has `--tls-cert`.
+    pub fn with_cluster_name(self) -> Authorities {
+        Authorities { name: Some(CLUSTER_NAME), ..self }
     }
 
     /// Trusts the nodes of a cluster at any address, and proves the key of a member to them.
@@ -79,13 +84,8 @@ impl Authorities {
 
 fn trust(pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, String> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pem) {
-        roots
-            .add(certificate.map_err(|error| error.to_string())?)
-            .map_err(|error| error.to_string())?;
-    }
-    if roots.is_empty() {
-        return Err("it contains no certificate".to_owned());
+    for certificate in key_files::certificates(pem)? {
+        roots.add(certificate).map_err(|_| "it has a damaged certificate: copy the file again")?;
     }
     let config = ClientConfig::builder_with_provider(Arc::new(
         rustls::crypto::aws_lc_rs::default_provider(),

@@ -1,7 +1,7 @@
 //! HTTPS for clients. Each node issues its own certificate with the cluster's authority, so users create none.
 
 use super::client_key::AnyClient;
-use super::{TlsError, provider};
+use super::{CertificateFiles, TlsError, provider};
 use crate::handle::NodeHandle;
 use crate::local_access::LocalAccess;
 use crate::tls::Acceptor;
@@ -19,14 +19,12 @@ use rcgen::{
 };
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoClientAuth, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, RootCertStore};
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -55,13 +53,6 @@ struct Current {
     /// Whether any user has a certificate. Otherwise, browsers would ask for one in vain.
     asks_clients: AtomicBool,
     since: Instant,
-}
-
-/// A certificate of the user, in PEM files.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertificateFiles {
-    pub certificate: PathBuf,
-    pub private_key: PathBuf,
 }
 
 impl Current {
@@ -160,12 +151,9 @@ impl Certificate {
 
     /// Uses the user's certificate. The previous one stays if the files do not belong together.
     pub(crate) fn load(&self, files: &CertificateFiles) -> Result<(), TlsError> {
-        let chain = CertificateDer::pem_file_iter(&files.certificate)
-            .and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        let chain = chain.map_err(|error| TlsError::of_file(&files.certificate, error))?;
-        let key = PrivateKeyDer::from_pem_file(&files.private_key)
-            .map_err(|error| TlsError::of_file(&files.private_key, error))?;
-        self.set(&self.0.users, chain, key)
+        let key = files.read(&self.0.provider)?;
+        *self.0.users.write().expect("no thread panics with this lock") = Some(Arc::new(key));
+        Ok(())
     }
 
     /// How long the certificate that clients see is still valid. `None` if there is none yet.
@@ -226,7 +214,7 @@ pub(crate) async fn maintain(
                 node.view().time(),
             )
         });
-        // Either clock may be wrong: this machine's, or the cluster's, which never goes back.
+        // Either clock may be wrong: this machine's, or the cluster's.
         let here = SystemTime::now();
         let clocks = [
             here,

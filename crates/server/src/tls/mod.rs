@@ -3,16 +3,18 @@
 mod acceptor;
 mod certificate;
 mod client_key;
+mod files;
 mod node_key;
 mod socket;
 
 pub(crate) use acceptor::Acceptor;
-pub use certificate::CertificateFiles;
 pub(crate) use certificate::{Certificate, maintain, new_authority, to_pem};
 pub(crate) use client_key::{client_key, hash_of_node_key};
+pub use files::CertificateFiles;
 pub(crate) use node_key::NodeKey;
 pub(crate) use socket::Socket;
 
+use flotilla_api::printable;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use std::path::Path;
 use std::sync::Arc;
@@ -31,7 +33,8 @@ pub enum TlsError {
 
 impl TlsError {
     fn of_file(file: &Path, reason: impl ToString) -> TlsError {
-        TlsError::File { file: file.display().to_string(), reason: reason.to_string() }
+        let file = printable::message(&file.to_string_lossy());
+        TlsError::File { file, reason: reason.to_string() }
     }
 }
 
