@@ -35,7 +35,7 @@ pub struct ImportPlan {
 /// A line of the input.
 #[derive(Clone, Debug)]
 pub struct Put {
-    /// The position of the line in the input, in bytes.
+    /// The number of records before it in the input.
     pub offset: u64,
     /// The number of the line, from 1.
     pub line: u64,

@@ -1,9 +1,8 @@
-//! Keys and values as JSON lines, the format of `scan --json`, `export` and `import`.
+//! Keys and values as JSON lines, the format of `scan --json` and `export`.
 
 use anyhow::{Context, anyhow};
 use flotilla_api::http::{Text, bytes_from_field};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
@@ -18,8 +17,11 @@ pub struct Item {
 
 /// An error of the cluster that a retry does not solve.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct PermanentError(pub String);
+#[error("{detail}")]
+pub struct PermanentError {
+    pub code: String,
+    pub detail: String,
+}
 
 /// Whether a request that failed with this status may succeed later.
 pub(crate) fn is_temporary(status: u16) -> bool {
@@ -37,36 +39,7 @@ struct Line<'a> {
     error: Option<serde_json::Value>,
 }
 
-/// Finds unknown fields.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-#[expect(dead_code, reason = "only the names matter")]
-struct KnownFields {
-    key: Option<IgnoredAny>,
-    key_b64: Option<IgnoredAny>,
-    value: Option<IgnoredAny>,
-    value_b64: Option<IgnoredAny>,
-    version: Option<IgnoredAny>,
-    expires_at_ms: Option<IgnoredAny>,
-    error: Option<IgnoredAny>,
-}
-
 impl Item {
-    /// Parses a line of a file. An unknown field, such as `ttl`, is an error, because ignoring it would change the data.
-    ///
-    /// # Errors
-    /// As [`Item::parse`].
-    pub fn parse_strictly(line: Vec<u8>) -> anyhow::Result<Item> {
-        match serde_json::from_slice::<KnownFields>(&line) {
-            Err(error) if error.is_data() => {
-                // The error has a position in this line, not in the file.
-                let reason = error.to_string();
-                Err(anyhow!("{}", reason.split(" at line ").next().unwrap_or_default()))
-            }
-            _ => Item::parse(line),
-        }
-    }
-
     /// Parses a line of a response. Newer servers may add fields.
     ///
     /// # Errors
@@ -80,7 +53,8 @@ impl Item {
             return Err(if status.is_some_and(is_temporary) {
                 anyhow!(detail)
             } else {
-                PermanentError(detail).into()
+                let code = error["code"].as_str().unwrap_or_default().to_owned();
+                PermanentError { code, detail }.into()
             });
         }
         let key = bytes_from_field("key", parsed.key, parsed.key_b64)

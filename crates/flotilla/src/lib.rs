@@ -2,8 +2,10 @@
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 pub mod import;
+pub mod input;
 pub mod item;
 pub mod load;
 pub mod local_cluster;
+pub mod output;
 pub mod process_cpu;
 pub mod scan;

@@ -260,8 +260,8 @@ pub async fn wait_settled(
     while Instant::now() < deadline {
         match client.get("/v1/cluster").await {
             Ok(body) => {
-                let status: ClusterStatus =
-                    serde_json::from_slice(&body).context("invalid response of /v1/cluster")?;
+                let status =
+                    ClusterStatus::from_json(&body).context("invalid response of /v1/cluster")?;
                 if status.is_settled() && status.members().count() == node_count {
                     return Ok(status);
                 }

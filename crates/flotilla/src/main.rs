@@ -5,9 +5,11 @@
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 mod commands;
+mod usage;
 
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::{FromArgMatches, Parser};
 use commands::{Command, CommandError};
+use flotilla::output::warn;
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -24,18 +26,16 @@ struct Flotilla {
 fn main() -> ExitCode {
     #[cfg(target_feature = "crt-static")]
     static_binary::use_own_name_lookup();
-    let matches = Flotilla::command().get_matches();
+    let matches = usage::command().try_get_matches().unwrap_or_else(|error| usage::exit(&error));
     let Flotilla { command } =
-        Flotilla::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        Flotilla::from_arg_matches(&matches).unwrap_or_else(|error| usage::exit(&error));
     let error = match command.run(&matches) {
         Ok(code) => return code,
         Err(error) => error,
     };
     match &error {
-        CommandError::Usage(message) => eprintln!("flotilla: {message}"),
-        CommandError::Failed(error) => {
-            eprintln!("flotilla: {}", format!("{error:#}").replace('\n', " "))
-        }
+        CommandError::Usage(message) => warn(message),
+        CommandError::Failed(error) => warn(format!("{error:#}")),
     }
     error.exit_code()
 }

@@ -4,6 +4,7 @@
 //! endpoint.
 
 use crate::item::{Item, PermanentError, is_temporary};
+use crate::output::warn;
 use anyhow::{Context, bail};
 use flotilla_api::http::{NDJSON_CONTENT_TYPE, encode_segment};
 use flotilla_client::{Client, ClientError, Method, Request, ResponseStream};
@@ -88,10 +89,10 @@ impl Scan {
                         return Err(error);
                     }
                     if waited >= WARN_AFTER && !std::mem::replace(&mut self.has_warned, true) {
-                        eprintln!(
-                            "flotilla: no response yet, retrying for up to {} s: {error:#}",
+                        warn(format!(
+                            "no response yet, retrying for up to {} s: {error:#}",
                             self.retry_for.as_secs()
-                        );
+                        ));
                     }
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }

@@ -7,20 +7,25 @@ use anyhow::{Context, anyhow};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use clap::Args;
+use flotilla::output::warn;
 use flotilla_api::http::{parse_duration, parse_move_rate};
 use flotilla_client::{ClientError, Method, Request};
 use flotilla_feed::{BlockReader, End, Sequel};
-use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{
+    HumanBytes, HumanCount, HumanDuration, ProgressBar, ProgressFinish, ProgressStyle,
+};
 use std::fs::File;
 use std::io::{IsTerminal, Write, stdout};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tempfile::NamedTempFile;
 use tokio::time::timeout;
 
 /// A node that waits sends an empty block each second.
 const EMPTY_BLOCKS_MAX: u32 = 5;
+/// Correct clocks differ by less.
+const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(5);
 const PARTIAL_PREFIX: &str = "flotilla-";
 const PARTIAL_SUFFIX: &str = ".partial";
 
@@ -71,6 +76,22 @@ pub(super) fn describe(what: &str, (end, bytes): &(End, u64), json: bool) -> Str
         HumanBytes(*bytes),
         end.point.0
     )
+}
+
+/// How far a restore point is in the future, by the clock of this machine.
+pub(super) fn time_ahead(point_ms: u64) -> Option<HumanDuration> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let ahead = Duration::from_millis(point_ms).saturating_sub(now);
+    (ahead > CLOCK_DIFFERENCE_MAX).then_some(HumanDuration(ahead))
+}
+
+pub(super) fn warn_if_ahead(end: &End) {
+    if let Some(ahead) = time_ahead(end.point.0) {
+        warn(format!(
+            "the restore point is {ahead} in the future: a clock is or was wrong, so keys with a \
+             TTL may expire that much later"
+        ));
+    }
 }
 
 /// Creates a locked file for an incomplete backup, and deletes those of killed commands.
@@ -157,15 +178,16 @@ impl BackupArgs {
                 .with_context(context)?;
             (end, bytes)
         };
+        warn_if_ahead(&saved.0);
         if !self.no_record
             && let Err(error) = timeout(self.target.timeout, record(&mut nodes, &saved.0))
                 .await
                 .context("no answer")
                 .flatten()
         {
-            eprintln!(
-                "flotilla: the backup is complete, but the cluster's status may not show it: {error:#}"
-            );
+            warn(format!(
+                "the backup is complete, but the cluster's status may not show it: {error:#}"
+            ));
         }
         if !is_stream {
             print_line(&describe("saved", &saved, self.json))?;
@@ -197,7 +219,12 @@ impl BackupArgs {
                         bar.inc(bytes.len() as u64);
                         empty_blocks = if block.changes.is_empty() { empty_blocks + 1 } else { 0 };
                         if empty_blocks == EMPTY_BLOCKS_MAX {
-                            bar.suspend(|| eprintln!("flotilla: the backup is waiting for a shard: see `flotilla cluster status`"));
+                            bar.suspend(|| {
+                                warn(
+                                    "the backup is waiting for a shard: see `flotilla cluster \
+                                 status`",
+                                )
+                            });
                         }
                         if let Sequel::More { id, keys } = block.sequel {
                             from = BASE64_URL_SAFE_NO_PAD.encode(id);

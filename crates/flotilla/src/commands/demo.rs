@@ -9,7 +9,9 @@ use super::{CommandError, print_line};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
+use flotilla::output::warn;
 use flotilla_api::http::parse_duration;
+use flotilla_api::printable;
 use flotilla_client::Client;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -89,10 +91,10 @@ impl DemoArgs {
             let code = chaos::run(&mut demo, self.duration).await?;
             demo.stop();
             if let Some(temporary) = temporary.filter(|_| code != ExitCode::SUCCESS) {
-                eprintln!(
-                    "flotilla: the data and the output of the nodes are in {}",
+                warn(format!(
+                    "the data and the output of the nodes are in {}",
                     temporary.keep().display()
-                );
+                ));
             }
             return Ok(code);
         }
@@ -105,11 +107,11 @@ impl DemoArgs {
         let restarted = demo.restarted();
         if let Some(temporary) = temporary.filter(|_| !restarted.is_empty()) {
             let dir = temporary.keep();
-            eprintln!(
-                "flotilla: {} is still running: stop it, then delete {}",
+            warn(format!(
+                "{} is still running: stop it, then delete {}",
                 restarted.join(", "),
                 dir.display()
-            );
+            ));
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -124,11 +126,12 @@ impl Demo {
         if !is_restart && first[0].0.port() != FIRST_HTTP_PORT {
             let ports: Vec<String> =
                 first.iter().map(|(http, _)| http.port().to_string()).collect();
-            eprintln!(
-                "flotilla: a port from {FIRST_HTTP_PORT} to {} is in use, perhaps by another demo; using {}",
+            warn(format!(
+                "a port from {FIRST_HTTP_PORT} to {} is in use, perhaps by another demo; using \
+                 {}",
                 FIRST_HTTP_PORT + count as u16 - 1,
                 ports.join(", ")
-            );
+            ));
         }
         match Demo::start_at(&first, dir).await {
             // Another process may have taken a port in the meantime.
@@ -225,7 +228,7 @@ impl Demo {
                 };
                 *process = None;
                 if spec.output_tail().contains("was removed from the cluster") {
-                    eprintln!("flotilla: node {} was removed from the cluster", spec.name);
+                    warn(format!("node {} was removed from the cluster", spec.name));
                     continue;
                 }
                 let arguments: Vec<String> = spec
@@ -233,11 +236,12 @@ impl Demo {
                     .iter()
                     .map(|word| word.to_string_lossy().into_owned())
                     .collect();
-                eprintln!(
-                    "flotilla: node {} at http://{} ended ({status}). To restart it:",
+                warn(format!(
+                    "node {} at http://{} ended ({status}). To restart it:",
                     spec.name, spec.http
-                );
-                eprintln!("  {} {}", self.binary.display(), arguments.join(" "));
+                ));
+                let command = format!("{} {}", self.binary.display(), arguments.join(" "));
+                eprintln!("  {}", printable::message(&command));
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
         }

@@ -3,12 +3,14 @@
 //! An incomplete export has the name `FILE.partial`, and `FILE.partial.export` contains its range. The same command continues after the
 //! last complete line.
 
-use super::resume::{interruption, load, remove, save, with_suffix};
+use super::gaps::GapSearch;
+use super::resume::{interruption, is_stream, load, remove, save, with_suffix};
 use super::scan::RangeArgs;
 use super::{CommandError, Target};
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use flotilla::item::Item;
+use flotilla::output::warn;
 use flotilla::scan::{Scan, ScanRequest};
 use flotilla_types::ClusterId;
 use indicatif::{HumanBytes, HumanCount, ProgressBar};
@@ -31,7 +33,7 @@ pub(crate) struct ExportArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     range: RangeArgs,
-    /// Leave out damaged keys instead of failing, in shards with fewer than three voters.
+    /// Leave out damaged keys and report where, in shards with fewer than three voters.
     #[arg(long)]
     skip_damaged: bool,
     #[command(flatten)]
@@ -57,40 +59,68 @@ struct Progress {
 
 impl ExportArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
-        let mut request = ScanRequest { skips_damaged: self.skip_damaged, ..self.range.request() };
-        let client = self.target.client();
-        let Some(path) = self.file.filter(|file| file != Path::new("-")) else {
-            let scan = Scan::new(client, request, RETRY_FOR);
-            write(scan, std::io::stdout().lock(), !std::io::stdout().is_terminal()).await?;
-            return Ok(ExitCode::SUCCESS);
-        };
-        let partial = with_suffix(&path, ".partial");
-        let state_path = with_suffix(&partial, ".export");
-        let cluster_id = self.target.cluster_status().await?.cluster_id;
-        let state = ExportState {
-            cluster_id,
-            prefix: request.prefix.clone(),
-            start: request.start.clone(),
-            end: request.end.clone(),
-        };
-        let file = open_partial(&partial, &state_path, &state, &mut request)?;
-        let interruption = interruption()?;
-        tokio::select! {
-            biased;
-            () = interruption.notified() => {
-                return Err(anyhow!("interrupted; run the same command to continue after the last line of {}", partial.display()).into());
+        let ExportArgs { file, range, skip_damaged, target } = self;
+        let request = ScanRequest { skips_damaged: skip_damaged, ..range.request() };
+        let scan = || Scan::new(target.client(), request.clone(), RETRY_FOR);
+        match file.filter(|file| file != Path::new("-")) {
+            None => {
+                write(scan(), std::io::stdout().lock(), !std::io::stdout().is_terminal()).await?
             }
-            written = write(Scan::new(client, request, RETRY_FOR), &file, true) => {
-                written.with_context(|| format!("the export to {} is incomplete; run the same command to continue", partial.display()))?;
+            // A pipe or a device must not be replaced.
+            Some(path) if is_stream(&path) => {
+                let stream = File::options().append(true).open(&path);
+                let stream = stream.with_context(|| format!("cannot write {}", path.display()))?;
+                write(scan(), &stream, !stream.is_terminal()).await?;
             }
+            Some(path) => write_file(&path, &target, request.clone()).await?,
         }
-        file.sync_all().with_context(|| format!("cannot write {}", partial.display()))?;
-        std::fs::rename(&partial, &path).with_context(|| {
-            format!("cannot rename {} to {}", partial.display(), path.display())
-        })?;
-        remove(&state_path)?;
+        if skip_damaged {
+            report_gaps(GapSearch { client: target.client(), request, retry_for: RETRY_FOR })
+                .await?;
+        }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Runs after the export, so that the readable keys are safe whatever happens here.
+async fn report_gaps(search: GapSearch) -> anyhow::Result<()> {
+    let interruption = interruption()?;
+    let gaps = tokio::select! {
+        () = interruption.notified() => Err(anyhow!("interrupted")),
+        gaps = search.run() => gaps,
+    };
+    match gaps {
+        Ok(gaps) => gaps.into_iter().for_each(warn),
+        Err(error) => warn(format!("the export is written, but its gaps are unknown: {error:#}")),
+    }
+    Ok(())
+}
+
+async fn write_file(path: &Path, target: &Target, mut request: ScanRequest) -> anyhow::Result<()> {
+    let partial = with_suffix(path, ".partial");
+    let state_path = with_suffix(&partial, ".export");
+    let cluster_id = target.cluster_id().await?;
+    let state = ExportState {
+        cluster_id,
+        prefix: request.prefix.clone(),
+        start: request.start.clone(),
+        end: request.end.clone(),
+    };
+    let file = open_partial(&partial, &state_path, &state, &mut request)?;
+    let interruption = interruption()?;
+    let written = tokio::select! {
+        biased;
+        () = interruption.notified() => Err(anyhow!("interrupted")),
+        written = write(Scan::new(target.client(), request, RETRY_FOR), &file, true) => written,
+    };
+    written.with_context(|| {
+        let partial = partial.display();
+        format!("the export to {partial} is incomplete; run the same command to continue")
+    })?;
+    file.sync_all().with_context(|| format!("cannot write {}", partial.display()))?;
+    std::fs::rename(&partial, path)
+        .with_context(|| format!("cannot rename {} to {}", partial.display(), path.display()))?;
+    remove(&state_path)
 }
 
 /// Creates the partial file or continues an earlier export. Then `request` starts after the last line of the file.

@@ -2,6 +2,7 @@
 
 use super::Target;
 use anyhow::bail;
+use flotilla::output::warn;
 use flotilla_client::{Client, ClientError, Endpoint};
 use flotilla_node::status::ClusterStatus;
 use std::time::{Duration, Instant};
@@ -24,8 +25,8 @@ impl Failover {
         timeout: Duration,
         retry_for: Duration,
     ) -> anyhow::Result<Failover> {
-        let status: ClusterStatus =
-            serde_json::from_slice(&target.client().get("/v1/cluster?consistency=stale").await?)?;
+        let body = target.client().get("/v1/cluster?consistency=stale").await?;
+        let status = ClusterStatus::from_json(&body)?;
         let mut all = Target { endpoint: target.endpoints(), ..target.clone() };
         let scheme = if all.endpoint[0].is_tls() { "https" } else { "http" };
         let members = status.members().filter_map(|node| {
@@ -64,9 +65,9 @@ impl Failover {
             }
             None => return Err(error),
             Some(lost @ ClientError::Disconnected { .. }) if self.failing_since.is_none() => {
-                eprintln!("flotilla: {lost}; retrying")
+                warn(format!("{lost}; retrying"))
             }
-            Some(_) if self.failing_since.is_none() => eprintln!("flotilla: {error:#}; retrying"),
+            Some(_) if self.failing_since.is_none() => warn(format!("{error:#}; retrying")),
             Some(_) => {}
         }
         if self.failing_since.get_or_insert_with(Instant::now).elapsed() > self.retry_for {

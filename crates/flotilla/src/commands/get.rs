@@ -3,6 +3,7 @@
 use super::{CommandError, Target, key_path, print};
 use anyhow::{Context, anyhow};
 use clap::Args;
+use flotilla::output::warn;
 use flotilla_api::http::{Item, TIMEOUT_MAX, WAIT_MAX, parse_duration, write_item};
 use flotilla_api::{EXPIRES_HEADER, ErrorCode};
 use flotilla_client::{Method, Request};
@@ -60,7 +61,7 @@ impl GetArgs {
             return Err(anyhow!("the key has not changed").into());
         }
         if response.problem().is_some_and(|problem| problem.code == ErrorCode::KeyAbsent.as_str()) {
-            eprintln!("flotilla: no such key");
+            warn("no such key");
             return Ok(ExitCode::from(ErrorCode::KeyAbsent.exit_code()));
         }
         let response = response.into_success()?;

@@ -1,7 +1,7 @@
 //! `flotilla help` and `flotilla completions`. Both are generated from the definition of the command line.
 
 use super::{CommandError, print};
-use clap::{Args, CommandFactory};
+use clap::Args;
 use clap_complete::Shell;
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ pub(crate) struct CompletionsArgs {
 
 impl HelpArgs {
     pub(super) fn run(self) -> Result<ExitCode, CommandError> {
-        let mut program = crate::Flotilla::command();
+        let mut program = crate::usage::command();
         if let Some(dir) = self.man_dir {
             std::fs::create_dir_all(&dir)?;
             clap_mangen::generate_to(program, dir)?;
@@ -61,12 +61,7 @@ impl HelpArgs {
 impl CompletionsArgs {
     pub(super) fn run(self) -> Result<ExitCode, CommandError> {
         let mut script = Vec::new();
-        clap_complete::generate(
-            self.shell,
-            &mut crate::Flotilla::command(),
-            "flotilla",
-            &mut script,
-        );
+        clap_complete::generate(self.shell, &mut crate::usage::command(), "flotilla", &mut script);
         print(&script)?;
         Ok(ExitCode::SUCCESS)
     }

@@ -10,6 +10,7 @@ mod doctor;
 mod environment;
 mod export;
 mod failover;
+mod gaps;
 mod get;
 mod help;
 mod import;
@@ -25,12 +26,14 @@ mod watch;
 
 use anyhow::Context;
 use clap::{ArgMatches, Args, Subcommand};
+use flotilla::output::{escape_lines, warn};
 use flotilla_api::http::{encode_key, parse_duration};
 use flotilla_api::{ErrorCode, Token};
-use flotilla_client::{Authorities, Client, ClientError, Endpoint, Request, Response};
+use flotilla_client::{Authorities, Client, ClientError, Endpoint, Request, Response, key_files};
 use flotilla_node::status::ClusterStatus;
 use flotilla_server::{LocalNode, Settings};
-use flotilla_types::KEY_BYTES_MAX;
+use flotilla_types::{ClusterId, KEY_BYTES_MAX};
+use serde::Deserialize;
 use std::ffi::OsStr;
 use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
@@ -90,8 +93,12 @@ If it is interrupted, the same command continues.")]
     #[command(after_help = "Example: flotilla export keys.ndjson
 If it is interrupted, the same command continues.")]
     Export(export::ExportArgs),
-    /// Import keys and values from a file written by `export`.
-    #[command(after_help = "Example: flotilla import keys.ndjson
+    /// Import keys and values from JSON, CSV, or an export of Flotilla, Consul or etcd.
+    #[command(after_help = "Examples:
+  flotilla import keys.ndjson.gz
+  flotilla import prices.csv --key-field sku --value-field price
+  consul kv export | flotilla import
+  etcdctl get --prefix '' -w json | flotilla import
 If it is interrupted, the same command continues.")]
     Import(import::ImportArgs),
     /// Show and manage nodes and shards.
@@ -151,7 +158,7 @@ impl Command {
     pub(crate) fn run(self, matches: &ArgMatches) -> Result<ExitCode, CommandError> {
         if !matches!(self, Command::Serve(_)) {
             for name in environment::unknown_variables() {
-                eprintln!("flotilla: {}", environment::unknown_variable(&name));
+                warn(environment::unknown_variable(&name));
             }
         }
         match self {
@@ -233,9 +240,10 @@ impl Target {
 
     /// For `https` endpoints.
     pub(crate) fn authorities(&self) -> Option<Authorities> {
-        self.ca
-            .clone()
-            .or_else(|| Authorities::from_pem(self.local_node()?.authorities?.as_bytes()).ok())
+        self.ca.clone().or_else(|| {
+            let pem = self.local_node()?.authorities?;
+            Authorities::from_pem(pem.as_bytes()).ok().map(Authorities::with_cluster_name)
+        })
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -249,12 +257,24 @@ impl Target {
     }
 
     pub(crate) async fn cluster_status(&self) -> anyhow::Result<ClusterStatus> {
-        serde_json::from_slice(&self.client().get("/v1/cluster").await?).context("invalid response")
+        let body = self.client().get("/v1/cluster").await?;
+        ClusterStatus::from_json(&body).context("invalid response")
+    }
+
+    /// Reads no other field of the status, so it works with every release.
+    pub(crate) async fn cluster_id(&self) -> anyhow::Result<ClusterId> {
+        #[derive(Deserialize)]
+        struct Status {
+            cluster_id: ClusterId,
+        }
+        let body = self.client().get("/v1/cluster").await?;
+        let status: Status = serde_json::from_slice(&body).context("invalid response")?;
+        Ok(status.cluster_id)
     }
 }
 
 fn read_authorities(file: &str) -> Result<Authorities, String> {
-    Authorities::from_pem(&std::fs::read(file).map_err(|error| error.to_string())?)
+    Authorities::from_pem(&key_files::read("--ca", file.as_ref())?)
 }
 
 /// The path of a key below `route`.
@@ -273,7 +293,7 @@ fn block_on<F: Future<Output = Result<ExitCode, CommandError>>>(future: F) -> F:
     tokio::task::LocalSet::new().block_on(&runtime, future)
 }
 
-/// Writes to standard output. It may be closed, as in `flotilla scan | head`.
+/// Writes data unchanged. Standard output may be closed, as in `flotilla scan | head`.
 pub(crate) fn print(bytes: &[u8]) -> Result<(), CommandError> {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
@@ -282,8 +302,13 @@ pub(crate) fn print(bytes: &[u8]) -> Result<(), CommandError> {
     }
 }
 
+/// Prints text for people, with control characters escaped.
+pub(crate) fn print_text(text: &str) -> Result<(), CommandError> {
+    print(escape_lines(text).as_bytes())
+}
+
 pub(crate) fn print_line(line: &str) -> Result<(), CommandError> {
-    print(format!("{line}\n").as_bytes())
+    print_text(&format!("{line}\n"))
 }
 
 /// Prints the body of a response as one line.

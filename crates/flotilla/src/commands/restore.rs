@@ -1,12 +1,13 @@
 //! `flotilla restore`: verifies a backup and sends it. The cluster remembers how far it has come.
 
-use super::backup::{describe, progress_bar};
+use super::backup::{describe, progress_bar, warn_if_ahead};
 use super::failover::Failover;
 use super::resume::interruption;
 use super::{CommandError, Target, print_line};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use clap::Args;
+use flotilla::input::decompress;
 use flotilla_api::http::parse_duration;
 use flotilla_client::{Client, ClientError, Method, Request};
 use flotilla_feed::{BlockReader, End};
@@ -42,7 +43,7 @@ pub(crate) struct RestoreArgs {
 
 /// Reads and verifies a backup.
 struct Source {
-    file: File,
+    bytes: Box<dyn Read>,
     reader: BlockReader,
     bar: ProgressBar,
 }
@@ -50,11 +51,9 @@ struct Source {
 impl RestoreArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
         if self.dry_run {
-            print_line(&describe(
-                "the backup is intact:",
-                &self.open("verifying")?.verify()?,
-                self.json,
-            ))?;
+            let verified = self.open("verifying")?.verify()?;
+            warn_if_ahead(&verified.0);
+            print_line(&describe("the backup is intact:", &verified, self.json))?;
             return Ok(ExitCode::SUCCESS);
         }
         let can_repeat = self.file != Path::new("-") && self.file.is_file();
@@ -73,6 +72,7 @@ impl RestoreArgs {
             _ if !has_sent.get() => error,
             _ => anyhow!("{error:#}; if the restore has begun, clients get 503 until you run it again with the same backup"),
         })?;
+        warn_if_ahead(&restored.0);
         print_line(&describe("restored", &restored, self.json))?;
         if !self.json {
             print_line(
@@ -122,14 +122,18 @@ impl RestoreArgs {
             .ok()
             .filter(|metadata| metadata.is_file())
             .map(|metadata| metadata.len());
-        Ok(Source { file, reader: BlockReader::default(), bar: progress_bar(length, message) })
+        let bar = progress_bar(length, message);
+        let bytes = decompress(Box::new(bar.wrap_read(file))).context("cannot read the backup")?;
+        Ok(Source { bytes, reader: BlockReader::default(), bar })
     }
 }
 
 impl Source {
     fn next_piece(&mut self) -> anyhow::Result<Option<Bytes>> {
         let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
-        if (&self.file)
+        if self
+            .bytes
+            .by_ref()
             .take(PIECE_BYTES)
             .read_to_end(&mut piece)
             .context("cannot read the backup")?
@@ -139,7 +143,6 @@ impl Source {
         }
         self.reader.push(&piece);
         while self.reader.next_block()?.is_some() {}
-        self.bar.inc(piece.len() as u64);
         Ok(Some(piece.into()))
     }
 

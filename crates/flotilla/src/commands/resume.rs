@@ -17,6 +17,12 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
+/// Whether the path is a pipe, a device or an open descriptor, which has no place for a state file.
+pub(super) fn is_stream(path: &Path) -> bool {
+    let descriptors = ["/dev/stdin", "/dev/stdout", "/dev/fd", "/proc/self/fd"];
+    descriptors.iter().any(|name| path.starts_with(name)) || (path.exists() && !path.is_file())
+}
+
 /// `None` if the file does not exist.
 pub(super) fn load<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
     let bytes = match std::fs::read(path) {

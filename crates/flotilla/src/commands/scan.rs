@@ -6,6 +6,7 @@ use super::{CommandError, Target};
 use clap::Args;
 use flotilla::item::Item;
 use flotilla::scan::{Scan, ScanRequest};
+use flotilla_api::printable::escape;
 use std::ffi::OsString;
 use std::io::{BufWriter, ErrorKind, IsTerminal, Write};
 use std::os::unix::ffi::OsStringExt;
@@ -99,27 +100,6 @@ pub(super) fn line(item: &Item, is_terminal: bool) -> String {
     format!("{key}\t{text}\n")
 }
 
-/// Escapes control characters, backslashes and bytes that are not UTF-8, as in `\n` and `\xff`.
-fn escape(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\\' => text.push_str("\\\\"),
-                '\n' => text.push_str("\\n"),
-                '\r' => text.push_str("\\r"),
-                '\t' => text.push_str("\\t"),
-                control if control.is_control() => {
-                    text.extend(control.to_string().bytes().map(|byte| format!("\\x{byte:02x}")))
-                }
-                c => text.push(c),
-            }
-        }
-        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -140,11 +120,5 @@ mod tests {
             truncated.ends_with("v… (500 bytes)\n") && truncated.chars().count() < 130,
             "{truncated}"
         );
-    }
-
-    #[test]
-    fn unprintable_bytes_are_escaped() {
-        assert_eq!(escape("a\tä\n\\".as_bytes()), "a\\tä\\n\\\\");
-        assert_eq!(escape(b"\xff\0"), "\\xff\\x00");
     }
 }

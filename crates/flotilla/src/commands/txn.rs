@@ -1,12 +1,18 @@
 //! `flotilla txn`: runs a transaction and prints its results as JSON.
 
 use super::{CommandError, Target, print};
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use clap::Args;
+use flotilla::input::decompress;
+use flotilla_api::text;
 use flotilla_client::{Method, Request};
-use std::io::{IsTerminal, read_to_string, stdin};
+use flotilla_types::ByteSize;
+use std::io::{IsTerminal, Read, stdin};
 use std::path::Path;
 use std::process::ExitCode;
+
+/// Above the limit of any cluster. It bounds the memory for compressed input.
+const INPUT_MAX: ByteSize = ByteSize(512 << 20);
 
 #[derive(Args, Debug)]
 pub(crate) struct TxnArgs {
@@ -27,13 +33,13 @@ impl TxnArgs {
                     "to read a file, use `flotilla txn < {file}`"
                 )));
             }
-            Some(json) if json != "-" => json,
+            Some(json) if json != "-" => json.trim_start_matches(text::BYTE_ORDER_MARK).to_owned(),
             None if stdin().is_terminal() => {
                 return Err(CommandError::Usage(
                     "the transaction is missing: see `flotilla txn --help`".to_owned(),
                 ));
             }
-            _ => read_to_string(stdin()).context("cannot read standard input")?,
+            _ => read_standard_input().context("cannot read standard input")?,
         };
         let mut request = Request::new(Method::POST, "/v1/txn").body(json);
         if let Some(key) = self.idempotency_key {
@@ -49,4 +55,11 @@ impl TxnArgs {
             Err(anyhow!("a condition is false, so \"then\" did not run").into())
         }
     }
+}
+
+fn read_standard_input() -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    let length = decompress(Box::new(stdin()))?.take(INPUT_MAX.0 + 1).read_to_end(&mut bytes)?;
+    ensure!(length as u64 <= INPUT_MAX.0, "it is larger than {INPUT_MAX}: use `flotilla import`");
+    Ok(text::decode(&bytes)?.into_owned())
 }

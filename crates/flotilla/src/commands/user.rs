@@ -2,9 +2,13 @@
 
 use super::{CommandError, Target, print, print_line};
 use anyhow::Context;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use clap::{Args, Subcommand};
+use flotilla::output::warn;
 use flotilla_api::http::encode_segment;
-use flotilla_client::{Method, Request};
+use flotilla_api::printable;
+use flotilla_client::{Method, Request, key_files};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -71,8 +75,9 @@ impl UserArgs {
         match self.command {
             UserCommand::Create { name, read, write, admin, cert, target } => {
                 if read.iter().chain(&write).any(|prefix| prefix.ends_with('*')) {
-                    eprintln!(
-                        "flotilla: * is not a wildcard: a prefix covers all keys that start with it, and '' covers all keys"
+                    warn(
+                        "* is not a wildcard: a prefix covers all keys that start with it, and \
+                         '' covers all keys",
                     );
                 }
                 let user = json!({"name": name, "admin": admin, "read": read, "write": write, "certificate": read_certificate(cert)?});
@@ -113,11 +118,15 @@ impl UserArgs {
     }
 }
 
-fn read_certificate(file: Option<PathBuf>) -> Result<Option<String>, CommandError> {
-    let read = |file: PathBuf| {
-        std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))
-    };
-    Ok(file.map(read).transpose()?)
+/// The first certificate in PEM. A private key in the same file does not leave this machine.
+fn read_certificate(path: Option<PathBuf>) -> anyhow::Result<Option<String>> {
+    let Some(path) = path else { return Ok(None) };
+    let certificates = key_files::read("--cert", &path)
+        .and_then(|file| key_files::certificates(&file))
+        .map_err(anyhow::Error::msg)
+        .with_context(|| format!("cannot use {}", printable::message(&path.to_string_lossy())))?;
+    let base64 = BASE64_STANDARD.encode(&certificates[0]);
+    Ok(Some(format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n")))
 }
 
 async fn print_token(target: &Target, request: Request) -> Result<(), CommandError> {
@@ -141,7 +150,7 @@ fn list(users: &Vec<Value>) -> Result<(), CommandError> {
                     if prefix.is_empty() {
                         format!("{right} all keys")
                     } else {
-                        format!("{right} {prefix}")
+                        format!("{right} {}", printable::escape(prefix.as_bytes()))
                     }
                 })
                 .collect()
@@ -153,7 +162,8 @@ fn list(users: &Vec<Value>) -> Result<(), CommandError> {
         let rights =
             if rights.is_empty() { "status and metrics".to_owned() } else { rights.join(", ") };
         let login = if user["has_certificate"] == true { " (client certificate)" } else { "" };
-        print_line(&format!("{}{login}: {rights}", user["name"].as_str().unwrap_or_default()))?;
+        let name = printable::escape_controls(user["name"].as_str().unwrap_or_default());
+        print_line(&format!("{name}{login}: {rights}"))?;
     }
     Ok(())
 }

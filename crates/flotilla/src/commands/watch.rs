@@ -5,7 +5,9 @@ use super::{CommandError, Target, scan};
 use anyhow::Context;
 use clap::Args;
 use flotilla::item::Item;
+use flotilla::output::warn;
 use flotilla_api::http::encode_segment;
+use flotilla_api::printable::escape_controls;
 use flotilla_client::{Method, Request};
 use serde_json::{Map, Value};
 use std::ffi::OsString;
@@ -94,8 +96,9 @@ impl WatchArgs {
             stdout().write_all(lines.as_bytes())?;
             nodes.note_progress();
             if is_degraded {
-                eprintln!(
-                    "flotilla: some shards are down, cut off or being restored, so their changes are delayed; trying the next node"
+                warn(
+                    "some shards are down, cut off or being restored, so their changes are \
+                     delayed; trying the next node",
                 );
                 break;
             }
@@ -113,7 +116,8 @@ impl WatchArgs {
             "progress" => None,
             "reset" | "synced" => Some(name.to_owned()),
             _ => Some(format!(
-                "{name}\t{}",
+                "{}\t{}",
+                escape_controls(name),
                 scan::line(&Item::parse(data.into())?, stdout().is_terminal())
             )),
         })

@@ -292,12 +292,12 @@ fn check_scans(first: &str, last: &str) {
 
     check_expiry(dir.path(), first, last);
 
-    // After the invalid line is corrected, the import continues.
+    // After the invalid line is corrected, the import succeeds.
     let invalid = exported.split_inclusive('\n').take(7).chain(["invalid\n"]).collect::<String>();
     std::fs::write(&file, invalid).expect("written");
     let (code, _, error) = flotilla(&["import", &path, "--endpoint", first]);
     assert!(
-        code == 1 && error.contains("line 8") && error.contains("run the same command"),
+        code == 1 && error.contains("line 8") && error.contains("nothing was imported"),
         "{error}"
     );
     std::fs::write(&file, exported.as_bytes()).expect("written");

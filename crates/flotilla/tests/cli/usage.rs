@@ -40,7 +40,7 @@ fn misspelled_commands_and_settings_are_reported() {
     for (arguments, expected) in [
         (&["exprt"][..], "'export'"),
         (&["cluster", "stats"], "'status'"),
-        (&["cluster", "rebalance", "limit", "10"], "such as 10MiB"),
+        (&["cluster", "rebalance", "limit", "fast"], "such as 10MiB"),
     ] {
         let (code, _, error) = flotilla(arguments);
         assert!(code == 2 && error.contains(expected), "{code} {error}");
@@ -50,7 +50,7 @@ fn misspelled_commands_and_settings_are_reported() {
     let file = dir.path().join("flotilla.toml");
     std::fs::write(&file, "data-dir = \"/x\"\nshards = many\n").expect("written");
     let (code, _, error) = flotilla(&["serve", "--config", &file.display().to_string()]);
-    assert!(code == 2 && error.contains("\n2 | shards = many\n  |          ^"), "{code} {error}");
+    assert!(code == 2 && error.contains("line 2"), "{code} {error}");
 
     let error_with = |name: &str, value: &str, arguments: &[&str]| {
         let output = Command::new(binary())

@@ -54,7 +54,11 @@ pub type Scanned = Result<(ScanChunk, Vec<GroupId>), (Failure, Option<ReplicaKey
 pub fn run_scan(job: &ScanJob) -> Scanned {
     let mut at = None;
     scan(job, &mut at).map_err(|error| {
-        let failure = Failure::not_applied(FailureReason::Damaged, format!("scanning: {error}"));
+        let detail = match at {
+            Some(replica) => format!("cannot scan shard {}: {error}", replica.group),
+            None => format!("cannot scan: {error}"),
+        };
+        let failure = Failure::not_applied(FailureReason::Damaged, detail);
         (failure, at.filter(|_| matches!(error, StoreError::Damaged(_))))
     })
 }

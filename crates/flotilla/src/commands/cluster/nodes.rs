@@ -2,7 +2,7 @@
 
 use super::ShowArgs;
 use super::table::{cell, header, table};
-use crate::commands::{CommandError, print, print_json};
+use crate::commands::{CommandError, print_json, print_text};
 use flotilla_node::status::{ClusterStatus, NodeStatus};
 use flotilla_types::ByteSize;
 
@@ -11,7 +11,7 @@ pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {
     if args.json {
         print_json(&serde_json::to_vec(&status.nodes)?)
     } else {
-        print(node_table(&status).as_bytes())
+        print_text(&node_table(&status))
     }
 }
 

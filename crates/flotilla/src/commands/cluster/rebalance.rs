@@ -4,7 +4,8 @@ use super::task::TaskArgs;
 use crate::commands::{CommandError, print_json, print_line};
 use anyhow::Context;
 use clap::Subcommand;
-use flotilla_api::http::parse_move_rate;
+use flotilla::output::warn;
+use flotilla_api::http::{MOVE_RATE_MIN, parse_move_rate};
 use flotilla_client::Method;
 use flotilla_node::protocol::admin::RebalancingTask;
 use flotilla_types::ByteSize;
@@ -18,7 +19,7 @@ pub(super) enum RebalanceCommand {
     /// Limit how fast each node sends replicas to other nodes.
     #[command(after_help = "Example: flotilla cluster rebalance limit 64MiB")]
     Limit {
-        /// Bytes per second with a unit, at least 64KiB; 0 means no limit.
+        /// Bytes per second, such as 64MiB or 1048576; 0 means no limit.
         #[arg(value_parser = parse_move_rate)]
         rate: ByteSize,
         #[command(flatten)]
@@ -34,6 +35,12 @@ impl RebalanceCommand {
             RebalanceCommand::Pause(task) => (task, "paused=true".to_owned()),
             RebalanceCommand::Resume(task) => (task, "paused=false".to_owned()),
             RebalanceCommand::Limit { rate, task } => {
+                if rate != ByteSize(0) && rate < MOVE_RATE_MIN {
+                    warn(format!(
+                        "{rate}/s is below {MOVE_RATE_MIN}/s, so replacing a lost node may take \
+                         days; a number without a unit means bytes"
+                    ));
+                }
                 (task, format!("bytes_per_second={}B", rate.0))
             }
             RebalanceCommand::Status(task) => (task, String::new()),

@@ -1,8 +1,9 @@
 //! `flotilla cluster recover`: lets groups that permanently lost their quorum continue with the remaining replicas.
 //!
-//! Without `--plan`, it only shows a plan. `--plan ID` carries out exactly this plan, and fails if the cluster has changed since.
+//! By default, it only shows a plan. `--plan ID` carries out exactly this plan, and fails if the
+//! cluster has changed since. `--yes` does both in one step.
 
-use crate::commands::{CommandError, Target, print, print_json, print_line};
+use crate::commands::{CommandError, Target, print, print_json, print_line, print_text};
 use anyhow::{Context, anyhow};
 use clap::Args;
 use flotilla_api::http::encode_segment;
@@ -25,6 +26,9 @@ pub(super) struct RecoverArgs {
     /// Carry out the plan with this id. Data that the plan lists as lost is lost permanently.
     #[arg(long, value_name = "ID")]
     plan: Option<String>,
+    /// Print the current plan and carry it out. Prefer --plan, which lets you read it first.
+    #[arg(long, conflicts_with = "plan")]
+    yes: bool,
     /// Print the JSON of the HTTP API.
     #[arg(long)]
     json: bool,
@@ -37,14 +41,16 @@ impl RecoverArgs {
         let response = self.request("dry_run=true").await?;
         let task: RecoveryTask =
             serde_json::from_slice(&response.body).context("invalid response")?;
-        print(
-            if self.json { response.body.to_vec() } else { plan_text(&task).into_bytes() }
-                .as_slice(),
-        )?;
+        if self.json {
+            print(&response.body)?;
+        } else {
+            print_text(&plan_text(&task))?;
+        }
         if is_done(&task) {
             return Ok(());
         }
-        let Some(id) = &self.plan else {
+        let confirmed = if self.yes { Some(&task.plan) } else { self.plan.as_ref() };
+        let Some(id) = confirmed else {
             if !self.json && !task.lost.is_empty() {
                 print_line(&format!(
                     "nothing was changed; to carry this out: flotilla cluster recover --plan {}",

@@ -4,9 +4,11 @@ use super::ShowArgs;
 use super::migrations::migration_table;
 use super::nodes::node_table;
 use super::table::{cell, short_table};
+use crate::commands::backup::time_ahead;
 use crate::commands::{CommandError, print, print_json};
 use anyhow::Context;
 use clap::Args;
+use flotilla_api::printable::{self, escape_controls};
 use flotilla_node::status::{ClusterStatus, HotSlot, MoveStatus, UpgradeStatus};
 use flotilla_server::is_loopback;
 use flotilla_types::ByteSize;
@@ -45,10 +47,10 @@ impl StatusArgs {
                     print(format!("{clear}{last}\n").as_bytes())?;
                 }
                 // The cluster may respond again later.
-                Err(error) => print(
-                    format!("{clear}{last}no response: {:#}\n", anyhow::Error::from(error))
-                        .as_bytes(),
-                )?,
+                Err(error) => {
+                    let reason = printable::message(&format!("{:#}", anyhow::Error::from(error)));
+                    print(format!("{clear}{last}no response: {reason}\n").as_bytes())?;
+                }
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
         }
@@ -56,7 +58,7 @@ impl StatusArgs {
 }
 
 fn parse(body: &[u8]) -> anyhow::Result<ClusterStatus> {
-    serde_json::from_slice(body).context("invalid response")
+    ClusterStatus::from_json(body).context("invalid response")
 }
 
 /// The members that anyone on the network can use.
@@ -68,7 +70,12 @@ pub(crate) fn insecure_nodes(status: &ClusterStatus) -> Vec<&str> {
 }
 
 fn text(status: &ClusterStatus) -> String {
-    let mut lines = vec![format!("cluster {}", status.cluster_id), status.health.to_string()];
+    let health = &status.health;
+    let mut lines = vec![
+        format!("cluster {}", status.cluster_id),
+        format!("{}: {}", health.level, health.summary),
+    ];
+    lines.extend(health.problems.iter().map(|problem| format!("- {problem}")));
     if !status.authoritative {
         lines.push(format!(
             "{} cannot reach the leader of the control group; this is its local view",
@@ -76,12 +83,7 @@ fn text(status: &ClusterStatus) -> String {
         ));
     }
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
-    lines.extend(status.last_backup_ms.map(|ms| {
-        format!(
-            "last backup: {} ago",
-            HumanDuration(now().saturating_sub(Duration::from_millis(ms)))
-        )
-    }));
+    lines.extend(status.last_backup_ms.map(backup_line));
     if status.rotating_ca {
         lines.push("the old certificate authority is still valid: retire it with `flotilla cluster rotate-ca --finish`".to_owned());
     }
@@ -111,7 +113,7 @@ fn text(status: &ClusterStatus) -> String {
         format!("hot slot {slot} has {percent}% of the {by} of {shard} and cannot be split: use more keys or hash tags")
     }));
     let mut parts = vec![
-        lines.join("\n") + "\n",
+        lines.iter().map(|line| escape_controls(line) + "\n").collect(),
         node_table(status),
         move_table(status),
         migration_table(&status.migrations),
@@ -122,6 +124,14 @@ fn text(status: &ClusterStatus) -> String {
 
 fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+fn backup_line(point_ms: u64) -> String {
+    if let Some(ahead) = time_ahead(point_ms) {
+        return format!("last backup: age unknown, because it is dated {ahead} in the future");
+    }
+    let age = now().saturating_sub(Duration::from_millis(point_ms));
+    format!("last backup: {} ago", HumanDuration(age))
 }
 
 fn upgrade_line(upgrade: &UpgradeStatus) -> String {
@@ -157,6 +167,13 @@ fn move_table(status: &ClusterStatus) -> String {
 mod tests {
     use super::super::shards::shard_table;
     use super::*;
+
+    #[test]
+    fn backup_from_the_future_is_not_recent() {
+        let now_ms = now().as_millis() as u64;
+        assert_eq!(backup_line(now_ms - 7_200_000), "last backup: 2 hours ago");
+        assert!(backup_line(now_ms + 7_200_000).ends_with("dated 2 hours in the future"));
+    }
 
     #[test]
     fn status_of_contract_is_printed() {

@@ -1,5 +1,7 @@
 //! Text tables.
 
+use flotilla_api::printable::escape_controls;
+
 const SHORT_ROWS_MAX: usize = 10;
 
 /// The first row of every table.
@@ -25,6 +27,8 @@ pub(super) fn short_table<const N: usize>(
 
 /// Aligns the columns.
 pub(super) fn table(rows: &[Vec<String>]) -> String {
+    let escape = |row: &Vec<String>| row.iter().map(|cell| escape_controls(cell)).collect();
+    let rows: Vec<Vec<String>> = rows.iter().map(escape).collect();
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         rows.iter().filter_map(|row| row.get(column)).map(String::len).max().unwrap_or(0)

@@ -4,9 +4,10 @@
 //! continues the task.
 
 use crate::commands::resume::interruption;
-use crate::commands::{CommandError, Target, print, print_json, print_line};
+use crate::commands::{CommandError, Target, print_json, print_line, print_text};
 use anyhow::Context;
 use clap::Args;
+use flotilla::output::warn;
 use flotilla_client::{ClientError, Method, Request, Response};
 use flotilla_node::protocol::admin::{NodeTask, PlannedChange};
 use indicatif::{HumanBytes, HumanDuration, ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -54,10 +55,10 @@ impl TaskArgs {
         }
         let task: NodeTask = serde_json::from_slice(&response.body).context("invalid response")?;
         for warning in task.warnings.iter().filter(|warning| !progress.warnings.contains(warning)) {
-            eprintln!("flotilla: {warning}");
+            warn(warning);
         }
         if self.dry_run {
-            return print(plan_text(&task.plan.unwrap_or_default()).as_bytes());
+            return print_text(&plan_text(&task.plan.unwrap_or_default()));
         }
         print_line(&match response.status {
             202 => format!(
@@ -167,7 +168,7 @@ impl Progress {
         }
         for warning in &task.warnings {
             if !self.warnings.contains(warning) {
-                self.bar.suspend(|| eprintln!("flotilla: {warning}"));
+                self.bar.suspend(|| warn(warning));
                 self.warnings.push(warning.clone());
             }
         }

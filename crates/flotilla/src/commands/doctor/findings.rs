@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Nodes with a larger difference hand over their leaderships.
 const CLOCK_SECONDS_MAX: f64 = 1.0;
+/// The time of a node or a shard may be this far ahead of the wall clock.
+const AHEAD_SECONDS_MAX: f64 = 2.0;
 /// The alert `FlotillaLogSyncSlow` has the same limit.
 const SYNC_SECONDS_MAX: f64 = 0.1;
 /// On a small file system, a fifth of it must be free.
@@ -71,6 +73,23 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     }
     findings.extend(OTHERS.iter().flat_map(run));
     findings
+}
+
+/// Risks that an operator may have accepted, so they do not change the exit code.
+pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
+    let old = facts.responses().filter(|(_, node)| node.serves_old_api);
+    let names: Vec<&str> = old.map(|(name, _)| name).collect();
+    if names.is_empty() {
+        return Vec::new();
+    }
+    let text = format!(
+        "the API of 0.1 is served by {}: without --host-names, any website can read and write keys \
+         through a visitor's browser",
+        names.join(", ")
+    );
+    let fix = "when your programs are ready, end this mode: restart each node with `flotilla \
+               serve --api 0.2`";
+    vec![Finding { check: "api", text, fix: Some(fix.to_owned()) }]
 }
 
 impl Facts {
@@ -221,6 +240,31 @@ fn replicas(facts: &Facts) -> Judgement {
 }
 
 fn clocks(facts: &Facts) -> Judgement {
+    let (mut problems, healthy) = wall_clocks(facts);
+    let ahead = |metric| {
+        let nodes = facts.metrics([metric]).into_iter();
+        nodes
+            .filter(|(_, [seconds])| *seconds > AHEAD_SECONDS_MAX)
+            .map(|(name, [seconds])| (name, HumanDuration(Duration::from_secs(seconds as u64))))
+    };
+    for (name, time) in ahead("flotilla_time_ahead_seconds") {
+        let text = format!("the time that {name} uses is {time} ahead of its wall clock");
+        let fix = "correct the clocks of a majority of the nodes; the time follows them after 5 s";
+        problems.push((text, fix.to_owned()));
+    }
+    for (name, time) in ahead("flotilla_shard_clock_ahead_seconds") {
+        let text = format!(
+            "the clock of a shard that {name} leads is {time} ahead, after a jump of the wall \
+             clocks: TTLs work, but reported expiry times are late by that much"
+        );
+        let fix = "it catches up by 14 minutes per day; to reset it, restore a backup into a new \
+                   cluster";
+        problems.push((text, fix.to_owned()));
+    }
+    (problems, healthy)
+}
+
+fn wall_clocks(facts: &Facts) -> Judgement {
     let mut clocks: Vec<((f64, f64), &str)> =
         facts.responses().filter_map(|(name, node)| Some((node.clock?, name))).collect();
     clocks.sort_by(|a, b| a.0.0.total_cmp(&b.0.0));

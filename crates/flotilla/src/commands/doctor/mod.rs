@@ -8,10 +8,11 @@ mod findings;
 #[cfg(test)]
 mod tests;
 
-use super::{CommandError, Target, print_line};
+use super::{CommandError, Target, print_json, print_line};
 use clap::Args;
 use facts::Facts;
-use findings::{Finding, findings};
+use findings::{Finding, findings, warnings};
+use flotilla_api::printable;
 use serde_json::json;
 use std::process::ExitCode;
 
@@ -26,18 +27,28 @@ pub(crate) struct DoctorArgs {
 
 impl DoctorArgs {
     pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
-        let findings = findings(&Facts::collect(&self.target).await?);
-        for Finding { check, text, fix } in &findings {
-            print_line(&match fix {
-                _ if self.json => {
-                    json!({ "check": check, "ok": fix.is_none(), "text": text, "fix": fix })
-                        .to_string()
-                }
-                None => format!("ok    {check}: {text}"),
-                Some(fix) => format!("fail  {check}: {text}\n      fix: {fix}"),
-            })?;
+        let facts = Facts::collect(&self.target).await?;
+        let findings = findings(&facts);
+        for finding in &findings {
+            self.print(if finding.fix.is_none() { "ok" } else { "fail" }, finding)?;
+        }
+        for warning in warnings(&facts) {
+            self.print("warn", &warning)?;
         }
         let is_healthy = findings.iter().all(|finding| finding.fix.is_none());
         Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    }
+
+    fn print(&self, level: &str, finding: &Finding) -> Result<(), CommandError> {
+        let Finding { check, text, fix } = finding;
+        if self.json {
+            let line = json!({ "check": check, "ok": level != "fail", "text": text, "fix": fix });
+            return print_json(line.to_string().as_bytes());
+        }
+        print_line(&format!("{level:6}{check}: {}", printable::message(text)))?;
+        match fix {
+            Some(fix) => print_line(&format!("      fix: {}", printable::message(fix))),
+            None => Ok(()),
+        }
     }
 }

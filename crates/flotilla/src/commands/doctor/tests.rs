@@ -46,7 +46,7 @@ fn healthy() -> Facts {
         ];
         let metrics: BTreeMap<String, f64> =
             links.chain(values.map(|(name, value)| (name.to_owned(), value))).collect();
-        NodeFacts { metrics, clock: Some((0.001, 0.001)) }
+        NodeFacts { metrics, clock: Some((0.001, 0.001)), serves_old_api: false }
     };
     let nodes = names.map(|name| (name.to_owned(), Ok(facts(name)))).into();
     Facts { status: serde_json::from_value(status).expect("a status"), nodes }
@@ -276,4 +276,21 @@ fn slow_response_is_not_a_wrong_clock() {
     let mut facts = healthy();
     facts.node("n3").clock = Some((1.5, 1.4));
     assert!(findings(&facts).iter().all(|finding| finding.fix.is_none()));
+}
+
+#[test]
+fn time_ahead_of_the_wall_clock_is_reported_on_a_single_node() {
+    for (metric, expected) in [
+        ("flotilla_time_ahead_seconds", "the time that n1 uses is 2 hours ahead"),
+        ("flotilla_shard_clock_ahead_seconds", "a shard that n1 leads is 2 hours ahead"),
+    ] {
+        let mut facts = healthy();
+        facts.nodes.retain(|name, _| name == "n1");
+        facts.node("n1").metrics.insert(metric.to_owned(), 1.0);
+        assert!(findings(&facts).iter().all(|finding| finding.fix.is_none()));
+        facts.set("n1", metric, 7_200.0);
+        let findings = findings(&facts);
+        let problem = findings.iter().find(|finding| finding.fix.is_some()).expect("a problem");
+        assert!(problem.check == "clocks" && problem.text.contains(expected), "{problem:?}");
+    }
 }

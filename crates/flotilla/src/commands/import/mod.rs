@@ -1,0 +1,265 @@
+//! `flotilla import`: checks a file, then writes its keys and values.
+//!
+//! After Ctrl-C, a crash or a failure, the same command continues after the acknowledged records.
+//! So it may write some records twice, which overwrites later changes of their keys.
+
+mod state;
+
+use super::resume::{interruption, is_stream};
+use super::{CommandError, Target, print_line};
+use anyhow::{Context, anyhow};
+use clap::Args;
+use flotilla::import::{Import, ImportCount, ImportPlan, Put};
+use flotilla::input::{InputOptions, Record, Records, Source};
+use flotilla::output::warn;
+use flotilla_api::http::parse_duration;
+use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
+use state::StateFile;
+use std::fs::File;
+use std::io::{IsTerminal, stdin};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// After this many records, the import shows its progress and handles signals and responses.
+const STEP_RECORDS: u64 = 256;
+
+#[derive(Args, Debug)]
+pub(crate) struct ImportArgs {
+    /// The file; standard input by default.
+    file: Option<PathBuf>,
+    /// Number of batches in flight.
+    #[arg(long, value_name = "COUNT", default_value = "8")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=256))]
+    jobs: u16,
+    /// Do not change existing keys.
+    #[arg(long)]
+    only_absent: bool,
+    /// How long to retry while the cluster accepts no writes.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
+    retry_for: Duration,
+    /// Check the input and write nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print a summary as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    input: InputOptions,
+}
+
+/// The pass over the input that writes.
+struct Transfer {
+    records: Records,
+    /// The records that were read, also by an interrupted import.
+    count: u64,
+    import: Import,
+    state_file: Option<StateFile>,
+    bar: ProgressBar,
+}
+
+impl ImportArgs {
+    pub(super) async fn run(self) -> Result<ExitCode, CommandError> {
+        let source = self.open().with_context(|| format!("cannot read {}", self.name()))?;
+        if !self.dry_run && !source.can_repeat() {
+            self.write(&source, None).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        match self.check(&source) {
+            Ok(total) if self.dry_run => self.print_summary(ImportCount::default(), total, true)?,
+            Ok(total) => self.write(&source, Some(total)).await?,
+            Err(error) => {
+                self.print_summary(ImportCount::default(), 0, false)?;
+                return Err(error.context(self.refusal()).into());
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn path(&self) -> Option<&Path> {
+        self.file.as_deref().filter(|file| *file != Path::new("-"))
+    }
+
+    fn name(&self) -> String {
+        self.path().map_or("standard input".to_owned(), |path| path.display().to_string())
+    }
+
+    fn refusal(&self) -> String {
+        format!("nothing was imported from {}", self.name())
+    }
+
+    fn open(&self) -> anyhow::Result<Source> {
+        Source::new(match self.path() {
+            Some(path) if path != Path::new("/dev/stdin") => File::open(path)?,
+            _ => stdin().as_fd().try_clone_to_owned()?.into(),
+        })
+    }
+
+    /// Reads the whole input and returns the number of its records.
+    fn check(&self, source: &Source) -> anyhow::Result<u64> {
+        let mut records = Records::open(source.bytes()?, &self.input)?;
+        let bar = progress_bar("checking", None, 0);
+        let mut count = 0_u64;
+        while records.read()?.is_some() {
+            count += 1;
+            if count.is_multiple_of(STEP_RECORDS) {
+                bar.set_position(count);
+            }
+        }
+        bar.finish_and_clear();
+        self.print_warnings(&records);
+        if count == 0 {
+            warn(format!("{} has no keys", self.name()));
+        }
+        Ok(count)
+    }
+
+    /// `total` is `None` if the input could not be checked.
+    async fn write(&self, source: &Source, total: Option<u64>) -> Result<(), CommandError> {
+        let mut transfer = self.start_transfer(source, total).await?;
+        let resumed = transfer.count;
+        let start = Instant::now();
+        let interruption = interruption()?;
+        let result = tokio::select! {
+            biased;
+            () = interruption.notified() => Err(anyhow!("interrupted")),
+            result = transfer.write_all() => result,
+        };
+        let Transfer { records, count, mut import, mut state_file, bar } = transfer;
+        // Batches that do not finish in time are sent again when the import continues.
+        let _ = tokio::time::timeout(self.target.timeout, import.stop()).await;
+        bar.finish_and_clear();
+        match &mut state_file {
+            Some(state_file) if result.is_ok() => state_file.remove()?,
+            Some(state_file) => state_file.save(import.acknowledged_offset()),
+            None => {}
+        }
+        if total.is_none() {
+            self.print_warnings(&records);
+        }
+        let written = import.count().written;
+        if std::io::stderr().is_terminal() {
+            let rate = written as f64 / start.elapsed().as_secs_f64().max(0.001);
+            eprintln!("{} keys written, {} keys/s", HumanCount(written), HumanCount(rate as u64));
+        }
+        self.print_summary(import.count(), count - resumed, result.is_ok())?;
+        let next_step = match state_file {
+            Some(_) => "run the same command to continue from there",
+            None => "the keys written so far are kept; run the whole import again",
+        };
+        result.map_err(|error| {
+            let name = self.name();
+            error.context(format!("the import of {name} stopped after {written} keys; {next_step}"))
+        })?;
+        Ok(())
+    }
+
+    async fn start_transfer(
+        &self,
+        source: &Source,
+        total: Option<u64>,
+    ) -> anyhow::Result<Transfer> {
+        let mut records =
+            Records::open(source.bytes()?, &self.input).with_context(|| self.refusal())?;
+        let state_file = match self.path() {
+            Some(path) if !is_stream(path) => {
+                Some(StateFile::resume(path, self.target.cluster_id().await?, &mut records)?)
+            }
+            _ => None,
+        };
+        let count = state_file.as_ref().map_or(0, StateFile::acknowledged_records);
+        let bar = progress_bar("importing", total, count);
+        if count > 0 {
+            bar.println(format!("continuing after {} keys", HumanCount(count)));
+        }
+        let plan = ImportPlan {
+            endpoints: self.target.endpoints(),
+            authorities: self.target.authorities(),
+            timeout: self.target.timeout,
+            lanes: usize::from(self.jobs),
+            retry_for: self.retry_for,
+            only_absent: self.only_absent,
+        };
+        Ok(Transfer { records, count, import: Import::new(plan, count), state_file, bar })
+    }
+
+    fn print_warnings(&self, records: &Records) {
+        for warning in records.warnings() {
+            warn(format!("{}: {warning}", self.name()));
+        }
+    }
+
+    fn print_summary(
+        &self,
+        count: ImportCount,
+        records: u64,
+        is_complete: bool,
+    ) -> Result<(), CommandError> {
+        let ImportCount { written, skipped, expired, repeated } = count;
+        if self.json {
+            let summary = serde_json::json!({
+                "lines": records,
+                "written": written,
+                "skipped": skipped,
+                "expired": expired,
+                "repeated": repeated,
+                "whole": is_complete,
+            });
+            return print_line(&summary.to_string());
+        }
+        if expired > 0 {
+            eprintln!("expired keys skipped: {}", HumanCount(expired));
+        } else if self.dry_run && is_complete {
+            print_line(&format!("{records} lines are valid"))?;
+        }
+        Ok(())
+    }
+}
+
+impl Transfer {
+    async fn write_all(&mut self) -> anyhow::Result<()> {
+        let mut saved_at = Instant::now();
+        while let Some(record) = self.records.read()? {
+            if let Some(state_file) = &mut self.state_file {
+                state_file.add(&record);
+            }
+            let Record { line, key, value, expires_at_ms } = record;
+            let put = Put { offset: self.count, line, key, value, expires_at_ms };
+            self.count += 1;
+            self.import.put(put, self.count).await?;
+            if !self.count.is_multiple_of(STEP_RECORDS) {
+                continue;
+            }
+            tokio::task::yield_now().await;
+            let acknowledged = self.import.acknowledged_offset();
+            self.bar.set_position(acknowledged);
+            if let Some(state_file) = &mut self.state_file
+                && saved_at.elapsed() >= SAVE_INTERVAL
+            {
+                saved_at = Instant::now();
+                state_file.save(acknowledged);
+            }
+        }
+        self.import.finish().await
+    }
+}
+
+/// It is only visible on a terminal.
+fn progress_bar(activity: &'static str, total: Option<u64>, position: u64) -> ProgressBar {
+    let template = match total {
+        Some(_) => "{msg} {bar:20} {human_pos} of {human_len} keys, {eta} left",
+        None => "{msg} {spinner} {human_pos} keys",
+    };
+    let bar = total
+        .map_or_else(ProgressBar::new_spinner, ProgressBar::new)
+        .with_style(ProgressStyle::with_template(template).expect("a valid template"))
+        .with_message(activity)
+        .with_finish(ProgressFinish::AndClear)
+        .with_position(position);
+    bar.reset_eta();
+    bar
+}

@@ -1,0 +1,107 @@
+//! Reads keys and values from the files that people have. `docs/import.md` lists the formats.
+//!
+//! A [`Source`] gives bytes, `decompress` unpacks them, `text` converts them to UTF-8, and `json`
+//! or `table` finds the records. Each step recognizes its input by the content, and streams it.
+//!
+//! No step guesses. If an input has two meanings, the error names the flag that chooses one. If a
+//! part of it is left out, there is a warning.
+
+mod decompress;
+mod header;
+mod json;
+mod object;
+mod options;
+mod record;
+mod rows;
+mod source;
+mod table;
+mod text;
+
+#[cfg(test)]
+mod tests;
+
+pub use decompress::decompress;
+pub use options::InputOptions;
+pub use record::Record;
+pub use source::Source;
+
+use anyhow::bail;
+use json::JsonReader;
+use options::Format;
+use std::collections::BTreeMap;
+use std::io::Read;
+use table::TableReader;
+use text::Text;
+
+/// The records of an input, in their order.
+pub struct Records {
+    text: Text,
+    reader: Reader,
+    options: InputOptions,
+    warnings: Warnings,
+}
+
+enum Reader {
+    Empty,
+    Json(JsonReader),
+    Table(TableReader),
+}
+
+/// Each warning, with the first line that caused it.
+#[derive(Default)]
+struct Warnings(BTreeMap<String, u64>);
+
+impl Records {
+    /// # Errors
+    /// If the input is not in a known format.
+    pub fn open(bytes: Box<dyn Read>, options: &InputOptions) -> anyhow::Result<Records> {
+        let mut text = Text::new(decompress(bytes)?, options.encoding)?;
+        text.skip_lines(options.skip_lines)?;
+        let start = text.preview()?.trim_start();
+        if start.starts_with("```") {
+            bail!("it starts with a Markdown code fence: delete the lines with ```");
+        }
+        let is_empty = start.is_empty();
+        let is_table = match options.format {
+            Some(format) => format == Format::Csv,
+            None => options.describe_table() || !start.starts_with(['{', '[']),
+        };
+        let mut warnings = Warnings::default();
+        let reader = if is_empty && text.is_complete() {
+            Reader::Empty
+        } else if is_table {
+            Reader::Table(TableReader::open(&mut text, options, &mut warnings)?)
+        } else {
+            Reader::Json(JsonReader::new(options))
+        };
+        Ok(Records { text, reader, options: options.clone(), warnings })
+    }
+
+    /// The next record, or `None` at the end.
+    ///
+    /// # Errors
+    /// If the input is invalid or ambiguous. The error names the line.
+    pub fn read(&mut self) -> anyhow::Result<Option<Record>> {
+        let Records { text, reader, options, warnings } = self;
+        match reader {
+            Reader::Empty => Ok(None),
+            Reader::Json(reader) => reader.read(text, options, warnings),
+            Reader::Table(reader) => reader.read(text, options, warnings),
+        }
+    }
+
+    /// The parts of the input that were left out so far, or that may surprise.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings: Vec<_> = self.warnings.0.iter().collect();
+        warnings.sort_by_key(|(_, line)| **line);
+        warnings.iter().map(|(warning, line)| format!("line {line}: {warning}")).collect()
+    }
+}
+
+impl Warnings {
+    fn add(&mut self, line: u64, warning: &str) {
+        if !self.0.contains_key(warning) {
+            self.0.insert(warning.to_owned(), line);
+        }
+    }
+}
