@@ -1,6 +1,7 @@
 //! `flotilla check` on the data directory of a real node.
 
 use super::{Cluster, flotilla};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -98,6 +99,20 @@ fn export_saves_the_readable_keys_of_a_damaged_node() {
         "{code}, {} keys: {error}",
         out.lines().count()
     );
+
+    let [_, after, _, before, cause] = error.splitn(5, '"').collect::<Vec<_>>()[..] else {
+        panic!("no gap is reported: {error}");
+    };
+    let exported: BTreeSet<&str> = out.lines().filter_map(|line| line.split('"').nth(3)).collect();
+    assert!(exported.contains(after) && exported.contains(before), "{error}");
+    assert!(exported.range(after..before).count() < 100, "the gap is too wide: {error}");
+    let keys = (0..2_000).map(|number| format!("k{number}"));
+    for missing in keys.filter(|key| !exported.contains(key.as_str())) {
+        assert!((after..before).contains(&missing.as_str()), "{missing}: {error}");
+        let location = cluster.command(&["locate", &missing, "--json"]);
+        let location: serde_json::Value = serde_json::from_str(&location).expect("JSON");
+        assert!(cause.contains(&format!("shard s{}:", location["shard"])), "{location} {error}");
+    }
 }
 
 #[test]

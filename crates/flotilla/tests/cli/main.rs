@@ -7,7 +7,11 @@ mod check;
 mod commands;
 mod doctor;
 mod health;
+mod input;
+mod key_files;
 mod logs;
+mod messages;
+mod older_releases;
 mod operate;
 mod sharding;
 mod shrink;
@@ -40,7 +44,10 @@ fn run(arguments: &[&str]) -> Output {
 
 /// Runs a command. Returns its exit code, standard output and standard error.
 fn flotilla(arguments: &[&str]) -> (i32, String, String) {
-    let output = run(arguments);
+    outcome(run(arguments))
+}
+
+fn outcome(output: Output) -> (i32, String, String) {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
     (output.status.code().expect("an exit code"), text(output.stdout), text(output.stderr))
 }

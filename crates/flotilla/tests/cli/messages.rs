@@ -1,0 +1,75 @@
+//! No message has a secret or a raw control character.
+
+use super::key_files::Identity;
+use super::{Cluster, binary, flotilla, outcome};
+use flotilla_api::Token;
+use std::process::Command;
+
+/// Both outputs of a command in which `@` stands for `value`. It may start with `VARIABLE=@`.
+fn printed(line: &str, value: &str) -> String {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut command = Command::new(binary());
+    command.current_dir(&dir).env("XDG_RUNTIME_DIR", dir.path());
+    command.env("FLOTILLA_ENDPOINT", "http://127.0.0.1:0").env("FLOTILLA_DATA_DIR", "data");
+    command.env("FLOTILLA_HTTP_ADDR", "127.0.0.1:0").env("FLOTILLA_PEER_ADDR", "127.0.0.1:0");
+    for word in line.split(' ') {
+        match word.strip_suffix("=@").filter(|name| name.starts_with("FLOTILLA_")) {
+            Some(name) => command.env(name, value),
+            None => command.arg(word.replace('@', value)),
+        };
+    }
+    let (_, out, error) = outcome(command.output().expect("the binary runs"));
+    out + &error
+}
+
+/// Commands that repeat a value, and a part of what they say instead of a key.
+const SLIPS: [(&str, &str); 14] = [
+    ("FLOTILLA_TLS_KEY=@ serve --tls-cert cert.pem", "--tls-key needs the path of a file"),
+    ("serve --tls-cert cert.pem --tls-key @", "needs the path of a file"),
+    ("FLOTILLA_TLS_KEY=@ serve --help", "[env: FLOTILLA_TLS_KEY]"),
+    ("FLOTILLA_CA=@ help cluster status", "FLOTILLA_CA]"),
+    ("FLOTILLA_CA=@ get a", "--ca needs the path of a file"),
+    ("user create shop --cert=@", "--cert needs the path of a file"),
+    ("get a --endpoint http://127.0.0.1:0/?token=@", "expected http://HOST:PORT"),
+    ("get a --timeout=@", "--timeout"),
+    ("get a b @", "unexpected argument"),
+    ("cluster @", "unexpected argument"),
+    ("help -- @", "unknown command"),
+    ("import -- @", "cannot read"),
+    ("restore --dry-run -- @", "cannot read"),
+    ("serve --config=@", "flotilla: "),
+];
+
+#[test]
+fn messages_hide_keys_and_tokens() {
+    let key = Identity::new().key_pem();
+    let secret_line = key.lines().nth(2).expect("a second line of base64");
+    let token = Token::new([7; Token::RANDOM_BYTES]);
+    for (line, expected) in SLIPS {
+        let text = printed(line, &key);
+        assert!(!text.contains(secret_line), "{line}: {text}");
+        let words: Vec<&str> = text.split_whitespace().collect();
+        assert!(words.join(" ").contains(expected), "{line}: {text}");
+        let text = printed(line, token.as_str());
+        assert!(!text.contains(&token.as_str()[3..]), "{line}: {text}");
+    }
+}
+
+#[test]
+fn messages_escape_control_characters() {
+    for (line, _) in SLIPS {
+        let text = printed(line, "東京\x1b[2J\u{9b}\r\nforged");
+        assert!(!text.contains(['\x1b', '\u{9b}', '\r']), "{line}: {text:?}");
+        assert!(!text.contains("\nforged"), "{line}: {text:?}");
+    }
+    assert!(printed("import @", "東京\x1b[2J").contains(r"cannot read 東京\x1b[2J"));
+}
+
+#[test]
+fn prefix_cannot_forge_a_user() {
+    let cluster = Cluster::start(1);
+    let endpoint = format!("--endpoint={}", cluster.endpoints());
+    flotilla(&["user", "create", "shop", "--read=ä\x1b[2J", "--write=b/\nroot: admin", &endpoint]);
+    let (_, users, _) = flotilla(&["user", "list", &endpoint]);
+    assert_eq!(users, "shop: read ä\\x1b[2J, write b/\\nroot: admin\n");
+}

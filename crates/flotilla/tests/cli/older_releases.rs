@@ -1,0 +1,109 @@
+//! Commands against the recorded responses of earlier releases, and the flags of those releases.
+
+use super::{Cluster, flotilla};
+use flotilla_node::cluster_health::HealthLevel;
+use flotilla_node::status::ClusterStatus;
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
+const REQUESTS_MAX: usize = 100;
+const PLAN: &str = r#"{"plan":"00ff","gone":["n2"],"absent":[],"whole":0,"under_way":[],
+    "lost":[{"shard":0,"node":"n1","keeps":null,"gone":["n2"]}]}"#;
+
+/// The status of 0.1, of 0.2.0, and of a node with `--api 0.1`.
+fn statuses() -> [Value; 3] {
+    let [first, second] =
+        [include_str!("../inputs/status-0.1.json"), include_str!("../inputs/status-0.2.0.json")]
+            .map(|text| serde_json::from_str::<Value>(text).expect("JSON"));
+    let mut converted = second.clone();
+    converted["health_report"] = std::mem::replace(&mut converted["health"], json!([]));
+    converted["api"] = "0.1".into();
+    [first, second, converted]
+}
+
+/// Imitates an empty node with this status. Returns the flag that names it.
+fn serve(mut status: Value) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("bound");
+    status["nodes"][0]["http"] = address.to_string().into();
+    let status = status.to_string();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().take(REQUESTS_MAX).flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: String = lines.take_while(|line| !line.is_empty()).collect();
+            let routes = [
+                ("GET /v1/cluster", status.as_str()),
+                ("GET /metrics", "flotilla_build_info{version=\"0.2.0\"} 1\n"),
+                ("POST /v1/cluster/recover?dry_run=true", PLAN),
+                ("POST /v1/cluster/recover?plan=00ff", "\"carried out\""),
+            ];
+            let route = routes.iter().find(|(start, _)| head.starts_with(start));
+            let body = route.map_or("", |(_, body)| body);
+            let length = body.len();
+            let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}");
+        }
+    });
+    format!("--endpoint={address}")
+}
+
+#[test]
+fn commands_read_the_status_of_every_release() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let file = dir.path().join("keys").display().to_string();
+    for status in statuses() {
+        let endpoint = serve(status);
+        for ([command, argument], expected) in [
+            (["cluster", "status"], "\nok: 1 "),
+            (["cluster", "nodes"], "n1    up"),
+            (["cluster", "shards"], "8192-16383"),
+            (["export", &file], ""),
+            (["import", &file], ""),
+        ] {
+            let (code, out, error) = flotilla(&[command, argument, &endpoint]);
+            assert!(code == 0 && out.contains(expected), "{command} {argument}: {out}{error}");
+        }
+    }
+}
+
+#[test]
+fn problems_of_release_0_1_set_the_health_level() {
+    let [mut status, ..] = statuses();
+    let level = |status: &Value| {
+        ClusterStatus::from_json(status.to_string().as_bytes()).expect("a status").health.level
+    };
+    assert_eq!(level(&status), HealthLevel::Ok);
+    status["health"].as_array_mut().expect("a list").push("n1 has a slow disk".into());
+    assert_eq!(level(&status), HealthLevel::Degraded);
+    status["shards"][0]["leader"] = Value::Null;
+    assert_eq!(level(&status), HealthLevel::Down);
+}
+
+#[test]
+fn doctor_warns_of_the_api_of_0_1() {
+    let [_, current, converted] = statuses();
+    let (code, out, error) = flotilla(&["doctor", &serve(converted)]);
+    assert!(code == 0 && out.contains("warn  api: "), "{out}{error}");
+    assert!(out.contains("serve --api 0.2"), "{out}");
+    assert!(!flotilla(&["doctor", &serve(current)]).1.contains("warn"));
+}
+
+#[test]
+fn recover_with_yes_prints_the_plan_and_carries_it_out() {
+    let [status, ..] = statuses();
+    let endpoint = serve(status);
+    assert_eq!(flotilla(&["cluster", "recover", "--json", &endpoint]).1, PLAN);
+    let (_, out, error) = flotilla(&["cluster", "recover", "--json", "--yes", &endpoint]);
+    assert_eq!(out, format!("{PLAN}\"carried out\"\n"), "{error}");
+}
+
+#[test]
+fn rebalance_limit_takes_plain_numbers_and_warns_of_low_ones() {
+    let cluster = Cluster::start(1);
+    let endpoint = format!("--endpoint={}", cluster.endpoints());
+    for (rate, expected, warns) in [("10485760", "10MiB/s", false), ("32KiB", "32KiB/s", true)] {
+        let (code, out, error) = flotilla(&["cluster", "rebalance", "limit", rate, &endpoint]);
+        assert!(code == 0 && out.contains(expected), "{out}{error}");
+        assert_eq!(error.contains("below 64KiB/s"), warns, "{error}");
+    }
+}
