@@ -35,6 +35,7 @@ pub(crate) use socket_options::set_socket_options;
 
 use crate::admission::Admission;
 use crate::clock::Clock;
+use crate::listener::Listener;
 use crate::unread_replies::{Budget, UnreadReplies};
 use access::Caller;
 use connection::serve_connection;
@@ -51,7 +52,6 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
 use surplus::Surplus;
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -78,7 +78,7 @@ struct HttpServer<B> {
 
 /// Serves HTTP on `listener` until `shutdown` resolves and all requests in flight have ended. Runs inside a `LocalSet`.
 pub async fn serve<B: Backend>(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     backend: Rc<B>,
     admission: Rc<Admission>,
     options: HttpOptions,
@@ -109,7 +109,7 @@ pub async fn serve<B: Backend>(
     let mut connections = JoinSet::new();
     let mut surplus = Surplus::default();
     let mut shutdown = pin!(shutdown);
-    let mut listener = Some(listener);
+    let mut listener = Some(listener.into());
     while !(server.connections.draining.get() && connections.is_empty()) {
         tokio::select! {
             _ = sweeps.tick() => {

@@ -27,6 +27,7 @@ pub use metrics::RedisMetrics;
 
 use crate::handle::NodeHandle;
 use crate::http::{HttpOptions, set_socket_options};
+use crate::listener::Listener;
 use crate::metrics::increment;
 use crate::unread_replies::{Budget, too_many_unread};
 use flotilla_api::http::TIMEOUT_DEFAULT;
@@ -41,7 +42,6 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -104,7 +104,7 @@ enum Submission<F> {
 
 /// Serves until `shutdown` resolves and all commands in flight have ended. Runs inside a `LocalSet`.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     advertised: String,
     node: NodeHandle,
     options: HttpOptions,
@@ -128,7 +128,7 @@ pub(crate) async fn serve(
         rng: rng.into(),
     });
     let (mut connections, mut refusals, mut last_id) = (JoinSet::new(), JoinSet::new(), 0);
-    let (mut listener, mut shutdown) = (Some(listener), pin!(shutdown));
+    let (mut listener, mut shutdown) = (Some(listener.into()), pin!(shutdown));
     let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
     sweeps.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while listener.is_some() || !connections.is_empty() {

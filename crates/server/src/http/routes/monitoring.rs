@@ -41,6 +41,11 @@ pub(super) fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {
         "Lines of the audit log that could not be written.",
         dropped,
     ));
+    exposition.sample(&Sample::counter(
+        "flotilla_log_lines_dropped_total",
+        "Log lines that standard error did not accept.",
+        crate::output::dropped_lines(),
+    ));
     server.backend.write_metrics(&mut exposition);
     Response::new(StatusCode::OK, CONTENT_TYPE, exposition.into_text())
 }
