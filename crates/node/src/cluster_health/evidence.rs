@@ -80,9 +80,13 @@ impl Evidence {
 
 impl NodeEvidence {
     pub(super) fn is_available(&self) -> bool {
-        use DegradedReason::{DiskFull, ShuttingDown, StuckStore};
-        self.unreachable_for.is_none()
-            && !matches!(self.unfit, Some(ShuttingDown | DiskFull | StuckStore))
+        use DegradedReason::{ShuttingDown, StuckStore};
+        self.unreachable_for.is_none() && !matches!(self.unfit, Some(ShuttingDown | StuckStore))
+    }
+
+    /// Such a node still votes, and serves reads and deletes.
+    pub(super) fn has_full_disk(&self) -> bool {
+        self.unfit == Some(DegradedReason::DiskFull)
     }
 
     /// Whether it is a new member that gets its first replicas.

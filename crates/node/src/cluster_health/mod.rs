@@ -84,6 +84,8 @@ struct Shards {
     down: Vec<GroupId>,
     /// Shards whose replicas differ.
     undecided: Vec<GroupId>,
+    /// Shards that serve, but have no quorum without nodes whose disks are full.
+    full: Vec<GroupId>,
     restoring: usize,
     /// Shards that serve but lost replicas, by how many are left and desired.
     reduced: BTreeMap<(usize, usize), usize>,
@@ -97,10 +99,10 @@ pub fn assess(evidence: &Evidence) -> Health {
     let mut can_lose_nodes = evidence.nodes.len();
     let mut shards = Shards::default();
     let mut control_is_down = !evidence.control_has_leader;
-    let slow: BTreeSet<&NodeId> = evidence
+    let unreliable: BTreeSet<&NodeId> = evidence
         .nodes
         .iter()
-        .filter(|(_, node)| node.unfit == Some(DegradedReason::SlowDisk))
+        .filter(|(_, node)| node.unfit == Some(DegradedReason::SlowDisk) || node.has_full_disk())
         .map(|(id, _)| id)
         .collect();
     for (group, state) in &evidence.groups {
@@ -120,11 +122,17 @@ pub fn assess(evidence: &Evidence) -> Health {
         // Without a report, the membership is unknown.
         let serves =
             has_leader && (state.membership.is_none() || losses.is_some() || is_transition());
-        // A slow disk may be one that hangs.
-        let losses = if slow.is_empty() {
+        let has_space = |node| !evidence.nodes.get(&node).is_some_and(NodeEvidence::has_full_disk);
+        let is_full = !unreliable.is_empty()
+            && losses.is_some()
+            && tolerated(&|_, node| has_space(node)).is_none();
+        // A slow disk may be one that hangs, and a full one may have no space for the log.
+        let losses = if unreliable.is_empty() {
             losses
         } else {
-            tolerated(&|replica, node| !state.lagging.contains(&replica) && !slow.contains(&node))
+            tolerated(&|replica, node| {
+                !state.lagging.contains(&replica) && !unreliable.contains(&node)
+            })
         };
         can_lose_nodes = losses.filter(|_| serves && !state.is_undecided).unwrap_or(0);
         if *group == GroupId::CONTROL {
@@ -135,6 +143,8 @@ pub fn assess(evidence: &Evidence) -> Health {
             shards.down.push(*group);
         } else if state.is_undecided {
             shards.undecided.push(*group);
+        } else if is_full {
+            shards.full.push(*group);
         }
         shards.restoring += usize::from(state.is_restoring);
         match &state.membership {
@@ -225,6 +235,14 @@ impl Shards {
                 names(&self.down)
             ));
         }
+        if !self.full.is_empty() {
+            problems.push(format!(
+                "{} ({}) may refuse puts because disks are full: delete keys or add space; reads \
+                 and deletes work while any space is left",
+                shards_in_words(self.full.len()),
+                names(&self.full)
+            ));
+        }
         if self.restoring > 0 {
             problems.push(
                 "clients get 503 until the restore is complete: wait, or run `flotilla restore` again if it was interrupted".to_owned(),
@@ -248,7 +266,7 @@ impl Shards {
             let nodes = evidence
                 .nodes
                 .values()
-                .filter(|node| node.takes_replicas && node.is_available())
+                .filter(|node| node.takes_replicas && node.is_available() && !node.has_full_disk())
                 .count();
             let next = match nodes >= evidence.replicas_desired {
                 true => "the missing replicas catch up, or are replaced automatically",

@@ -247,6 +247,23 @@ fn unknown_counts_as_failed() {
 }
 
 #[test]
+fn shards_on_full_disks_still_serve() {
+    for mut evidence in [cluster(1, &[&[1], &[1]]), cluster(3, THREE)] {
+        for node in evidence.nodes.values_mut() {
+            node.unfit = Some(DegradedReason::DiskFull);
+        }
+        expect(
+            &evidence,
+            HealthLevel::Degraded,
+            0,
+            &["n1 has a full disk", "(s0) may refuse puts"],
+        );
+        let text = assess(&evidence).to_string();
+        assert!(!text.contains("not serve") && !text.contains("are down"), "{text}");
+    }
+}
+
+#[test]
 fn node_that_leaves_or_cannot_write_does_not_count() {
     for unfit in [
         DegradedReason::ShuttingDown,
