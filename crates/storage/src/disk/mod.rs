@@ -11,10 +11,12 @@
 //! their full size, so a sync has no metadata to write.
 
 mod file_disk;
+mod known_files;
 mod simulated;
 mod simulated_content;
 
 pub use file_disk::FileDisk;
+pub use known_files::{KnownFiles, LostFile};
 pub use simulated::SimulatedDisk;
 
 use std::io;

@@ -36,6 +36,7 @@
 
 mod error;
 pub mod fuzzing;
+mod presence;
 mod read;
 mod record;
 mod recovery;
@@ -46,6 +47,7 @@ mod state;
 mod verify;
 
 pub use error::LogError;
+pub use presence::KnownSegments;
 pub use record::{InstallPhase, InstallRecord, LogBatch, LogRecord};
 pub use recovery::{Damage, Recovered, RecoveredReplica};
 pub use replay::stated_bytes;
