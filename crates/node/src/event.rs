@@ -5,6 +5,7 @@ use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Reply, Request};
 use crate::state_machine::{GroupApplied, SharedView};
 use bytes::Bytes;
+use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::Filing;
 use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
 use std::collections::BTreeMap;
@@ -109,6 +110,8 @@ pub enum StoreEvent {
     PartRead { to: ReplyTo, reply: Reply },
     /// A read, a scan or an outgoing snapshot found damaged rows.
     Damaged { replica: ReplicaKey, detail: String },
+    /// The advice of the store has changed.
+    Advice(CheckpointAdvice),
     /// A table cannot be merged. Only a restart gets rid of it.
     TableDamaged,
     /// The result of a [`crate::StoreJob::Scrub`].

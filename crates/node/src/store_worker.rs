@@ -1,6 +1,8 @@
 //! Runs store jobs one after the other: on the apply thread of the server, or inline in the simulation. Only this worker writes to the
 //! store.
 
+mod backlog;
+
 use crate::effect::{RangeJob, ReadJob, StoreJob};
 use crate::event::{Event, SnapshotRead, StoreEvent};
 use crate::protocol::request::{Failure, FailureReason, Reply};
@@ -11,7 +13,7 @@ use crate::state_machine::{
 use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{Persist, StateStore, StoreError, StoreView};
 use flotilla_types::{LogIndex, PlantedFault, ReplicaKey};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Rows that one sweep job deletes.
@@ -70,12 +72,26 @@ impl<S: StateStore> StoreWorker<S> {
 
     /// Runs a job, and returns its result.
     pub fn run(&mut self, job: StoreJob) -> Option<StoreEvent> {
-        match self.try_run(job) {
-            Ok(event) => event,
-            // The process is about to end.
-            Err(ApplyError::FailedBefore) => None,
-            Err(error) => Some(failed(&error)),
+        event_of(self.try_run(job))
+    }
+
+    /// Like [`StoreWorker::run`], but an apply job ends once its work exceeds a limit. Its other
+    /// entries return to `queue`, which has the jobs after this one.
+    pub fn run_some(
+        &mut self,
+        job: StoreJob,
+        effort_bytes_max: u64,
+        queue: &mut VecDeque<StoreJob>,
+    ) -> Option<StoreEvent> {
+        let StoreJob::Apply(groups) = job else { return self.run(job) };
+        let mut groups = VecDeque::from(groups);
+        let applied = self.applier.apply_some(&mut groups, effort_bytes_max);
+        if applied.is_ok() {
+            for rest in groups {
+                backlog::requeue(rest, queue);
+            }
         }
+        event_of(applied.map(|applied| Some(StoreEvent::Applied(applied))))
     }
 
     /// Begins a [`StoreJob::Persist`]. The rest may run on another thread, beside later jobs.
@@ -285,6 +301,15 @@ fn accepted<T>(result: Result<T, InstallError>) -> Result<Option<T>, ApplyError>
         Ok(value) => Ok(Some(value)),
         Err(InstallError::Apply(error)) => Err(error),
         Err(InstallError::Refused { .. } | InstallError::NotUnderWay { .. }) => Ok(None),
+    }
+}
+
+fn event_of(result: Result<Option<StoreEvent>, ApplyError>) -> Option<StoreEvent> {
+    match result {
+        Ok(event) => event,
+        // The process is about to end.
+        Err(ApplyError::FailedBefore) => None,
+        Err(error) => Some(failed(&error)),
     }
 }
 

@@ -2,14 +2,14 @@
 //! deletes, compactions and restarts still work.
 
 use flotilla_storage::disk::FileDisk;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Enough for two segments of the log and a checkpoint. On a small file system, the reserve is an eighth of it.
 const RESERVE_BYTES: u64 = 256 << 20;
 
 #[derive(Debug)]
 pub(crate) struct DiskSpace {
-    disk: FileDisk,
+    path: PathBuf,
     is_low: bool,
     found: Option<Space>,
 }
@@ -26,18 +26,22 @@ pub(crate) struct Space {
 impl DiskSpace {
     /// Watches the file system of `path`. Its space counts as sufficient until the first check.
     pub(crate) fn of(path: &Path) -> DiskSpace {
-        DiskSpace { disk: FileDisk::read_only(path), is_low: false, found: None }
+        DiskSpace { path: path.to_owned(), is_low: false, found: None }
     }
 
     /// Checks the free space. Returns whether it is low if this changed.
     pub(crate) fn check(&mut self) -> Option<bool> {
         // If the file system does not report its space, writes may fail later.
-        let (free, total) = self.disk.space()?;
+        let (free, total) = FileDisk::read_only(&self.path).space()?;
         let is_low = is_low(free, total, self.is_low);
         let has_changed = is_low != self.is_low;
         self.is_low = is_low;
         self.found = Some(Space { free, total, is_low });
         has_changed.then_some(is_low)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// The result of the last check.
@@ -67,8 +71,9 @@ mod tests {
 
     #[test]
     fn real_file_system_is_measured() {
-        let space = DiskSpace::of(&std::env::temp_dir());
-        let (free, total) = space.disk.space().expect("the directory exists");
+        let mut space = DiskSpace::of(&std::env::temp_dir());
+        space.check();
+        let Space { free, total, .. } = space.found().expect("the directory exists");
         assert!(free <= total && total > 0);
         let mut absent = DiskSpace::of(Path::new("/no/such/folder"));
         assert_eq!(absent.check(), None);

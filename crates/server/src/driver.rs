@@ -6,16 +6,17 @@
 use crate::disk_space::DiskSpace;
 use crate::handle::{NodeHandle, Shared};
 use crate::mailbox::Report;
-use crate::threads::{LogThread, Readers, StoreThread, Watch};
+use crate::threads::{FilesThread, LogThread, Readers, StoreThread, Watch};
 use flotilla_node::effect::{Effects, Notice, NoticeLevel, ReplyTo};
-use flotilla_node::event::Event;
+use flotilla_node::event::{Event, StoreEvent};
 use flotilla_node::protocol::message::PeerMessage;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
-use flotilla_storage::store::StateStore;
+use flotilla_storage::store::{CheckpointAdvice, StateStore};
 use flotilla_types::{Instant, Outcome};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The process ends if a thread needs longer for one job.
@@ -31,20 +32,23 @@ pub(crate) struct Driver<S> {
     store: StoreThread,
     readers: Readers<S>,
     disk_space: DiskSpace,
+    files: FilesThread,
     merges: MergeProgress,
+    /// The last advice that the node got.
+    advice: CheckpointAdvice,
     /// Empty between turns. Only the memory is reused.
     reports: Vec<Report>,
     events: VecDeque<Event>,
 }
 
-/// The merged bytes at the last check.
+/// The progress of merges at the last check.
 #[derive(Default)]
-struct MergeProgress(u64);
+struct MergeProgress(Duration);
 
 impl MergeProgress {
     /// The apply thread may wait for a merge that takes many minutes. While that makes progress, the disk does not hang.
-    fn excuse(&mut self, apply: &Watch, merged_bytes: u64, now: Instant) {
-        if std::mem::replace(&mut self.0, merged_bytes) != merged_bytes {
+    fn excuse(&mut self, apply: &Watch, progress: Duration, now: Instant) {
+        if std::mem::replace(&mut self.0, progress) != progress {
             apply.restart(now);
         }
     }
@@ -59,7 +63,10 @@ impl<S: StateStore> Driver<S> {
         disk_space: DiskSpace,
     ) -> Driver<S> {
         let (merges, reports, events) = Default::default();
+        let mailbox = Arc::clone(&handle.0.mailbox);
         Driver {
+            files: FilesThread::start(disk_space.path(), readers.store().clone(), mailbox),
+            advice: CheckpointAdvice::default(),
             shared: Rc::clone(&handle.0),
             log,
             store,
@@ -104,11 +111,17 @@ impl<S: StateStore> Driver<S> {
 
     /// Waits until the threads have finished their jobs, and writes all applied rows to the disk.
     pub(crate) fn finish(mut self) {
+        self.files.finish();
         self.log.finish();
         // The apply thread may be waiting for a merge.
         self.readers.store().stop_merging();
         self.store.finish();
-        if let Err(error) = self.readers.finish().persist() {
+        let store = self.readers.finish();
+        // The last checkpoints are kept for deletes. The next start applies the log instead.
+        if store.checkpoint_advice().remaining.is_some() {
+            return;
+        }
+        if let Err(error) = store.persist() {
             tracing::warn!(
                 "the next start applies some entries again: {}",
                 crate::error::chain(&error)
@@ -221,8 +234,12 @@ impl<S: StateStore> Driver<S> {
         self.shared.disk_space.set(self.disk_space.found());
         self.shared.node.borrow_mut().figures_mut().disk_free_bytes =
             self.disk_space.found().map(|space| space.free);
+        let advice = self.readers.store().checkpoint_advice();
+        if std::mem::replace(&mut self.advice, advice) != advice {
+            self.shared.inbox.push(Event::Store(StoreEvent::Advice(advice)));
+        }
         let now = self.shared.clock.instant();
-        self.merges.excuse(self.store.watch(), self.readers.store().merged_bytes(), now);
+        self.merges.excuse(self.store.watch(), self.readers.store().merge_progress(), now);
         for (name, watch) in [("log", self.log.watch()), ("apply", self.store.watch())] {
             let busy = watch.busy(now);
             if busy > STUCK_AFTER {
@@ -284,9 +301,9 @@ mod tests {
     fn job_is_stuck_only_if_merges_make_no_progress() {
         let (watch, mut merges) = (Watch::default(), MergeProgress::default());
         let began = watch.begin(&Clock::default());
-        let mut busy_after = |minutes: u64, merged_bytes| {
+        let mut busy_after = |minutes: u64, progress| {
             let now = began + Duration::from_secs(60 * minutes);
-            merges.excuse(&watch, merged_bytes, now);
+            merges.excuse(&watch, Duration::from_secs(progress), now);
             watch.busy(now).as_secs()
         };
         assert_eq!([busy_after(1, 5), busy_after(20, 9), busy_after(21, 9)], [0, 0, 60]);

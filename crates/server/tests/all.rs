@@ -4,6 +4,7 @@ mod damage;
 mod docs;
 mod feeds;
 mod http;
+mod lost_files;
 mod redis;
 mod secure;
 mod server;

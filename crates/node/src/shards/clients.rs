@@ -1,5 +1,6 @@
 //! The clients that wait for one replica: for a proposal, for a commit, or for a read.
 
+use super::rewrites::{Cost, Rewrites};
 use crate::effect::Waiter;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::state_machine::MutationBatch;
@@ -53,12 +54,21 @@ impl Waiting {
     }
 }
 
+/// A write that is not proposed yet.
+#[derive(Debug)]
+struct Pending {
+    waiter: Waiter,
+    request: Request,
+    cost: Cost,
+}
+
 /// A proposed entry, and a waiter for each of its mutations. A waiter whose time ran out is `None`.
 #[derive(Debug)]
 struct Proposed {
     index: LogIndex,
     term: Term,
     bytes: usize,
+    cost: Cost,
     waiters: Vec<Option<Waiter>>,
 }
 
@@ -67,9 +77,11 @@ struct Proposed {
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     /// Writes to propose at the end of this turn.
-    pending: Vec<(Waiter, Request)>,
+    pending: Vec<Pending>,
     pending_bytes: usize,
     proposed: VecDeque<Proposed>,
+    /// Its work in flight is the cost of `pending` and `proposed`.
+    pub(super) rewrites: Rewrites,
     /// Reads that wait for the next leadership check.
     reads: Vec<Waiting>,
     /// Reads that can run once an index is applied, in rising order.
@@ -80,8 +92,14 @@ impl Clients {
     // ---- writes ----
 
     pub(super) fn add_write(&mut self, waiter: Waiter, request: Request) {
+        let cost = self.rewrites.cost_of(&request);
+        // A released lock can admit many writes at once. A prepare has its locks, and cannot wait.
+        if !self.rewrites.has_room(cost) && request.prepare().is_none() {
+            return self.rewrites.delay(waiter, request, cost);
+        }
+        self.rewrites.begin(cost);
         self.pending_bytes += request.bytes();
-        self.pending.push((waiter, request));
+        self.pending.push(Pending { waiter, request, cost });
     }
 
     pub(super) fn has_pending(&self) -> bool {
@@ -94,7 +112,7 @@ impl Clients {
 
     /// Adds pending writes to an entry until it is full. Returns their number.
     pub(super) fn fill(&self, entry: &mut MutationBatch) -> usize {
-        let push = |(_, request): &&(Waiter, Request)| match request {
+        let push = |pending: &&Pending| match &pending.request {
             Request::Write(mutation) => entry.push(mutation),
             Request::Step(_, step) => entry.push_step(step),
             _ => unreachable!("only writes are pending"),
@@ -110,11 +128,14 @@ impl Clients {
         term: Term,
         bytes: usize,
     ) {
-        self.pending_bytes -=
-            self.pending[..count].iter().map(|(_, request)| request.bytes()).sum::<usize>();
-        let waiters = self.pending.drain(..count).map(|(waiter, _)| Some(waiter)).collect();
-
-        self.proposed.push_back(Proposed { index, term, bytes, waiters });
+        let mut cost = Cost::default();
+        let mut waiters = Vec::with_capacity(count);
+        for pending in self.pending.drain(..count) {
+            self.pending_bytes -= pending.request.bytes();
+            cost.include(pending.cost);
+            waiters.push(Some(pending.waiter));
+        }
+        self.proposed.push_back(Proposed { index, term, bytes, cost, waiters });
     }
 
     pub(super) fn has_proposed(&self) -> bool {
@@ -129,9 +150,11 @@ impl Clients {
     /// Sends the writes that were not proposed to the shard's leader.
     pub(super) fn route_pending(&mut self, group: GroupId, turn: &mut Turn) {
         self.pending_bytes = 0;
-        for (waiter, request) in self.pending.drain(..) {
+        for Pending { waiter, request, cost } in self.pending.drain(..) {
+            self.rewrites.end(cost);
             turn.route(group, waiter, request);
         }
+        self.rewrites.route_all(group, turn);
     }
 
     /// The entry at `index` was applied: answers its clients.
@@ -148,6 +171,7 @@ impl Clients {
         else {
             return;
         };
+        self.rewrites.end(proposed.cost);
         assert_eq!(
             proposed.waiters.len(),
             results.len(),
@@ -173,6 +197,7 @@ impl Clients {
         while let Some(proposed) =
             self.proposed.pop_front_if(|proposed| (proposed.term, proposed.index) < end)
         {
+            self.rewrites.end(proposed.cost);
             let may_be_applied = proposed.index < end.1 && (is_snapshot || proposed.term == end.0);
             for waiter in proposed.waiters.into_iter().flatten() {
                 let failure = if may_be_applied {
@@ -225,11 +250,12 @@ impl Clients {
         let behind = "the store is behind with applying writes";
         self.confirmed_reads
             .retain(|(_, read)| !read.expire(now, FailureReason::Overloaded, behind, turn));
+        self.rewrites.expire(now, turn);
         // A prepare has locked its keys, and only its entry releases them.
-        for (waiter, request) in self
-            .pending
-            .extract_if(.., |(waiter, request)| is_over(waiter) && request.prepare().is_none())
-        {
+        let is_refused =
+            |write: &mut Pending| is_over(&write.waiter) && write.request.prepare().is_none();
+        for Pending { waiter, request, cost } in self.pending.extract_if(.., is_refused) {
+            self.rewrites.end(cost);
             self.pending_bytes -= request.bytes();
             turn.refuse(waiter.to, FailureReason::NoQuorum, NOT_CONFIRMED);
         }

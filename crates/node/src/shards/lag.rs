@@ -10,7 +10,6 @@
 
 use super::Shards;
 use super::replica::Replica;
-use crate::cluster_health::JOIN_TIME;
 use crate::protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
 use crate::turn::{Context, Turn};
 use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaId};
@@ -52,7 +51,7 @@ pub(super) fn lag_ms(replica: &Replica, key: &Key, cx: &Context) -> u64 {
 }
 
 /// The last moment at which a replica is known to have had all committed data.
-fn current_at(replica: &Replica, cx: &Context) -> Option<Instant> {
+pub(super) fn current_at(replica: &Replica, cx: &Context) -> Option<Instant> {
     let leads_up_to_date =
         replica.group.serves_reads() && replica.applied >= replica.group.commit();
     let confirmed =
@@ -93,18 +92,6 @@ impl Shards {
             cx.now.instant,
             None,
         )
-    }
-
-    /// Whether each replica has had all committed data at some time since the start. Groups that have no leader for long do not count:
-    /// a partial outage must not spread.
-    pub(crate) fn has_caught_up(&self, cx: &Context) -> bool {
-        let has_settled = cx.now.instant.saturating_since(cx.started) >= JOIN_TIME;
-        let is_lost = |replica: &Replica| has_settled && replica.group.leader().is_none();
-        self.has_caught_up
-            || self
-                .replicas
-                .values()
-                .all(|replica| is_lost(replica) || current_at(replica, cx).is_some())
     }
 
     /// Sends the commit indexes of the groups led here, in the tick of their heartbeats.

@@ -8,10 +8,12 @@
 //! | `replicas`, `replica`, `clients` | the members of Raft groups, and the clients that wait for them |
 //! | `requests`, `writes`, `reads`, `scan`, `cursors` | requests of clients |
 //! | `locks`, `lock_queue` | the keys of prepared transactions, and the requests that wait for them |
+//! | `rewrites` | limits the small writes that copy large values |
 //! | `history`, `watch` | recent changes, and the requests that read them |
 //! | `raft` | passes what Raft has ready to the log, to other nodes and to the apply thread |
 //! | `fast_followers`, `write_batch` | a busy leader sends entries to a quorum first, and in fuller batches |
 //! | `log_queue`, `apply_queue` | work for the log and apply threads |
+//! | `checkpoints` | when the store writes its rows to the disk |
 //! | `snapshot_sender`, `snapshot_receiver` | snapshots for replicas that lack purged entries |
 //! | `catch_up` | slows writes that a new replica cannot catch up with |
 //! | `membership`, `leadership` | the desired members and leaders of each group |
@@ -19,10 +21,12 @@
 //! | `damage`, `divergence`, `scrub`, `recovery` | damaged replicas and their replacement |
 //! | `leader_clock` | the time of new entries |
 //! | `expiry`, `lag` | expired keys; the age of stale reads |
+//! | `readiness` | whether the replicas have caught up after a start |
 //! | `report` | what other nodes and the status document show of the replicas here |
 
 mod apply_queue;
 mod catch_up;
+mod checkpoints;
 mod clients;
 mod cursors;
 mod damage;
@@ -41,12 +45,14 @@ mod migration;
 mod ownership;
 mod raft;
 mod rate_limit;
+mod readiness;
 mod reads;
 mod recovery;
 mod replica;
 mod replicas;
 mod report;
 mod requests;
+mod rewrites;
 mod scan;
 mod scrub;
 mod slot_stats;
@@ -69,6 +75,7 @@ use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState, SWEEP_BYT
 use crate::turn::{Context, ScanPartRequest, Turn};
 use apply_queue::ApplyQueue;
 use bytes::Bytes;
+use checkpoints::CheckpointNeeds;
 use cursors::Cursors;
 use damage::Damaged;
 use fast_followers::FastFollowers;
@@ -79,6 +86,7 @@ use flotilla_types::{
 };
 use log_queue::LogQueue;
 use migration::Migrator;
+use readiness::Readiness;
 use reads::Reads;
 use recovery::Recoveries;
 use replica::Replica;
@@ -144,11 +152,11 @@ pub(crate) struct Shards {
     apply_jobs_done: u64,
     /// Applied since the store was last synced.
     applied_bytes: usize,
+    checkpoint_needs: CheckpointNeeds,
     last_persist: Instant,
     persisting: bool,
     is_sweep_due: bool,
-    /// Replicas that arrive later do not change it.
-    has_caught_up: bool,
+    readiness: Readiness,
 }
 
 impl Shards {
@@ -194,7 +202,7 @@ impl Shards {
         self.tick_fast_followers(cx);
         self.tick_replicas(missed, cx);
         self.send_commits(cx, turn);
-        self.has_caught_up = self.has_caught_up(cx);
+        self.readiness = self.current_readiness(cx);
         self.apply.release_all();
         self.replace_dead_leaders(cx);
         self.expire_requests(cx, turn);
@@ -256,6 +264,7 @@ impl Shards {
                 self.is_sweep_due = true;
                 // The deleted rows free their space after a checkpoint.
                 self.applied_bytes += SWEEP_BYTES;
+                self.checkpoint_needs.shrunk_bytes += SWEEP_BYTES as u64;
             }
             StoreEvent::PageViewed { to, read } => {
                 turn.effects.scans.push(RangeJob::Page(to, read))
@@ -264,6 +273,7 @@ impl Shards {
             StoreEvent::Damaged { replica, detail } => {
                 self.handle_damaged_rows(replica, &detail, cx, turn)
             }
+            StoreEvent::Advice(advice) => self.checkpoint_needs.advice = advice,
             StoreEvent::TableDamaged => self.has_damaged_table = true,
             StoreEvent::Failed { detail, disk_full: true } => {
                 let advice = "free some space and start again; no acknowledged write is lost";

@@ -6,16 +6,13 @@
 use super::Shards;
 use super::log_queue::{ENTRY_OVERHEAD, Held};
 use super::snapshot_receiver::Install;
-use crate::effect::{Notice, StoreJob};
+use crate::effect::Notice;
 use crate::protocol::message::PeerMessage;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Message, MessageKind, Ready, StepError};
 use flotilla_storage::log::{InstallPhase, LogRecord};
 use flotilla_types::{GroupId, LogIndex, NodeId, PlantedFault, ReplicaKey};
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-const FULL_DISK_PERSIST_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Shards {
     /// Takes everything that a group has ready.
@@ -274,22 +271,6 @@ impl Shards {
                 replica.group.purge(through);
                 held -= before - replica.group.entries_bytes();
             }
-        }
-    }
-
-    /// Has the store synced when enough entries were applied, so that the log can purge them.
-    pub(super) fn persist(&mut self, cx: &Context, turn: &mut Turn) {
-        let applied = self.applied_bytes;
-        // Deletes free space only after a checkpoint.
-        let interval =
-            if self.disk_is_low { FULL_DISK_PERSIST_INTERVAL } else { cx.config.persist_interval };
-        let due = applied >= cx.config.persist_bytes
-            || (applied > 0 && cx.now.instant.saturating_since(self.last_persist) >= interval);
-        if due && !self.persisting {
-            self.persisting = true;
-            self.applied_bytes = 0;
-            self.last_persist = cx.now.instant;
-            turn.effects.store.push(StoreJob::Persist);
         }
     }
 }

@@ -4,6 +4,7 @@ use super::Shards;
 use super::clients::Waiting;
 use super::lag::lag_ms;
 use super::replica::Load;
+use super::rewrites;
 use crate::effect::ReadJob;
 use crate::protocol::migration::MigrationStep;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
@@ -153,7 +154,7 @@ impl Shards {
                     turn.refuse(waiter.to, reason, detail);
                 }
                 None => {
-                    replica.admit(Waiting::Request(waiter, request), &mut self.scans, cx, turn);
+                    replica.admit_write(waiter, request, &mut self.scans, cx, turn);
                     self.dirty.insert(group);
                 }
             },
@@ -216,6 +217,9 @@ impl Shards {
         if self.log_is_full || (self.disk_is_low && request.needs_room()) {
             return Some((FailureReason::DiskFull, DISK_FULL));
         }
+        if replica.clients.rewrites.is_overloaded_by(request) {
+            return Some((FailureReason::Overloaded, rewrites::OVERLOADED));
+        }
         let is_behind = self.unapplied_bytes > cx.config.unapplied_bytes_max / share;
         (is_behind || replica.clients.pending_bytes() > PENDING_BYTES_MAX / share).then_some((
             FailureReason::Overloaded,
@@ -232,6 +236,7 @@ impl Shards {
                 replica.locks.drop_proposed();
             }
             replica.admit_waiting(&mut self.scans, cx, turn);
+            replica.admit_rewrites(&mut self.scans, cx, turn);
             if replica.clients.has_pending() {
                 self.dirty.insert(replica.key.group);
             }

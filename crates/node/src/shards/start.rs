@@ -3,6 +3,7 @@
 use super::apply_queue::ApplyQueue;
 use super::damage::{Damaged, Remains};
 use super::log_queue::{ENTRY_OVERHEAD, LogQueue};
+use super::readiness::Readiness;
 use super::reads::Reads;
 use super::recovery::Recoveries;
 use super::replica::Replica;
@@ -59,10 +60,11 @@ impl Shards {
             unapplied_bytes: 0,
             apply_jobs_done: 0,
             applied_bytes: 0,
+            checkpoint_needs: Default::default(),
             last_persist: cx.now.instant,
             persisting: false,
             is_sweep_due: false,
-            has_caught_up: recovered.replicas.is_empty(),
+            readiness: Readiness::at_start(!recovered.replicas.is_empty(), cx),
             rng,
         };
         for damage in &recovered.damage {

@@ -144,6 +144,11 @@ impl Shards {
             self.unapplied_bytes -= bytes;
             self.applied_bytes += bytes;
         }
+        let needs = &mut self.checkpoint_needs;
+        needs.effort_bytes += applied.effort.bytes;
+        needs.shrunk_bytes = (needs.shrunk_bytes + replica.bytes).saturating_sub(applied.bytes);
+        let costly_keys = std::mem::take(&mut applied.effort.costly_keys);
+        replica.clients.rewrites.note_costly(costly_keys, cx.now.instant);
         replica.keys = applied.keys;
         replica.bytes = applied.bytes;
         replica.expiry.take_applied(&applied);
@@ -155,6 +160,7 @@ impl Shards {
         if has_new_locks || has_new_slots {
             replica.admit_waiting(&mut self.scans, cx, turn);
         }
+        replica.admit_rewrites(&mut self.scans, cx, turn);
         if replica.has_work() {
             self.dirty.insert(group);
         }

@@ -11,6 +11,7 @@
 
 use super::changes::ChangeRun;
 use super::draft::Creations;
+use super::effort::Effort;
 use super::expiry::ExpirySweep;
 use super::idempotency::IdempotencyTable;
 use super::open_transactions::TransactionChange;
@@ -34,7 +35,7 @@ use flotilla_types::{
     Entry, EntryKind, GroupId, LogIndex, Membership, PlantedFault, ReplicaKey, Term, Timestamp,
     Version,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -42,6 +43,17 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const VERSION_END: u64 = 1 << 53;
 /// A larger batch is written before the next entry. Small entries can rewrite large values.
 const BATCH_BYTES_MAX: u64 = 128 << 20;
+
+/// Limits for the entries of one replica. They are checked between entries.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    batch_bytes: u64,
+    effort_bytes: u64,
+}
+
+impl Limits {
+    pub(super) const NONE: Limits = Limits { batch_bytes: u64::MAX, effort_bytes: u64::MAX };
+}
 
 /// Committed entries of one replica.
 #[derive(Clone, Debug)]
@@ -97,6 +109,7 @@ pub struct GroupApplied {
     pub clock: Timestamp,
     /// The earliest deadline that these entries set.
     pub deadline: Option<Timestamp>,
+    pub effort: Effort,
     /// The replica applies no further entries.
     pub stopped: Option<StopReason>,
 }
@@ -274,23 +287,43 @@ impl<S: StateStore> Applier<S> {
 
     /// Applies entries in one store batch. Each replica may occur once.
     pub fn apply(&mut self, groups: Vec<GroupApply>) -> Result<Vec<GroupApplied>, ApplyError> {
+        self.apply_some(&mut groups.into(), u64::MAX)
+    }
+
+    /// Like [`Applier::apply`], but stops after the entry with which the [`Effort`] exceeds a
+    /// limit. The other entries stay in `groups`, those of an interrupted replica at the end.
+    pub fn apply_some(
+        &mut self,
+        groups: &mut VecDeque<GroupApply>,
+        effort_bytes_max: u64,
+    ) -> Result<Vec<GroupApplied>, ApplyError> {
         self.check()?;
-        let result = self.apply_unchecked(groups);
+        let result = self.apply_unchecked(groups, effort_bytes_max);
         self.failed |= result.is_err();
         result
     }
 
     fn apply_unchecked(
         &mut self,
-        groups: Vec<GroupApply>,
+        groups: &mut VecDeque<GroupApply>,
+        effort_bytes: u64,
     ) -> Result<Vec<GroupApplied>, ApplyError> {
         let mut results = Vec::with_capacity(groups.len());
         let mut seen_twice = false;
         (self.written_bytes, self.writer.changes.job_bytes) = (0, 0);
-        for group in groups {
-            let result = self.apply_group(group, BATCH_BYTES_MAX, &mut seen_twice)?;
+        let mut limits = Limits { batch_bytes: BATCH_BYTES_MAX, effort_bytes };
+        while let Some(mut group) = groups.pop_front() {
+            let result = self.apply_group(&mut group, limits, &mut seen_twice)?;
             self.put_state(result.replica);
+            let unused = limits.effort_bytes.checked_sub(result.effort.bytes);
             results.push(result);
+            let Some(unused) = unused else {
+                if !group.entries.is_empty() {
+                    groups.push_back(group);
+                }
+                break;
+            };
+            limits.effort_bytes = unused;
         }
         if seen_twice {
             self.writer.batch.keep_last_of_each_key();
@@ -332,10 +365,11 @@ impl<S: StateStore> Applier<S> {
         if self.failed { Err(ApplyError::FailedBefore) } else { Ok(()) }
     }
 
+    /// Leaves the entries beyond the limit in `group`.
     pub(super) fn apply_group(
         &mut self,
-        group: GroupApply,
-        batch_bytes_max: u64,
+        group: &mut GroupApply,
+        limits: Limits,
         seen_twice: &mut bool,
     ) -> Result<GroupApplied, ApplyError> {
         let replica = group.replica;
@@ -358,6 +392,7 @@ impl<S: StateStore> Applier<S> {
             bytes: 0,
             clock: Timestamp(0),
             deadline: None,
+            effort: Effort::default(),
             stopped: None,
         };
         let Some(live) = self.replicas.get_mut(&replica) else {
@@ -365,7 +400,7 @@ impl<S: StateStore> Applier<S> {
             return Ok(result);
         };
 
-        let mut memberships = group.memberships.into_iter();
+        let mut memberships = std::mem::take(&mut group.memberships).into_iter();
         let mut work = Work::new(
             &self.store,
             &mut self.writer,
@@ -373,7 +408,10 @@ impl<S: StateStore> Applier<S> {
             &mut self.written_bytes,
             self.faults,
         );
-        for entry in group.entries {
+        let mut entries = std::mem::take(&mut group.entries).into_iter();
+        while work.effort.bytes <= limits.effort_bytes
+            && let Some(entry) = entries.next()
+        {
             let applied = live.state.applied.0;
             if live.stopped.is_some() || entry.index <= applied {
                 continue;
@@ -440,11 +478,12 @@ impl<S: StateStore> Applier<S> {
                 Err(EntryError::Store(error)) => return Err(error.into()),
             }
             live.state.applied = (index, term);
+            work.effort.entries += 1;
             if index.0 % CHECKPOINT_EVERY == 0 {
                 live.state.checkpoint = Some((index, live.state.hash));
                 result.checkpoint = live.state.checkpoint;
             }
-            if is_mark || *work.written_bytes > batch_bytes_max {
+            if is_mark || *work.written_bytes > limits.batch_bytes {
                 // Write everything up to this entry and nothing after it, so that the view of a scrub is at this index.
                 work.writer.put_own(&layout::state_key(replica), |out| live.state.encode_into(out));
                 work.writer.batch.keep_last_of_each_key();
@@ -457,6 +496,9 @@ impl<S: StateStore> Applier<S> {
                     Some(scrub::open(&mut self.scrubs, self.store.view()?, replica, &live.state));
             }
         }
+        group.entries = entries.collect();
+        group.memberships = memberships.collect();
+        result.effort = work.effort;
         *seen_twice |= work.seen_twice;
         (result.transactions, result.departures, result.ownership) =
             (work.transactions, work.departures, live.state.ownership.clone());

@@ -50,7 +50,7 @@ impl Draft {
 }
 
 /// The work of a mutation beyond its own size, as copied bytes.
-fn rewritten_bytes(mutation: &Mutation, present: Option<&Stored>) -> u64 {
+pub(super) fn rewritten_bytes(mutation: &Mutation, present: Option<&Stored>) -> u64 {
     match &mutation.change {
         Change::Edit(edit) if let Edit::AddFloat(text) = &**edit => {
             // Replicas differ in whether they have loaded the chunks of a value.
@@ -145,6 +145,7 @@ impl<S: StateStore> Work<'_, S> {
                     if draft.returned > space.into() {
                         continue;
                     }
+                    self.effort.add(key, value_bytes.into());
                     self.load(live, key, stored)?;
                     OperationResult::Value {
                         version,
@@ -159,7 +160,9 @@ impl<S: StateStore> Work<'_, S> {
                     OperationResult::Written(MutationResult::Refused(WriteRefusal::TooManyRewrites))
                 }
                 (Operation::Write(mutation), present) => {
-                    rewritten += rewritten_bytes(mutation, present.as_deref());
+                    let bytes = rewritten_bytes(mutation, present.as_deref());
+                    rewritten += bytes;
+                    self.effort.add(key, bytes);
                     if let Some(stored) = present.filter(|_| mutation.rewrites_value()) {
                         self.load(live, key, stored)?;
                     }

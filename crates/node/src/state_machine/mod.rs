@@ -8,6 +8,7 @@ mod change;
 pub mod changes;
 pub mod check;
 mod draft;
+mod effort;
 pub mod entry;
 pub mod expiry;
 mod float;
@@ -30,6 +31,8 @@ mod work;
 mod write;
 
 pub use apply::{Applier, ApplyError, GroupApplied, GroupApply, StateMachineFaults, StopReason};
+pub(crate) use effort::COSTLY_BYTES;
+pub use effort::Effort;
 pub use entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
 pub use expiry::ExpiredKeys;
 pub use generation::{InstallError, SWEEP_BYTES};

@@ -3,7 +3,7 @@
 //! This is one store batch. The rows stay where they are, and the state of the new replica refers to them. So the size of
 //! the shard does not matter, and after a crash either the old or the new replica exists.
 
-use super::apply::{Applier, ApplyError, GroupApply, Live, StopReason};
+use super::apply::{Applier, ApplyError, GroupApply, Limits, Live, StopReason};
 use super::generation;
 use super::state::{GENESIS_START, ReplicaState};
 use crate::control::{ControlAnswer, ControlCommand, ControlState};
@@ -77,13 +77,13 @@ impl<S: StateStore> Applier<S> {
             // If the replica stopped, its memory may be ahead of its rows.
             self.writer.batch.truncate(0);
             self.replicas.insert(from, generation::read_replica(&self.store, from)?);
-            let tail = GroupApply {
+            let mut tail = GroupApply {
                 replica: from,
                 entries: entries.clone(),
                 memberships: Vec::new(),
                 answers_wanted: false,
             };
-            let applied = self.apply_group(tail, u64::MAX, &mut false)?;
+            let applied = self.apply_group(&mut tail, Limits::NONE, &mut false)?;
             match applied.stopped {
                 None => {
                     let was = &self.replicas[&from].state.control;

@@ -2,6 +2,7 @@
 
 use super::apply::{EntryError, Live, StateMachineFaults, StopReason};
 use super::change::Stored;
+use super::effort::Effort;
 use super::entry::{Item, Mutations};
 use super::idempotency::{Recorded, fingerprint};
 use super::open_transactions::TransactionChange;
@@ -24,6 +25,7 @@ pub(super) struct Work<'a, S> {
     pub(super) overlay: BTreeMap<Key, Option<Stored>>,
     /// Of the whole job, since its last write to the store.
     pub(super) written_bytes: &'a mut u64,
+    pub(super) effort: Effort,
     pub(super) transactions: Vec<TransactionChange>,
     pub(super) departures: Vec<Departure>,
     pub(super) row_key: &'a mut Vec<u8>,
@@ -50,6 +52,7 @@ impl<'a, S: StateStore> Work<'a, S> {
             writer,
             overlay,
             written_bytes,
+            effort: Effort::default(),
             transactions,
             departures,
             row_key,

@@ -4,6 +4,7 @@
 
 use super::apply::{EntryError, Live, StopReason};
 use super::change::{Effect, Stored, evaluate};
+use super::draft::rewritten_bytes;
 use super::read::read_chunks;
 use super::rows::KeyHead;
 use super::work::Work;
@@ -44,6 +45,7 @@ impl<S: StateStore> Work<'_, S> {
         mutation: Mutation,
     ) -> Result<MutationResult, EntryError> {
         let mut before = self.find(live, &mutation.key)?;
+        self.effort.add(&mutation.key, rewritten_bytes(&mutation, before.as_ref()));
         if let Some(stored) = before.as_mut().filter(|_| mutation.rewrites_value()) {
             self.load(live, &mutation.key, stored)?;
         }
@@ -134,6 +136,7 @@ impl<S: StateStore> Work<'_, S> {
             Position::of(live.state.version),
         );
         *self.written_bytes += bytes;
+        self.effort.add(&key, bytes);
         self.seen_twice |= self.overlay.insert(key, after).is_some();
         Ok(())
     }

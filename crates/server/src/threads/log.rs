@@ -5,7 +5,7 @@
 //! - If the disk is full, the append has no effect, and is retried until there is space.
 //! - Any other error ends the process: after a failed sync, the content of the disk is unknown.
 
-use super::{Watch, Worker};
+use super::{Watch, Worker, files};
 use crate::clock::Clock;
 use crate::job_queue::{JobQueue, Waited};
 use crate::mailbox::{Mailbox, Report};
@@ -13,7 +13,7 @@ use crate::metrics::{Counter, Histogram};
 use flotilla_node::effect::LogJob;
 use flotilla_node::event::Event;
 use flotilla_storage::disk::FileDisk;
-use flotilla_storage::log::{LogError, RaftLog};
+use flotilla_storage::log::{KnownSegments, LogError, RaftLog};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use std::time::Duration;
 const IDLE_TIME: Duration = Duration::from_millis(20);
 /// Wait between attempts to write to a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
-/// For the metrics of the log, and for checks of the free space.
+/// For the metrics of the log, and for checks of its files and the free space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Each sync changes the recent average by one part in this many.
 const SYNCS_AVERAGED: u64 = 32;
@@ -81,15 +81,20 @@ fn run(
     mailbox: &Mailbox,
     numbers: &LogNumbers,
 ) -> Result<(), LogError> {
-    let mut checked = clock.instant();
+    let mut check_due = clock.instant();
+    let mut segments = KnownSegments::default();
     let mut jobs = VecDeque::new();
     let mut unsealed = false;
     // The error of the first job if the disk is full.
     let mut full: Option<LogError> = None;
     let mut was_full = false;
     loop {
-        if clock.instant().saturating_since(checked) >= CHECK_INTERVAL {
-            checked = watch.begin(clock);
+        if clock.instant() >= check_due {
+            check_due = watch.begin(clock) + CHECK_INTERVAL;
+            if let Err(lost) = log.check_files(&mut segments) {
+                mailbox.post(files::fatal(&lost));
+                return Ok(());
+            }
             numbers.publish(&log);
             log.trim_spares(log.free_bytes());
             watch.end();

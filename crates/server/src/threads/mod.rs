@@ -3,10 +3,12 @@
 //!
 //! With a [`Watch`], the loop sees how long the current job of a thread takes. If a disk hangs, the process must end.
 
+mod files;
 mod log;
 mod read;
 mod store;
 
+pub(crate) use files::FilesThread;
 pub(crate) use log::{LogNumbers, LogThread};
 pub(crate) use read::Readers;
 pub(crate) use store::{StoreNumbers, StoreThread};

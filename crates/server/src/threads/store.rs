@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// Runs of entries in a merged job. The first results wait for the last ones.
 const MERGED_RUNS_MAX: usize = 256;
+/// An apply job ends after this much work, so that its duration shows whether the disk hangs.
+const EFFORT_BYTES_MAX: u64 = 32 << 20;
 /// A job that takes longer counts as a stall of the storage engine.
 const STALL_TIME: Duration = Duration::from_millis(100);
 /// Wait between attempts to write a checkpoint to a full disk.
@@ -115,25 +117,14 @@ impl<S: StateStore> Background<S> {
 
     fn run_merges(&self, mailbox: &Mailbox) {
         lower_priority();
-        let mut needs_checkpoint = true;
         if self.failure.reason().is_some() {
             self.post(StoreEvent::TableDamaged, mailbox);
         }
-        loop {
-            match self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) {
-                Waited::Closed => return,
-                Waited::Idle if needs_checkpoint => {
-                    self.store.free_unused();
-                    continue;
-                }
-                Waited::Idle | Waited::Jobs => {}
-            }
-            needs_checkpoint = loop {
+        while self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) != Waited::Closed {
+            loop {
                 match self.store.merge() {
                     Ok(true) => {}
-                    Ok(false) => break false,
-                    // After the next checkpoint, there may be space.
-                    Err(StoreError::DiskFull(_)) => break true,
+                    Ok(false) | Err(StoreError::DiskFull(_)) => break,
                     Err(StoreError::Damaged(detail)) => {
                         self.failure.note(&detail);
                         self.post(StoreEvent::TableDamaged, mailbox);
@@ -146,7 +137,7 @@ impl<S: StateStore> Background<S> {
                         return self.post(StoreEvent::Failed { disk_full: false, detail }, mailbox);
                     }
                 }
-            };
+            }
         }
     }
 
@@ -195,22 +186,19 @@ fn run<S: StateStore>(
             if is_persist {
                 continue;
             }
-            let entries = if let StoreJob::Apply(runs) = &job {
-                runs.iter().map(|run| run.entries.len() as u64).sum()
-            } else {
-                0
-            };
             let adds_tables = matches!(job, StoreJob::FinishInstall { .. } | StoreJob::Recover(_));
             let began = watch.begin(clock);
-            let event = worker.run(job);
+            let event = worker.run_some(job, EFFORT_BYTES_MAX, &mut jobs);
             watch.end();
             if adds_tables {
                 background.merges.push_all([()]);
             }
             let ended = clock.instant();
             let took = ended.saturating_since(began);
-            if entries > 0 {
-                numbers.entries.add(entries);
+            let mut effort_bytes = 0;
+            if let Some(StoreEvent::Applied(groups)) = &event {
+                effort_bytes = groups.iter().map(|group| group.effort.bytes).sum();
+                numbers.entries.add(groups.iter().map(|group| group.effort.entries).sum());
                 numbers.apply_time.record(took);
             }
             if took > STALL_TIME {
@@ -224,6 +212,12 @@ fn run<S: StateStore>(
                 .into_iter()
                 .chain(worker.take_damage())
                 .for_each(|event| background.post(event, mailbox));
+            // New jobs may pass a backlog. A stop does not wait for it: the log has its entries.
+            if effort_bytes > EFFORT_BYTES_MAX
+                && queue.take_all(&mut jobs, Some(Duration::ZERO)) == Waited::Closed
+            {
+                return;
+            }
         }
     }
 }

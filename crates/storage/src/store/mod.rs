@@ -17,9 +17,10 @@ pub mod recent;
 mod row_cache;
 pub mod simulated;
 
-use crate::disk::DiskError;
+use crate::disk::{DiskError, KnownFiles, LostFile};
 use bytes::Bytes;
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 pub use engine::{EngineOptions, EngineStore};
 pub use recent::RecentStore;
@@ -71,6 +72,15 @@ pub struct WriteBatch {
     writes: Vec<RowWrite>,
 }
 
+/// The store's reasons for and against another [`StateStore::persist`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CheckpointAdvice {
+    /// Set while merges fail or lag: the checkpoints that are possible until one succeeds.
+    pub remaining: Option<u64>,
+    /// Scans keep reading deleted rows in memory, which a checkpoint removes from there.
+    pub speeds_up_scans: bool,
+}
+
 /// The rows of a node. Clones share the store.
 pub trait StateStore: Clone + Send + Sync + 'static {
     type View: StoreView;
@@ -110,18 +120,25 @@ pub trait StateStore: Clone + Send + Sync + 'static {
         true
     }
 
-    /// Does a part of the work that keeps reads fast and frees space. Returns whether there may be more of it.
+    /// Does a part of the work that keeps reads fast and frees space. Returns whether there may be
+    /// more of it. Also deletes the files that only closed views used.
     fn merge(&self) -> Result<bool, StoreError> {
         Ok(false)
     }
 
-    /// Increases while a merge makes progress.
-    fn merged_bytes(&self) -> u64 {
-        0
+    /// Changes while a merge makes progress.
+    fn merge_progress(&self) -> Duration {
+        Duration::ZERO
     }
 
-    /// Deletes the files that only closed views used. A merge does this too.
-    fn free_unused(&self) {}
+    fn checkpoint_advice(&self) -> CheckpointAdvice {
+        CheckpointAdvice::default()
+    }
+
+    /// Checks that the store's files are still in their directory. May wait for the disk.
+    fn check_files(&self, _known: &mut KnownFiles) -> Result<(), LostFile> {
+        Ok(())
+    }
 
     /// Ends [`StateStore::merge`] early, now and later.
     fn stop_merging(&self) {}

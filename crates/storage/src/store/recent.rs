@@ -12,16 +12,23 @@
 //! ```
 
 use super::memtable::{Memtable, Row, SortedRows};
-use super::{Persist, RowVisitor, StateStore, StoreError, StoreView, WriteBatch};
+use super::{CheckpointAdvice, Persist, RowVisitor, StateStore, StoreError, StoreView, WriteBatch};
+use crate::disk::{KnownFiles, LostFile};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 /// From this size on, a checkpoint is due.
 const CHECKPOINT_BYTES: usize = 64 << 20;
 /// A write that exceeds this size waits for a checkpoint.
 const RECENT_BYTES_MAX: usize = 96 << 20;
+/// A scan that reads at least this many deleted rows in memory is slowed by them.
+const SLOW_SCAN_TOMBSTONES: usize = 64;
+/// A checkpoint is advised when slow scans have read this many together.
+const SCANNED_TOMBSTONES_MAX: usize = 100_000;
 
 /// Clones share the store.
 #[derive(Clone, Debug)]
@@ -45,6 +52,8 @@ struct Layers {
     recent: Memtable,
     /// Its sorted rows are those that the engine does not have yet.
     written: Memtable,
+    /// Deleted rows that slow scans have read since the last checkpoint began.
+    scanned_tombstones: Arc<AtomicUsize>,
 }
 
 /// A view of the rows in memory and in the engine.
@@ -52,6 +61,7 @@ pub struct RecentView<V> {
     /// The newest first.
     layers: [SortedRows; 2],
     engine: V,
+    scanned_tombstones: Arc<AtomicUsize>,
 }
 
 impl<S: StateStore> RecentStore<S> {
@@ -98,6 +108,7 @@ impl<S: StateStore> RecentStore<S> {
         drop(state);
         let mut layers = self.change();
         let recent = layers.recent.take();
+        layers.scanned_tombstones = Arc::default();
         let sorted = recent.sorted.clone();
         let old = std::mem::replace(&mut layers.written, recent);
         Ok((sorted, old))
@@ -192,12 +203,20 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         self.engine.merge()
     }
 
-    fn merged_bytes(&self) -> u64 {
-        self.engine.merged_bytes()
+    fn merge_progress(&self) -> Duration {
+        self.engine.merge_progress()
     }
 
-    fn free_unused(&self) {
-        self.engine.free_unused();
+    fn checkpoint_advice(&self) -> CheckpointAdvice {
+        let scanned = self.read().scanned_tombstones.load(Relaxed);
+        CheckpointAdvice {
+            speeds_up_scans: scanned >= SCANNED_TOMBSTONES_MAX,
+            ..self.engine.checkpoint_advice()
+        }
+    }
+
+    fn check_files(&self, known: &mut KnownFiles) -> Result<(), LostFile> {
+        self.engine.check_files(known)
     }
 
     fn stop_merging(&self) {
@@ -214,6 +233,7 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         Ok(RecentView {
             layers: [layers.recent.sorted.clone(), layers.written.sorted.clone()],
             engine: self.engine.view()?,
+            scanned_tombstones: Arc::clone(&layers.scanned_tombstones),
         })
     }
 
@@ -243,7 +263,13 @@ impl<V: StoreView> StoreView for RecentView<V> {
 
     fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
         let layers = self.layers.iter().map(|layer| Box::new(layer.range(from, to)) as Sorted<'_>);
-        overlay(layers.collect(), |a, b| a.cmp(b), |visit| self.engine.scan(from, to, visit), visit)
+        overlay(
+            layers.collect(),
+            |a, b| a.cmp(b),
+            |visit| self.engine.scan(from, to, visit),
+            visit,
+            &self.scanned_tombstones,
+        )
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
@@ -254,6 +280,7 @@ impl<V: StoreView> StoreView for RecentView<V> {
             |a, b| b.cmp(a),
             |visit| self.engine.scan_back(from, to, visit),
             visit,
+            &self.scanned_tombstones,
         )
     }
 }
@@ -286,9 +313,12 @@ fn overlay<'a>(
     compare: fn(&[u8], &[u8]) -> Ordering,
     scan: impl FnOnce(RowVisitor<'_>) -> Result<(), StoreError>,
     visit: RowVisitor<'_>,
+    scanned_tombstones: &AtomicUsize,
 ) -> Result<(), StoreError> {
     let merged = layers.into_iter().reduce(|newer, older| merge(newer, older, compare));
-    let mut changed = merged.into_iter().flatten().peekable();
+    let mut tombstones = 0;
+    let count = |row: &&Row| tombstones += usize::from(row.value().is_none());
+    let mut changed = merged.into_iter().flatten().inspect(count).peekable();
     let mut flow = ControlFlow::Continue(());
     scan(&mut |key, value| {
         let mut has_changed = false;
@@ -312,6 +342,9 @@ fn overlay<'a>(
         if let Some(value) = row.value() {
             flow = visit(row.key(), value);
         }
+    }
+    if tombstones >= SLOW_SCAN_TOMBSTONES {
+        scanned_tombstones.fetch_add(tombstones, Relaxed);
     }
     Ok(())
 }
@@ -458,6 +491,25 @@ mod tests {
             write().expect("no faults");
             assert!(waiting.join().expect("no panic"), "the write did not wait");
         });
+    }
+
+    #[test]
+    fn repeated_scans_over_deleted_rows_advise_a_checkpoint() {
+        for back in [false, true] {
+            let store = RecentStore::new(SimulatedStore::new());
+            let mut batch = WriteBatch::default();
+            for number in 0..SCANNED_TOMBSTONES_MAX / 10 {
+                batch.delete(format!("queue/{number}").into());
+            }
+            store.write(batch).expect("no faults");
+            for _ in 0..10 {
+                assert!(!store.checkpoint_advice().speeds_up_scans);
+                assert_eq!(rows(&store.view().expect("no faults"), b"q", b"r", 1, back), []);
+            }
+            assert!(store.checkpoint_advice().speeds_up_scans);
+            store.persist().expect("no faults");
+            assert!(!store.checkpoint_advice().speeds_up_scans);
+        }
     }
 
     #[test]

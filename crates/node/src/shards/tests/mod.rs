@@ -5,6 +5,7 @@ mod fast_followers;
 mod members;
 mod migration;
 mod replication;
+mod store_work;
 
 use super::Shards;
 use super::replica::Replica;

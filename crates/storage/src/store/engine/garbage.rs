@@ -2,35 +2,61 @@
 //!
 //! The engine merges tables by their size. Tombstones are small, so they may never reach the rows that they delete.
 
+use super::samples::Samples;
 use super::tables::Tables;
 use super::{Engine, lock};
 use crate::store::StoreError;
-use lsm_tree::{AbstractTree, KeyRange, Table, TableId, UserKey};
+use lsm_tree::{AbstractTree, KeyRange, SeqNo, Table, TableId, UserKey};
 use std::collections::BTreeMap;
 
-/// All tables are merged if deleted rows take this part of them, and the space of this many tables.
+/// All tables are merged if deleted rows take this part of them.
 const GARBAGE_PART: u64 = 3;
-const GARBAGE_TABLES_MIN: u64 = 4;
+/// An estimate from one row of each table may be wrong by this many tables.
+const ERROR_TABLES: u64 = 4;
+/// A store up to the size of this many tables needs more samples, and is quickly read.
+const SAMPLED_TABLES_MAX: u64 = 32;
+/// Less garbage than this part of a table is not worth a merge.
+const NEGLIGIBLE_TABLE_PART: u64 = 64;
 /// No other merge runs meanwhile. With more remaining rows, writes would have to wait for it.
 const REWRITTEN_BYTES_MAX: u64 = 16 << 30;
 /// With less free space, any delete starts a merge of all tables. It is slightly more than a node needs to accept puts.
 const LOW_FREE_BYTES: u64 = 300 << 20;
 const LOW_FREE_PART: u64 = 7;
 
+/// The results of earlier searches for garbage.
+#[derive(Default)]
+pub(super) struct Findings {
+    survivors: Survivors,
+    samples: Samples,
+    /// The list of tables at the last search.
+    searched: SeqNo,
+    /// The last list that was sampled, and its bytes of garbage.
+    sampled: Option<(SeqNo, u64)>,
+}
+
+/// The estimated space of deleted rows.
+#[derive(Clone, Copy)]
+struct Garbage {
+    bytes: u64,
+    /// A smaller estimate is not significant.
+    bytes_min: u64,
+}
+
 /// For mostly deleted tables, a key in their range that still had a row. It saves reading them again.
 #[derive(Default)]
-pub(super) struct Survivors(BTreeMap<TableId, UserKey>);
+struct Survivors(BTreeMap<TableId, UserKey>);
 
 impl Engine {
     /// Drops a table whose rows are all deleted. If there is none and no other merge is due, may merge all tables. Returns whether
     /// it freed anything.
     pub(super) fn collect_garbage(
         &self,
-        survivors: &mut Survivors,
+        findings: &mut Findings,
         is_idle: bool,
     ) -> Result<bool, StoreError> {
         let tables = self.tables();
         let tombstones = tables.only(|table| table.tombstone_count() > 0);
+        let survivors = &mut findings.survivors;
         survivors.0.retain(|id, _| tables.iter().any(|table| table.id() == *id));
         let mut garbage = 0;
         for table in tables.iter().rev() {
@@ -45,23 +71,49 @@ impl Engine {
                 garbage += table.metadata.file_size;
             }
         }
-        let (bytes, has_tombstones) = (tables.bytes(), tombstones.bytes() > 0);
+        if !is_idle || tombstones.bytes() == 0 {
+            return Ok(false);
+        }
+        let garbage = match self.sample_garbage(findings, &tables)? {
+            Some(bytes) => Garbage { bytes, bytes_min: self.table_bytes / NEGLIGIBLE_TABLE_PART },
+            None => Garbage { bytes: garbage, bytes_min: ERROR_TABLES * self.table_bytes },
+        };
+        let bytes = tables.bytes();
         drop((tables, tombstones));
-        if !is_idle || !has_tombstones || !self.is_rewrite_due(bytes, garbage) {
+        if !self.is_rewrite_due(bytes, garbage) {
             return Ok(false);
         }
         self.merge(|number| self.tree.major_compact(self.table_bytes, number)).map(|()| true)
     }
 
-    fn is_rewrite_due(&self, bytes: u64, garbage: u64) -> bool {
+    /// A closer estimate for a small store. `None` while its tables change between searches, so
+    /// that heavy writes do not pay for it.
+    fn sample_garbage(
+        &self,
+        findings: &mut Findings,
+        tables: &Tables,
+    ) -> Result<Option<u64>, StoreError> {
+        let has_changed = std::mem::replace(&mut findings.searched, tables.number) != tables.number;
+        if has_changed || tables.bytes() > SAMPLED_TABLES_MAX * self.table_bytes {
+            return Ok(None);
+        }
+        if findings.sampled.is_none_or(|(number, _)| number != tables.number) {
+            let bytes = findings.samples.garbage_bytes(tables, &self.merges)?;
+            findings.sampled = Some((tables.number, bytes));
+        }
+        Ok(findings.sampled.map(|(_, bytes)| bytes))
+    }
+
+    fn is_rewrite_due(&self, bytes: u64, garbage: Garbage) -> bool {
         let (free, total) = self.space().unwrap_or((u64::MAX, 0));
-        let (low, remaining) = (LOW_FREE_BYTES.min(total / LOW_FREE_PART), bytes - garbage);
-        let margin = GARBAGE_TABLES_MIN * self.table_bytes;
+        let low = LOW_FREE_BYTES.min(total / LOW_FREE_PART);
+        let remaining = bytes - garbage.bytes;
+        let margin = ERROR_TABLES * self.table_bytes;
         // The old tables stay until the end, and the sample may be wrong.
         if free < low {
             return remaining < free + margin;
         }
-        garbage >= margin.max(bytes / GARBAGE_PART)
+        garbage.bytes >= garbage.bytes_min.max(bytes / GARBAGE_PART)
             && remaining <= REWRITTEN_BYTES_MAX
             && free > low + remaining + remaining / 2
     }
@@ -84,11 +136,6 @@ impl Survivors {
     fn is_dead(&mut self, table: &Table, tables: &Tables) -> Result<bool, StoreError> {
         let range = &table.metadata.key_range;
         let end = [&**range.max(), &[0]].concat();
-        let first_key = |tables: &Tables, from: &[u8], to: &[u8]| {
-            Ok::<_, StoreError>(
-                tables.rows(from, to).next().transpose()?.map(|row| row.key.user_key),
-            )
-        };
         let others = tables.only(|other| !range.contains_range(&other.metadata.key_range));
         let last_seen = self.0.get(&table.id()).unwrap_or(range.min()).clone();
         if others.get(&last_seen)?.is_some() {
@@ -96,7 +143,7 @@ impl Survivors {
         }
         for (from, to) in [(&*last_seen, &*end), (range.min(), &last_seen)] {
             for tables in [tables, &others] {
-                if let Some(key) = first_key(tables, from, to)? {
+                if let Some(key) = tables.first_key(from, to)? {
                     self.0.insert(table.id(), key);
                     return Ok(false);
                 }

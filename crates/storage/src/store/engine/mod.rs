@@ -5,15 +5,19 @@
 //! - [`StateStore::merge`] merges the tables that pile up. The server calls it on a thread.
 //! - The engine shares our byte strings (its feature `bytes_1`), so rows are not copied.
 
+mod files;
+mod gaps;
 mod garbage;
+mod progress;
+mod samples;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod verify;
 
 use super::row_cache::RowCache;
-use super::{RowWrite, StateStore, StoreError, WriteBatch};
-use crate::disk::{Disk, DiskError, FileDisk};
+use super::{CheckpointAdvice, RowWrite, StateStore, StoreError, WriteBatch};
+use crate::disk::{Disk, DiskError, FileDisk, KnownFiles, LostFile};
 use crate::verify::Silent;
 use bytes::Bytes;
 use flotilla_types::ByteSize;
@@ -26,7 +30,7 @@ use lsm_tree::{
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 use tables::Tables;
@@ -40,7 +44,7 @@ const SLOW_PAUSE: Duration = Duration::from_millis(100);
 const PAUSES_MAX: usize = 100;
 /// With more, a write first merges tables itself. The engine stores their number in one byte.
 const RUNS_MAX: usize = 220;
-const RUNS_END: usize = 250;
+const RUNS_END: usize = 255;
 /// A merge ends if less space is free. On a small file system, it is a part of it.
 const MERGE_FREE_BYTES_MIN: u64 = 64 << 20;
 const MERGE_FREE_PART_MIN: u64 = 32;
@@ -69,7 +73,7 @@ struct Engine {
     next_number: SequenceNumberCounter,
     newest: Mutex<Arc<Tables>>,
     rows: RowCache,
-    merging: Mutex<garbage::Survivors>,
+    merging: Mutex<Merging>,
     writing: Mutex<()>,
     /// Tables that are listed or that views still use. Dropping the last reference deletes the file, which readers must not wait for.
     held: Mutex<BTreeMap<TableId, Arc<Table>>>,
@@ -79,11 +83,25 @@ struct Engine {
     _lock: <FileDisk as Disk>::Lock,
 }
 
+/// The state that one merge leaves for the next.
+#[derive(Default)]
+struct Merging {
+    garbage: garbage::Findings,
+    shortage: Option<Shortage>,
+}
+
+/// A merge ran out of space. Each attempt fills the disk, so the next one waits for a change.
+#[derive(Clone, Copy)]
+struct Shortage {
+    tables: SeqNo,
+    free_bytes: u64,
+}
+
 /// Shared with the merge in progress.
 #[derive(Debug, Default)]
 struct Merges {
     stop: AtomicBool,
-    bytes: AtomicU64,
+    progress: progress::Progress,
 }
 
 /// The engine passes each row of a merge to it.
@@ -234,6 +252,20 @@ impl Engine {
         merged.and(cleaned.map_err(|error| self.error("removing merged tables", error)))
     }
 
+    /// Merges one level, or collects garbage. Returns whether the tables have changed.
+    fn merge_next(&self, garbage: &mut garbage::Findings) -> Result<bool, StoreError> {
+        let before = self.tree.current_version().id();
+        let strategy = Arc::new(Leveled::default().with_table_target_size(self.table_bytes));
+        let merged = self.merge(|number| self.tree.compact(strategy, number));
+        let has_changed = self.tree.current_version().id() != before;
+        let is_usable = matches!(merged, Ok(()) | Err(StoreError::DiskFull(_)));
+        let has_time = !has_changed || self.tree.l0_run_count() < RUNS_SLOW / 4;
+        if is_usable && has_time && self.collect_garbage(garbage, !has_changed)? {
+            return Ok(true);
+        }
+        merged.map(|()| has_changed)
+    }
+
     fn delete_unused(&self) {
         // The files are deleted after the lock is released.
         let unused: Vec<_> =
@@ -327,32 +359,43 @@ impl StateStore for EngineStore {
 
     fn merge(&self) -> Result<bool, StoreError> {
         let engine = &*self.0;
-        let mut survivors = lock(&engine.merging);
+        let mut merging = lock(&engine.merging);
         if engine.merges.is_stopped() {
             return Ok(false);
         }
-        let before = engine.tree.current_version().id();
-        let strategy = Arc::new(Leveled::default().with_table_target_size(engine.table_bytes));
-        let mut merged = engine.merge(|number| engine.tree.compact(strategy, number));
-        let mut has_more = engine.tree.current_version().id() != before;
-        if matches!(merged, Ok(()) | Err(StoreError::DiskFull(_)))
-            && (!has_more || engine.tree.l0_run_count() < RUNS_SLOW / 4)
+        engine.delete_unused();
+        let tables = engine.tables().number;
+        let free_bytes = engine.space().map_or(0, |(free, _)| free);
+        if let Some(shortage) = merging.shortage
+            && shortage.tables == tables
+            && free_bytes < shortage.free_bytes + engine.table_bytes / 4
         {
-            match engine.collect_garbage(&mut survivors, !has_more) {
-                Ok(false) => {}
-                Ok(true) => (merged, has_more) = (Ok(()), true),
-                Err(error) => merged = Err(error),
-            }
+            return Err(StoreError::DiskFull(ErrorKind::StorageFull.into()));
         }
-        if engine.merges.is_stopped() { Ok(false) } else { merged.map(|()| has_more) }
+        let measurement = engine.merges.progress.measure();
+        let merged = engine.merge_next(&mut merging.garbage);
+        match merged {
+            Ok(true) => measurement.keep(),
+            Err(StoreError::DiskFull(_)) => {
+                merging.shortage = Some(Shortage { tables, free_bytes })
+            }
+            Ok(false) | Err(_) => {}
+        }
+        if engine.merges.is_stopped() { Ok(false) } else { merged }
     }
 
-    fn merged_bytes(&self) -> u64 {
-        self.0.merges.bytes.load(Ordering::Relaxed)
+    fn merge_progress(&self) -> Duration {
+        self.0.merges.progress.get()
     }
 
-    fn free_unused(&self) {
-        self.0.delete_unused();
+    fn checkpoint_advice(&self) -> CheckpointAdvice {
+        let runs = self.0.tables().unmerged_runs;
+        let remaining = (runs >= RUNS_SLOW).then(|| RUNS_END.saturating_sub(runs) as u64);
+        CheckpointAdvice { remaining, speeds_up_scans: false }
+    }
+
+    fn check_files(&self, known: &mut KnownFiles) -> Result<(), LostFile> {
+        self.0.check_files(known)
     }
 
     fn stop_merging(&self) {
@@ -418,7 +461,6 @@ impl CompactionFilter for MergeWatch {
             return Err(io::Error::from(ErrorKind::Interrupted).into());
         }
         let bytes = item.key().len() + item.value()?.len();
-        self.merges.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         if self.writeback.add(bytes)
             && let Some((free, total)) = FileDisk::read_only(&self.writeback.tables).space()
             && free < MERGE_FREE_BYTES_MIN.min(total / MERGE_FREE_PART_MIN)

@@ -3,6 +3,7 @@
 //! The engine locks its list while it syncs and deletes files. And while one of its snapshots is open, it keeps every table that was
 //! written since, which can be many times the data.
 
+use super::gaps::{Direction, Gaps, Span, Streak};
 use super::{Engine, is_damage, store_error};
 use crate::store::{RowVisitor, StoreError, StoreView};
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use lsm_tree::table::filter::standard_bloom;
 use lsm_tree::{AbstractTree, AnyTree, InternalValue, SeqNo, Table, TableId, UserKey};
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -21,7 +22,10 @@ pub(super) struct Tables {
     pub(super) number: SeqNo,
     /// The newest run first. The tables of a run are sorted and do not overlap.
     runs: Vec<Vec<Arc<Table>>>,
+    /// The runs of the first level. Each checkpoint adds one.
+    pub(super) unmerged_runs: usize,
     skips_damage: bool,
+    gaps: Gaps,
 }
 
 /// A view of the store on disk. It keeps the files of its tables.
@@ -46,7 +50,8 @@ impl Tables {
             .flat_map(|level| level.iter())
             .map(|run| run.iter().map(&mut hold).collect())
             .collect();
-        Arc::new(Tables { number, runs, skips_damage: false })
+        let unmerged_runs = version.l0().run_count();
+        Arc::new(Tables { number, runs, unmerged_runs, skips_damage: false, gaps: Gaps::default() })
     }
 
     /// The newest first.
@@ -61,6 +66,7 @@ impl Tables {
                 .iter()
                 .map(|run| run.iter().filter(|table| keep(table)).cloned().collect())
                 .collect(),
+            gaps: Gaps::default(),
             ..*self
         }
     }
@@ -88,8 +94,60 @@ impl Tables {
         Ok(None)
     }
 
-    /// The rows from `from` (inclusive) to `to` (exclusive).
-    pub(super) fn rows(
+    /// Visits the rows from `from` (inclusive) to `to` (exclusive).
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        direction: Direction,
+        visit: RowVisitor<'_>,
+    ) -> Result<(), StoreError> {
+        let mut rest = Span { from: from.to_vec(), to: to.to_vec() };
+        while let Some(part) = self.gaps.take_part(&mut rest, direction) {
+            let rows = self.rows(&part.from, &part.to);
+            let flow = match direction {
+                Direction::Forward => self.visit_rows(rows, visit)?,
+                Direction::Backward => self.visit_rows(rows.rev(), visit)?,
+            };
+            if flow.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_rows(
+        &self,
+        rows: impl Iterator<Item = Result<InternalValue, StoreError>>,
+        visit: RowVisitor<'_>,
+    ) -> Result<ControlFlow<()>, StoreError> {
+        let mut tombstones = Streak::default();
+        for row in rows {
+            let row = row?;
+            if row.is_tombstone() {
+                tombstones.add(row.key.user_key);
+                continue;
+            }
+            tombstones.end(&self.gaps);
+            if visit(&row.key.user_key, &row.value).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        tombstones.end(&self.gaps);
+        Ok(ControlFlow::Continue(()))
+    }
+
+    pub(super) fn first_key(&self, from: &[u8], to: &[u8]) -> Result<Option<UserKey>, StoreError> {
+        let mut first = None;
+        self.scan(from, to, Direction::Forward, &mut |key, _| {
+            first = Some(UserKey::from(key));
+            ControlFlow::Break(())
+        })?;
+        Ok(first)
+    }
+
+    /// The newest value or tombstone of each key in a range.
+    fn rows(
         &self,
         from: &[u8],
         to: &[u8],
@@ -111,18 +169,18 @@ impl Tables {
                 })
             })
         });
-        MvccStream::new(Merger::new(runs.collect()))
-            .filter(|row| !row.as_ref().is_ok_and(InternalValue::is_tombstone))
-            .filter_map(move |row| {
-                match row {
-                    // A skipped block may have a newer value, or a tombstone.
-                    Ok(row) if has_skipped.get() => match self.find(&row.key.user_key) {
+        MvccStream::new(Merger::new(runs.collect())).filter_map(move |row| {
+            match row {
+                // A skipped block may have a newer value, or a tombstone.
+                Ok(row) if has_skipped.get() && !row.is_tombstone() => {
+                    match self.find(&row.key.user_key) {
                         Err(StoreError::Damaged(_)) => None,
                         found => found.transpose(),
-                    },
-                    row => Some(row.map_err(|error| store_error("reading rows", error))),
+                    }
                 }
-            })
+                row => Some(row.map_err(|error| store_error("reading rows", error))),
+            }
+        })
     }
 }
 
@@ -150,23 +208,10 @@ impl StoreView for EngineView {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
-        visit_rows(self.tables.rows(from, to), visit)
+        self.tables.scan(from, to, Direction::Forward, visit)
     }
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
-        visit_rows(self.tables.rows(from, to).rev(), visit)
+        self.tables.scan(from, to, Direction::Backward, visit)
     }
-}
-
-fn visit_rows(
-    rows: impl Iterator<Item = Result<InternalValue, StoreError>>,
-    visit: RowVisitor<'_>,
-) -> Result<(), StoreError> {
-    for row in rows {
-        let row = row?;
-        if visit(&row.key.user_key, &row.value).is_break() {
-            break;
-        }
-    }
-    Ok(())
 }

@@ -3,6 +3,27 @@
 
 use super::*;
 use crate::store::StoreView;
+use std::ops::ControlFlow;
+
+fn open(options: EngineOptions) -> (tempfile::TempDir, EngineStore) {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let store = EngineStore::open(folder.path(), options).expect("a new store");
+    (folder, store)
+}
+
+/// Writes one run. Without a value, it deletes the keys.
+fn write(store: &EngineStore, keys: impl IntoIterator<Item = u32>, value: Option<&[u8]>) {
+    let value = value.map(Bytes::copy_from_slice);
+    let row = |key| RowWrite { key: format!("{key:06}").into(), value: value.clone() };
+    store.write_sorted(&mut keys.into_iter().map(row)).expect("there is space");
+}
+
+/// The bytes that this thread has read from files.
+fn read_bytes() -> u64 {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").expect("Linux");
+    let count = counters.lines().find_map(|line| line.strip_prefix("rchar: "));
+    count.and_then(|count| count.parse().ok()).expect("a number")
+}
 
 #[test]
 fn get_does_not_wait_for_the_lock_of_the_engine() {
@@ -45,10 +66,9 @@ fn tables_of_a_closed_view_are_freed_without_a_merge() {
     let (view, files) =
         (store.view(), || folder.path().join(TABLES).read_dir().expect("a folder").count());
     while store.merge().expect("no fault") {}
-    assert!(store.merged_bytes() > 0);
     let before = files();
     drop(view);
-    store.free_unused();
+    assert!(!store.merge().expect("no fault"));
     assert!(files() < before, "{before}");
 }
 
@@ -83,6 +103,114 @@ fn full_disk_stays_one_while_a_merge_ends() {
             let full =
                 store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
             assert!(matches!(full, StoreError::DiskFull(_)), "{full}");
+        }
+    });
+}
+
+#[test]
+fn merge_of_only_deleted_rows_is_progress() {
+    let (_folder, store) = open(EngineOptions::default());
+    for value in [Some(&b"v"[..]), None, None, None] {
+        write(&store, 0..20_000, value);
+    }
+    while store.merge().expect("no fault") {}
+    assert_eq!(store.disk_bytes(), 0);
+    let progress = store.merge_progress();
+    assert!(progress > Duration::ZERO);
+    assert!(!store.merge().expect("no fault"));
+    assert_eq!(store.merge_progress(), progress, "an idle store must not hide a blocked disk");
+}
+
+#[test]
+fn only_the_first_scan_reads_the_tombstones_of_a_queue() {
+    let (_folder, store) = open(EngineOptions { cache_bytes: ByteSize(0), ..Default::default() });
+    write(&store, 0..20_000, Some(&[7; 100]));
+    write(&store, (0..20_000).filter(|key| *key != 10_000), None);
+    let bytes_to_find = |expected: [&str; 2]| {
+        let view = store.view().expect("no fault");
+        let mut found = Vec::new();
+        let visit = &mut |key: &[u8], _: &[u8]| {
+            found.push(key.to_vec());
+            ControlFlow::Break(())
+        };
+        let before = read_bytes();
+        view.scan(b"0", b"1", visit).expect("no fault");
+        view.scan_back(b"0", b"1", visit).expect("no fault");
+        assert_eq!(found, expected.map(str::as_bytes));
+        read_bytes() - before
+    };
+    let first = bytes_to_find(["010000"; 2]);
+    let second = bytes_to_find(["010000"; 2]);
+    assert!(second < first / 10, "{first}, then {second} bytes");
+    write(&store, [5_000, 15_000], Some(b"inside the gaps"));
+    bytes_to_find(["005000", "015000"]);
+}
+
+#[test]
+fn small_store_frees_deleted_rows_although_its_last_row_remains() {
+    let (_folder, store) = open(EngineOptions::default());
+    let bytes_after_merges = || {
+        for _ in 0..10 {
+            store.merge().expect("no fault");
+        }
+        store.disk_bytes()
+    };
+    write(&store, 0..=2_000, Some(&[7; 4_000]));
+    let full = bytes_after_merges();
+    write(&store, 1..400, None);
+    assert!(bytes_after_merges() > full, "a fifth is not worth a merge");
+    write(&store, (0..2_000).filter(|key| key % 100 != 0), None);
+    assert!(bytes_after_merges() < full / 20);
+}
+
+#[test]
+fn store_counts_down_to_its_last_checkpoint_and_opens_after_it() {
+    let (folder, store) = open(EngineOptions::default());
+    store.stop_merging();
+    for _ in 0..RUNS_SLOW {
+        assert_eq!(store.checkpoint_advice().remaining, None);
+        write(&store, [1], Some(b"old"));
+    }
+    for remaining in (1..=RUNS_END - RUNS_SLOW).rev() {
+        assert_eq!(store.checkpoint_advice().remaining, Some(remaining as u64));
+        write(&store, [1], Some(&[remaining as u8]));
+    }
+    assert!(matches!(store.write_sorted(&mut std::iter::empty()), Err(StoreError::DiskFull(_))));
+    drop(store);
+    let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a valid list");
+    assert_eq!(store.get(b"000001").expect("no fault").as_deref(), Some(&[1][..]));
+    while store.merge().expect("no fault") {}
+    assert_eq!(store.checkpoint_advice().remaining, None);
+}
+
+#[test]
+fn merge_that_lacked_space_is_repeated_with_more_space_or_other_tables() {
+    let (_folder, store) = open(EngineOptions::default());
+    let fail_with = |free_bytes| {
+        let tables = store.0.tables().number;
+        lock(&store.0.merging).shortage = Some(Shortage { tables, free_bytes });
+    };
+    fail_with(1 << 60);
+    assert!(matches!(store.merge(), Err(StoreError::DiskFull(_))));
+    write(&store, [1], None);
+    assert!(store.merge().is_ok());
+    fail_with(0);
+    assert!(store.merge().is_ok());
+}
+
+#[test]
+fn files_that_merges_delete_are_not_lost() {
+    let (_folder, store) = open(EngineOptions::default());
+    let mut known = KnownFiles::default();
+    std::thread::scope(|scope| {
+        let merges = scope.spawn(|| {
+            for _ in 0..40 {
+                write(&store, 0..10, Some(b"v"));
+                while store.merge().expect("no fault") {}
+            }
+        });
+        while !merges.is_finished() {
+            assert_eq!(store.check_files(&mut known), Ok(()));
         }
     });
 }

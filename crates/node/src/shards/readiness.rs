@@ -1,0 +1,84 @@
+//! Whether the replicas of a started node have caught up, so that another node may stop.
+//!
+//! Each replica must have had all committed data once. A node that takes the place of lost replicas
+//! must also vote in their groups, including those for which it has no replica yet. Groups without
+//! a leader count only for a while: a partial outage must not spread.
+
+use super::Shards;
+use super::lag::current_at;
+use super::replica::Replica;
+use crate::cluster_health::JOIN_TIME;
+use crate::control::{GroupRecord, NodeState};
+use crate::turn::Context;
+use flotilla_types::{GroupId, Instant, Member, Role};
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Readiness {
+    CatchingUp {
+        /// The start, or the last time at which a replica that was behind had a leader. Groups are
+        /// repaired a few at a time, so the next one may begin soon after it.
+        last_led: Instant,
+    },
+    /// Replicas that arrive later do not change this.
+    CaughtUp,
+}
+
+impl Readiness {
+    /// A new node that only adds capacity has nothing to wait for.
+    pub(super) fn at_start(has_replicas: bool, cx: &Context) -> Readiness {
+        if has_replicas || groups_that_need_vote(cx).next().is_some() {
+            Readiness::CatchingUp { last_led: cx.started }
+        } else {
+            Readiness::CaughtUp
+        }
+    }
+}
+
+impl Shards {
+    pub(crate) fn has_caught_up(&self, cx: &Context) -> bool {
+        matches!(self.current_readiness(cx), Readiness::CaughtUp)
+    }
+
+    pub(super) fn current_readiness(&self, cx: &Context) -> Readiness {
+        let Readiness::CatchingUp { last_led } = self.readiness else { return Readiness::CaughtUp };
+        let stale = self.replicas.values().filter(|replica| current_at(replica, cx).is_none());
+        let without_vote =
+            groups_that_need_vote(cx).filter(|group| !self.replicas.get(group).is_some_and(votes));
+        let behind: Vec<GroupId> =
+            stale.map(|replica| replica.key.group).chain(without_vote).collect();
+        let mut replicas = behind.iter().filter_map(|group| self.replicas.get(group));
+        if replicas.any(|replica| replica.group.leader().is_some()) {
+            Readiness::CatchingUp { last_led: cx.now.instant }
+        } else if behind.is_empty() || cx.now.instant.saturating_since(last_led) >= JOIN_TIME {
+            Readiness::CaughtUp
+        } else {
+            self.readiness
+        }
+    }
+}
+
+/// A joint configuration still needs a majority of the old voters.
+fn votes(replica: &Replica) -> bool {
+    replica.voter_term().is_some() && !replica.group.membership().is_joint()
+}
+
+/// The groups in which this node takes the place of a lost voter, or may be chosen to.
+fn groups_that_need_vote(cx: &Context) -> impl Iterator<Item = GroupId> {
+    let control = &cx.control;
+    let name = control.name_of(cx.me);
+    let mut namesakes = control.nodes.values().filter(|node| node.profile.name == name);
+    let has_predecessor = namesakes.any(|node| node.state == NodeState::Removed);
+    let is_removed = |member: &Member| {
+        control.nodes.get(&member.node).is_some_and(|node| node.state == NodeState::Removed)
+    };
+    let needs_vote = move |record: &GroupRecord| match record.wanted_on(cx.me) {
+        Some((_, Role::Voter)) => {
+            has_predecessor
+                || record.going().any(is_removed)
+                || record.lost.iter().any(|member| member.node == cx.me)
+        }
+        Some((_, Role::Learner)) => false,
+        None => record.voters.iter().any(is_removed),
+    };
+    control.groups.iter().filter(move |(_, record)| needs_vote(record)).map(|(group, _)| *group)
+}

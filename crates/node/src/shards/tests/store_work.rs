@@ -1,0 +1,245 @@
+//! The limits on the work of the store, and its checkpoints. The leader has a real state machine.
+
+use super::{TestShards, accepted};
+use crate::effect::StoreJob;
+use crate::event::StoreEvent;
+use crate::fixtures::{SHARD, START, members};
+use crate::protocol::request::{FailureReason, Reply, Request};
+use crate::state_machine::{GroupApply, MutationBatch, ReplicaState};
+use crate::store_worker::StoreWorker;
+use flotilla_storage::store::{CheckpointAdvice, SimulatedStore};
+use flotilla_types::{
+    DeadlineRule, Edit, Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, Outcome,
+    ReplicaKey, Timestamp,
+};
+use std::collections::{BTreeMap, VecDeque};
+
+const MIB: usize = 1 << 20;
+const OTHER: ReplicaKey = ReplicaKey { group: GroupId(SHARD.group.0 + 1), ..SHARD };
+
+struct Leader {
+    test: TestShards,
+    worker: StoreWorker<SimulatedStore>,
+}
+
+impl Leader {
+    fn new() -> Leader {
+        Leader { test: TestShards::leading(1, 64 * MIB), worker: worker() }
+    }
+
+    /// Sends a write `count` times. Returns the number of new entries.
+    fn send(&mut self, mutation: &Mutation, count: u64) -> u64 {
+        let before = self.test.shard().group.last_index();
+        for ticket in 0..count {
+            self.test.serve(ticket, SHARD.group, Request::Write(mutation.clone()), 10);
+        }
+        self.test.turn();
+        self.test.shard().group.last_index().0 - before.0
+    }
+
+    /// Commits and applies all entries.
+    fn apply(&mut self) {
+        let last = self.test.shard().group.last_index();
+        self.test.handle_raft(SHARD.group, accepted(2, last.0));
+        self.test.turn();
+        let entries = self.test.shard().group.entries_after(START.0).expect("none is purged");
+        let run = GroupApply { entries, ..run_of(SHARD, 0, &[]) };
+        let applied = self.worker.run(StoreJob::Apply(vec![run])).expect("a result");
+        self.handle(applied);
+    }
+
+    fn write(&mut self, mutation: &Mutation) {
+        assert_eq!(self.send(mutation, 1), 1);
+        self.apply();
+    }
+
+    fn handle(&mut self, event: StoreEvent) {
+        self.test.shards.handle_store(event, &self.test.cx, &mut self.test.turn);
+    }
+
+    /// Whether a checkpoint begins at this time. It ends at once.
+    fn checkpoints_at(&mut self, seconds: u64) -> bool {
+        let test = self.test.at(seconds);
+        test.shards.persist(&test.cx, &mut test.turn);
+        let has_begun = test.flush().store.iter().any(|job| matches!(job, StoreJob::Persist));
+        self.handle(StoreEvent::Persisted(BTreeMap::new()));
+        has_begun
+    }
+
+    fn set_remaining(&mut self, count: u64) {
+        self.handle(StoreEvent::Advice(CheckpointAdvice {
+            remaining: Some(count),
+            speeds_up_scans: false,
+        }));
+    }
+
+    /// The number of requests that were refused as not applied because of overload.
+    fn take_refused(&mut self) -> usize {
+        let is_refused = |reply: &Reply| {
+            let Reply::Failed(failure) = reply else { return false };
+            failure.reason == FailureReason::Overloaded && failure.outcome == Outcome::NotApplied
+        };
+        self.test.flush().replies.iter().filter(|(_, reply)| is_refused(reply)).count()
+    }
+}
+
+fn worker() -> StoreWorker<SimulatedStore> {
+    let (mut worker, _) = StoreWorker::open(SimulatedStore::new(), None).expect("no faults");
+    for replica in [SHARD, OTHER] {
+        let state =
+            ReplicaState { applied: START, ..ReplicaState::new(Membership::of_voters(members())) };
+        worker.run(StoreJob::Create { replica, state: Box::new(state) });
+    }
+    worker
+}
+
+/// One entry for each mutation, after `earlier` other entries.
+fn run_of(replica: ReplicaKey, earlier: u64, mutations: &[Mutation]) -> GroupApply {
+    let entry = |(index, mutation)| {
+        let mut batch = MutationBatch::default();
+        batch.push(mutation);
+        let data = batch.finish(Timestamp(1));
+        Entry { index: LogIndex(index), term: START.1, kind: EntryKind::Normal, data }
+    };
+    let entries = (START.0.0 + earlier + 1..).zip(mutations).map(entry).collect();
+    GroupApply { replica, entries, memberships: Vec::new(), answers_wanted: true }
+}
+
+fn put(key: &'static str, bytes: usize) -> Mutation {
+    Mutation::put(Key::new(key).expect("short"), vec![b'1'; bytes])
+}
+
+fn edit(key: &'static str, edit: Edit) -> Mutation {
+    Mutation::edit(Key::new(key).expect("short"), edit)
+}
+
+fn splice(key: &'static str, offset: u32) -> Mutation {
+    edit(key, Edit::Splice { offset: Some(offset), bytes: "x".into(), value_bytes_max: u32::MAX })
+}
+
+#[test]
+fn apply_job_ends_at_its_limit_and_lets_other_shards_pass() {
+    let set_deadline = |rules| edit("big", Edit::SetDeadline { ttl: None, rules });
+    let only_reads = set_deadline(vec![DeadlineRule::IfSet]);
+    let long_sum = edit("sum", Edit::AddFloat("1e4000".into()));
+    for costly in [splice("big", 0), set_deadline(Vec::new()), only_reads, long_sum] {
+        let jobs = || {
+            let apply = |run| StoreJob::Apply(vec![run]);
+            VecDeque::from([
+                apply(run_of(SHARD, 0, &[put("big", MIB), costly.clone(), costly.clone()])),
+                apply(run_of(SHARD, 3, std::slice::from_ref(&costly))),
+                apply(run_of(OTHER, 0, &[put("small", 1)])),
+                StoreJob::FindExpired { replica: SHARD, clock: Timestamp(1), is_read_only: false },
+            ])
+        };
+        let mut limited = worker();
+        let mut queue = jobs();
+        let mut applied = Vec::new();
+        while let Some(job) = queue.pop_front() {
+            let event = limited.run_some(job, MIB as u64 / 2, &mut queue);
+            let Some(StoreEvent::Applied(groups)) = event else { break };
+            applied.extend(groups.iter().map(|group| (group.replica, group.answers.len())));
+        }
+        assert_eq!(applied, [SHARD, OTHER, SHARD, SHARD, SHARD].map(|replica| (replica, 1)));
+        let mut unlimited = worker();
+        for job in jobs() {
+            unlimited.run(job);
+        }
+        assert!(limited.store().rows() == unlimited.store().rows(), "{costly:?}");
+    }
+}
+
+#[test]
+fn surplus_rewrites_of_a_large_value_wait_while_other_writes_pass() {
+    let mut leader = Leader::new();
+    leader.write(&put("big", 8 * MIB));
+    assert_eq!(leader.send(&splice("big", 0), 100), 4);
+    assert_eq!(leader.send(&put("other", 1), 1), 1);
+    assert_eq!(leader.send(&splice("small", 0), 100), 100);
+    leader.apply();
+    assert_eq!(leader.send(&splice("big", 0), 0), 4, "the next ones follow");
+    for seconds in [0, 5] {
+        let test = leader.test.at(seconds);
+        test.shards.expire_requests(&test.cx, &mut test.turn);
+    }
+    assert_eq!(leader.take_refused(), 92);
+}
+
+#[test]
+fn rewrites_of_unknown_values_are_limited_in_number() {
+    let mut leader = Leader::new();
+    assert_eq!(leader.send(&splice("unknown", 0), 300), 256);
+    leader.apply();
+    assert_eq!(leader.send(&splice("unknown", 0), 0), 44);
+}
+
+#[test]
+fn waiting_rewrites_are_limited_in_size() {
+    let mut leader = Leader::new();
+    let large = splice("new", 8 << 20);
+    assert_eq!(leader.send(&large, 4), 4);
+    assert_eq!(leader.send(&large, 8), 0);
+    for mutation in [large, put("other", 1)] {
+        leader.test.serve(0, SHARD.group, Request::Write(mutation), 10);
+    }
+    assert_eq!(leader.take_refused(), 1);
+}
+
+#[test]
+fn rewrites_count_towards_a_checkpoint() {
+    let mut leader = Leader::new();
+    leader.test.cx.config.persist_bytes = MIB / 2;
+    leader.write(&put("big", MIB / 4));
+    assert!(!leader.checkpoints_at(0));
+    leader.send(&splice("big", 0), 32);
+    leader.apply();
+    assert!(leader.checkpoints_at(0));
+    assert!(!leader.checkpoints_at(1));
+}
+
+#[test]
+fn freed_space_and_slow_scans_cause_a_checkpoint_soon() {
+    let mut leader = Leader::new();
+    leader.write(&put("big", 5 * MIB));
+    assert!(!leader.checkpoints_at(100));
+    leader.write(&put("big", 0));
+    assert!(leader.checkpoints_at(100));
+    leader.handle(StoreEvent::Advice(CheckpointAdvice { remaining: None, speeds_up_scans: true }));
+    assert!(!leader.checkpoints_at(101));
+    assert!(leader.checkpoints_at(120));
+}
+
+#[test]
+fn small_deletes_on_a_full_disk_leave_the_last_checkpoints_to_large_ones() {
+    let mut leader = Leader::new();
+    leader.write(&put("big", MIB));
+    leader.write(&put("small", 100));
+    leader.write(&put("small", 0));
+    leader.set_remaining(190);
+    leader.test.shards.disk_is_low = true;
+    assert!(!leader.checkpoints_at(86_400));
+    leader.write(&Mutation { change: flotilla_types::Change::Delete, ..put("big", 0) });
+    assert!(leader.checkpoints_at(86_400));
+}
+
+#[test]
+fn checkpoints_last_until_a_terabyte_is_deleted_in_small_steps() {
+    let mut leader = Leader::new();
+    leader.test.shards.disk_is_low = true;
+    leader.test.shard().bytes = 1 << 40;
+    let mut remaining = 191;
+    let mut stored = 1 << 40;
+    for step in 1..=14_000 {
+        let deleted = leader.test.shard().bytes / 1_000;
+        leader.test.shard().bytes -= deleted;
+        leader.test.shards.checkpoint_needs.shrunk_bytes += deleted;
+        leader.test.shards.applied_bytes += 100;
+        leader.set_remaining(remaining);
+        if leader.checkpoints_at(10 * step) {
+            remaining -= 1;
+            stored = leader.test.shard().bytes;
+            assert!(remaining > 0, "{stored} bytes remain");
+        }
+    }
+    assert!(stored < 8 * MIB as u64, "{stored}");
+}
