@@ -110,9 +110,9 @@ impl Host {
 
 impl Running {
     /// Runs the job of the apply thread and returns the results.
-    pub fn finish_store_job(&mut self) -> Vec<StoreEvent> {
+    pub fn finish_store_job(&mut self, effort_bytes_max: u64) -> Vec<StoreEvent> {
         let Some(job) = self.store_busy.take() else { return Vec::new() };
-        let event = self.worker.run(job);
+        let event = self.worker.run_some(job, effort_bytes_max, &mut self.store_queue);
         event.into_iter().chain(self.worker.take_damage()).collect()
     }
 }

@@ -166,7 +166,9 @@ impl World {
             self.finish_checkpoint(number);
         }
         let Some(running) = self.hosts[number].running() else { return };
-        for event in running.finish_store_job() {
+        // The ratio of the server. Most scenarios have small limits, which interrupt many jobs.
+        let effort_bytes_max = self.scenario.node.persist_bytes as u64 / 2;
+        for event in running.finish_store_job(effort_bytes_max) {
             if let (true, StoreEvent::Applied(groups)) = (applies, &event) {
                 groups.iter().for_each(|group| self.observe_changes(group));
                 let replicas: Vec<ReplicaKey> = groups.iter().map(|group| group.replica).collect();
