@@ -167,8 +167,10 @@ impl Replica {
     fn has_space_for(&self, waiting: &Waiting) -> bool {
         let is_full =
             self.lock_queue.len() >= WAITING_MAX || self.lock_queue.bytes >= WAITING_BYTES_MAX;
-        !is_full
-            || matches!(waiting, Waiting::Request(_, request) if self.released_by(request).is_some())
+        match waiting {
+            Waiting::Request(_, request) if self.released_by(request).is_some() => true,
+            _ => !is_full,
+        }
     }
 
     /// Returns how long the request may wait.
