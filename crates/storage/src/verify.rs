@@ -29,7 +29,7 @@ pub enum Weight {
     Note,
     /// The content is not what was written.
     Damage,
-    /// The operating system refuses access, so the content is unknown.
+    /// The content is unknown: the operating system refuses access, or another release wrote it.
     Refused,
 }
 
@@ -77,6 +77,12 @@ impl Finding {
         advice: &'static str,
     ) -> Finding {
         Finding { weight: Weight::Note, file: file.into(), bytes, what: what.into(), advice }
+    }
+
+    /// An intact file that this release cannot read.
+    pub fn other_format(file: impl Into<String>, what: String) -> Finding {
+        let advice = "this release refuses to start there, and changes nothing";
+        Finding { weight: Weight::Refused, file: file.into(), bytes: 0..0, what, advice }
     }
 
     pub fn unreadable(file: impl Into<String>, error: &DiskError) -> Finding {

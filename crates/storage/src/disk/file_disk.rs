@@ -8,7 +8,7 @@
     reason = "the Raft log accesses files only through this type"
 )]
 
-use super::{Disk, DiskError};
+use super::{Disk, DiskError, LOCK_NAME};
 use std::ffi::CString;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::fd::AsRawFd;
@@ -16,7 +16,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-const LOCK_NAME: &str = "LOCK";
 static ZEROS: [u8; 128 << 10] = [0; 128 << 10];
 
 #[derive(Debug)]

@@ -21,6 +21,9 @@ pub use simulated::SimulatedDisk;
 
 use std::io;
 
+/// The file that [`Disk::lock`] may create.
+pub(crate) const LOCK_NAME: &str = "LOCK";
+
 /// A directory of files. Handles stay valid when their file is renamed.
 pub trait Disk {
     type File;

@@ -18,6 +18,11 @@ pub enum LogError {
     )]
     NewerFormat { file: String, found: u32, known: u32 },
     #[error(
+        "{file} is intact, but has a record of another release at byte {offset}: run the release \
+         that wrote it"
+    )]
+    UnknownRecord { file: String, offset: u64 },
+    #[error(
         "{file} has the name of a log segment, but other content: put the segment back, or, if other nodes have its data, start an empty data directory under this node's name with --join and --replace"
     )]
     Foreign { file: String },

@@ -19,7 +19,7 @@ pub fn records(bytes: Bytes) {
             let _ = record::decode_entries(&mut entries, 0, u64::MAX, &mut Vec::new(), |_| true);
         }
         let before = reader.remaining();
-        match record::decode(&mut reader) {
+        match record::decode(&mut reader, record::RecordLayout::Current) {
             Ok(Some(_)) => assert!(reader.remaining() < before, "a record has at least one byte"),
             Ok(None) | Err(_) => return,
         }

@@ -48,10 +48,10 @@ mod verify;
 
 pub use error::LogError;
 pub use presence::KnownSegments;
-pub use record::{InstallPhase, InstallRecord, LogBatch, LogRecord};
-pub use recovery::{Damage, Recovered, RecoveredReplica};
+pub use record::{InstallPhase, InstallRecord, LogBatch, LogRecord, RecordLayout};
+pub use recovery::{ClosedLog, Damage, Recovered, RecoveredReplica, read_release_01};
 pub use replay::stated_bytes;
-pub use verify::{LogReport, verify};
+pub use verify::{LogReport, verify, verify_as};
 
 use crate::disk::{Disk, DiskError, FileDisk};
 use flotilla_types::ReplicaKey;
@@ -158,10 +158,10 @@ impl RaftLog<FileDisk> {
 }
 
 impl<D: Disk> RaftLog<D> {
-    /// Opens the log, or creates it. Fails if damage affects the node's identity or its list of
-    /// replicas. Other damage is reported in [`Recovered::damage`].
+    /// Opens the log, or creates it: both steps of [`ClosedLog`].
     pub fn open(disk: D, options: LogOptions) -> Result<(RaftLog<D>, Recovered), LogError> {
-        recovery::open(disk, options)
+        let (closed, recovered) = ClosedLog::read(disk, options)?;
+        Ok((closed.open()?, recovered))
     }
 
     /// Writes a batch. It is durable after the next [`RaftLog::sync`].

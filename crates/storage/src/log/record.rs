@@ -178,6 +178,15 @@ pub(super) struct Decoded {
     pub(super) record: StoredRecord,
 }
 
+/// The layout of records. Both have the log format 1, so the reader must know which one to expect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RecordLayout {
+    #[default]
+    Current,
+    /// Release 0.1 stored no first states and no hidden replicas.
+    Release01,
+}
+
 mod kind {
     pub(super) const END: u8 = 0;
     pub(super) const IDENTITY: u8 = 1;
@@ -304,7 +313,10 @@ pub(super) fn encode_buried(replica: ReplicaKey, out: &mut Vec<u8>) {
 }
 
 /// The next record; `None` at the end of the batch.
-pub(super) fn decode(reader: &mut Reader) -> Result<Option<Decoded>, DecodeError> {
+pub(super) fn decode(
+    reader: &mut Reader,
+    layout: RecordLayout,
+) -> Result<Option<Decoded>, DecodeError> {
     if reader.remaining() == 0 {
         return Ok(None);
     }
@@ -315,7 +327,7 @@ pub(super) fn decode(reader: &mut Reader) -> Result<Option<Decoded>, DecodeError
         kind::IDENTITY => {
             return without_replica(StoredRecord::Identity(copied(reader, "identity")?));
         }
-        kind::HIDDEN_REPLICAS => {
+        kind::HIDDEN_REPLICAS if layout == RecordLayout::Current => {
             return without_replica(StoredRecord::HiddenReplicas(reader.bool("hidden replicas")?));
         }
         kind::OPENING => {
@@ -350,7 +362,7 @@ pub(super) fn decode(reader: &mut Reader) -> Result<Option<Decoded>, DecodeError
         kind::PURGE => position(reader).map(|(index, term)| StoredRecord::Purge(index, term))?,
         kind::INSTALLING => StoredRecord::Install(InstallPhase::Installing, install(reader)?),
         kind::INSTALLED => StoredRecord::Install(InstallPhase::Installed, install(reader)?),
-        kind::CREATED => StoredRecord::Created(position(reader)?, copied(reader, "first state")?),
+        kind::CREATED => StoredRecord::Created(position(reader)?, first_state(reader, layout)?),
         kind::TOMBSTONE => StoredRecord::Tombstone,
         kind::STATE => StoredRecord::State(ReplicaImage {
             hard_state: hard_state(reader)?,
@@ -367,7 +379,7 @@ pub(super) fn decode(reader: &mut Reader) -> Result<Option<Decoded>, DecodeError
                 }
             },
             lost: reader.bool("lost")?,
-            first_state: copied(reader, "first state")?,
+            first_state: first_state(reader, layout)?,
         }),
         kind::BURIED => StoredRecord::Buried,
         other => return Err(DecodeError::Invalid("record kind", u64::from(other))),
@@ -420,6 +432,13 @@ fn copied(reader: &mut Reader, what: &'static str) -> Result<Bytes, DecodeError>
     Ok(Bytes::copy_from_slice(&reader.bytes(what)?))
 }
 
+fn first_state(reader: &mut Reader, layout: RecordLayout) -> Result<Bytes, DecodeError> {
+    match layout {
+        RecordLayout::Current => copied(reader, "first state"),
+        RecordLayout::Release01 => Ok(Bytes::new()),
+    }
+}
+
 fn position(reader: &mut Reader) -> Result<(LogIndex, Term), DecodeError> {
     Ok((LogIndex(number(reader, "index")?), Term(reader.u64("term")?)))
 }
@@ -466,7 +485,7 @@ mod tests {
     }
 
     fn decode_bytes(bytes: Vec<u8>) -> Result<Option<Decoded>, DecodeError> {
-        decode(&mut Reader::new(bytes.into()))
+        decode(&mut Reader::new(bytes.into()), RecordLayout::Current)
     }
 
     /// Found by fuzzing: a record of 50 bytes caused an allocation for a billion entries.

@@ -1,13 +1,14 @@
-//! Opens a log: reads the segments, finds the end of the log, and starts a new run there.
+//! Opens a log in two steps. The first reads the segments and finds the end of the log. Only the
+//! second writes: it starts a new run there.
 
 use super::read::Window;
-use super::record::{InstallPhase, InstallRecord};
+use super::record::{InstallPhase, InstallRecord, RecordLayout};
 use super::replay::{Loaded, Replay, SegmentEnd};
 use super::roll::Spares;
 use super::segment::{self, BATCH_HEADER_BYTES, FORMAT, HeaderCheck, SEGMENT_HEADER_BYTES};
 use super::state::{Extent, Place, State};
 use super::{LogError, LogOptions, RaftLog, Segment};
-use crate::disk::Disk;
+use crate::disk::{Disk, LOCK_NAME};
 use bytes::Bytes;
 use flotilla_types::{Entry, HardState, LogIndex, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,71 +53,132 @@ pub struct Damage {
     pub replicas: Vec<ReplicaKey>,
 }
 
-pub(super) fn open<D: Disk>(
+/// A log that was read, and not changed.
+pub struct ClosedLog<D: Disk> {
     disk: D,
+    /// `None` if the lock file does not exist yet.
+    lock: Option<D::Lock>,
     options: LogOptions,
-) -> Result<(RaftLog<D>, Recovered), LogError> {
-    assert!(
-        (4096..1 << 31).contains(&options.segment_bytes),
-        "segment_bytes must be from 4 KiB to 2 GiB, not {}",
-        options.segment_bytes
-    );
-    let lock = disk.lock().map_err(LogError::of)?;
-    // A killed process may have left names that are not durable yet.
-    disk.sync_dir().map_err(LogError::of)?;
-    let names = disk.list().map_err(LogError::of)?;
-    let numbers: Vec<u64> = names.iter().filter_map(|name| segment::segment_number(name)).collect();
-    let mut log = RaftLog {
-        disk,
-        _lock: lock,
-        options,
-        state: State::default(),
-        segments: BTreeMap::new(),
-        spares: Spares { ready: Vec::new(), filling: None, next: 0, bytes_at_last_fill: 0 },
-        run: 1,
-        position: 0,
-        synced: 0,
-        stated: 0,
-        records_end: 0,
-        is_poisoned: false,
-        buffer: Vec::new(),
-        record_offsets: Vec::new(),
-        append_count: 0,
-        bytes_appended: 0,
-        bytes_moved: 0,
-    };
-    adopt_spares(&mut log, &names)?;
-    if numbers.is_empty() {
-        log.begin_segment(log.options.first_segment, 0, 0)?;
-        return Ok((log, Recovered::default()));
+    names: Vec<String>,
+    segments: BTreeMap<u64, Segment<D::File>>,
+    replay: Replay,
+    /// The newest segment and its end; `None` for a new log.
+    newest: Option<(SegmentEnd, Loaded)>,
+}
+
+impl<D: Disk> ClosedLog<D> {
+    /// Reads a log. Fails if damage affects the node's identity or its list of replicas. Other
+    /// damage is reported in [`Recovered::damage`].
+    pub fn read(disk: D, options: LogOptions) -> Result<(ClosedLog<D>, Recovered), LogError> {
+        ClosedLog::read_as(disk, options, RecordLayout::Current)
     }
-    let mut replay = Replay::default();
-    replay.cuts_below_sync_mark = log.options.cuts_below_sync_mark;
-    let (end, newest) =
-        replay_all(&log.disk, &mut log.segments, &mut replay, &numbers, &mut |_, _| ())?;
-    rewrite_unsynced(&mut log, &newest, &end)?;
-    let oldest = log.disk.path(&segment::segment_name(numbers[0]));
-    replay.finish(&oldest)?;
-    let recovered = read_recovered(&log.disk, &log.segments, &mut replay)?;
-    let newly_lost = replay
-        .state
-        .replicas
-        .iter()
-        .any(|(key, replica)| replica.lost && !replay.known_lost.contains(key));
-    log.state = replay.state;
-    log.run = replay.run.checked_add(1).expect("`check_batch` rejects the highest run");
-    start_run(&mut log, &end)?;
-    let shows_loss = newly_lost || end.is_damaged;
-    if shows_loss || !log.has_room(0) {
-        // A new opening records the lost replicas before the segments that show the loss can be
-        // removed.
-        match log.begin_segment(log.number() + 1, log.position, 0) {
-            Err(LogError::Full(_)) if !shows_loss => {}
-            result => result?,
+
+    fn read_as(
+        disk: D,
+        options: LogOptions,
+        layout: RecordLayout,
+    ) -> Result<(ClosedLog<D>, Recovered), LogError> {
+        let has_lock = disk.list().map_err(LogError::of)?.iter().any(|name| name == LOCK_NAME);
+        let lock = has_lock.then(|| disk.lock()).transpose().map_err(LogError::of)?;
+        let names = disk.list().map_err(LogError::of)?;
+        let numbers = segment_numbers(&disk, &names, layout)?;
+        let mut replay = Replay::default();
+        replay.layout = layout;
+        replay.cuts_below_sync_mark = options.cuts_below_sync_mark;
+        let mut segments = BTreeMap::new();
+        let mut newest = None;
+        if let Some(oldest) = numbers.first() {
+            newest = Some(replay_all(&disk, &mut segments, &mut replay, &numbers, &mut |_, _| ())?);
+            replay.finish(&disk.path(&segment::segment_name(*oldest)))?;
         }
+        let recovered = read_recovered(&disk, &segments, &mut replay)?;
+        Ok((ClosedLog { disk, lock, options, names, segments, replay, newest }, recovered))
     }
-    log.drop_unneeded()?;
-    Ok((log, recovered))
+
+    /// Makes all that was read durable, records the damage, and starts a new run.
+    pub fn open(self) -> Result<RaftLog<D>, LogError> {
+        let ClosedLog { disk, lock, options, names, segments, replay, newest } = self;
+        assert!(
+            (4096..1 << 31).contains(&options.segment_bytes),
+            "segment_bytes must be from 4 KiB to 2 GiB, not {}",
+            options.segment_bytes
+        );
+        let lock = lock.map_or_else(|| disk.lock(), Ok).map_err(LogError::of)?;
+        // A killed process may have left names that are not durable yet.
+        disk.sync_dir().map_err(LogError::of)?;
+        let mut log = RaftLog {
+            disk,
+            _lock: lock,
+            options,
+            state: State::default(),
+            segments,
+            spares: Spares { ready: Vec::new(), filling: None, next: 0, bytes_at_last_fill: 0 },
+            run: 1,
+            position: 0,
+            synced: 0,
+            stated: 0,
+            records_end: 0,
+            is_poisoned: false,
+            buffer: Vec::new(),
+            record_offsets: Vec::new(),
+            append_count: 0,
+            bytes_appended: 0,
+            bytes_moved: 0,
+        };
+        adopt_spares(&mut log, &names)?;
+        let Some((end, newest)) = newest else {
+            log.begin_segment(log.options.first_segment, 0, 0)?;
+            return Ok(log);
+        };
+        rewrite_unsynced(&mut log, &newest, &end)?;
+        let newly_lost = replay
+            .state
+            .replicas
+            .iter()
+            .any(|(key, replica)| replica.lost && !replay.known_lost.contains(key));
+        log.state = replay.state;
+        log.run = replay.run.checked_add(1).expect("`check_batch` rejects the highest run");
+        start_run(&mut log, &end)?;
+        let shows_loss = newly_lost || end.is_damaged;
+        if shows_loss || !log.has_room(0) {
+            // A new opening records the lost replicas before the segments that show the loss can be
+            // removed.
+            match log.begin_segment(log.number() + 1, log.position, 0) {
+                Err(LogError::Full(_)) if !shows_loss => {}
+                result => result?,
+            }
+        }
+        log.drop_unneeded()?;
+        Ok(log)
+    }
+}
+
+/// Reads a log of release 0.1, and returns its lock. Such a log cannot be continued.
+pub fn read_release_01<D: Disk>(disk: D) -> Result<(Option<D::Lock>, Recovered), LogError> {
+    let (log, recovered) =
+        ClosedLog::read_as(disk, LogOptions::default(), RecordLayout::Release01)?;
+    Ok((log.lock, recovered))
+}
+
+/// The segments of the log, in order.
+pub(super) fn segment_numbers<D: Disk>(
+    disk: &D,
+    names: &[String],
+    layout: RecordLayout,
+) -> Result<Vec<u64>, LogError> {
+    let mut numbers: Vec<u64> =
+        names.iter().filter_map(|name| segment::segment_number(name)).collect();
+    // Release 0.2.0 takes a log of 0.1 for damaged, adds a segment that says so, and exits.
+    while layout == RecordLayout::Release01
+        && let [_, .., newest] = numbers[..]
+    {
+        let (loaded, _) = load(disk, &mut BTreeMap::new(), newest)?;
+        if !loaded.opens_with_hidden_replicas() {
+            break;
+        }
+        numbers.pop();
+    }
+    Ok(numbers)
 }
 
 /// Keeps spare files of the right size and removes the others.
@@ -167,7 +229,7 @@ pub(super) fn replay_all<D: Disk>(
             .filter(|_| follows)
             .and_then(|(next, _)| next.opening())
             .map(|head| head.previous_end);
-        let end = replay.read_segment(&loaded, known_end);
+        let end = replay.read_segment(&loaded, known_end)?;
         visit(&loaded, &end);
         if next.is_none() {
             return Ok((end, loaded));

@@ -10,7 +10,9 @@
 //! unless a later opening repeats its state, and the missing entries were purged, moved or replaced
 //! since. Without a record after the damage, it is lost too.
 
-use super::record::{self, InstallPhase, InstallRecord, LogRecord, OpeningHead, StoredRecord};
+use super::record::{
+    self, InstallPhase, InstallRecord, LogRecord, OpeningHead, RecordLayout, StoredRecord,
+};
 use super::segment::{self, BATCH_HEADER_BYTES, Frame, SEGMENT_HEADER_BYTES};
 use super::state::{Extent, LiveBytes, Place, Replica, State};
 use super::{Damage, LogError};
@@ -42,6 +44,7 @@ pub(super) struct SegmentEnd {
 pub(super) struct Replay {
     /// See [`super::LogOptions`].
     pub(super) cuts_below_sync_mark: bool,
+    pub(super) layout: RecordLayout,
     pub(super) state: State,
     pub(super) damage: Vec<Damage>,
     /// For each element of `damage`: whether it may have destroyed records.
@@ -68,10 +71,19 @@ impl Loaded {
     pub(super) fn opening(&self) -> Option<OpeningHead> {
         let frame = self.check(SEGMENT_HEADER_BYTES)?;
         let mut reader = Reader::new(self.body(SEGMENT_HEADER_BYTES, frame));
-        match record::decode(&mut reader).ok()??.record {
+        match record::decode(&mut reader, RecordLayout::Current).ok()??.record {
             StoredRecord::Opening(head) => Some(head),
             _ => None,
         }
+    }
+
+    /// Whether its opening states that replicas may be hidden.
+    pub(super) fn opens_with_hidden_replicas(&self) -> bool {
+        let Some(frame) = self.check(SEGMENT_HEADER_BYTES) else { return false };
+        let mut reader = Reader::new(self.body(SEGMENT_HEADER_BYTES, frame));
+        std::iter::from_fn(|| record::decode(&mut reader, RecordLayout::Current).ok()?)
+            .take_while(|decoded| decoded.replica.is_none())
+            .any(|decoded| matches!(decoded.record, StoredRecord::HiddenReplicas(true)))
     }
 
     fn size(&self) -> u32 {
@@ -134,7 +146,11 @@ impl Replay {
     }
 
     /// Reads the batches of a segment. `known_end` is its end according to the next opening.
-    pub(super) fn read_segment(&mut self, loaded: &Loaded, known_end: Option<u32>) -> SegmentEnd {
+    pub(super) fn read_segment(
+        &mut self,
+        loaded: &Loaded,
+        known_end: Option<u32>,
+    ) -> Result<SegmentEnd, LogError> {
         let size = loaded.size();
         let mut at = SEGMENT_HEADER_BYTES;
         let mut mark = 0;
@@ -151,7 +167,7 @@ impl Replay {
                         batch_bytes: frame.bytes,
                         record: 0,
                     };
-                    is_damaged |= !self.read_batch(&loaded.path, place, loaded.body(at, frame));
+                    self.read_batch(&loaded.path, place, loaded.body(at, frame))?;
                     at += frame.bytes;
                     continue;
                 }
@@ -191,33 +207,23 @@ impl Replay {
             );
             is_damaged = true;
         }
-        SegmentEnd { position: at, synced: mark.min(at), is_damaged }
+        Ok(SegmentEnd { position: at, synced: mark.min(at), is_damaged })
     }
 
-    /// Reads the records of a batch. Returns false if one is invalid.
-    fn read_batch(&mut self, path: &str, place: Place, body: Bytes) -> bool {
+    /// Reads the records of a batch. Its checksum matches, so an invalid record is not damage:
+    /// another release wrote it, and a repair would destroy it.
+    fn read_batch(&mut self, path: &str, place: Place, body: Bytes) -> Result<(), LogError> {
         self.batches += 1;
         let total = body.len();
         let mut reader = Reader::new(body);
         let mut opening = Opening::default();
         loop {
             let begin = total - reader.remaining();
-            let decoded = match record::decode(&mut reader) {
-                Ok(Some(decoded)) => {
-                    self.records += 1;
-                    decoded
-                }
-                Ok(None) => break,
-                Err(error) => {
-                    self.add_damage(
-                        path,
-                        u64::from(place.batch),
-                        format!("a record is invalid: {error}"),
-                        true,
-                    );
-                    return false;
-                }
-            };
+            let decoded = record::decode(&mut reader, self.layout).map_err(|_| {
+                LogError::UnknownRecord { file: path.to_owned(), offset: u64::from(place.batch) }
+            })?;
+            let Some(decoded) = decoded else { break };
+            self.records += 1;
             let bytes = (total - reader.remaining() - begin) as u32;
             let place = Place { record: BATCH_HEADER_BYTES + begin as u32, ..place };
             match (decoded.replica, decoded.record) {
@@ -249,7 +255,7 @@ impl Replay {
         if let Some(head) = opening.head {
             self.close_opening(path, place, head, opening);
         }
-        true
+        Ok(())
     }
 
     fn apply_record(

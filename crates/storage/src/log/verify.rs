@@ -8,7 +8,7 @@
 use super::recovery::{self, Recovered};
 use super::replay::Replay;
 use super::segment;
-use super::{Damage, LogError};
+use super::{Damage, LogError, RecordLayout};
 use crate::disk::Disk;
 use crate::verify::{Audience, FileUse, Finding};
 use std::collections::BTreeMap;
@@ -29,6 +29,15 @@ pub struct LogReport {
 
 /// Reads the whole log. No process may write to it.
 pub fn verify<D: Disk>(disk: &D, audience: &mut dyn Audience) -> LogReport {
+    verify_as(disk, RecordLayout::Current, audience)
+}
+
+/// Like [`verify`], for a log of any release.
+pub fn verify_as<D: Disk>(
+    disk: &D,
+    layout: RecordLayout,
+    audience: &mut dyn Audience,
+) -> LogReport {
     let mut report = LogReport::default();
     let names = match disk.list() {
         Ok(names) => names,
@@ -40,25 +49,28 @@ pub fn verify<D: Disk>(disk: &D, audience: &mut dyn Audience) -> LogReport {
     for name in names.iter().filter(|name| segment::segment_number(name).is_none()) {
         other_file(disk, name, audience);
     }
-    let numbers: Vec<u64> = names.iter().filter_map(|name| segment::segment_number(name)).collect();
-    if numbers.is_empty() {
-        // The node was killed before it created its first segment.
-        report.recovered = Some(Recovered::default());
-        return report;
-    }
-    if let Err(error) = segments(disk, &numbers, &mut report, audience) {
-        audience.finding(fatal(disk, numbers[0], &error));
+    if let Err(error) = segments(disk, &names, layout, &mut report, audience) {
+        audience.finding(fatal(disk, &error));
     }
     report
 }
 
 fn segments<D: Disk>(
     disk: &D,
-    numbers: &[u64],
+    names: &[String],
+    layout: RecordLayout,
     report: &mut LogReport,
     audience: &mut dyn Audience,
 ) -> Result<(), LogError> {
-    let (mut replay, mut files) = (Replay::default(), BTreeMap::new());
+    let numbers = &recovery::segment_numbers(disk, names, layout)?;
+    if numbers.is_empty() {
+        // The node was killed before it created its first segment.
+        report.recovered = Some(Recovered::default());
+        return Ok(());
+    }
+    let mut files = BTreeMap::new();
+    let mut replay = Replay::default();
+    replay.layout = layout;
     let (end, newest) =
         recovery::replay_all(disk, &mut files, &mut replay, numbers, &mut |loaded, end| {
             let bytes = loaded.bytes.len() as u64;
@@ -115,16 +127,19 @@ fn other_file<D: Disk>(disk: &D, name: &str, audience: &mut dyn Audience) {
 }
 
 /// An error that prevents recovery.
-fn fatal<D: Disk>(disk: &D, oldest: u64, error: &LogError) -> Finding {
+fn fatal<D: Disk>(disk: &D, error: &LogError) -> Finding {
     let (file, offset) = match error {
         LogError::Unrecoverable { file, offset, .. } | LogError::Damaged { file, offset, .. } => {
             (file.clone(), *offset)
         }
-        LogError::NewerFormat { file, .. } | LogError::Foreign { file } => (file.clone(), 0),
-        LogError::Disk(error) | LogError::Full(error) => {
-            return Finding::unreadable(disk.path(&segment::segment_name(oldest)), error);
+        LogError::NewerFormat { file, .. } | LogError::UnknownRecord { file, .. } => {
+            return Finding::other_format(file, error.to_string());
         }
-        LogError::Poisoned => (disk.path(&segment::segment_name(oldest)), 0),
+        LogError::Foreign { file } => (file.clone(), 0),
+        LogError::Disk(error) | LogError::Full(error) => {
+            return Finding::unreadable(disk.path(""), error);
+        }
+        LogError::Poisoned => (disk.path(""), 0),
     };
     Finding::damage(file, offset..offset, error.to_string(), REJOIN)
 }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-pub use engine::{EngineOptions, EngineStore};
+pub use engine::{ClosedStore, EngineOptions, EngineStore};
 pub use recent::RecentStore;
 pub use simulated::SimulatedStore;
 

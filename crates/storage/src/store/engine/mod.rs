@@ -5,7 +5,9 @@
 //! - [`StateStore::merge`] merges the tables that pile up. The server calls it on a thread.
 //! - The engine shares our byte strings (its feature `bytes_1`), so rows are not copied.
 
+mod closed;
 mod files;
+mod fjall;
 mod gaps;
 mod garbage;
 mod progress;
@@ -18,7 +20,6 @@ mod verify;
 use super::row_cache::RowCache;
 use super::{CheckpointAdvice, RowWrite, StateStore, StoreError, WriteBatch};
 use crate::disk::{Disk, DiskError, FileDisk, KnownFiles, LostFile};
-use crate::verify::Silent;
 use bytes::Bytes;
 use flotilla_types::ByteSize;
 use lsm_tree::compaction::Leveled;
@@ -34,8 +35,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 use tables::Tables;
-use verify::{has_tables, verify_list};
 
+pub use closed::ClosedStore;
 pub use tables::EngineView;
 
 /// Reads look into all runs. With more of them, a write waits for the merge, but only one pause per run: a merge can take minutes.
@@ -131,17 +132,7 @@ impl EngineStore {
             DiskError::Locked { .. } => StoreError::Locked(folder.display().to_string()),
             error => error.into(),
         })?;
-        let names = disk.list()?;
-        match names.iter().any(|name| name == CURRENT) {
-            true => verify_list(&disk, &mut Silent)?,
-            false if has_tables(folder)? => {
-                return Err(StoreError::Damaged(format!(
-                    "the file {} is missing",
-                    disk.path(CURRENT)
-                )));
-            }
-            false => {}
-        }
+        verify::find_list(folder)?;
         // The engine deletes the files that are not listed. First, the list must be durable.
         disk.sync_dir()?;
         let merges = Arc::<Merges>::default();

@@ -185,7 +185,11 @@ impl Tables {
 }
 
 /// The tables of a run that may have keys from `first` to `last`.
-fn overlapping<'a>(run: &'a [Arc<Table>], first: &[u8], last: &[u8]) -> &'a [Arc<Table>] {
+pub(super) fn overlapping<'a>(
+    run: &'a [Arc<Table>],
+    first: &[u8],
+    last: &[u8],
+) -> &'a [Arc<Table>] {
     let run = &run[run.partition_point(|table| **table.metadata.key_range.max() < *first)..];
     &run[..run.iter().take_while(|table| **table.metadata.key_range.min() <= *last).count()]
 }

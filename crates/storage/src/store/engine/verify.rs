@@ -3,8 +3,8 @@
 use super::{CURRENT, EngineStore, TABLES};
 use crate::disk::{Disk, DiskError, FileDisk};
 use crate::store::StoreError;
-use crate::verify::{Audience, FileUse, Finding, READ_BYTES};
-use lsm_tree::AbstractTree;
+use crate::verify::{Audience, FileUse, Finding, READ_BYTES, Silent};
+use lsm_tree::{AbstractTree, Table};
 use std::path::Path;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -13,35 +13,56 @@ const RESEED: &str = "start the node: it replaces the data from its log or from 
 impl EngineStore {
     /// Compares all files with their checksums. Fails if one is damaged.
     pub fn verify(&self, audience: &mut dyn Audience) -> Result<(), StoreError> {
-        verify_list(&FileDisk::read_only(&self.0.tree.tree_config().path), audience)?;
-        let folder = FileDisk::read_only(self.0.tree.tree_config().path.join(TABLES));
-        let mut result = Ok(());
-        for table in self.0.tree.current_version().iter_tables() {
-            let name = table.id().to_string();
-            let damage = match checksum(&folder, &name, audience) {
-                Ok((_, checksum)) if checksum == table.checksum().into_u128() => continue,
-                Ok((length, _)) => Finding::damage(
-                    folder.path(&name),
-                    0..length,
-                    "the table does not match its checksum",
-                    RESEED,
-                ),
-                Err(error) => Finding::unreadable(folder.path(&name), &error),
-            };
-            result = Err(StoreError::Damaged(format!("{}: {}", damage.file, damage.what)));
-            audience.finding(damage);
-        }
-        result
+        let version = self.0.tree.current_version();
+        verify_tree(&self.0.tree.tree_config().path, version.iter_tables(), audience)
     }
 }
 
-/// Whether there are tables in the store.
-pub(super) fn has_tables(folder: &Path) -> Result<bool, StoreError> {
+/// Compares the list of tables in `folder` and its tables with their checksums.
+pub(super) fn verify_tree<'a>(
+    folder: &Path,
+    tables: impl Iterator<Item = &'a Table>,
+    audience: &mut dyn Audience,
+) -> Result<(), StoreError> {
+    verify_list(&FileDisk::read_only(folder), audience)?;
+    let folder = FileDisk::read_only(folder.join(TABLES));
+    let mut result = Ok(());
+    for table in tables {
+        let name = table.id().to_string();
+        let damage = match checksum(&folder, &name, audience) {
+            Ok((_, checksum)) if checksum == table.checksum().into_u128() => continue,
+            Ok((length, _)) => Finding::damage(
+                folder.path(&name),
+                0..length,
+                "the table does not match its checksum",
+                RESEED,
+            ),
+            Err(error) => Finding::unreadable(folder.path(&name), &error),
+        };
+        result = Err(StoreError::Damaged(format!("{}: {}", damage.file, damage.what)));
+        audience.finding(damage);
+    }
+    result
+}
+
+/// The name of the verified list of tables; `None` for a new store.
+pub(super) fn find_list(folder: &Path) -> Result<Option<String>, StoreError> {
+    let disk = FileDisk::read_only(folder);
+    if disk.list()?.iter().any(|name| name == CURRENT) {
+        return verify_list(&disk, &mut Silent).map(Some);
+    }
+    if has_tables(folder)? {
+        return Err(StoreError::Damaged(format!("the file {} is missing", disk.path(CURRENT))));
+    }
+    Ok(None)
+}
+
+fn has_tables(folder: &Path) -> Result<bool, StoreError> {
     Ok(folder.join(TABLES).is_dir() && !FileDisk::read_only(folder.join(TABLES)).list()?.is_empty())
 }
 
-/// Compares the list of tables with its checksum.
-pub(super) fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Result<(), StoreError> {
+/// Compares the list of tables with its checksum, and returns its name.
+fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Result<String, StoreError> {
     let damaged = |what: &str| Err(StoreError::Damaged(format!("{}: {what}", disk.path(CURRENT))));
     let file = disk.open(CURRENT)?;
     // The last byte is the kind of the checksum.
@@ -62,7 +83,7 @@ pub(super) fn verify_list(disk: &FileDisk, audience: &mut dyn Audience) -> Resul
     if *expected != [&found.to_le_bytes()[..], &[0]].concat() {
         damaged(&format!("the list of tables {name} does not match its checksum"))
     } else {
-        Ok(())
+        Ok(name)
     }
 }
 
