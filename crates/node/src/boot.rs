@@ -200,6 +200,21 @@ impl Boot {
         }
     }
 
+    /// Finds out whether the start would be refused, without any step that writes. `store` has the
+    /// states in the store, or the damage that prevents its use.
+    ///
+    /// # Errors
+    /// If the node cannot start with this data.
+    pub fn rehearse(mut self, store: &Result<StoredStates, String>) -> Result<(), BootError> {
+        while let BootStep::OpenStore | BootStep::OpenDamagedStore = self.next_step()? {
+            match store.clone() {
+                Ok(states) => self.store_opened(states),
+                Err(damage) => self.store_damaged(damage),
+            }
+        }
+        Ok(())
+    }
+
     /// The batch of [`BootStep::WriteLog`] is synced, and the log was opened again.
     pub fn log_opened(&mut self, recovered: Recovered) {
         self.recovered = recovered;

@@ -99,6 +99,10 @@ pub(super) fn handle_join(
             );
         }
     }
+    if join.profile.data_format == 0 {
+        let detail = "release 0.1 cannot run beside this one: upgrade the node, then let it join";
+        return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
+    }
     let command = ControlCommand::AddNode { node: join.id, profile: join.profile, replaces };
     turn.follow_ups.push(FollowUp::Propose { command, proposer: Proposer::Join(waiter) });
 }

@@ -10,6 +10,7 @@
 //! - A store error stops the applier, because its memory is ahead of the store ([`ApplyError`]).
 
 use super::changes::ChangeRun;
+use super::converted;
 use super::draft::Creations;
 use super::effort::Effort;
 use super::expiry::ExpirySweep;
@@ -423,6 +424,7 @@ impl<S: StateStore> Applier<S> {
             );
             let (index, term) = (entry.index, entry.term);
             let before = (work.writer.batch.len(), live.counters());
+            let keeps_digest_paused = converted::keeps_digest_paused(live.state.hash, &entry);
             live.state.hash = chain_entry(live.state.hash, index, term);
             let mut is_mark = false;
             let outcome = match entry.kind {
@@ -448,6 +450,9 @@ impl<S: StateStore> Applier<S> {
                             result.control_answers.push((index, term, answer));
                         }
                     })
+                }
+                EntryKind::Normal if converted::is_marked(&entry.data) => {
+                    work.apply_converted_mutations(live, index, &entry.data)
                 }
                 EntryKind::Normal => work
                     .apply_mutations(live, index, entry.data, group.answers_wanted)
@@ -476,6 +481,9 @@ impl<S: StateStore> Applier<S> {
                     continue;
                 }
                 Err(EntryError::Store(error)) => return Err(error.into()),
+            }
+            if keeps_digest_paused {
+                live.state.hash = converted::DIGEST_PAUSED;
             }
             live.state.applied = (index, term);
             work.effort.entries += 1;

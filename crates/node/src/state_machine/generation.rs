@@ -13,6 +13,7 @@ use crate::control::{ControlState, RowKey};
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView, WriteBatch};
+use flotilla_types::wire::DecodeError;
 use flotilla_types::{GroupId, PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -53,8 +54,28 @@ pub(super) struct Found {
     pub(super) damaged: Vec<(ReplicaKey, String)>,
 }
 
-pub(super) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError> {
-    let view = store.view()?;
+/// The states that a start would find, without their transactions and idempotent results.
+pub fn preview_states(
+    view: &impl StoreView,
+) -> Result<BTreeMap<ReplicaKey, Result<ReplicaState, String>>, StoreError> {
+    let found = read_state_rows(view)?;
+    let mut states: BTreeMap<_, _> =
+        found.damaged.into_iter().map(|(replica, detail)| (replica, Err(detail))).collect();
+    for (replica, state) in found.replicas {
+        let Filing { under, generation } = state.filing(replica);
+        let is_control = replica.group == GroupId::CONTROL;
+        let control = if is_control { read_control(view, under, generation) } else { Ok(None) };
+        let state = match control {
+            Ok(control) => Ok(ReplicaState { control, ..state }),
+            Err(StoreError::Damaged(detail)) => Err(detail),
+            Err(error) => return Err(error),
+        };
+        states.insert(replica, state);
+    }
+    Ok(states)
+}
+
+fn read_state_rows(view: &impl StoreView) -> Result<Found, StoreError> {
     let mut found = Found {
         replicas: BTreeMap::new(),
         idempotency: BTreeMap::new(),
@@ -62,16 +83,20 @@ pub(super) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError>
         damaged: Vec::new(),
     };
     let mut unknown = None;
-    view.scan(&[layout::TABLE_STATE], &[layout::TABLE_STATE + 1], &mut |key, value| {
+    view.try_scan(&[layout::TABLE_STATE], &[layout::TABLE_STATE + 1], &mut |key, value| {
         let Some(replica) = layout::parse_replica(key) else {
             unknown = Some(key.to_vec());
-            return ControlFlow::Break(());
+            return Ok(ControlFlow::Break(()));
         };
         match decode_state(key, value) {
             Ok(state) => drop(found.replicas.insert(replica, state)),
+            // The row is intact, so another release wrote it. A repair would destroy the replica.
+            Err(detail) if layout::verify(key, value).is_ok() => {
+                return Err(StoreError::Format(format!("{replica}: {detail}")));
+            }
             Err(detail) => found.damaged.push((replica, detail)),
         }
-        ControlFlow::Continue(())
+        Ok(ControlFlow::Continue(()))
     })?;
     view.scan(&[layout::TABLE_DEAD], &[layout::TABLE_DEAD + 1], &mut |key, _| {
         match layout::parse_generation(key) {
@@ -97,6 +122,12 @@ pub(super) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError>
             )));
         }
     }
+    Ok(found)
+}
+
+pub(super) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError> {
+    let view = store.view()?;
+    let mut found = read_state_rows(&view)?;
     for (replica, mut state) in std::mem::take(&mut found.replicas) {
         match read_tables(&view, replica, &mut state) {
             Ok(idempotency) => {
@@ -163,8 +194,13 @@ fn read_control<V: StoreView>(
     if rows.is_empty() {
         return Ok(None);
     }
-    let control = ControlState::from_rows(rows)
-        .map_err(|error| StoreError::Damaged(format!("control rows of {replica}: {error}")))?;
+    let control = ControlState::from_rows(rows).map_err(|error| {
+        let detail = format!("control rows of {replica}: {error}");
+        match error {
+            DecodeError::Format(..) => StoreError::Format(detail),
+            _ => StoreError::Damaged(detail),
+        }
+    })?;
     Ok(Some(Arc::new(control)))
 }
 

@@ -223,6 +223,11 @@ impl IdempotencyTable {
         }
     }
 
+    /// Whether the id is new, and a table of this size has room for it.
+    pub(super) fn can_add(&self, id: RequestId, records_max: usize) -> bool {
+        self.records.len() < records_max && !self.records.contains_key(&id)
+    }
+
     /// Removes the oldest record if it is old enough.
     fn pop_expired(&mut self, clock: Timestamp) -> Option<RequestId> {
         let (at, id) = *self.order.first()?;
@@ -252,6 +257,18 @@ impl<S: StateStore> Work<'_, S> {
         if live.idempotency.is_crowded(live.state.clock) {
             live.state.clock.0 += 1;
         }
+        self.put_record(live, id, Record { fingerprint, at: live.state.clock, answer });
+    }
+
+    /// Stores a result as release 0.1 did: without its slot, and without advancing the clock.
+    pub(super) fn record_converted(
+        &mut self,
+        live: &mut Live,
+        id: RequestId,
+        fingerprint: u128,
+        result: MutationResult,
+    ) {
+        let answer = Recorded::Mutation(result, None);
         self.put_record(live, id, Record { fingerprint, at: live.state.clock, answer });
     }
 

@@ -4,6 +4,7 @@
 //! the shard does not matter, and after a crash either the old or the new replica exists.
 
 use super::apply::{Applier, ApplyError, GroupApply, Limits, Live, StopReason};
+use super::converted;
 use super::generation;
 use super::state::{GENESIS_START, ReplicaState};
 use crate::control::{ControlAnswer, ControlCommand, ControlState};
@@ -170,7 +171,7 @@ impl<S: StateStore> Applier<S> {
 /// The plan does not know entries that no node has applied. These can take its replica ids or remove its voters.
 fn may_block_recovery(entry: &Entry) -> bool {
     matches!(
-        ControlCommand::decode(entry.data.clone()),
+        ControlCommand::decode(converted::content(&entry.data)),
         Ok(ControlCommand::Recover(_) | ControlCommand::RemoveNode { .. })
     )
 }

@@ -2,6 +2,7 @@
 
 use super::apply::{EntryError, Live, StateMachineFaults, StopReason};
 use super::change::Stored;
+use super::converted;
 use super::effort::Effort;
 use super::entry::{Item, Mutations};
 use super::idempotency::{Recorded, fingerprint};
@@ -70,10 +71,13 @@ impl<'a, S: StateStore> Work<'a, S> {
         data: Bytes,
     ) -> Result<ControlAnswer, EntryError> {
         let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
-        let command = ControlCommand::decode(data).map_err(stop)?;
+        let mut command = ControlCommand::decode(converted::content(&data)).map_err(stop)?;
         let Some(control) = &mut live.state.control else {
             return Err(EntryError::Stop(StopReason::NoControlState(index)));
         };
+        if converted::is_marked(&data) {
+            command = converted::equivalent(command, control);
+        }
         let applied = Arc::make_mut(control).apply(&command);
         for row in &applied.rows {
             live.state.hash = match control.encode_row(*row) {
