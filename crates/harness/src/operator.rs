@@ -73,7 +73,7 @@ impl Operator {
 
     pub async fn view(&mut self) -> anyhow::Result<ClusterStatus> {
         let response = self.send("GET", "/v1/cluster").await?;
-        serde_json::from_slice(&response.body).context("parsing the response of /v1/cluster")
+        ClusterStatus::from_json(&response.body).context("parsing the response of /v1/cluster")
     }
 
     pub async fn wait_until(

@@ -8,7 +8,7 @@ mod file;
 mod settings;
 
 pub use addresses::Aliases;
-pub use settings::{LogFormat, Settings};
+pub use settings::{Api, LogFormat, Settings};
 
 use crate::audit::AuditTarget;
 use crate::data_dir::DataDir;
@@ -59,6 +59,10 @@ pub struct ServerConfig {
     pub redis: Option<RedisConfig>,
     /// Includes the advertised names.
     pub host_names: Vec<String>,
+    /// Whether the operator has listed names, besides those in the node's addresses.
+    pub sets_host_names: bool,
+    /// `None`: the data directory decides.
+    pub api: Option<Api>,
     /// HTTP addresses of members.
     pub join: Vec<Endpoint>,
     /// The name of the only node that may create a cluster. By default, any node may.
@@ -232,6 +236,7 @@ impl Settings {
             (None, None) => None,
         };
         let mut host_names = self.host_names.unwrap_or_default();
+        let sets_host_names = !host_names.is_empty();
         if let Some(name) = host_names.iter().find(|name| !is_host_name(name)) {
             return invalid(
                 "--host-names",
@@ -274,6 +279,8 @@ impl Settings {
             advertise_peer,
             redis,
             host_names,
+            sets_host_names,
+            api: self.api,
             join,
             first_node: self.first_node,
             join_token,

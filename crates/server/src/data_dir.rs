@@ -8,12 +8,17 @@
 //! DIR/store-suspect   reason of the last store error; the next start verifies the whole store
 //! DIR/store-damaged/  damaged stores, until all their replicas are replaced
 //! DIR/store-kept/     the same, if the cluster was ever recovered from a lost quorum; an operator deletes it
+//! DIR/converting/     new files, while a directory of release 0.1 is converted
+//! DIR/release-0.1/    the directory as it was before; an operator deletes it
+//! DIR/api-0.1         empty; the node serves the API of release 0.1 unless `--api` is set
 //! ```
+
+mod conversion;
 
 use crate::tls::{NodeKey, TlsError};
 use flotilla_node::protocol::request::Formats;
 use flotilla_types::Rng;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -39,7 +44,11 @@ pub enum DataDirError {
         supported.max
     )]
     OtherFormat { path: String, found: u32, supported: Formats },
-    #[error("{0} is damaged: expected one line, such as \"{MARKER_START}1\"")]
+    #[error("data directory {0} is in use by another process: each node needs its own")]
+    InUse(String),
+    #[error(
+        "{0} is damaged: expected one line, such as \"{MARKER_START}2\"; copy it from another node"
+    )]
     Damaged(String),
     #[error("cannot {attempted} {path}: {}", advice(error))]
     Io {
@@ -56,7 +65,16 @@ impl DataDir {
     /// # Errors
     /// If the directory has other content, a format that is not supported, or cannot be used.
     pub fn open(path: &Path, supported: Formats, new: u32) -> Result<DataDir, DataDirError> {
-        fs::create_dir_all(path).map_err(failed("create the data directory", path))?;
+        let data_dir = DataDir::find(path, supported, new)?;
+        data_dir.prepare()?;
+        Ok(data_dir)
+    }
+
+    /// Like [`DataDir::open`], but creates and changes nothing.
+    ///
+    /// # Errors
+    /// If the directory has other content, a format that is not supported, or cannot be read.
+    pub fn find(path: &Path, supported: Formats, new: u32) -> Result<DataDir, DataDirError> {
         let marker = path.join(MARKER);
         let format = match fs::read(&marker) {
             Ok(text) => {
@@ -71,6 +89,7 @@ impl DataDir {
                 }
                 found
             }
+            Err(error) if error.kind() == ErrorKind::NotFound && !path.exists() => new,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let mut found =
                     fs::read_dir(path).map_err(failed("list the data directory", path))?;
@@ -81,13 +100,35 @@ impl DataDir {
                 if found.any(|entry| entry.is_ok_and(|entry| !ours(&entry))) {
                     return Err(DataDirError::Foreign(path.display().to_string()));
                 }
-                let written = sync_parents(path)
-                    .and_then(|()| write_durably(path, &marker, marker_text(new).as_bytes()));
-                written.map_err(failed("write", &marker))?;
                 new
             }
             Err(error) => return Err(failed("read", &marker)(error)),
         };
+        Ok(DataDir { path: path.to_owned(), format })
+    }
+
+    /// Excludes other starts until the file is dropped. Unlike the lock of the log, this one needs
+    /// no file, and stays in place while a conversion replaces the log.
+    pub(crate) fn lock_start(path: &Path) -> Result<File, DataDirError> {
+        fs::create_dir_all(path).map_err(failed("create the data directory", path))?;
+        let directory = File::open(path).map_err(failed("open the data directory", path))?;
+        match directory.try_lock() {
+            Err(TryLockError::WouldBlock) => Err(DataDirError::InUse(path.display().to_string())),
+            // Some network file systems lock only files.
+            Ok(()) | Err(TryLockError::Error(_)) => Ok(directory),
+        }
+    }
+
+    /// Marks a new directory, and makes the directory private.
+    pub(crate) fn prepare(&self) -> Result<(), DataDirError> {
+        let path = &self.path;
+        fs::create_dir_all(path).map_err(failed("create the data directory", path))?;
+        let marker = DataDir::marker(path);
+        if !marker.exists() {
+            sync_parents(path)
+                .and_then(|()| write_durably(path, &marker, marker_text(self.format).as_bytes()))
+                .map_err(failed("write", &marker))?;
+        }
         // It has all keys, and the private key of the cluster's authority. A mounted volume may have another owner.
         let is_public = || fs::metadata(path).is_ok_and(|metadata| metadata.mode() & 0o001 != 0);
         if fs::set_permissions(path, Permissions::from_mode(0o700)).is_err() && is_public() {
@@ -96,7 +137,7 @@ impl DataDir {
                 path.display()
             );
         }
-        Ok(DataDir { path: path.to_owned(), format })
+        Ok(())
     }
 
     /// The highest format that the node may use in the directory.
@@ -139,6 +180,11 @@ impl DataDir {
     pub fn node_key(&self) -> Result<NodeKey, TlsError> {
         let file = DataDir::key_file(&self.path);
         NodeKey::load(&file, |private| write_durably(&self.path, &file, private))
+    }
+
+    /// Reads the node's key. If it has none yet, returns one that is not stored.
+    pub(crate) fn node_key_or_temporary(&self) -> Result<NodeKey, TlsError> {
+        NodeKey::load(&DataDir::key_file(&self.path), |_| Ok(()))
     }
 
     /// The note that the store has failed.
@@ -186,12 +232,12 @@ impl DataDir {
 
     /// The directory of the Raft log.
     pub fn log(&self) -> PathBuf {
-        self.path.join("log")
+        self.place_of("log")
     }
 
     /// The directory of the state store.
     pub fn store(&self) -> PathBuf {
-        self.path.join("store")
+        self.place_of("store")
     }
 
     pub fn path(&self) -> &Path {

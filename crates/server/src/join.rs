@@ -359,7 +359,7 @@ impl Seeds {
                     let Ok(response) = self.send(&target, &request, FIND_TIME_MAX / 2).await else {
                         continue;
                     };
-                    let Ok(status) = serde_json::from_slice(&response.body) else { continue };
+                    let Ok(status) = ClusterStatus::from_json(&response.body) else { continue };
                     if serves_without(&status, node) {
                         return true;
                     }

@@ -14,6 +14,7 @@ mod audit;
 mod backend;
 pub mod clock;
 pub mod config;
+pub mod convert;
 pub mod data_dir;
 mod disk_space;
 mod driver;

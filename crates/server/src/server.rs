@@ -5,6 +5,7 @@ use crate::audit::AuditLog;
 use crate::backend::NodeBackend;
 use crate::clock::Clock;
 use crate::config::{ConfigError, ServerConfig, Settings};
+use crate::convert::ConvertError;
 use crate::data_dir::{self, DataDir, DataDirError};
 use crate::disk_space::DiskSpace;
 use crate::driver::Driver;
@@ -13,7 +14,7 @@ use crate::error::chain;
 use crate::file_limit;
 use crate::first_access::FirstAccess;
 use crate::handle::{DriverStats, NodeHandle, Shared};
-use crate::http::{self, HttpOptions};
+use crate::http::{self, Api01, HttpOptions};
 use crate::https_ready;
 use crate::join::JoinError;
 use crate::local_access::LocalAccess;
@@ -30,7 +31,7 @@ use crate::unread_replies::UnreadReplies;
 use flotilla_node::boot::{BootError, NodeData, StartKind};
 use flotilla_node::event::Event;
 use flotilla_node::protocol::access::TokenHash;
-use flotilla_node::protocol::request::{LinkSecurity, NodeProfile};
+use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::{Node, NodeConfig, StartError};
 use flotilla_storage::disk::DiskError;
 use flotilla_storage::log::LogError;
@@ -110,6 +111,8 @@ pub enum ServerError {
     Tls(#[from] TlsError),
     #[error("data directory {path} cannot be used: {reason}")]
     Boot { path: String, reason: BootError },
+    #[error("data directory {path} is from release 0.1, and was not converted: {reason}")]
+    Convert { path: String, reason: ConvertError },
     #[error("data directory {path} cannot be used: {reason}")]
     Start { path: String, reason: StartError },
     #[error("cannot {attempted}: {source}")]
@@ -141,7 +144,7 @@ pub async fn run(
     let advertised = |given: &Option<String>, bound: SocketAddr| {
         given.clone().unwrap_or_else(|| bound.to_string())
     };
-    let profile = NodeProfile {
+    let mut profile = NodeProfile {
         zone: config.zone.clone(),
         weight: config.weight,
         resp: redis.as_ref().map(|(redis, (_, address))| advertised(&redis.advertised, *address)),
@@ -177,7 +180,13 @@ pub async fn run(
     let audit = AuditLog::start(config.audit_log.clone())
         .inspect_err(|error| tracing::error!("there is no audit log: {error}"))
         .ok();
+    let start_lock = DataDir::lock_start(&config.data_dir)?;
+    // A new cluster has the highest format. Another one may have an earlier one.
+    let new_format = if config.join.is_empty() { config.formats.max } else { config.formats.min };
+    let mut data_dir = DataDir::find(&config.data_dir, config.formats, new_format)?;
+    let api_01 = Api01::choose(&config, &data_dir);
     let options = HttpOptions {
+        api_01: api_01.clone(),
         audit,
         tls,
         requires_tls: config.requires_tls,
@@ -193,25 +202,15 @@ pub async fn run(
     let mut listeners = vec![tasks.spawn_local(serving)];
     let mut shutdown = pin!(shutdown);
 
-    // A new cluster has the highest format. Another one may have an earlier one.
-    let new_format = if config.join.is_empty() { config.formats.max } else { config.formats.min };
-    let mut data_dir = DataDir::open(&config.data_dir, config.formats, new_format)?;
-    let key = data_dir.node_key()?;
-    let security = LinkSecurity {
-        public_key: key.public().to_owned(),
-        accepts_plain: config.accepts_plain_links,
-    };
-    let profile = NodeProfile {
-        security,
-        formats: config.formats,
-        data_format: data_dir.format(),
-        ..profile
-    };
-    let OpenedNode { data, log, store } = tokio::select! {
+    let OpenedNode { data, key, log, store } = tokio::select! {
         () = &mut shutdown => return Ok(()),
-        opened = start_up(&config, &data_dir, &profile, (&peer_listener, &key), &mut rng, &progress) => opened?,
+        opened = start_up(&config, &mut data_dir, &mut profile, &peer_listener, &mut rng, &progress) => opened?,
         never = progress.log() => match never {},
     };
+    drop(start_lock);
+    if let Some(api) = api_01 {
+        api.warn();
+    }
     let NodeData { identity, recovered, stored, start, .. } = data;
     let cluster = identity.cluster.expect("a node that starts has a cluster");
     if let Some(control) = identity.last_control().ok().flatten() {

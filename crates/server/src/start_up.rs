@@ -1,7 +1,10 @@
-//! Carries out the steps of [`Boot`] with real files and connections.
+//! Carries out the steps of [`Boot`] with real files and connections, after an `inspection` of
+//! the data directory.
+
+mod inspection;
 
 use crate::config::{Limits, REPLICAS_DEFAULT, SHARDS_DEFAULT, ServerConfig};
-use crate::data_dir::{DataDir, random_bytes};
+use crate::data_dir::{DataDir, DataDirError, random_bytes};
 use crate::error::chain;
 use crate::join::{self, ClusterInfo, Seeds};
 use crate::loopback::LoopbackConflict;
@@ -11,20 +14,22 @@ use crate::server::ServerError;
 use crate::start_progress::StartProgress;
 use crate::tls::NodeKey;
 use flotilla_client::Endpoint;
-use flotilla_node::boot::{Boot, BootOptions, BootStep, Identity, NewNode, NodeData, StartKind};
-use flotilla_node::protocol::request::NodeProfile;
+use flotilla_node::boot::{Boot, BootOptions, BootStep, Identity, NewNode, NodeData};
+use flotilla_node::protocol::request::{LinkSecurity, NodeProfile};
 use flotilla_node::state_machine::ApplyError;
 use flotilla_node::{StoreWorker, StoredStates};
 use flotilla_storage::disk::{DiskError, FileDisk};
-use flotilla_storage::log::{LogBatch, LogError, LogOptions, RaftLog, Recovered};
+use flotilla_storage::log::{ClosedLog, LogBatch, LogError, LogOptions, RaftLog, Recovered};
 use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, StoreError};
 use flotilla_storage::verify::Silent;
 use flotilla_types::{ClusterId, NodeId, Rng};
+use inspection::Inspection;
 use tokio::net::TcpListener;
 
 /// A node that can run: its data, log and store.
 pub(crate) struct OpenedNode {
     pub(crate) data: NodeData,
+    pub(crate) key: NodeKey,
     pub(crate) log: RaftLog<FileDisk>,
     pub(crate) store: StoreWorker<RecentStore<EngineStore>>,
 }
@@ -32,16 +37,32 @@ pub(crate) struct OpenedNode {
 /// Starts the node of a data directory. It creates or joins a cluster if the node has none.
 pub(crate) async fn start_up(
     config: &ServerConfig,
-    data_dir: &DataDir,
-    profile: &NodeProfile,
-    (peer_listener, key): (&TcpListener, &NodeKey),
+    data_dir: &mut DataDir,
+    profile: &mut NodeProfile,
+    peer_listener: &TcpListener,
     rng: &mut Rng,
     progress: &StartProgress,
 ) -> Result<OpenedNode, ServerError> {
-    let (mut log, mut recovered) = open_log(&config.limits, data_dir, progress).await?;
+    let seeds = &Seeds::with_token(config).map_err(ServerError::Mismatch)?;
+    let inspection =
+        inspect(config, data_dir, boot_options(config, profile, rng), progress).await?;
+    if let Some(identity) = &inspection.member {
+        progress.set("looking for the cluster");
+        let seen = find_cluster(config, &data_dir.node_key_or_temporary()?, seeds, identity).await;
+        check_cluster(seen, data_dir, identity, profile).await?;
+    }
+
+    let read = accept(inspection, config, data_dir, progress).await?;
+    let key = &data_dir.node_key()?;
+    profile.security = LinkSecurity {
+        public_key: key.public().to_owned(),
+        accepts_plain: config.accepts_plain_links,
+    };
+    profile.formats = config.formats;
+    profile.data_format = data_dir.format();
+    let (mut log, mut recovered) = open_log(read, &config.limits, data_dir, progress).await?;
     let mut boot =
         Boot::new(boot_options(config, profile, rng), recovered, data_dir.store().exists());
-    let seeds = &Seeds::with_token(config).map_err(ServerError::Mismatch)?;
     let mut store = None;
     let data = loop {
         let step = boot.next_step().map_err(|reason| ServerError::Boot {
@@ -52,7 +73,7 @@ pub(crate) async fn start_up(
             BootStep::WriteLog(batch) => {
                 write(&mut log, &batch)?;
                 drop(log);
-                (log, recovered) = open_log(&config.limits, data_dir, progress).await?;
+                (log, recovered) = open_log(None, &config.limits, data_dir, progress).await?;
                 boot.log_opened(recovered);
             }
             BootStep::Join(request) => {
@@ -119,17 +140,43 @@ pub(crate) async fn start_up(
     if let Some(error) = &config.join_token_error {
         tracing::warn!("starting without a token: {error}");
     }
-    if data.start == StartKind::Restarted {
-        progress.set("looking for the cluster");
-        check_cluster(
-            find_cluster(config, key, seeds, &data.identity).await,
-            data_dir,
-            &data.identity,
-            profile,
-        )
-        .await?;
+    if let Some(kept) = data_dir.files_of_release_01() {
+        tracing::warn!(
+            "{} has the data as release 0.1 left it: delete it when all nodes serve",
+            kept.display()
+        );
     }
-    Ok(OpenedNode { data, log, store: store.expect("the last step before `Run` opens it") })
+    let store = store.expect("the last step before `Run` opens it");
+    Ok(OpenedNode { data, key: key.clone(), log, store })
+}
+
+async fn inspect(
+    config: &ServerConfig,
+    data_dir: &DataDir,
+    options: BootOptions,
+    progress: &StartProgress,
+) -> Result<Inspection, ServerError> {
+    progress.set("reading the Raft log");
+    let config = config.clone();
+    let data_dir = data_dir.clone();
+    off_loop(move || Inspection::of(&data_dir, &config, options)).await
+}
+
+async fn accept(
+    inspection: Inspection,
+    config: &ServerConfig,
+    data_dir: &mut DataDir,
+    progress: &StartProgress,
+) -> Result<Option<(ClosedLog<FileDisk>, Recovered)>, ServerError> {
+    let config = config.clone();
+    let mut accepted = data_dir.clone();
+    let progress = progress.clone();
+    let (read, accepted) = off_loop(move || {
+        (inspection.accept(&mut accepted, &config, &|step| progress.set(step)), accepted)
+    })
+    .await;
+    *data_dir = accepted;
+    read
 }
 
 fn boot_options(config: &ServerConfig, profile: &NodeProfile, rng: &mut Rng) -> BootOptions {
@@ -243,42 +290,46 @@ async fn off_loop<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.expect("it neither panics nor is aborted")
 }
 
+/// Opens the log for writing. Reads it first, unless that is done.
 async fn open_log(
+    read: Option<(ClosedLog<FileDisk>, Recovered)>,
     limits: &Limits,
     data_dir: &DataDir,
     progress: &StartProgress,
 ) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
-    progress.set("reading the Raft log");
-    let (limits, data_dir) = (*limits, data_dir.clone());
-    off_loop(move || open_log_blocking(&limits, &data_dir)).await
+    progress.set("opening the Raft log");
+    let options = log_options(limits)?;
+    let folder = data_dir.log();
+    let opened = off_loop(move || {
+        let (closed, recovered) = match read {
+            Some(read) => read,
+            None => ClosedLog::read(FileDisk::open(folder).map_err(LogError::Disk)?, options)?,
+        };
+        let mut log = closed.open()?;
+        log.trim_spares(log.free_bytes());
+        Ok((log, recovered))
+    });
+    opened.await.map_err(|error| log_error(data_dir, error))
 }
 
-fn open_log_blocking(
-    limits: &Limits,
-    data_dir: &DataDir,
-) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
-    let disk = FileDisk::open(data_dir.log()).map_err(ServerError::Disk)?;
+fn log_options(limits: &Limits) -> Result<LogOptions, ServerError> {
     let usual = LogOptions::default();
     let segment_count_max = (limits.log_bytes_max.0 / usual.segment_bytes).max(2);
     let secret = random_bytes()
         .map_err(|source| ServerError::System { attempted: "read random bytes", source })?;
     let first_segment = (u64::from_le_bytes(secret) >> 17 << 16) + 1;
     // A purge frees several segments at once, and writes wait while one is deleted or created. So all are kept while there is space.
-    let options = LogOptions {
-        segment_count_max,
-        spare_count_max: segment_count_max as usize,
-        first_segment,
-        ..usual
-    };
-    let (mut log, recovered) = RaftLog::open(disk, options).map_err(|error| match error {
-        LogError::Disk(DiskError::Locked { .. }) => ServerError::Mismatch(format!(
-            "data directory {} is in use by another process: each node needs its own",
-            data_dir.path().display()
-        )),
+    let spare_count_max = segment_count_max as usize;
+    Ok(LogOptions { segment_count_max, spare_count_max, first_segment, ..usual })
+}
+
+fn log_error(data_dir: &DataDir, error: LogError) -> ServerError {
+    match error {
+        LogError::Disk(DiskError::Locked { .. }) => {
+            DataDirError::InUse(data_dir.path().display().to_string()).into()
+        }
         error => ServerError::Log(error),
-    })?;
-    log.trim_spares(log.free_bytes());
-    Ok((log, recovered))
+    }
 }
 
 fn write(log: &mut RaftLog<FileDisk>, batch: &LogBatch) -> Result<(), ServerError> {

@@ -1,25 +1,28 @@
 //! `flotilla check`: verifies the data directory of a stopped node.
 //!
-//! It checks the marker file, the Raft log, the tables of the store, then the rows, and whether log and store match. It locks the
-//! directory so that no node starts in the meantime. It changes nothing, but removes files of the store that a crash left over.
+//! It checks the marker file, the Raft log, the tables of the store, then the rows, and whether log
+//! and store match. It changes nothing, and no node can start in the meantime.
 
-use super::{CommandError, print_line};
+use super::{CommandError, print_json, print_line};
 use anyhow::anyhow;
+use bytes::Bytes;
 use clap::Args;
+use flotilla_api::printable::escape_controls;
 use flotilla_node::boot::Identity;
 use flotilla_node::check::compare;
 use flotilla_node::protocol::request::Formats;
 use flotilla_node::state_machine::check::{CheckedRows, RowCheck};
+use flotilla_node::state_machine::preview_states;
+use flotilla_server::convert::{self, Conversion};
 use flotilla_server::data_dir::DataDir;
 use flotilla_storage::disk::{Disk, DiskError, FileDisk};
-use flotilla_storage::log::{self, LogReport};
-use flotilla_storage::store::{EngineOptions, EngineStore, StateStore, StoreError, StoreView};
+use flotilla_storage::log::{self, LogReport, RecordLayout, Recovered};
+use flotilla_storage::store::{ClosedStore, StoreError};
 use flotilla_storage::verify::{Audience, FileUse, Finding, Weight};
 use indicatif::{HumanBytes, HumanCount, ProgressBar};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, IsTerminal};
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -29,6 +32,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const ROWS_PRINTED_MAX: u32 = 10;
 const RESEED: &str = "start the node: it re-seeds that replica from the other nodes";
 const REPLACE_NODE: &str = "restore the data directory, or replace the node: start it with an empty directory, --join and --replace";
+const REPLACE_MARKER: &str = "copy the file from another node, or write the line \"flotilla \
+    data-dir, format N\": N is 1 if release 0.1 or 0.2.0 ran here last, otherwise 2";
+const CONVERT: &str = "stop all nodes, then start this release: it converts the directory, and \
+    keeps the old files";
+
+/// The log, and the rows unless they cannot be read.
+type Checked = (LogReport, Option<CheckedRows>);
 
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
@@ -48,7 +58,12 @@ struct Report {
     files: u64,
     bytes: u64,
     notes: u64,
+    /// All other findings.
     damages: u64,
+    /// Those of them that are about files with unknown content.
+    unreadable: u64,
+    /// Replaces the advice for damage.
+    damage_advice: Option<&'static str>,
     /// The first error of the output.
     output_error: Option<CommandError>,
 }
@@ -59,7 +74,7 @@ impl CheckArgs {
         if !dir.is_dir() {
             return Err(CommandError::Usage(format!("{} is not a directory", dir.display())));
         }
-        let _lock = lock(dir)?;
+        let lock = lock(dir)?;
         let bar = if std::io::stderr().is_terminal() {
             ProgressBar::new_spinner()
         } else {
@@ -73,15 +88,19 @@ impl CheckArgs {
             bytes: 0,
             notes: 0,
             damages: 0,
+            unreadable: 0,
+            damage_advice: None,
             output_error: None,
         };
-        report.marker(dir)?;
-        let log = if dir.join("log").is_dir() {
-            log::verify(&FileDisk::read_only(dir.join("log")), &mut report)
-        } else {
-            LogReport::default()
+        let (log, rows) = match report.marker(dir)? {
+            Some(data_dir) if convert::is_needed(&data_dir) => {
+                // The conversion takes the lock itself.
+                drop(lock);
+                report.release_01(&data_dir)?
+            }
+            Some(data_dir) => report.current(&data_dir.log(), &data_dir.store())?,
+            None => report.current(&dir.join("log"), &dir.join("store"))?,
         };
-        let rows = report.store(&dir.join("store"), &log)?;
         report.summary(&log, rows.as_ref())?;
         match report.output_error.take() {
             Some(error) => Err(error),
@@ -104,8 +123,8 @@ fn lock(dir: &Path) -> Result<Option<<FileDisk as Disk>::Lock>, CommandError> {
 }
 
 impl Report {
-    /// Checks the file that marks a data directory.
-    fn marker(&mut self, dir: &Path) -> Result<(), CommandError> {
+    /// Checks the file that marks a data directory. `None` if it is damaged.
+    fn marker(&mut self, dir: &Path) -> Result<Option<DataDir>, CommandError> {
         let marker = DataDir::marker(dir);
         let bytes = match std::fs::read(&marker) {
             Ok(bytes) => bytes,
@@ -124,35 +143,71 @@ impl Report {
         };
         let (file, length) = (marker.display().to_string(), bytes.len() as u64);
         self.file(FileUse { file: file.clone(), bytes: length, bytes_used: length });
-        let supported = Formats::SUPPORTED.min..=Formats::SUPPORTED.max;
-        if DataDir::parse_marker(&bytes).is_none_or(|format| !supported.contains(&format)) {
+        if DataDir::parse_marker(&bytes).is_none() {
             let what =
                 format!("invalid marker file: \"{}\"", bytes[..bytes.len().min(64)].escape_ascii());
-            let fix = "if a later release wrote it, use that one; otherwise replace it with the line \"flotilla data-dir, format 1\"";
-            self.finding(Finding::damage(file, 0..length, what, fix));
+            self.finding(Finding::damage(file, 0..length, what, REPLACE_MARKER));
+            return Ok(None);
         }
-        Ok(())
+        // The files of a later release would look damaged.
+        let data_dir = DataDir::find(dir, Formats::SUPPORTED, Formats::SUPPORTED.max);
+        Ok(Some(data_dir.map_err(anyhow::Error::from)?))
     }
 
-    /// Checks the tables and rows, and whether they match the log. `None` if a table is damaged.
-    fn store(&mut self, dir: &Path, log: &LogReport) -> Result<Option<CheckedRows>, CommandError> {
-        let store_name = dir.display().to_string();
-        let store = match dir.is_dir() {
-            true => EngineStore::open(dir, EngineOptions::default()).map(Some),
-            // The node was killed during its first start.
-            false => Ok(None),
+    fn current(&mut self, log: &Path, store: &Path) -> Result<Checked, CommandError> {
+        let log = if log.is_dir() {
+            log::verify(&FileDisk::read_only(log), self)
+        } else {
+            LogReport::default()
         };
-        let store = match store {
-            Ok(store) => store,
-            Err(error @ (StoreError::Damaged(_) | StoreError::Format(_))) => {
-                self.finding(Finding::damage(&store_name, 0..0, error.to_string(), RESEED));
-                return Ok(None);
+        let name = store.display().to_string();
+        let read = ClosedStore::read(store).and_then(|files| match preview_states(&files) {
+            Err(error @ StoreError::Format(_)) => Err(error),
+            _ => Ok(files),
+        });
+        let rows = match read {
+            Ok(files) if files.verify(self).is_err() => None,
+            Ok(files) => self.rows(store, files.rows(&[0], &[0xFF]), log.recovered.as_ref()),
+            Err(error @ StoreError::Damaged(_)) => {
+                self.finding(Finding::damage(name, 0..0, error.to_string(), RESEED));
+                None
+            }
+            Err(error @ StoreError::Format(_)) => {
+                self.finding(Finding::other_format(name, error.to_string()));
+                None
             }
             Err(error) => return Err(CommandError::Failed(error.into())),
         };
-        if store.as_ref().is_some_and(|store| store.verify(self).is_err()) {
-            return Ok(None);
+        Ok((log, rows))
+    }
+
+    /// Checks the directory as its conversion would read it.
+    fn release_01(&mut self, data_dir: &DataDir) -> Result<Checked, CommandError> {
+        let name = data_dir.path().display().to_string();
+        let conversion = Conversion::read(data_dir).map_err(|error| {
+            anyhow!("data directory {name} is from release 0.1, and cannot be converted: {error}")
+        })?;
+        let needed = HumanBytes(conversion.needed_bytes());
+        let what = format!("release 0.1 wrote it, and its conversion needs {needed} of free space");
+        self.finding(Finding::note(name, 0..0, what, CONVERT));
+        self.damage_advice = Some(convert::REPAIR_ADVICE);
+        let log =
+            log::verify_as(&FileDisk::read_only(data_dir.log()), RecordLayout::Release01, self);
+        if conversion.store.files().verify(self).is_err() {
+            return Ok((log, None));
         }
+        let rows = self.rows(&data_dir.store(), conversion.store.rows(), Some(&conversion.log));
+        Ok((log, rows))
+    }
+
+    /// Checks the rows, and whether they match the log. `None` if they cannot be read.
+    fn rows(
+        &mut self,
+        dir: &Path,
+        rows: impl Iterator<Item = Result<(Bytes, Bytes), StoreError>>,
+        recovered: Option<&Recovered>,
+    ) -> Option<CheckedRows> {
+        let store_name = dir.display().to_string();
         let (mut check, mut counts) = (RowCheck::default(), BTreeMap::<_, u32>::new());
         let mut report_row = |report: &mut Report, replica: Option<_>, what: String| {
             let count = counts.entry(replica).or_default();
@@ -164,27 +219,25 @@ impl Report {
                 report.damages += 1;
             }
         };
-        let mut visit = |key: &[u8], value: &[u8]| {
-            check.take(key, value, &mut |replica, what| report_row(self, replica, what));
+        for row in rows {
+            match row {
+                Ok((key, value)) => {
+                    check.take(&key, &value, &mut |replica, what| report_row(self, replica, what))
+                }
+                Err(error) => {
+                    self.finding(Finding::damage(&store_name, 0..0, error.to_string(), RESEED));
+                    return None;
+                }
+            }
             self.progress(0);
-            ControlFlow::Continue(())
-        };
-        let visited = store.map_or(Ok(()), |store| store.view()?.scan(&[0], &[0xFF], &mut visit));
-        if let Err(error) = visited {
-            self.finding(Finding::damage(&store_name, 0..0, error.to_string(), RESEED));
-            return Ok(None);
         }
         let rows = check.finish(&mut |replica, what| report_row(self, replica, what));
-        let Some(recovered) = &log.recovered else { return Ok(Some(rows)) };
+        let Some(recovered) = recovered else { return Some(rows) };
         let log_name = dir.with_file_name("log").display().to_string();
         match recovered.identity.clone().map(Identity::decode) {
             Some(Err(error)) => {
-                self.finding(Finding::damage(
-                    &log_name,
-                    0..0,
-                    format!("invalid node identity: {error}"),
-                    REPLACE_NODE,
-                ));
+                let what = format!("another release wrote the node's identity: {error}");
+                self.finding(Finding::other_format(&log_name, what));
             }
             None if rows.rows > 0 => {
                 self.finding(Finding::damage(
@@ -201,7 +254,7 @@ impl Report {
             .into_iter()
             .filter(|(replica, _)| !rows.damaged.contains(replica));
         differing.for_each(|(replica, what)| report_row(self, Some(replica), what));
-        Ok(Some(rows))
+        Some(rows)
     }
 
     fn summary(&mut self, log: &LogReport, rows: Option<&CheckedRows>) -> Result<(), CommandError> {
@@ -219,10 +272,11 @@ impl Report {
             (Some(rows), Some(keys)) => {
                 format!("{} rows, including {} keys", HumanCount(rows), HumanCount(keys))
             }
-            _ => "rows not checked because files are damaged".to_owned(),
+            _ => "rows not checked".to_owned(),
         };
         let found = match self.damages {
             0 => "no damage".to_owned(),
+            count if count == self.unreadable => "some files cannot be read".to_owned(),
             1 => "damage in 1 place".to_owned(),
             count => format!("damage in {} places", HumanCount(count)),
         };
@@ -236,7 +290,9 @@ impl Report {
     }
 
     fn print(&mut self, line: &str) {
-        let printed = self.bar.suspend(|| print_line(line));
+        let printed = self.bar.suspend(|| {
+            if self.json { print_json(line.as_bytes()) } else { print_line(&escape_controls(line)) }
+        });
         if let Err(error) = printed {
             self.output_error.get_or_insert(error);
         }
@@ -263,16 +319,18 @@ impl Audience for Report {
             Weight::Refused => "unreadable",
         };
         *(if finding.weight == Weight::Note { &mut self.notes } else { &mut self.damages }) += 1;
-        let Finding { file, bytes, what, advice, .. } = finding;
+        self.unreadable += u64::from(finding.weight == Weight::Refused);
+        let Finding { weight, file, bytes, what, advice } = finding;
+        let advice = self.damage_advice.filter(|_| weight == Weight::Damage).unwrap_or(advice);
         let line = if self.json {
             json!({ "kind": kind, "file": file, "from": bytes.start, "to": bytes.end, "what": what, "advice": advice }).to_string()
         } else {
-            let place = if bytes.is_empty() {
-                format!("at byte {}", bytes.start)
-            } else {
-                format!("bytes {} to {}", bytes.start, bytes.end)
+            let place = match bytes.end {
+                0 => String::new(),
+                _ if bytes.is_empty() => format!(" at byte {}", bytes.start),
+                end => format!(" bytes {} to {end}", bytes.start),
             };
-            format!("{kind}: {file} {place}: {what}; {advice}")
+            format!("{kind}: {file}{place}: {what}; {advice}")
         };
         self.print(&line);
     }

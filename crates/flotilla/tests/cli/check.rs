@@ -41,8 +41,6 @@ fn check_finds_damage_and_changes_nothing() {
     );
     assert!(cluster.nodes[0].1.stop(), "SIGTERM does not stop the node");
 
-    // This removes files that the node left over.
-    assert_eq!(flotilla(&["check", "--data-dir", dir]).0, 0);
     let before = files(&data_dir);
     let (code, out, error) = flotilla(&["check", "--data-dir", dir]);
     assert_eq!((code, error.as_str()), (0, ""), "{out}");
@@ -66,7 +64,7 @@ fn check_finds_damage_and_changes_nothing() {
     let current = data_dir.join("store/current");
     flip_bit(&segment, 200);
     flip_bit(&current, 9);
-    std::fs::write(data_dir.join("flotilla-data"), "flotilla data-dir, format 9\n")
+    std::fs::write(data_dir.join("flotilla-data"), "flotilla data-dir, formXt 2\n")
         .expect("writable");
     let (code, out, _) = flotilla(&["check", "--data-dir", dir]);
     assert_eq!(code, 1, "{out}");

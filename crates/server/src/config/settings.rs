@@ -44,6 +44,10 @@ pub struct Settings {
     #[arg(long, value_name = "NAME,NAME", env = "FLOTILLA_HOST_NAMES", value_delimiter = ',')]
     #[serde(deserialize_with = "list")]
     pub host_names: Option<Vec<String>>,
+    /// The release whose HTTP API is served where two differ [default: 0.1 if that release created
+    /// the data directory, otherwise 0.2].
+    #[arg(long, value_enum, value_name = "RELEASE", env = "FLOTILLA_API")]
+    pub api: Option<Api>,
     /// Join an existing cluster through any of its nodes. Gives up after 60 s.
     #[arg(long, value_name = "URL,URL", env = "FLOTILLA_JOIN", value_delimiter = ',')]
     #[serde(deserialize_with = "list")]
@@ -140,6 +144,24 @@ pub enum LogFormat {
     #[default]
     Text,
     Json,
+}
+
+/// The values of `--api`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Api {
+    #[value(name = "0.1")]
+    Release01,
+    #[value(name = "0.2")]
+    Release02,
+}
+
+/// In a file, the value may have quotes or not.
+impl<'de> Deserialize<'de> for Api {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Api, D::Error> {
+        let value = toml::Value::deserialize(deserializer)?;
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        Api::from_str(&text, false).map_err(|_| serde::de::Error::custom("expected 0.1 or 0.2"))
+    }
 }
 
 impl Settings {

@@ -173,7 +173,7 @@ function showCluster() {
   byId("summary").textContent =
     `cluster ${cluster.cluster_id.slice(0, 8)} · view of ${cluster.seen_by} · control group ${cluster.control.leader ? `led by ${cluster.control.leader}` : "without a leader"}`;
   showOwnView();
-  showHealth(cluster.health);
+  showHealth(cluster.health_report ?? cluster.health);
   draw("nodes", cluster, drawNodes);
   showTraffic(cluster.nodes.filter((node) => node.state !== "removed"));
   showShards();

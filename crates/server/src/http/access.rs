@@ -84,7 +84,10 @@ pub(super) fn authenticate<B: Backend>(
     headers: &HeaderMap,
     now: Instant,
 ) -> Result<Option<Rc<Caller>>, Problem> {
-    let (header, client_key) = (headers.get(AUTHORIZATION), connection.client_key.get());
+    // Release 0.1 ignored the header, so a proxy may pass on its own.
+    let is_for_us = |header: &&HeaderValue| server.options.api_01.is_none() || has_token(header);
+    let header = headers.get(AUTHORIZATION).filter(is_for_us);
+    let client_key = connection.client_key.get();
     if header.is_none() && client_key.is_none() {
         increment(&server.metrics.without_credentials);
         return Ok((!server.options.require_credentials).then(|| Rc::clone(&server.anyone)));
@@ -138,6 +141,11 @@ fn identify<B: Backend>(
         });
     };
     Ok(Caller { rights, user: Some((name, hash)), kind: CallerKind::Client })
+}
+
+/// Whether the header has a token of Flotilla, even an incomplete one.
+fn has_token(header: &HeaderValue) -> bool {
+    parse_credentials(header.as_bytes()).is_some_and(|text| Token::has_prefix(text.trim()))
 }
 
 fn parse_credentials(header: &[u8]) -> Option<String> {

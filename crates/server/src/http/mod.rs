@@ -8,6 +8,7 @@
 //! their rights.
 
 mod access;
+mod api_01;
 mod backend;
 mod connection;
 mod connections;
@@ -28,6 +29,7 @@ mod stream;
 mod surplus;
 
 pub(crate) use access::USERS_UNKNOWN;
+pub use api_01::Api01;
 pub use backend::Backend;
 pub use options::HttpOptions;
 pub use routes::{join, join_tokens_json, users_json};

@@ -1,5 +1,6 @@
 //! Limits of the HTTP server.
 
+use super::Api01;
 use crate::audit::AuditLog;
 use crate::redis::RedisMetrics;
 use crate::tls::Acceptor;
@@ -12,6 +13,8 @@ use std::time::Duration;
 pub struct HttpOptions {
     /// Host names of this node. Requests for other names get 421.
     pub host_names: Vec<String>,
+    /// Set if the node serves the API of release 0.1.
+    pub api_01: Option<Rc<Api01>>,
     /// Whether requests without credentials get 401. Otherwise they have all rights.
     pub require_credentials: bool,
     /// The token of commands on this machine, which has all rights.
@@ -40,6 +43,7 @@ impl Default for HttpOptions {
     fn default() -> HttpOptions {
         HttpOptions {
             host_names: Vec::new(),
+            api_01: None,
             require_credentials: false,
             local_token: None,
             tls: None,
@@ -57,6 +61,11 @@ impl Default for HttpOptions {
 }
 
 impl HttpOptions {
+    /// Set if `Host` and `Origin` are not checked.
+    pub(super) fn open_to_any_site(&self) -> Option<&Api01> {
+        self.api_01.as_deref().filter(|api| api.serves_any_site())
+    }
+
     /// The time between two checks of all connections, which is also the precision of the timeouts.
     pub(super) fn sweep_interval(&self) -> Duration {
         let shortest = self.head_timeout.min(self.body_timeout).min(self.idle_timeout);

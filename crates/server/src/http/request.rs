@@ -82,15 +82,19 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         began: Instant,
     ) -> Result<HttpRequest<'a, B>, Problem> {
         let host = find_host(&parts.uri, parts.version, &parts.headers)?;
+        let any_site = server.options.open_to_any_site();
         if !host.is_empty() && *server.accepted_host.borrow() != host {
             let parsed = parse_host(host)?;
             // A website has no credentials.
-            if !server.options.require_credentials {
-                check_host(&parsed, &server.options.host_names)?;
+            if !server.options.require_credentials
+                && let Err(unknown) = check_host(&parsed, &server.options.host_names)
+            {
+                let Some(api) = any_site else { return Err(unknown) };
+                api.note_unknown_host(parsed.host());
             }
             host.clone_into(&mut server.accepted_host.borrow_mut());
         }
-        if is_write(&parts.method) {
+        if is_write(&parts.method) && any_site.is_none() {
             check_origin(&parts.headers, host)?;
         }
         // Browsers send no `Origin` for scripts and images.
@@ -99,6 +103,7 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
             .get(SEC_FETCH_SITE)
             .is_some_and(|site| site == "cross-site" || site == "same-site")
             && !route.is_public()
+            && any_site.is_none()
         {
             return Err(Problem::new(
                 ErrorCode::CrossOrigin,

@@ -1,9 +1,11 @@
 //! `GET /v1/cluster` and `GET /v1/locate/{key}`.
 
 use super::unexpected;
+use crate::http::api_01;
 use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
+use bytes::Bytes;
 use flotilla_api::http::{Consistency, decode_key};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::request::{Reply, Request};
@@ -16,18 +18,26 @@ const STATUS_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn status<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let backend = &request.server.backend;
+    let respond = |json: Bytes| {
+        let json = match request.server.options.api_01 {
+            Some(_) => api_01::cluster_status(&json)
+                .map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?,
+            None => json,
+        };
+        Ok(Response::json(StatusCode::OK, json))
+    };
     if request.query.consistency()? == Consistency::Stale {
-        return Ok(Response::json(StatusCode::OK, backend.cluster_view()));
+        return respond(backend.cluster_view());
     }
     let reply = request
         .server
         .request(Request::ClusterStatus, request.time_left()?.min(STATUS_TIME_MAX))
         .await;
-    Ok(match reply {
-        Reply::Status(json) => Response::json(StatusCode::OK, json),
-        Reply::Failed(_) => Response::json(StatusCode::OK, backend.cluster_view()),
-        other => unexpected(other, Outcome::NotApplied),
-    })
+    match reply {
+        Reply::Status(json) => respond(json),
+        Reply::Failed(_) => respond(backend.cluster_view()),
+        other => Ok(unexpected(other, Outcome::NotApplied)),
+    }
 }
 
 pub(super) fn locate<B: Backend>(

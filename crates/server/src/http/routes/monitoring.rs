@@ -51,5 +51,10 @@ pub(super) fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {
 }
 
 pub(super) fn stats<B: Backend>(server: &HttpServer<B>) -> Response {
-    Response::json(StatusCode::OK, server.recent.to_json(&server.backend.name()))
+    let mut response =
+        Response::json(StatusCode::OK, server.recent.to_json(&server.backend.name()));
+    if server.options.open_to_any_site().is_some() {
+        response.headers = &[("access-control-allow-origin", "*")];
+    }
+    response
 }
