@@ -1,8 +1,9 @@
-//! Development tasks: `cargo xtask ci|tidy|golden|sim|fuzz|dist`.
+//! Development tasks: `cargo xtask ci|tidy|golden|sim|fuzz|releases|dist`.
 
 mod dist;
 mod fuzz;
 mod pgo;
+mod releases;
 mod tidy;
 
 use anyhow::{Context, Result, bail};
@@ -15,6 +16,7 @@ const HELP: &str = "usage: cargo xtask TASK
   golden         rewrite the outputs of golden scripts (review the diff like code)
   sim [ARGS]     run the simulation: --seed N, --seeds A..B, --plant FAULT, ...
   fuzz [TARGET]  fuzz all decoders, or one: --short, --minutes N, --stable
+  releases       build the earlier releases, and test upgrades from their binaries
   dist           build the archive, the Debian package, the container image and checksums";
 
 fn main() -> Result<()> {
@@ -27,6 +29,7 @@ fn main() -> Result<()> {
         Some("golden") => golden(),
         Some("dist") => dist::run(),
         Some("fuzz") => fuzz::run(&rest),
+        Some("releases") => releases::run(rest.first().map_or("", String::as_str)),
         Some("sim") => {
             let mut command =
                 vec!["run", "--release", "--quiet", "--package", "flotilla-sim", "--"];

@@ -1,6 +1,6 @@
 //! Runs the curl commands of `docs/api.md`, and compares all responses with the OpenAPI document.
 
-use super::curl::curl_commands;
+use super::curl::{CurlCommand, curl_commands};
 use super::schema::Document;
 use crate::servers::{Server, config, on_one_thread, start};
 use std::collections::BTreeSet;
@@ -21,21 +21,40 @@ async fn document(server: &Server) -> Document {
     Document(serde_json::from_slice(&response.body).expect("JSON"))
 }
 
+/// `42` stands for the current version of the key.
+async fn insert_version(server: &Server, command: &mut CurlCommand) {
+    let own_path = command.target.split('?').next().unwrap_or_default().to_owned();
+    for header in command.headers.iter_mut().filter(|header| header.ends_with("\"42\"")) {
+        let present = server.send("GET", &own_path, &[], b"").await;
+        *header = header
+            .replace("\"42\"", present.header("etag").expect("an earlier command wrote the key"));
+    }
+}
+
+#[test]
+fn examples_of_earlier_releases_keep_their_status() {
+    for examples in [include_str!("examples/29d5a4b.txt"), include_str!("examples/438c30b.txt")] {
+        with_server(async |server| {
+            let commands = curl_commands(examples);
+            assert!(commands.len() > 30);
+            for mut command in commands {
+                insert_version(server, &mut command).await;
+                let headers: Vec<&str> = command.headers.iter().map(String::as_str).collect();
+                let response =
+                    server.send(&command.method, &command.target, &headers, &command.body).await;
+                assert_eq!(response.status, command.status, "{command:?}: {response:?}");
+            }
+        });
+    }
+}
+
 #[test]
 fn curl_commands_have_documented_status() {
     with_server(async |server| {
         let document = document(server).await;
         let mut shown = BTreeSet::new();
         for mut command in curl_commands(include_str!("../../../../docs/api.md")) {
-            // `42` stands for the current version of the key.
-            let own_path = command.target.split('?').next().unwrap_or_default().to_owned();
-            for header in command.headers.iter_mut().filter(|header| header.ends_with("\"42\"")) {
-                let present = server.send("GET", &own_path, &[], b"").await;
-                *header = header.replace(
-                    "\"42\"",
-                    present.header("etag").expect("an earlier command wrote the key"),
-                );
-            }
+            insert_version(server, &mut command).await;
             let headers: Vec<&str> = command.headers.iter().map(String::as_str).collect();
             let response =
                 server.send(&command.method, &command.target, &headers, &command.body).await;

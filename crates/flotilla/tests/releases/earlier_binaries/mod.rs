@@ -1,0 +1,150 @@
+//! Long proofs with the binaries of earlier releases. `cargo xtask releases` builds and runs them.
+
+mod recording;
+mod rolling_upgrade;
+
+use crate::cluster::Cluster;
+use crate::content::{Content, Preserved};
+use crate::stored_data::assert_opens_whole;
+use crate::{RELEASE_01, RELEASE_02, archive, current_binary};
+use flotilla_types::Rng;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Instant;
+
+const CLUSTERS: [&str; 4] = ["one-stopped", "one-killed", "three-stopped", "three-killed"];
+
+fn source_of(release: &str) -> PathBuf {
+    let releases = std::env::var_os("FLOTILLA_RELEASES").expect("run `cargo xtask releases`");
+    PathBuf::from(releases).join(release)
+}
+
+fn binary_of(release: &str) -> PathBuf {
+    source_of(release).join("flotilla")
+}
+
+/// Lets a release write one of [`CLUSTERS`]. In `three-killed`, n3 misses the last writes.
+fn write_cluster(release: &str, name: &str, ballast_mib: u8) -> Cluster {
+    let binary = &binary_of(release);
+    let mut cluster = Cluster::new(if name.starts_with("three") { 3 } else { 1 });
+    cluster.start(binary);
+    let mut content = Content::default();
+    content.write(&cluster, "a");
+    if release != RELEASE_01 {
+        content.write_features_of_02(&cluster, binary);
+    }
+    if ballast_mib > 0 {
+        content.write_ballast(&cluster, ballast_mib);
+    }
+    if name == "three-killed" {
+        cluster.kill(2);
+        cluster.ask("POST /v1/cluster/rebalance?bytes_per_second=32MiB", "", b"");
+    }
+    content.write(&cluster, "b");
+    content.save(&cluster);
+    if name == "one-killed" {
+        cluster.command(binary, "export export.ndjson");
+        if release != RELEASE_01 {
+            cluster.command(binary, "backup all.backup");
+        }
+    }
+    if name.ends_with("stopped") {
+        cluster.stop_all();
+    }
+    cluster.kill_all();
+    cluster
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn clusters_open_whole() {
+    for release in [RELEASE_01, RELEASE_02] {
+        for name in CLUSTERS {
+            let mut cluster = write_cluster(release, name, 160);
+            cluster.start(current_binary());
+            // A retry from before the upgrade takes effect only once.
+            cluster.ask("POST /v1/kv/b/counter/incr", "idempotency-key: b7", b"");
+            assert_opens_whole(&mut cluster);
+            println!("{release} {name}: equal");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn conversion_survives_kills() {
+    let mut rng = Rng::new(1);
+    for name in ["one-killed", "three-killed"] {
+        let mut cluster = write_cluster(RELEASE_01, name, 40);
+        let saved = tempfile::tempdir().expect("a temporary directory");
+        let saved = saved.path().join("cluster.zip");
+        archive::pack(&cluster.path(""), &saved);
+        let duration = {
+            let began = begin_conversion(&mut cluster, 0);
+            cluster
+                .wait_for("the conversion", || cluster.path("n1/api-0.1").exists().then_some(()));
+            began.elapsed()
+        };
+        let mut stages = BTreeMap::<_, u32>::new();
+        for round in 0..20 {
+            cluster.kill_all();
+            std::fs::remove_dir_all(cluster.path("")).expect("the last round");
+            archive::unpack(&saved, &cluster.path(""));
+            let node = round % cluster.size();
+            begin_conversion(&mut cluster, node);
+            std::thread::sleep(duration * (rng.next_u64() % 110) as u32 / 100);
+            cluster.kill_all();
+            let stage = ["api-0.1", "release-0.1", "converting/log", "converting"]
+                .into_iter()
+                .find(|name| cluster.specs[node].data_dir.join(name).exists());
+            *stages.entry(stage).or_default() += 1;
+            if stage == Some("converting") && round % 2 == 0 {
+                cluster.start(&binary_of(RELEASE_01));
+                Content::load(&cluster).verify(&cluster, Preserved::Values);
+                cluster.kill_all();
+            }
+            assert_opens_whole(&mut cluster);
+        }
+        println!("{name}: equal after kills at {stages:?}");
+    }
+}
+
+fn begin_conversion(cluster: &mut Cluster, node: usize) -> Instant {
+    cluster.launch(node, current_binary());
+    cluster
+        .wait_for("a conversion", || cluster.output(node).contains("converting").then(Instant::now))
+}
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn converted_node_serves_old_commands_and_refuses_old_servers() {
+    let old = &binary_of(RELEASE_01);
+    let mut cluster = write_cluster(RELEASE_01, "one-killed", 0);
+    cluster.start(current_binary());
+    for command in [
+        "put k v --ttl 1h",
+        "get k",
+        "del k",
+        "incr n",
+        "scan --prefix a/p",
+        "export again.ndjson",
+        "import export.ndjson",
+        "cluster status",
+        "cluster nodes",
+        "cluster shards",
+        "cluster locate k",
+        "cluster rebalance limit 64MiB",
+    ] {
+        cluster.command(old, command);
+    }
+    cluster.stop_all();
+    let before = archive::fingerprint(&cluster.path("n1"));
+    for release in [RELEASE_01, RELEASE_02] {
+        assert!(cluster.refusal(0, &binary_of(release)).contains("format 2"));
+    }
+    assert_eq!(archive::fingerprint(&cluster.path("n1")), before);
+
+    cluster.specs[0].data_dir.push("release-0.1");
+    cluster.start(old);
+    Content::load(&cluster).verify(&cluster, Preserved::Values);
+}

@@ -1,0 +1,75 @@
+//! Writes the fixtures that do not exist yet. An existing one is never written again.
+
+use super::{CLUSTERS, binary_of, source_of, write_cluster};
+use crate::cluster::Cluster;
+use crate::content::Content;
+use crate::{RELEASE_01, RELEASE_02, archive, current_binary, fixtures, names};
+use std::fs;
+
+#[test]
+#[ignore = "needs the binaries of earlier releases"]
+fn record_missing_fixtures() {
+    for release in [RELEASE_01, RELEASE_02] {
+        for name in CLUSTERS {
+            let ballast_mib = if name == "one-stopped" { 70 } else { 0 };
+            record(release, name, || write_cluster(release, name, ballast_mib));
+        }
+        let list = fixtures(release).join("names.txt");
+        if !list.exists() {
+            let names = names::collect(&binary_of(release), &source_of(release));
+            let lines: String = names.into_iter().map(|name| name + "\n").collect();
+            fs::write(list, lines).expect("a new file");
+        }
+    }
+    record(RELEASE_01, "one-ruined", || refused_by_02("one-killed", &[0]));
+    record(RELEASE_01, "three-refused", || refused_by_02("three-killed", &[1, 2]));
+    record(RELEASE_01, "one-recovered", recovered);
+    record("level-2", "three-converted", converted);
+}
+
+fn record(release: &str, name: &str, write: impl FnOnce() -> Cluster) {
+    let file = fixtures(release).join(format!("{name}.zip"));
+    if !file.exists() {
+        fs::create_dir_all(fixtures(release)).expect("a writable source tree");
+        archive::pack(&write().path(""), &file);
+    }
+}
+
+fn refused_by_02(name: &str, nodes: &[usize]) -> Cluster {
+    let cluster = write_cluster(RELEASE_01, name, 0);
+    for node in nodes {
+        cluster.refusal(*node, &binary_of(RELEASE_02));
+    }
+    cluster
+}
+
+/// The last of three nodes. Its rows are stored under the ids of earlier replicas.
+fn recovered() -> Cluster {
+    let binary = &binary_of(RELEASE_01);
+    let mut cluster = write_cluster(RELEASE_01, "three-killed", 0);
+    for spec in cluster.specs.split_off(1) {
+        fs::remove_dir_all(spec.data_dir).expect("a data directory");
+    }
+    cluster.launch(0, binary);
+    let recover = || cluster.try_command(binary, "cluster recover --yes").0;
+    cluster.wait_for("a recovery", || (recover() == 0).then_some(()));
+    let mut content = Content::load(&cluster);
+    content.write(&cluster, "c");
+    content.save(&cluster);
+    cluster.kill_all();
+    cluster
+}
+
+/// Its logs have converted entries, and new ones after them.
+fn converted() -> Cluster {
+    let mut cluster = write_cluster(RELEASE_01, "three-killed", 0);
+    cluster.start(current_binary());
+    let mut content = Content::load(&cluster);
+    content.write_features_of_02(&cluster, current_binary());
+    content.save(&cluster);
+    cluster.kill_all();
+    for spec in &cluster.specs {
+        fs::remove_dir_all(spec.data_dir.join("release-0.1")).expect("the old files");
+    }
+    cluster
+}

@@ -1,0 +1,26 @@
+//! The two promises to users of earlier releases: their data opens whole, and their programs keep
+//! working. `fixtures/README.md` describes the recorded files.
+#![expect(clippy::disallowed_methods, reason = "tests of processes need clocks and files")]
+
+mod api_01;
+mod archive;
+mod cluster;
+mod content;
+mod earlier_binaries;
+mod names;
+mod refusals;
+mod replicas;
+mod stored_data;
+
+use std::path::{Path, PathBuf};
+
+const RELEASE_01: &str = "29d5a4b";
+const RELEASE_02: &str = "438c30b";
+
+fn current_binary() -> &'static Path {
+    Path::new(env!("CARGO_BIN_EXE_flotilla"))
+}
+
+fn fixtures(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/fixtures").join(release)
+}

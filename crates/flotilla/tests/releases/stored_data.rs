@@ -1,0 +1,108 @@
+//! Directories, backups and exports that earlier releases wrote.
+
+use crate::cluster::Cluster;
+use crate::content::{Content, Preserved};
+use crate::{RELEASE_01, RELEASE_02, archive, current_binary, replicas};
+
+/// Starts the stopped nodes with this release, and compares them with their content.
+pub(crate) fn assert_opens_whole(cluster: &mut Cluster) {
+    let content = Content::load(cluster);
+    cluster.start(current_binary());
+    content.verify(cluster, Preserved::Versions);
+    cluster.kill_all();
+    cluster.start(current_binary());
+    content.verify(cluster, Preserved::Versions);
+    content.verify_state(cluster);
+    replicas::verify(cluster);
+}
+
+fn assert_fixtures_open(release: &str, names: &[&str]) {
+    for name in names {
+        assert_opens_whole(&mut Cluster::unpack(release, name));
+    }
+}
+
+#[test]
+fn single_node_of_01_opens_whole() {
+    assert_fixtures_open(RELEASE_01, &["one-stopped", "one-killed"]);
+}
+
+#[test]
+fn three_nodes_of_01_open_whole() {
+    assert_fixtures_open(RELEASE_01, &["three-stopped", "three-killed"]);
+}
+
+#[test]
+fn nodes_of_01_open_whole_after_02_refused_them() {
+    assert_fixtures_open(RELEASE_01, &["three-refused"]);
+}
+
+#[test]
+fn recovered_node_of_01_opens_whole() {
+    assert_fixtures_open(RELEASE_01, &["one-recovered"]);
+}
+
+#[test]
+fn single_node_of_02_opens_whole() {
+    assert_fixtures_open(RELEASE_02, &["one-stopped", "one-killed"]);
+}
+
+#[test]
+fn three_nodes_of_02_open_whole() {
+    assert_fixtures_open(RELEASE_02, &["three-stopped", "three-killed"]);
+}
+
+#[test]
+fn converted_nodes_of_level_2_open_whole() {
+    assert_fixtures_open("level-2", &["three-converted"]);
+}
+
+#[test]
+fn log_of_01_rebuilds_a_missing_store() {
+    let mut cluster = Cluster::unpack(RELEASE_01, "one-killed");
+    std::fs::remove_dir_all(cluster.path("n1/store")).expect("a store");
+    assert_opens_whole(&mut cluster);
+}
+
+#[test]
+fn interrupted_conversion_begins_again_and_keeps_the_old_files() {
+    let mut cluster = Cluster::unpack(RELEASE_01, "one-stopped");
+    let old_files = |cluster: &Cluster, dir: &str| {
+        let parts =
+            ["log", "store"].map(|part| archive::fingerprint(&cluster.path(dir).join(part)));
+        parts.into_iter().flat_map(|part| part.into_values()).collect::<Vec<_>>()
+    };
+    let before = old_files(&cluster, "n1");
+    archive::unpack(&crate::fixtures(RELEASE_02).join("one-killed.zip"), &cluster.path("other"));
+    std::fs::rename(cluster.path("other/n1"), cluster.path("n1/converting")).expect("a leftover");
+    assert_opens_whole(&mut cluster);
+    assert_eq!(old_files(&cluster, "n1/release-0.1"), before);
+}
+
+#[test]
+fn directory_of_02_keeps_its_marker_until_the_upgrade_ends() {
+    let mut cluster = Cluster::unpack(RELEASE_02, "one-killed");
+    cluster.start(current_binary());
+    let marker = || std::fs::read_to_string(cluster.path("n1/flotilla-data")).expect("a marker");
+    let end = || cluster.json("/v1/cluster")["upgrade"]["earlier_release_until_ms"].as_u64();
+    cluster.wait_for("a scheduled upgrade", end);
+    assert_eq!(marker(), "flotilla data-dir, format 1\n");
+    cluster.finish_upgrade();
+    assert_eq!(marker(), "flotilla data-dir, format 2\n");
+}
+
+#[test]
+fn exports_and_backups_load_whole() {
+    for (release, command, file, preserved) in [
+        (RELEASE_01, "import", "export.ndjson", Preserved::Values),
+        (RELEASE_02, "import", "export.ndjson", Preserved::Deadlines),
+        (RELEASE_02, "restore", "all.backup", Preserved::Versions),
+    ] {
+        let source = Cluster::unpack(release, "one-killed");
+        let mut cluster = Cluster::new(1);
+        cluster.start(current_binary());
+        std::fs::copy(source.path(file), cluster.path(file)).expect("a copy");
+        cluster.command(current_binary(), &format!("{command} {file}"));
+        Content::load(&source).verify(&cluster, preserved);
+    }
+}
