@@ -2,11 +2,12 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
 use flotilla_api::http::{
     BatchOp, DELETE_RANGE_PARAMETERS, Item, LIMIT_MAX, PutOp, Query, SCAN_PARAMETERS,
-    ScanParameters, accepts_ndjson, decode_key, decode_segment, encode_key, increment_response,
-    parse_batch, parse_if_match, parse_if_none_match, parse_range, parse_transaction, put_response,
-    scan_page, write_etag, write_item,
+    ScanParameters, SharedItem, accepts_ndjson, decode_key, decode_segment, encode_key,
+    increment_response, parse_batch, parse_if_match, parse_if_none_match, parse_range,
+    parse_transaction, put_response, scan_response, write_etag, write_item,
 };
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_types::{Change, Key, Mutation, RequestId, Timestamp, Version};
@@ -133,7 +134,11 @@ pub(super) fn json_answers(input: &[u8]) {
     is_json(put_response(&key, version));
     is_json(increment_response(i64::from(tail.len() as u32), version));
     let item = Item { key: &key, version, value: Some(tail), expires_at: Some(Timestamp(7)) };
-    is_json(scan_page([item, Item { value: None, ..item }].into_iter(), Some("c")));
+    let value = Bytes::copy_from_slice(tail);
+    let shared =
+        SharedItem { key: &key, version, value: Some(&value), expires_at: item.expires_at };
+    let items = [shared, SharedItem { value: None, ..shared }];
+    is_json(scan_response(items.into_iter(), Some("c")).flatten().collect());
     let mut json = Vec::new();
     write_item(&mut json, &item);
     let item = is_json(json);

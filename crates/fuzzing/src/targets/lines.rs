@@ -1,8 +1,11 @@
-//! The lines that `flotilla import` reads from files.
+//! The lines of an export, and the files that `flotilla import` reads.
 
+use flotilla::input::{InputOptions, Records};
 use flotilla::item::Item;
 use flotilla_api::http::write_item;
+use flotilla_api::text::BinaryFormat;
 use flotilla_types::{Key, Version};
+use std::io::Cursor;
 
 pub(super) fn ndjson_line(input: &[u8]) {
     let Ok(item) = Item::parse(input.to_vec()) else { return };
@@ -30,4 +33,31 @@ pub(super) fn ndjson_line_seeds() -> Vec<Vec<u8>> {
         "{\"error\":{\"status\":503,\"detail\":\"no quorum\"}}",
     ];
     lines.iter().map(|line| line.as_bytes().to_vec()).collect()
+}
+
+pub(super) fn import_file(input: &[u8]) {
+    // A decompressor allocates the window that its input asks for.
+    if BinaryFormat::detect(input).is_some() {
+        return;
+    }
+    let bytes = Box::new(Cursor::new(input.to_vec()));
+    let Ok(mut records) = Records::open(bytes, &InputOptions::default()) else { return };
+    let mut line = 1;
+    while let Ok(Some(record)) = records.read() {
+        assert!(record.line >= line && Key::new(record.key).is_ok());
+        line = record.line;
+    }
+}
+
+pub(super) fn import_file_seeds() -> Vec<Vec<u8>> {
+    let files = [
+        "\u{feff}Title\r\nkey; value; expires_at_ms\r\nä; \"1\n\"\"\"; 4.102444800000E+12\r\n",
+        "sep=|\nvalue_b64|key\n/w==|a\n",
+        r#"[{"key":"ä","flags":1,"value":"MQ=="}]"#,
+        r#"{"header":{},"kvs":[{"key":"YQ==","lease":1}],"more":true,"count":2}"#,
+    ];
+    let mut seeds = ndjson_line_seeds();
+    seeds.extend(files.map(Vec::from));
+    seeds.push(files[0].encode_utf16().flat_map(u16::to_le_bytes).collect());
+    seeds
 }

@@ -18,6 +18,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "batch", run: api::batch, seeds: api::batch_seeds },
     Target { name: "redis", run: redis::commands, seeds: redis::commands_seeds },
     Target { name: "ndjson_line", run: lines::ndjson_line, seeds: lines::ndjson_line_seeds },
+    Target { name: "import_file", run: lines::import_file, seeds: lines::import_file_seeds },
     Target { name: "log_record", run: storage::log_record, seeds: storage::log_record_seeds },
     Target { name: "log_recovery", run: storage::log_recovery, seeds: storage::log_recovery_seeds },
     Target { name: "mutations", run: node::mutations, seeds: node::mutations_seeds },
