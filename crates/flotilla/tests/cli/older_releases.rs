@@ -80,6 +80,14 @@ fn problems_of_release_0_1_set_the_health_level() {
 }
 
 #[test]
+fn release_0_1_is_reported_as_open_to_the_network() {
+    let [mut status, ..] = statuses();
+    status["nodes"][0]["peer"] = "192.0.2.1:7071".into();
+    let (_, out, _) = flotilla(&["cluster", "status", &serve(status)]);
+    assert!(out.contains("anyone on the network has full access"), "{out}");
+}
+
+#[test]
 fn doctor_warns_of_the_api_of_0_1() {
     let [_, current, converted] = statuses();
     let (code, out, error) = flotilla(&["doctor", &serve(converted)]);

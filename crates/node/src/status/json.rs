@@ -35,6 +35,10 @@ impl ClusterStatus {
         let unrestricted = json!({"paused": false, "bytes_per_second": 0, "throttled": false});
         fields.entry("rebalancing").or_insert(unrestricted);
         let mut status: ClusterStatus = serde_json::from_value(fields.into())?;
+        // 0.1 has no TLS.
+        for node in &mut status.nodes {
+            node.plain_links = true;
+        }
         status.derive_health();
         Ok(status)
     }

@@ -382,6 +382,11 @@ fn versions(facts: &Facts) -> Judgement {
 }
 
 fn rebalancing(facts: &Facts) -> Judgement {
+    // Release 0.1 does not report it.
+    let mut versions = facts.responses().filter_map(|(_, node)| node.version());
+    if versions.any(|version| version.starts_with("0.1.")) {
+        return (Vec::new(), None);
+    }
     let problem = || ("paused".to_owned(), "run `flotilla cluster rebalance resume`".to_owned());
     (facts.status.rebalancing.paused.then(problem).into_iter().collect(), Some("on".to_owned()))
 }
