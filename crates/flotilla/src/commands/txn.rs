@@ -41,6 +41,7 @@ impl TxnArgs {
             }
             _ => read_standard_input().context("cannot read standard input")?,
         };
+        check_start(&json)?;
         let mut request = Request::new(Method::POST, "/v1/txn").body(json);
         if let Some(key) = self.idempotency_key {
             request = request.header("idempotency-key", key);
@@ -55,6 +56,17 @@ impl TxnArgs {
             Err(anyhow!("a condition is false, so \"then\" did not run").into())
         }
     }
+}
+
+/// Names the usual remains of copying, for which a JSON parser only reports a position.
+fn check_start(json: &str) -> Result<(), CommandError> {
+    let stray = match json.trim_start().as_bytes() {
+        [b'`', b'`', b'`', ..] => "a Markdown code fence",
+        [b'/', b'/' | b'*', ..] | [b'#', ..] => "a comment",
+        [b'\'', ..] => "a single quote",
+        _ => return Ok(()),
+    };
+    Err(CommandError::Usage(format!("the transaction starts with {stray}: keep only the JSON")))
 }
 
 fn read_standard_input() -> anyhow::Result<String> {

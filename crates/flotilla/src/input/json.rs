@@ -174,7 +174,8 @@ impl JsonReader {
             }
             ("more", "false") | ("kvs", "null") => {}
             ("header", header) if header.starts_with('{') => {}
-            ("count", count) if count.parse::<u64>().is_ok() => {}
+            // etcd's HTTP gateway writes numbers as strings.
+            ("count", count) if count.trim_matches('"').parse::<f64>().is_ok() => {}
             _ => bail!(
                 "line {line}: the input starts like an export of etcd, but `{}` does not fit: \
                  choose with --format json or --format map",

@@ -36,15 +36,12 @@ const FOREIGN_FIELDS: [(Dialect, &str, Option<&str>); 10] = [
 pub(super) struct Object<'a>(Vec<(Text<'a>, &'a RawValue)>);
 
 impl Object<'_> {
-    /// Recognizes a store by a number that it writes into every record.
+    /// Recognizes a store by a field that it writes into every record.
     pub(super) fn dialect(&self) -> Dialect {
-        let has_number = |wanted: &str| {
-            self.fields()
-                .any(|(name, json)| is_same_name(name, wanted) && json.get().parse::<u64>().is_ok())
-        };
-        if has_number("flags") {
+        let has = |wanted: &str| self.fields().any(|(name, _)| is_same_name(name, wanted));
+        if has("flags") {
             Dialect::Consul
-        } else if self.fields().any(|(name, _)| is_same_name(name, "mod_revision")) {
+        } else if has("mod_revision") {
             Dialect::Etcd
         } else {
             Dialect::Plain
@@ -74,7 +71,8 @@ impl Object<'_> {
                     let Some((.., warning)) = FOREIGN_FIELDS.iter().find(is_this) else {
                         return Err(self.unknown_field(name, json, options));
                     };
-                    let is_in_use = !matches!(json.get(), "0" | "null" | "\"\"" | "\"default\"");
+                    let is_in_use =
+                        !matches!(json.get().trim_matches('"'), "0" | "null" | "" | "default");
                     if is_in_use && let Some(warning) = warning {
                         warnings.add(line, warning);
                     }

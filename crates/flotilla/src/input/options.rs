@@ -37,7 +37,7 @@ pub struct InputOptions {
     #[arg(long)]
     pub(super) no_quotes: bool,
     /// Tables: what to do with spaces around a cell that has no quotes.
-    #[arg(long)]
+    #[arg(long, value_name = "ACTION")]
     pub(super) spaces: Option<Spaces>,
     /// Tables: what to do with the last row, which may be a total.
     #[arg(long, value_name = "ACTION")]

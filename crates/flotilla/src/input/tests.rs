@@ -56,6 +56,8 @@ fn every_shape_is_read_in_every_encoding_and_with_every_line_end() {
         "[{'LockIndex':0,'Key':'a','Flags':0,'Value':'w7wsIDE='},{'Key':'b','Flags':0}]",
         "{'header':{},'kvs':[{'key':'YQ==','value':'w7wsIDE='},\n{'key':'Yg=='}],'count':2}",
         "{'key':'YQ==','mod_revision':2,'value':'w7wsIDE='}\n{'key':'Yg==','mod_revision':3}",
+        "[{'key':'a','flags':'0','value':'w7wsIDE='},{'key':'b','flags':null,'value':null}]",
+        "{'count':'2','kvs':[{'key':'YQ==','value':'w7wsIDE='},{'key':'Yg==','lease':'0'}]}",
         "key,value\na,'ü, 1'\nb,\n",
         "key, value\na, 'ü, 1'\nb, \n",
         "'KEY';'Value ';\na;ü, 1;\n;;\n  \nb;;\n;;",
@@ -114,7 +116,7 @@ fn ambiguous_input_names_the_flag_that_settles_it() {
         (br#"{"key":"a","value":null}"#, "--json-values", "a=null"),
         (br#"{"name":"a","value":"1"}"#, "--key-field name", "a=1"),
         (br#"{"a":"1"}"#, "--format map", "a=1"),
-        (br#"{"count":"1"}"#, "--format map", "count=1"),
+        (br#"{"count":"x"}"#, "--format map", "count=x"),
         (br#"{"key":"a","flags":0,"value":"1"}"#, "--format json --ignore-field flags", "a=1"),
     ] {
         assert_refused(input, "", flags.split(' ').next().expect("a flag"));

@@ -103,6 +103,10 @@ fn txn_reads_any_unicode() {
     }
     let (code, _, error) = cluster.pipe(b"{\n\"\xfc\"}", &["txn"]);
     assert!(code == 1 && error.contains("line 2 is not UTF-8"), "{error}");
+    for (input, cause) in [("```json\n{}\n```", "code fence"), ("// pay\n{}", "a comment")] {
+        let (code, _, error) = cluster.pipe(input.as_bytes(), &["txn"]);
+        assert!(code == 2 && error.contains(cause), "{error}");
+    }
 }
 
 #[test]
