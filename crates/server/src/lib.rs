@@ -7,6 +7,7 @@
 //! - `driver`: the loop; `threads`: log, store and slow reads
 //! - [`http`]: the HTTP server; [`redis`]: the Redis listener; [`admission`]: limits for requests; [`handle`]: requests to the node
 //! - [`peer`]: links to other nodes; [`metrics`]: the text of `/metrics`
+//! - [`output`]: queues for standard output and standard error
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
 
 pub mod admission;

@@ -17,6 +17,7 @@ use crate::handle::{DriverStats, NodeHandle, Shared};
 use crate::http::{self, Api01, HttpOptions};
 use crate::https_ready;
 use crate::join::JoinError;
+use crate::listener::{listen, listen_for_clients};
 use crate::local_access::LocalAccess;
 use crate::mailbox::{Inbox, Mailbox};
 use crate::peer::{self, LinkOptions, Links};
@@ -46,7 +47,6 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -134,12 +134,16 @@ pub async fn run(
     on_started: impl FnOnce(&Started),
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServerError> {
-    let (http_listener, http_address) = listen("--http-addr", config.http_addr)?;
+    let (http_listener, http_address) =
+        listen_for_clients("--http-addr", config.http_addr, &config.aliases)?;
     let (peer_listener, peer_address) = listen("--peer-addr", config.peer_addr)?;
     let redis = config
         .redis
         .as_ref()
-        .map(|redis| listen("--resp-addr", redis.address).map(|bound| (redis, bound)))
+        .map(|redis| {
+            listen_for_clients("--resp-addr", redis.address, &config.aliases)
+                .map(|bound| (redis, bound))
+        })
         .transpose()?;
     let advertised = |given: &Option<String>, bound: SocketAddr| {
         given.clone().unwrap_or_else(|| bound.to_string())
@@ -389,29 +393,6 @@ pub fn serve_blocking(
     // A name lookup that hangs must not keep the process alive.
     runtime.shutdown_background();
     result
-}
-
-fn listen(
-    setting: &'static str,
-    address: SocketAddr,
-) -> Result<(TcpListener, SocketAddr), ServerError> {
-    let refuse = |error: io::Error| {
-        let reason = match error.kind() {
-            io::ErrorKind::AddrInUse => {
-                "it is in use by another process; stop that process or choose another port"
-                    .to_owned()
-            }
-            io::ErrorKind::AddrNotAvailable => "it is not an address of this machine".to_owned(),
-            io::ErrorKind::PermissionDenied => {
-                "permission denied; ports below 1024 need privileges".to_owned()
-            }
-            _ => error.to_string(),
-        };
-        ServerError::Bind { setting, address, reason }
-    };
-    let listener = peer::bind(address).map_err(refuse)?;
-    let bound = listener.local_addr().map_err(refuse)?;
-    Ok((listener, bound))
 }
 
 fn duplicate_error(reason: &str, config: &ServerConfig) -> String {

@@ -57,8 +57,9 @@ fn node_serves_with_failing_output() {
 #[test]
 fn failed_node_exits_with_blocked_output() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let node = spec("n1", dir.path(), None);
-    let _taken = TcpListener::bind(node.http).expect("a free port");
+    let mut node = spec("n1", dir.path(), None);
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    node.http = taken.local_addr().expect("bound");
     let (output, _reader) = blocked_stream();
     let mut process = start_with_output(&node, output);
     assert_eq!(wait_for("exit", || process.try_wait().expect("our child")).code(), Some(1));

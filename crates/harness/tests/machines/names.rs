@@ -182,3 +182,21 @@ fn command_works_right_after_the_start_of_a_secure_node() {
     let (code, output) = machines.command(0, "flotilla user create admin --admin");
     assert_eq!(code, Some(0), "{output}");
 }
+
+#[test]
+#[ignore = "needs root, iproute2 and IPv6"]
+fn node_on_localhost_listens_on_all_its_addresses() {
+    let mut machines = Machines::create(1);
+    machines.set_hosts("::1 localhost\n127.0.0.1 localhost\n");
+    let line = "flotilla serve --http-addr localhost:7070 --resp-addr localhost:6380";
+    machines.start(0, &with_names(line), "has created");
+    for command in [
+        "put k v",
+        "get k --endpoint [::1]:7070",
+        "bench put --ops 5 --warmup 0s -c 1 --endpoint localhost:7070",
+        "bench put --ops 5 --warmup 0s -c 1 --redis 127.0.0.1:6380",
+    ] {
+        let (code, output) = machines.command(0, &format!("flotilla {command} --timeout 30s"));
+        assert_eq!(code, Some(0), "{command}: {output}");
+    }
+}

@@ -244,7 +244,7 @@ impl Links {
         }
     }
 
-    /// Sets the peers and their addresses. The address in a connected peer's hello takes precedence.
+    /// Sets the peers and their addresses. The hello of a connected peer takes precedence.
     pub fn set_peers(&self, desired: Vec<(NodeId, PeerAddress)>) {
         let desired: BTreeMap<NodeId, PeerAddress> =
             desired.into_iter().filter(|(node, _)| *node != self.0.options.node).collect();
