@@ -93,17 +93,36 @@ fn describe(error: &toml::de::Error, text: &str) -> String {
     let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return message };
     let index = before.matches('\n').count();
     let line = text.lines().nth(index).unwrap_or_default();
-    let (key, value) = line.split_once('=').unwrap_or((line, ""));
-    let key = key.trim();
-    // The parser takes a token for a misspelled `false`, and an address for a number.
-    let is_bare = !value.trim().is_empty() && !value.contains(['"', '\'', '[']);
-    if is_setting(key) && is_bare && line.parse::<toml::Table>().is_err() {
-        "expected text in quotes, a number, true or false".clone_into(&mut message);
+    let key = line.split('=').next().unwrap_or_default().trim();
+    if text.parse::<toml::Table>().is_err()
+        && let Some(advice) = syntax_advice(line)
+    {
+        advice.clone_into(&mut message);
     }
     if is_setting(key) {
         format!("line {}, {key}: {message}", index + 1)
     } else {
         format!("line {}: {message}", index + 1)
+    }
+}
+
+/// Explains the mistakes for which the parser's message misleads.
+fn syntax_advice(line: &str) -> Option<&'static str> {
+    if line.parse::<toml::Table>().is_ok() {
+        return None;
+    }
+    let value = line.split_once('=').map_or("", |(_, value)| value.trim());
+    if line.trim_start().starts_with("```") {
+        Some("remove this Markdown code fence")
+    } else if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
+        Some("replace the no-break or other special space with an ordinary one")
+    } else if value.starts_with(['“', '”', '„', '‘', '’']) {
+        Some("replace the curly quotes with straight ones")
+    } else if !value.is_empty() && !value.contains(['"', '\'', '[']) {
+        // The parser takes a token for a misspelled `false`, and an address for a number.
+        Some("expected text in quotes, a number, true or false")
+    } else {
+        None
     }
 }
 
