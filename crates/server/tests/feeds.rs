@@ -338,3 +338,15 @@ fn backups_and_restores_share_a_limit_of_memory() {
         server.stop().await;
     });
 }
+
+#[test]
+fn event_has_no_character_that_clients_take_for_a_line_end() {
+    on_one_thread(async |directory| {
+        let server = start(config(directory.path(), |_| ())).await.expect("a start");
+        server.put("a", "Å€\u{85}\u{2028}\u{2029}").await;
+        let mut events = Events::open(&server, "initial=true", None).await;
+        events.expect("reset").await;
+        events.expect(r#"put {"key":"a","value":"Å€\u0085\u2028\u2029""#).await;
+        server.stop().await;
+    });
+}

@@ -7,6 +7,10 @@ use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use std::borrow::Cow;
 
+/// JSON allows these in strings, but clients such as Python's `iter_lines` take them for line ends.
+const LINE_BREAKS: [(&str, &str); 3] =
+    [("\u{85}", r"\u0085"), ("\u{2028}", r"\u2028"), ("\u{2029}", r"\u2029")];
+
 /// A string that is borrowed if it has no escapes. Inside an `Option`, serde borrows only through a newtype.
 #[derive(Deserialize)]
 pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
@@ -72,11 +76,31 @@ pub(super) fn escaped_length(text: &[u8]) -> usize {
         ..0x20 => 6,
         _ => 1,
     };
-    text.iter().map(length).sum()
+    let added: usize = line_breaks(text).map(|(_, raw, escaped)| escaped.len() - raw.len()).sum();
+    text.iter().map(length).sum::<usize>() + added
 }
 
-/// Appends a part of a string. It may begin and end inside a character.
-pub(super) fn write_escaped(out: &mut Vec<u8>, mut rest: &[u8]) {
+/// The position of each of the [`LINE_BREAKS`] in a text, with its entry.
+fn line_breaks(text: &[u8]) -> impl Iterator<Item = (usize, &'static str, &'static str)> {
+    memchr::memchr2_iter(0xc2, 0xe2, text).filter_map(move |at| {
+        let mut entries = LINE_BREAKS.into_iter();
+        let (raw, escaped) = entries.find(|(raw, _)| text[at..].starts_with(raw.as_bytes()))?;
+        Some((at, raw, escaped))
+    })
+}
+
+/// Appends whole UTF-8 characters of a string.
+pub(super) fn write_escaped(out: &mut Vec<u8>, text: &[u8]) {
+    let mut written = 0;
+    for (at, raw, escaped) in line_breaks(text) {
+        escape_ascii(out, &text[written..at]);
+        out.extend_from_slice(escaped.as_bytes());
+        written = at + raw.len();
+    }
+    escape_ascii(out, &text[written..]);
+}
+
+fn escape_ascii(out: &mut Vec<u8>, mut rest: &[u8]) {
     while let Some(position) =
         rest.iter().position(|&byte| byte < 0x20 || byte == b'"' || byte == b'\\')
     {

@@ -92,7 +92,12 @@ impl Deferred {
     }
 
     fn encode_part(&mut self, out: &mut Vec<u8>) {
-        let part = self.rest.split_to(self.rest.len().min(PIECE_BYTES));
+        let mut end = self.rest.len().min(PIECE_BYTES);
+        let continues_character = |byte: &u8| byte & 0xc0 == 0x80;
+        while self.is_utf8 && self.rest.get(end).is_some_and(continues_character) {
+            end += 1;
+        }
+        let part = self.rest.split_to(end);
         if self.is_utf8 {
             write_escaped(out, &part);
         } else {
@@ -108,7 +113,8 @@ mod tests {
     #[test]
     fn pieces_equal_the_whole_encoding() {
         let ascii: Vec<u8> = (0..128).collect();
-        let large = [ascii.repeat(999), "a🚢".repeat(30_000).into(), vec![255; 100_001]];
+        let large =
+            [ascii.repeat(999), "\u{2028}\u{85}€🚢a".repeat(30_000).into(), vec![255; 100_001]];
         let small = std::iter::repeat_n(vec![0; 10_000], 50).chain([vec![], vec![255]]);
         let mut pieces = Pieces::default();
         let mut whole = Vec::new();
