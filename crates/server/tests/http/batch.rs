@@ -64,8 +64,8 @@ fn different_keys_are_written_in_parallel() {
 #[test]
 fn reads_in_parallel_and_their_bytes_are_limited() {
     with_server(HttpOptions::default(), |server| async move {
-        let gets: Vec<Value> = (0..300).map(|n| json!({"get":{"key":format!("k{n}")}})).collect();
-        assert_eq!(batch(&server, json!(gets)).await.len(), 300);
+        let gets: Vec<Value> = (0..3_000).map(|n| json!({"get":{"key":format!("k{n}")}})).collect();
+        assert_eq!(batch(&server, json!(gets)).await.len(), 3_000);
         assert_eq!(server.node.in_flight_max.get(), 64);
         server
             .node
@@ -184,5 +184,19 @@ fn response_in_pieces_has_a_length_and_keeps_its_connection() {
         let page = client.request(&format!("GET /v1/kv {rest}\r\n")).await;
         assert_eq!(page.json()["items"][0]["value"], value);
         assert_eq!(head.header("content-length"), Some(&*page.body.len().to_string()));
+    });
+}
+
+#[test]
+fn gets_share_a_request_but_fail_alone() {
+    with_server(HttpOptions::default(), |server| async move {
+        server.node.rows.borrow_mut().insert(b"a".to_vec(), (Version(1), "v".into()));
+        let statuses = async |keys: [&str; 3]| {
+            let results = batch(&server, json!(keys.map(|key| json!({"get": {"key": key}})))).await;
+            Vec::from_iter(results.iter().map(|result| result["status"].clone()))
+        };
+        assert_eq!(statuses(["b", "a", "c"]).await, [404, 200, 404]);
+        assert_eq!(server.node.seen.borrow().len(), 1);
+        assert_eq!(statuses(["a", "fail-damaged", "c"]).await, [200, 500, 404]);
     });
 }

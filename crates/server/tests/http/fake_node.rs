@@ -159,20 +159,24 @@ impl FakeNode {
         }
     }
 
-    /// Reads a part with one get.
+    /// Reads a part that has only gets.
     fn read(&self, part: &Part) -> Reply {
-        let result = match self.reply(Request::Get { key: part.transaction.then[0].key().clone() })
-        {
-            Reply::Value { value, .. } if value.len() > part.value_bytes_max as usize => {
-                return Reply::Shard(ShardReply::NeedsSpace(value.len() as u64));
-            }
-            Reply::Value { version, value, expires_at } => {
-                OperationResult::Value { version, value, expires_at }
-            }
-            Reply::Absent => OperationResult::Absent,
-            failed => return failed,
-        };
-        let vote = Vote { holds: true, then: vec![result], otherwise: Vec::new() };
+        let mut vote = Vote { holds: true, ..Vote::default() };
+        let mut bytes = 0;
+        for key in part.transaction.keys() {
+            let reply = self.reply(Request::Get { key: key.clone() });
+            bytes += reply.value_bytes() as u64;
+            vote.then.push(match reply {
+                Reply::Value { version, value, expires_at } => {
+                    OperationResult::Value { version, value, expires_at }
+                }
+                Reply::Absent => OperationResult::Absent,
+                failed => return failed,
+            });
+        }
+        if bytes > part.value_bytes_max.into() {
+            return Reply::Shard(ShardReply::NeedsSpace(bytes));
+        }
         Reply::Shard(ShardReply::Read { stamp: 0, vote: Some(vote) })
     }
 

@@ -1,4 +1,4 @@
-//! `POST /v1/batch`: each operation becomes one request to the node.
+//! `POST /v1/batch`: each write becomes one request to the node. Gets may share one.
 //!
 //! Operations on the same key run in order, those on different keys in parallel. The operations that arrive in one turn
 //! of a shard's leader share one Raft entry. After a write with an unknown outcome, the batch does not write that key
@@ -47,6 +47,18 @@ struct Batch<B> {
 /// The operations on one key, with their places in the batch.
 type Chain = Vec<(usize, BatchOp)>;
 
+enum Job {
+    Chain(Chain),
+    /// Gets in one shard whose keys have no other operation, with their places.
+    Gets(Vec<(usize, Key)>),
+}
+
+enum JobEnd {
+    Results(Vec<(usize, BatchResult)>),
+    /// These jobs replace it.
+    Divided(Vec<Job>),
+}
+
 pub(super) async fn batch<B: Backend>(
     request: &HttpRequest<'_, B>,
     body: &mut RequestBody,
@@ -88,16 +100,24 @@ pub(super) async fn batch<B: Backend>(
 async fn run<B: Backend>(batch: Batch<B>, ops: Vec<BatchOp>) -> Vec<BatchResult> {
     let batch = Rc::new(batch);
     let mut results: Vec<BatchResult> = ops.iter().map(|op| lost(op.is_write())).collect();
-    let mut chains = chains_of(ops).into_iter();
+    let mut jobs = batch.combine_gets(chains_of(ops));
     let mut running = JoinSet::new();
     loop {
         while running.len() < CHAINS_MAX
-            && let Some(chain) = chains.next()
+            && let Some(job) = jobs.pop_front()
         {
-            running.spawn_local(batch.clone().run_chain(chain));
+            match job {
+                Job::Chain(chain) => running.spawn_local(batch.clone().run_chain(chain)),
+                Job::Gets(gets) => running.spawn_local(batch.clone().get_together(gets)),
+            };
         }
         match running.join_next().await {
-            Some(Ok(done)) => done.into_iter().for_each(|(place, result)| results[place] = result),
+            Some(Ok(JobEnd::Results(done))) => {
+                for (place, result) in done {
+                    results[place] = result;
+                }
+            }
+            Some(Ok(JobEnd::Divided(parts))) => jobs.extend(parts),
             // Its results stay unknown.
             Some(Err(error)) => tracing::error!(%error, "a part of a batch panicked"),
             None => return results,
@@ -120,7 +140,7 @@ fn chains_of(ops: Vec<BatchOp>) -> Vec<Chain> {
 }
 
 impl<B: Backend> Batch<B> {
-    async fn run_chain(self: Rc<Self>, chain: Chain) -> Vec<(usize, BatchResult)> {
+    async fn run_chain(self: Rc<Self>, chain: Chain) -> JobEnd {
         let mut done = Vec::with_capacity(chain.len());
         let mut stopped_by: Option<ErrorCode> = None;
         for (place, op) in chain {
@@ -139,7 +159,7 @@ impl<B: Backend> Batch<B> {
             }
             done.push((place, result));
         }
-        done
+        JobEnd::Results(done)
     }
 
     async fn run_one(&self, place: usize, op: BatchOp) -> BatchResult {
@@ -164,7 +184,11 @@ impl<B: Backend> Batch<B> {
     }
 
     async fn send(&self, request: Request) -> Reply {
-        let left = self.deadline.saturating_duration_since(Instant::now());
+        self.send_until(request, self.deadline).await
+    }
+
+    async fn send_until(&self, request: Request, deadline: Instant) -> Reply {
+        let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
             let detail = "the batch ran out of time before this operation started: \
                           give a longer ?timeout=, or send the rest again";
