@@ -31,7 +31,6 @@ pub use query::{
 pub use response::{increment_response, put_response};
 pub use scan::{
     DELETE_RANGE_PARAMETERS, Item, LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, SCAN_PARAMETERS,
-    ScanParameters, SharedItem, accepts_ndjson, error_line, parse_range, scan_page, scan_response,
-    write_item,
+    ScanParameters, SharedItem, accepts_ndjson, error_line, parse_range, scan_response, write_item,
 };
 pub use transaction::{parse_transaction, transaction_response};

@@ -189,18 +189,6 @@ fn write_item_end(out: &mut Vec<u8>, version: Version, expires_at: Option<Timest
     out.push(b'}');
 }
 
-/// [`scan_response`] in one piece.
-pub fn scan_page<'a>(items: impl Iterator<Item = Item<'a>>, cursor: Option<&str>) -> Vec<u8> {
-    let copies = Vec::from_iter(items.map(|item| (item, item.value.map(Bytes::copy_from_slice))));
-    let items = copies.iter().map(|(item, value)| SharedItem {
-        key: item.key,
-        version: item.version,
-        value: value.as_ref(),
-        expires_at: item.expires_at,
-    });
-    scan_response(items, cursor).flatten().collect()
-}
-
 /// `{"items":[...],"cursor":...}`.
 pub fn scan_response<'a>(
     items: impl Iterator<Item = SharedItem<'a>>,
