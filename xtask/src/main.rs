@@ -1,4 +1,4 @@
-//! Development tasks: `cargo xtask ci|tidy|golden|sim|fuzz|releases|dist`.
+//! Development tasks: `cargo xtask ci|long-tests|tidy|golden|sim|fuzz|releases|dist`.
 
 mod dist;
 mod fuzz;
@@ -12,6 +12,7 @@ use std::process::Command;
 
 const HELP: &str = "usage: cargo xtask TASK
   ci             run all checks of CI
+  long-tests     run the tests that take long, or need root or other programs
   tidy           check dependencies between crates, the deterministic core and module docs
   golden         rewrite the outputs of golden scripts (review the diff like code)
   sim [ARGS]     run the simulation: --seed N, --seeds A..B, --plant FAULT, ...
@@ -25,6 +26,7 @@ fn main() -> Result<()> {
     let rest: Vec<String> = arguments.collect();
     match task.as_deref() {
         Some("ci") => ci(),
+        Some("long-tests") => long_tests(),
         Some("tidy") => tidy::run(),
         Some("golden") => golden(),
         Some("dist") => dist::run(),
@@ -44,11 +46,22 @@ fn main() -> Result<()> {
 }
 
 fn ci() -> Result<()> {
-    cargo(&["fmt", "--all", "--check"])?;
-    tidy::run()?;
-    cargo(&["clippy", "--workspace", "--all-targets", "--", "--deny", "warnings"])?;
-    cargo(&["test", "--workspace"])?;
-    fuzz::run(&["--short".to_owned()])
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/run");
+    let status = Command::new("bash").arg(script).arg("--no-install").status()?;
+    if status.success() { Ok(()) } else { bail!("a check failed") }
+}
+
+/// All ignored tests, except those of the task `releases`.
+fn long_tests() -> Result<()> {
+    cargo(&[
+        "test",
+        "--workspace",
+        "--no-fail-fast",
+        "--",
+        "--ignored",
+        "--skip",
+        "earlier_binaries::",
+    ])
 }
 
 /// Rewrites the outputs of all golden scripts. The test `scripts` of each crate runs them.

@@ -1,8 +1,6 @@
 //! A node whose file system is almost full.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
-mod requirements;
-
 use flotilla::local_cluster::{NodeSpec, free_addresses, wait_ready};
 use flotilla_client::{Connection, encode_command};
 use flotilla_harness::disks::LoopDisk;
@@ -13,10 +11,8 @@ use std::time::{Duration, Instant};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[tokio::test]
+#[ignore = "needs root and e2fsprogs"]
 async fn reads_and_deletes_of_a_pipeline_do_not_fail_with_its_puts() {
-    if !requirements::has_root_and(&[("mkfs.ext4", "e2fsprogs"), ("mount", "mount")]) {
-        return;
-    }
     let folder = tempfile::tempdir().expect("a temporary directory");
     let mount_point = folder.path().join("disk");
     let _disk = LoopDisk::create(&folder.path().join("image"), &mount_point, 256 << 20)

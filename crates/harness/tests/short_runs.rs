@@ -2,19 +2,11 @@
 //! for snapshots.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
-mod requirements;
-
 use flotilla_harness::options::RunContext;
 use flotilla_harness::programs::flotilla_binary;
 use flotilla_harness::report::Report;
 use flotilla_harness::runs::parse;
-use flotilla_harness::scenario::browser::find_chromium;
-use flotilla_harness::workload::packages::packages;
-use requirements::{can_run, has_root_and};
 use std::sync::RwLock;
-
-const NETWORK_PROGRAMS: [(&str, &str); 2] = [("ip", "iproute2"), ("iptables", "iptables")];
-const DISK_PROGRAMS: [(&str, &str); 2] = [("mkfs.ext4", "e2fsprogs"), ("mount", "mount")];
 
 /// `pressure` overloads the machine and counts timeouts, so no other run may share it.
 static MACHINE: RwLock<()> = RwLock::new(());
@@ -44,29 +36,31 @@ fn expect_no_faults(command: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn kill() {
     expect_no_faults("kill --rounds 1 --pause 2s --think-time 50ms");
 }
 
 #[test]
+#[ignore = "needs redis-server 7"]
 fn compare_redis() {
-    let is_installed = std::process::Command::new("redis-server").arg("--version").output().is_ok();
-    if can_run("redis-server 7: apt-get install redis-server", is_installed) {
-        expect_no_faults("compare-redis --rounds 300 --nodes 1");
-    }
+    expect_no_faults("compare-redis --rounds 300 --nodes 1");
 }
 
 #[test]
+#[ignore = "long"]
 fn watchers() {
     expect_no_faults("watchers --clients 300 --rounds 2 --nodes 1");
 }
 
 #[test]
+#[ignore = "long"]
 fn redis_pressure() {
     expect_no_faults("redis-pressure --clients 500 --nodes 1");
 }
 
 #[test]
+#[ignore = "long"]
 fn moves() {
     // Slow moves, so that a kill hits one.
     expect_no_faults(
@@ -75,123 +69,122 @@ fn moves() {
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and iptables"]
 fn churn() {
-    if has_root_and(&NETWORK_PROGRAMS) {
-        expect_no_faults(
-            "churn --duration 15s --nodes 4 --clients 12 --keys 12 --ballast-keys 500 --pause 1s",
-        );
-    }
+    expect_no_faults(
+        "churn --duration 15s --nodes 4 --clients 12 --keys 12 --ballast-keys 500 --pause 1s",
+    );
 }
 
 /// Each event once.
 #[test]
+#[ignore = "needs root and e2fsprogs"]
 fn pairs() {
-    if has_root_and(&DISK_PROGRAMS) {
-        expect_no_faults(
-            "pairs --pairs restore+restart,growth+damage,shrink+upgrade,move+tls-renewal,split+full-disk,split+lost-quorum",
-        );
-    }
+    expect_no_faults(
+        "pairs --pairs restore+restart,growth+damage,shrink+upgrade,move+tls-renewal,split+full-disk,split+lost-quorum",
+    );
 }
 
 #[test]
+#[ignore = "needs root and e2fsprogs"]
 fn power() {
-    if has_root_and(&DISK_PROGRAMS) {
-        expect_no_faults("power --rounds 2 --pause 1s");
-    }
+    expect_no_faults("power --rounds 2 --pause 1s");
 }
 
 /// Proves that a power cut discards unsynced data, and that lost writes are found.
 #[test]
+#[ignore = "needs root and e2fsprogs"]
 fn power_without_syncs_loses_writes() {
-    if has_root_and(&DISK_PROGRAMS) {
-        let report = run("power --rounds 1 --pause 1s --no-sync");
-        assert!(report.faults.iter().any(|fault| fault.contains("has lost")), "{}", report.text());
-    }
+    let report = run("power --rounds 1 --pause 1s --no-sync");
+    assert!(report.faults.iter().any(|fault| fault.contains("has lost")), "{}", report.text());
 }
 
 #[test]
+#[ignore = "needs root, iproute2 and iptables"]
 fn cut_off() {
-    if has_root_and(&NETWORK_PROGRAMS) {
-        expect_no_faults("cut-off --rounds 1 --pause 1s --duration 1s --think-time 200ms");
-    }
+    expect_no_faults("cut-off --rounds 1 --pause 1s --duration 1s --think-time 200ms");
 }
 
 #[test]
+#[ignore = "needs apt's package lists"]
 fn resize() {
-    if can_run("apt's package lists: apt-get update", packages().is_ok()) {
-        expect_no_faults("resize --clients 8 --packages 1000 --pause 1s");
-    }
+    expect_no_faults("resize --clients 8 --packages 1000 --pause 1s");
 }
 
 #[test]
+#[ignore = "needs apt's package lists"]
 fn grow() {
-    if can_run("apt's package lists: apt-get update", packages().is_ok()) {
-        expect_no_faults("grow --load-mib 32 --packages 1000 --pause 500ms --settle-time-max 2m");
-    }
+    expect_no_faults("grow --load-mib 32 --packages 1000 --pause 500ms --settle-time-max 2m");
 }
 
 #[test]
+#[ignore = "long"]
 fn split_kill() {
     expect_no_faults("split-kill --rounds 4 --ballast-keys 1500 --bytes-per-second 1048576");
 }
 
 #[test]
+#[ignore = "long"]
 fn move_cost() {
     expect_no_faults("move-cost --clients 8 --keys 100 --ballast-keys 500 --pause 1s");
 }
 
 #[test]
+#[ignore = "long"]
 fn damage() {
     expect_no_faults("damage --rounds 4 --keys 300 --seed 5");
 }
 
 #[test]
+#[ignore = "long"]
 fn expiry() {
     expect_no_faults("expiry --rounds 1 --pause 2s --clients 12");
 }
 
 #[test]
+#[ignore = "long"]
 fn mass_expiry() {
     expect_no_faults("mass-expiry --keys 5000 --duration 5s");
 }
 
 #[test]
+#[ignore = "long"]
 fn restart() {
     expect_no_faults("restart --ballast-keys 1000 --keys 100");
 }
 
 #[test]
+#[ignore = "long"]
 fn pressure() {
     expect_no_faults("pressure --duration 8s --clients 100");
 }
 
 #[test]
+#[ignore = "long"]
 fn scan() {
     expect_no_faults("scan --keys 30000 --value-bytes 300 --pause 1s");
 }
 
 #[test]
+#[ignore = "needs apt's package lists"]
 fn bulk() {
-    if can_run("apt's package lists: apt-get update", packages().is_ok()) {
-        expect_no_faults("bulk --packages 20000");
-    }
+    expect_no_faults("bulk --packages 20000");
 }
 
 #[test]
+#[ignore = "long"]
 fn starts() {
     expect_no_faults("starts");
 }
 
 #[test]
+#[ignore = "needs root and e2fsprogs"]
 fn disks() {
-    if has_root_and(&DISK_PROGRAMS) {
-        expect_no_faults("disks");
-    }
+    expect_no_faults("disks");
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn dashboard() {
-    if can_run("Chromium: apt-get install chromium", find_chromium().is_ok()) {
-        expect_no_faults("dashboard");
-    }
+    expect_no_faults("dashboard");
 }

@@ -10,6 +10,7 @@ use flotilla_types::PlantedFault;
 
 /// Kills each participant alone, and all together.
 #[test]
+#[ignore = "long"]
 fn move_finishes_or_is_undone_after_deaths_in_each_phase() {
     catch_panics();
     let mut sets: Vec<Vec<Participant>> =
@@ -30,6 +31,7 @@ fn move_finishes_or_is_undone_after_deaths_in_each_phase() {
 }
 
 #[test]
+#[ignore = "long"]
 fn switch_to_unsynced_snapshot_is_found_if_target_dies() {
     catch_panics();
     let fault = PlantedFault::SnapshotSwitchedBeforeDurable;
@@ -46,6 +48,7 @@ fn switch_to_unsynced_snapshot_is_found_if_target_dies() {
 }
 
 #[test]
+#[ignore = "long"]
 fn fleet_splits_and_merges_within_limits() {
     for (name, scenario) in resharding::SCENARIOS {
         scenario(0).iter().for_each(|figure| assert!(figure.is_met(), "{name}: {figure:?}"));
@@ -53,6 +56,7 @@ fn fleet_splits_and_merges_within_limits() {
 }
 
 #[test]
+#[ignore = "long"]
 fn fleet_converges_after_each_incident() {
     for seed in 0..2 {
         let mut count = 0;

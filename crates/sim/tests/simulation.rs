@@ -63,6 +63,7 @@ fn find(fault: PlantedFault) -> Outcome {
 }
 
 #[test]
+#[ignore = "long"]
 fn planted_bugs_are_found_and_ordinary_seeds_cover_everything() {
     catch_panics();
     let mut outcomes: Vec<Outcome> = thread::scope(|scope| {

@@ -231,19 +231,6 @@ fn format_1_can_be_read() {
     assert_eq!(recovered, fixture().1);
 }
 
-/// Run this manually for a new format. Keep the files of old formats.
-#[test]
-#[ignore = "writes files into the source tree"]
-fn write_fixture() {
-    let disk = fixture().0;
-    let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1/log");
-    std::fs::create_dir_all(&dir).expect("a writable directory");
-    for name in disk.list().expect("the disk works").iter().filter(|name| name.ends_with(".log")) {
-        std::fs::write(dir.join(name), disk.content(name).expect("an existing file"))
-            .expect("a writable file");
-    }
-}
-
 fn fixture() -> (SimulatedDisk, Recovered) {
     sealed_log(11)
 }
