@@ -160,7 +160,10 @@ fn package(root: &Path, binary: &Path, files: &Path, version: &str) -> Result<St
     let control = fs::read_to_string(sources.join("control"))?;
     fs::write(
         place("DEBIAN/control")?,
-        control.replace("VERSION", version).replace("ARCHITECTURE", &architecture),
+        control
+            .replace("VERSION", version)
+            .replace("ARCHITECTURE", &architecture)
+            .replace("MAINTAINER", &maintainer()),
     )?;
     let package = format!("flotilla_{version}_{architecture}.deb");
     // The modes must not depend on the umask.
@@ -171,6 +174,15 @@ fn package(root: &Path, binary: &Path, files: &Path, version: &str) -> Result<St
     )?;
     fs::remove_dir_all(folder)?;
     Ok(package)
+}
+
+/// From Debian's usual variables. The project has no address of its own.
+fn maintainer() -> String {
+    let name = std::env::var_os("DEBFULLNAME").unwrap_or_else(|| "Flotilla".into());
+    match std::env::var_os("DEBEMAIL") {
+        Some(email) => format!("{} <{}>", name.display(), email.display()),
+        None => name.display().to_string(),
+    }
 }
 
 /// An image with nothing but the binary, as an OCI archive for `podman load` and `docker load`.
