@@ -9,6 +9,8 @@ use std::borrow::Cow;
 const TOKEN_CHARS: usize = 38;
 /// A shorter part of a token looks like a word, and does not help to guess the rest.
 const TOKEN_CHARS_MIN: usize = 12;
+/// Bounds the search for the end of a password.
+const ADDRESS_BYTES_MAX: usize = 512;
 /// Almost one line of a PEM block.
 const KEY_CHARS_MIN: usize = 60;
 /// In base64: the DER of RSA, ECDSA and Ed25519 keys, and a PEM file as Kubernetes stores it.
@@ -96,11 +98,23 @@ fn token_length(before: &str, text: &str) -> Option<usize> {
 }
 
 fn password_length(before: &str, text: &str) -> Option<usize> {
-    if !before.ends_with("://") {
+    let is_delimiter = |c: char| c.is_whitespace() || "\"'`,".contains(c);
+    if before.ends_with("://") {
+        let authority = text.split(|c: char| c.is_whitespace() || "/\"".contains(c)).next()?;
+        if let Some(length) = authority.rfind('@') {
+            return (length > 0).then_some(length);
+        }
+    } else if !before.is_empty() && !before.ends_with(is_delimiter) {
         return None;
     }
-    let authority = text.split(|c: char| c.is_whitespace() || "/\"".contains(c)).next()?;
-    authority.rfind('@').filter(|length| *length > 0)
+    // The scheme is missing, or the password has a slash. The port distinguishes an address from a
+    // key such as `user:ada@example.com`.
+    let word = text[..text.floor_char_boundary(ADDRESS_BYTES_MAX)].split(is_delimiter).next()?;
+    let (credentials, address) = word.rsplit_once('@')?;
+    let (_, password) = credentials.split_once(':')?;
+    let (_, port) = address.trim_end_matches(':').rsplit_once(':')?;
+    let has_port = port.starts_with(|c: char| c.is_ascii_digit());
+    (has_port && !password.starts_with("//")).then_some(credentials.len())
 }
 
 #[cfg(test)]
@@ -134,11 +148,19 @@ mod tests {
             assert_eq!(hide(&token[..20]), "[hidden token]");
         }
         assert_eq!(hide("https://root:p@ss@host/a@b"), "https://[hidden password]@host/a@b");
+        assert_eq!(hide("value 'root:pass@host:1'"), "value '[hidden password]@host:1'");
+        assert_eq!(hide("http://root:pa/ss@host:1"), "http://[hidden password]@host:1");
     }
 
     #[test]
     fn ordinary_names_are_kept() {
-        for text in ["/srv/draft_Customers_2026.csv", "ft_index_settings", "MIGRATION/ü.pem"] {
+        for text in [
+            "/srv/draft_Customers_2026.csv",
+            "ft_index_settings",
+            "MIGRATION/ü.pem",
+            "user:ada@example.com: 1",
+            "http://host:1/v1/kv/ada@example.com",
+        ] {
             assert_eq!(hide(text), text);
             assert_eq!(find(text), None);
         }

@@ -73,3 +73,11 @@ fn prefix_cannot_forge_a_user() {
     let (_, users, _) = flotilla(&["user", "list", &endpoint]);
     assert_eq!(users, "shop: read ä\\x1b[2J, write b/\\nroot: admin\n");
 }
+
+#[test]
+fn messages_hide_the_password_of_an_address() {
+    for address in ["root:hunter2@127.0.0.1:0", "http://root:hunter/2@127.0.0.1:0"] {
+        let text = printed("get a --endpoint=@", address);
+        assert!(text.contains("[hidden password]@") && !text.contains("hunter"), "{text}");
+    }
+}
