@@ -87,8 +87,8 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
          through a visitor's browser",
         names.join(", ")
     );
-    let fix = "when your programs are ready, end this mode: restart each node with `flotilla \
-               serve --api 0.2`";
+    let fix = "when your programs are ready, restart each node with `flotilla serve --api 0.2`, \
+               and list the names that clients use in --host-names, or they are refused";
     vec![Finding { check: "api", text, fix: Some(fix.to_owned()) }]
 }
 
