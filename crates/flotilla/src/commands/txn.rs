@@ -3,7 +3,7 @@
 use super::{CommandError, Target, print};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use flotilla::input::decompress;
+use flotilla::input::{decompress, json_syntax};
 use flotilla_api::text;
 use flotilla_client::{Method, Request};
 use flotilla_types::ByteSize;
@@ -41,7 +41,7 @@ impl TxnArgs {
             }
             _ => read_standard_input().context("cannot read standard input")?,
         };
-        check_start(&json)?;
+        check_syntax(&json)?;
         let mut request = Request::new(Method::POST, "/v1/txn").body(json);
         if let Some(key) = self.idempotency_key {
             request = request.header("idempotency-key", key);
@@ -58,15 +58,17 @@ impl TxnArgs {
     }
 }
 
-/// Names the usual remains of copying, for which a JSON parser only reports a position.
-fn check_start(json: &str) -> Result<(), CommandError> {
-    let stray = match json.trim_start().as_bytes() {
-        [b'`', b'`', b'`', ..] => "a Markdown code fence",
-        [b'/', b'/' | b'*', ..] | [b'#', ..] => "a comment",
-        [b'\'', ..] => "a single quote",
-        _ => return Ok(()),
-    };
-    Err(CommandError::Usage(format!("the transaction starts with {stray}: keep only the JSON")))
+/// The server reports all other errors.
+fn check_syntax(json: &str) -> Result<(), CommandError> {
+    match serde_json::from_str::<serde_json::Value>(json) {
+        Err(error) if error.is_syntax() => Err(CommandError::Usage(format!(
+            "invalid transaction: line {}, column {}: {}",
+            error.line(),
+            error.column(),
+            json_syntax::advice(json, &error)
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn read_standard_input() -> anyhow::Result<String> {

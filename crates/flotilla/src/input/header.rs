@@ -10,7 +10,7 @@ use super::text::Text;
 use super::{InputOptions, Warnings};
 use anyhow::{anyhow, bail};
 
-const SEPARATORS: &[u8] = b",;\t|";
+pub(super) const SEPARATORS: &[u8] = b",;\t|";
 /// The header is in these first lines. Without one, these rows show the separator.
 const SEARCHED_LINES: usize = 30;
 /// A column with one of these words may change the meaning of its row, so leaving it out needs a
@@ -22,6 +22,8 @@ pub(super) struct Header {
     pub(super) syntax: Syntax,
     /// Up to the last one that has a name.
     pub(super) columns: Vec<Column>,
+    /// The number of its cells, with the empty ones at the end.
+    pub(super) width: usize,
 }
 
 pub(super) struct Column {
@@ -50,27 +52,31 @@ impl Header {
         if options.no_header {
             return Header::numbered(text, &syntaxes, options);
         }
-        for (offset, line) in lines(text.rest()) {
-            let found = syntaxes.iter().find_map(|syntax| Header::parse(line, *syntax, options));
-            let Some(header) = found else { continue };
+        for (offset, _) in lines(text.rest()) {
+            let rest = &text.rest()[offset..];
+            let found = syntaxes.iter().find_map(|syntax| Header::parse(rest, *syntax, options));
+            let Some((header, length)) = found else { continue };
             header.check_title(text, offset, warnings)?;
             header.check_columns(text.line_after(offset), warnings)?;
-            text.consume(offset + line.len());
+            text.consume(offset + length);
             return Ok(header);
         }
-        Err(explain_missing_header(text))
+        Err(explain_missing_header(text, options))
     }
 
-    /// `None` unless the line names a key and a value.
-    fn parse(line: &str, mut syntax: Syntax, options: &InputOptions) -> Option<Header> {
-        let (mut cells, _) = Syntax { trims: true, ..syntax }.split_row(line).ok()??;
+    /// The first row and its length, if it names a key and a value. A name may have line ends.
+    fn parse(text: &str, mut syntax: Syntax, options: &InputOptions) -> Option<(Header, usize)> {
+        let (mut cells, rest) = Syntax { trims: true, ..syntax }.split_row(text).ok()??;
+        let width = cells.len();
         while cells.pop_if(|cell| cell.is_blank()).is_some() {}
         // The author of `key, value` also puts spaces into the other rows.
         if options.spaces.is_none() {
-            let (untrimmed, _) = syntax.split_row(line).ok()??;
-            syntax.trims = untrimmed.iter().skip(1).any(|cell| cell.text.starts_with(' '));
+            let (untrimmed, _) = syntax.split_row(text).ok()??;
+            let mut later_names = untrimmed.iter().skip(1).filter(|cell| !cell.is_blank());
+            syntax.trims = later_names.all(|cell| !cell.is_quoted && cell.text.starts_with(' '));
         }
-        Header::named(cells.into_iter().map(|cell| cell.text), syntax, options)
+        let header = Header::named(cells.into_iter().map(|cell| cell.text), syntax, options)?;
+        Some((Header { width, ..header }, text.len() - rest.len()))
     }
 
     fn named(
@@ -79,7 +85,8 @@ impl Header {
         options: &InputOptions,
     ) -> Option<Header> {
         let column = |name: String| Column { field: Field::named(&name, options), name };
-        let header = Header { syntax, columns: names.map(column).collect() };
+        let columns: Vec<Column> = names.map(column).collect();
+        let header = Header { syntax, width: columns.len(), columns };
         header.position(Field::is_key)?;
         header.position(Field::is_value)?;
         Some(header)
@@ -124,8 +131,8 @@ impl Header {
         warnings: &mut Warnings,
     ) -> anyhow::Result<()> {
         let header_line = text.line_after(offset);
-        for (start, line) in lines(&text.rest()[..offset]) {
-            let row = self.syntax.split_row(line).ok().flatten();
+        for (start, _) in lines(&text.rest()[..offset]) {
+            let row = self.syntax.split_row(&text.rest()[start..]).ok().flatten();
             let cells = row.map(|(cells, _)| cells).unwrap_or_default();
             let has = |is_wanted| {
                 let cell = self.position(is_wanted).and_then(|column| cells.get(column));
@@ -209,7 +216,7 @@ fn first_widths(text: &Text, syntax: Syntax) -> Vec<usize> {
 }
 
 /// Quotes nothing of the input, which may be any file.
-fn explain_missing_header(text: &Text) -> anyhow::Error {
+fn explain_missing_header(text: &Text, options: &InputOptions) -> anyhow::Error {
     let is_json = |line: &str| line.starts_with('{') || line.starts_with("[{") || line == "[";
     let json = lines(text.rest()).into_iter().find(|(_, line)| is_json(line.trim()));
     let first = text.line();
@@ -222,6 +229,12 @@ fn explain_missing_header(text: &Text) -> anyhow::Error {
         _ if text.rest().trim_start().starts_with('<') => {
             anyhow!("it is HTML or XML, perhaps from a failed download: expected JSON or CSV")
         }
+        _ if options.key_field.is_some() || options.value_field.is_some() => anyhow!(
+            "line {first}: no header has both `{}` and `{}`: correct --key-field and \
+             --value-field; column numbers need --no-header, and an unusual separator --separator",
+            excerpt(options.key_field.as_deref().unwrap_or("key")),
+            excerpt(options.value_field.as_deref().unwrap_or("value"))
+        ),
         _ => anyhow!(
             "line {first}: not a JSON object, and not a CSV header with a key and a value column: \
              name the columns with --key-field and --value-field, or use --no-header if the first \

@@ -3,6 +3,7 @@
 //! This file steps over the brackets and commas around the records, and `serde_json` parses each
 //! record. So a document of any size needs the memory of one record.
 
+use super::json_syntax::{advice, error_offset, stray_character_advice};
 use super::object::{Dialect, Object, value_text};
 use super::options::Format;
 use super::record::{Draft, Field, Record, excerpt};
@@ -20,6 +21,8 @@ pub(super) struct JsonReader {
     place: Place,
     /// Whether an element has ended, so that a comma or a closing bracket must follow.
     needs_comma: bool,
+    /// Whether records were inside an array or another object.
+    is_nested: bool,
     /// That of `--format`, or of the first record.
     dialect: Option<Dialect>,
 }
@@ -40,7 +43,11 @@ impl JsonReader {
             Format::Etcd => Dialect::Etcd,
             _ => Dialect::Plain,
         });
-        JsonReader { place: Place::Top, needs_comma: false, dialect }
+        JsonReader { place: Place::Top, needs_comma: false, is_nested: false, dialect }
+    }
+
+    pub(super) fn is_nested(&self) -> bool {
+        self.is_nested
     }
 
     pub(super) fn read(
@@ -52,11 +59,13 @@ impl JsonReader {
         use Place::{Array, EtcdArray, EtcdResponse, Map, Top};
         while let Some(next) = text.skip_while(is_space)? {
             let line = text.line();
+            if let Some(advice) = stray_character_advice(next) {
+                bail!("line {line}: invalid JSON: {advice}");
+            }
             match (self.place, next) {
                 (_, ',') if self.needs_comma => self.enter(self.place, text),
                 (Array, ']') | (Map | EtcdResponse, '}') => self.return_to(Top, text),
                 (EtcdArray, ']') => self.return_to(EtcdResponse, text),
-                (_, '/' | '#') => bail!("line {line}: JSON has no comments: delete this one"),
                 (place, _) if place != Top && self.needs_comma => {
                     bail!("line {line}: invalid JSON: expected a comma or a closing bracket")
                 }
@@ -88,6 +97,7 @@ impl JsonReader {
         text.consume(1);
         self.place = place;
         self.needs_comma = false;
+        self.is_nested |= place != Place::Top;
     }
 
     /// Consumes a closing bracket.
@@ -115,30 +125,44 @@ impl JsonReader {
         self.needs_comma = true;
         let record = parse(text, |json| {
             let (object, length) = first_value::<Object<'_>>(json)?;
-            let record = self
-                .choose_dialect(&object, options)
-                .and_then(|dialect| object.to_record(line, dialect, options, warnings));
-            Ok((record, length))
+            Ok((self.convert(&object, line, options, warnings), length))
         })?;
         record.with_context(|| format!("line {line}"))
     }
 
-    fn choose_dialect(
+    fn convert(
         &mut self,
         object: &Object<'_>,
+        line: u64,
         options: &InputOptions,
-    ) -> anyhow::Result<Dialect> {
-        if self.place == Place::EtcdArray {
-            return Ok(Dialect::Etcd);
+        warnings: &mut Warnings,
+    ) -> anyhow::Result<Record> {
+        let dialect = match self.dialect {
+            _ if self.place == Place::EtcdArray => Dialect::Etcd,
+            Some(dialect) => dialect,
+            None => *self.dialect.insert(object.dialect(options)?),
+        };
+        let is_declared = self.place == Place::EtcdArray || options.format.is_some();
+        if is_declared || dialect == Dialect::Plain {
+            return object.to_record(line, dialect, options, warnings);
         }
-        let dialect = *self.dialect.get_or_insert_with(|| object.dialect());
-        if dialect != Dialect::Plain && options.format.is_none() && object.dialect() != dialect {
+        if object.dialect(options)? != dialect {
             bail!(
                 "earlier records are from {dialect}, which uses base64, but this one has other \
                  fields: import them separately, or choose with --format"
             );
         }
-        Ok(dialect)
+        let record = object.to_record(line, dialect, options, warnings)?;
+        if self.place == Place::Array && object.has_order_of_export() {
+            return Ok(record);
+        }
+        // Words such as `true` are valid base64 too, but rarely that of a text.
+        if str::from_utf8(&record.key).is_err() || str::from_utf8(&record.value).is_err() {
+            return Err(dialect.ambiguity());
+        }
+        let warning = format!("decoding base64 as from {dialect}: --format json turns that off");
+        warnings.add(line, &warning);
+        Ok(record)
     }
 
     fn read_map_entry(
@@ -230,32 +254,13 @@ fn parse<T>(
     }
 }
 
-/// The number of bytes that the parser has seen.
-fn error_offset(json: &str, error: &serde_json::Error) -> usize {
-    if error.is_eof() {
-        return json.len();
-    }
-    let earlier_lines = json.split_inclusive('\n').take(error.line().saturating_sub(1));
-    json.len().min(earlier_lines.map(str::len).sum::<usize>() + error.column())
-}
-
 /// Replaces the position in the window with the line of the input.
 fn describe(error: &serde_json::Error, text: &Text) -> anyhow::Error {
     let first = text.line();
     if error.is_eof() {
         return anyhow!("line {first}: the JSON object does not end: the input is incomplete");
     }
-    let message = error.to_string();
-    let reason = match message.split(" at line ").next().unwrap_or_default() {
-        "key must be a string" => "expected a name in straight double quotes",
-        "trailing comma" => "delete the trailing comma",
-        "invalid escape" => "invalid escape: write a backslash as \\\\",
-        reason if reason.starts_with("control character") => {
-            "a string has a line end, a tab or another control character: close it, or write \\n \
-             or \\t"
-        }
-        reason => reason,
-    };
+    let reason = advice(text.rest(), error);
     match text.line_after(error_offset(text.rest(), error).saturating_sub(1)) {
         line if line == first => anyhow!("line {line}: invalid JSON: {reason}"),
         line => anyhow!("line {line}: invalid JSON in the object from line {first}: {reason}"),

@@ -6,9 +6,11 @@
 //! No step guesses. If an input has two meanings, the error names the flag that chooses one. If a
 //! part of it is left out, there is a warning.
 
+mod cell_warnings;
 mod decompress;
 mod header;
 mod json;
+pub mod json_syntax;
 mod object;
 mod options;
 mod record;
@@ -33,12 +35,16 @@ use std::io::Read;
 use table::TableReader;
 use text::Text;
 
+/// A smaller expiry is probably a duration, a spreadsheet's date, or 0 for "never".
+const LIKELY_EXPIRY_MS_MIN: u64 = 1_000_000_000;
+
 /// The records of an input, in their order.
 pub struct Records {
     text: Text,
     reader: Reader,
     options: InputOptions,
     warnings: Warnings,
+    count: u64,
 }
 
 enum Reader {
@@ -68,13 +74,14 @@ impl Records {
         };
         let mut warnings = Warnings::default();
         let reader = if is_empty && text.is_complete() {
+            text.consume(text.rest().len());
             Reader::Empty
         } else if is_table {
             Reader::Table(TableReader::open(&mut text, options, &mut warnings)?)
         } else {
             Reader::Json(JsonReader::new(options))
         };
-        Ok(Records { text, reader, options: options.clone(), warnings })
+        Ok(Records { text, reader, options: options.clone(), warnings, count: 0 })
     }
 
     /// The next record, or `None` at the end.
@@ -82,11 +89,29 @@ impl Records {
     /// # Errors
     /// If the input is invalid or ambiguous. The error names the line.
     pub fn read(&mut self) -> anyhow::Result<Option<Record>> {
-        let Records { text, reader, options, warnings } = self;
-        match reader {
-            Reader::Empty => Ok(None),
-            Reader::Json(reader) => reader.read(text, options, warnings),
-            Reader::Table(reader) => reader.read(text, options, warnings),
+        let Records { text, reader, options, warnings, count } = self;
+        let record = match reader {
+            Reader::Empty => None,
+            Reader::Json(reader) => reader.read(text, options, warnings)?,
+            Reader::Table(reader) => reader.read(text, options, warnings)?,
+        };
+        if let Some(Record { line, expires_at_ms: Some(..LIKELY_EXPIRY_MS_MIN), .. }) = record {
+            warnings.add(
+                line,
+                "expires_at_ms is a time in 1970, so the key is skipped: leave it out for a key \
+                 that does not expire",
+            );
+        }
+        *count += u64::from(record.is_some());
+        Ok(record)
+    }
+
+    /// The lines that were read, also blank ones. In a table, an array or a map: the records.
+    pub fn lines(&self) -> u64 {
+        match &self.reader {
+            Reader::Table(_) => self.count,
+            Reader::Json(reader) if reader.is_nested() => self.count,
+            Reader::Json(_) | Reader::Empty => self.text.lines_reached(),
         }
     }
 

@@ -18,6 +18,8 @@ pub(super) enum Dialect {
     Etcd,
 }
 
+const MARKERS: [(&str, Dialect); 2] = [("flags", Dialect::Consul), ("mod_revision", Dialect::Etcd)];
+
 /// The fields of other stores, with the warning if one is in use.
 const FOREIGN_FIELDS: [(Dialect, &str, Option<&str>); 10] = [
     (Dialect::Consul, "flags", Some("Consul's flags are not imported")),
@@ -37,15 +39,31 @@ pub(super) struct Object<'a>(Vec<(Text<'a>, &'a RawValue)>);
 
 impl Object<'_> {
     /// Recognizes a store by a field that it writes into every record.
-    pub(super) fn dialect(&self) -> Dialect {
-        let has = |wanted: &str| self.fields().any(|(name, _)| is_same_name(name, wanted));
-        if has("flags") {
-            Dialect::Consul
-        } else if has("mod_revision") {
-            Dialect::Etcd
-        } else {
-            Dialect::Plain
+    pub(super) fn dialect(&self, options: &InputOptions) -> anyhow::Result<Dialect> {
+        for (marker, dialect) in MARKERS {
+            let Some(position) = self.position(marker) else { continue };
+            let content = self.0[position].1.get().trim_matches('"');
+            let is_numeric = matches!(content, "null" | "") || content.parse::<f64>().is_ok();
+            if !is_numeric || self.position("key").is_none() {
+                continue;
+            }
+            // The flag may be meant for an export, or for a field with the same name.
+            if Field::named(marker, options).is_some() {
+                return Err(dialect.ambiguity());
+            }
+            return Ok(dialect);
         }
+        Ok(Dialect::Plain)
+    }
+
+    /// Both stores write their marker before the value.
+    pub(super) fn has_order_of_export(&self) -> bool {
+        let marker = MARKERS.iter().find_map(|(marker, _)| self.position(marker));
+        self.position("value").is_none_or(|value| marker < Some(value))
+    }
+
+    fn position(&self, wanted: &str) -> Option<usize> {
+        self.fields().position(|(name, _)| is_same_name(name, wanted))
     }
 
     pub(super) fn to_record(
@@ -127,6 +145,14 @@ impl Object<'_> {
 }
 
 impl Dialect {
+    pub(super) fn ambiguity(self) -> anyhow::Error {
+        anyhow!(
+            "the record may be from {self}, which uses base64: use --format {} to decode it, or \
+             --format json if it is plain text",
+            self.to_string().to_lowercase()
+        )
+    }
+
     fn set(
         self,
         draft: &mut Draft,
@@ -143,6 +169,7 @@ impl Dialect {
         };
         let text = match encoded {
             Field::Value => value_text(name, json, options)?,
+            Field::Key if json.get().parse::<i128>().is_ok() => value_text(name, json, options)?,
             _ if is_string(json) => string(name, json)?,
             Field::ExpiresAt => json.get().to_owned(),
             _ => bail!("`{name}` is {}, not a string: put it in quotes", kind(json)),

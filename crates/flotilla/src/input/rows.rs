@@ -5,6 +5,7 @@
 
 use super::text::Text;
 use anyhow::{Context, bail};
+use flotilla_api::text::BYTE_ORDER_MARK;
 
 /// As in Excel. The limit bounds the memory of a row.
 const COLUMNS_MAX: usize = 16_384;
@@ -42,7 +43,8 @@ impl Cell {
 impl Syntax {
     /// The next row that is not blank.
     pub(super) fn read_row(self, text: &mut Text) -> anyhow::Result<Option<Row>> {
-        while text.skip_while(|c| c == '\r' || c == '\n')?.is_some() {
+        // Concatenated files have byte order marks in the middle.
+        while text.skip_while(|c| matches!(c, '\r' | '\n' | BYTE_ORDER_MARK))?.is_some() {
             let line = text.line();
             let row = self.split_row(text.rest()).with_context(|| format!("line {line}"))?;
             let has_line_end = row.as_ref().is_some_and(|(_, rest)| !rest.is_empty());

@@ -69,8 +69,10 @@ impl Source {
 
 /// Copies the only file of a ZIP archive to a temporary file without a name.
 fn extract(archive: impl Read + Seek) -> anyhow::Result<Source> {
-    let mut archive = ZipArchive::new(archive).context("the ZIP archive is damaged")?;
-    let is_file = |name: &&str| !name.ends_with('/') && !name.starts_with("__MACOSX/");
+    let mut archive =
+        ZipArchive::new(archive).context("the ZIP archive is damaged or incomplete")?;
+    let is_from_finder = |name: &str| name.starts_with("__MACOSX/") || name.ends_with(".DS_Store");
+    let is_file = |name: &&str| !name.ends_with('/') && !is_from_finder(name);
     let names: Vec<String> = archive.file_names().filter(is_file).map(str::to_owned).collect();
     if names.iter().any(|name| name.starts_with("xl/") || name == "content.xml") {
         bail!(TextError::Binary(BinaryFormat::Workbook));

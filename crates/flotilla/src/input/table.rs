@@ -1,6 +1,7 @@
 //! Converts the rows of a table to records. Keys and values are text: `007` stays `007`.
 
-use super::header::{Column, Header};
+use super::cell_warnings::cell_warning;
+use super::header::{Column, Header, SEPARATORS};
 use super::options::LastRow;
 use super::record::{Draft, Field, Record, is_same_name};
 use super::rows::{Cell, Row};
@@ -24,7 +25,17 @@ impl TableReader {
         warnings: &mut Warnings,
     ) -> anyhow::Result<TableReader> {
         let header = Header::read(text, options, warnings)?;
-        let next = header.syntax.read_row(text)?;
+        let mut next = header.syntax.read_row(text)?;
+        match &next {
+            Some(row) if options.no_header && is_header(row) => {
+                warnings.add(row.line, "the row looks like a header, but --no-header imports it");
+            }
+            Some(row) if !options.no_header && is_underline(row) => {
+                warnings.add(row.line, "the dashes below the header are not imported");
+                next = header.syntax.read_row(text)?;
+            }
+            _ => {}
+        }
         Ok(TableReader { header, next })
     }
 
@@ -55,6 +66,9 @@ impl TableReader {
         warnings: &mut Warnings,
     ) -> anyhow::Result<Record> {
         self.check_shape(&row, options)?;
+        if row.cells.len() > self.header.width {
+            warnings.add(row.line, "separators at the end of a row are not part of its value");
+        }
         let mut draft = Draft::default();
         for (cell, Column { name, field }) in row.cells.into_iter().zip(&self.header.columns) {
             let is_set = match field {
@@ -75,7 +89,10 @@ impl TableReader {
 
     fn check_shape(&self, row: &Row, options: &InputOptions) -> anyhow::Result<()> {
         let columns = &self.header.columns;
-        if !row.cells.iter().skip(columns.len()).all(Cell::is_blank) {
+        // Programs pad rows only with the usual separators. In `a=YQ==`, the last two are data.
+        let may_be_padded = SEPARATORS.contains(&self.header.syntax.separator);
+        let is_too_wide = row.cells.len() > self.header.width && !may_be_padded;
+        if is_too_wide || !row.cells.iter().skip(columns.len()).all(Cell::is_blank) {
             let other_step = match options.no_header {
                 true => "choose columns with --key-field and --value-field",
                 false => "give each column a name",
@@ -125,13 +142,21 @@ impl TableReader {
                 if field == Field::Key { "key" } else { "value" }
             );
         }
-        let may_have_escapes = self.header.syntax.separator == b'\t' && !cell.is_quoted;
-        let escapes = ["\\n", "\\t", "\\\\", "\\x", "\\N"];
-        if may_have_escapes && escapes.iter().any(|escape| cell.text.contains(escape)) {
-            return Ok(Some("backslashes are imported as they are, not as escapes such as \\n"));
-        }
-        Ok(None)
+        Ok(if is_text { cell_warning(cell, field, self.header.syntax) } else { None })
     }
+}
+
+fn is_header(row: &Row) -> bool {
+    let has = |name| row.cells.iter().any(|cell| is_same_name(&cell.text, name));
+    has("key") && has("value")
+}
+
+/// As in Markdown, and in the output of SQL clients.
+fn is_underline(row: &Row) -> bool {
+    row.cells.iter().filter(|cell| !cell.is_blank()).all(|cell| {
+        let dashes = cell.text.trim().trim_matches(':');
+        !cell.is_quoted && dashes.len() > 1 && dashes.bytes().all(|byte| byte == b'-')
+    })
 }
 
 /// A lowercase `total` is an ordinary key.

@@ -63,6 +63,9 @@ fn every_shape_is_read_in_every_encoding_and_with_every_line_end() {
         "'KEY';'Value ';\na;ü, 1;\n;;\n  \nb;;\n;;",
         "value\tkey\nü, 1\ta\n\tb",
         "key|value|value_b64\na||w7wsIDE=\nb||",
+        "key,value,'Notes\n(optional)'\na,'ü, 1',x\nb,,",
+        "key,value\na,'ü, 1'\n\u{feff}'b',",
+        "| key | value |\n|:---|---|\n| a | ü, 1 |\n| b | |",
         "sep=:\nkey:value\na:ü, 1\nb:",
         "Settings,,\n\n,key,value\n0,a,'ü, 1'\n1,b,",
     ] {
@@ -115,6 +118,9 @@ fn ambiguous_input_names_the_flag_that_settles_it() {
         (br#"{"key":"a","value":1.50}"#, "--json-values", "a=1.50"),
         (br#"{"key":"a","value":null}"#, "--json-values", "a=null"),
         (br#"{"name":"a","value":"1"}"#, "--key-field name", "a=1"),
+        (br#"{"key":7,"value":"1"}"#, "--json-values", "7=1"),
+        (b"key,value, note\na, 1,x", "--spaces keep", "a= 1"),
+        (b"a,\"x\nkey,value\nb,2\"", "--no-header", "a=x\nkey,value\nb,2"),
         (br#"{"a":"1"}"#, "--format map", "a=1"),
         (br#"{"count":"x"}"#, "--format map", "count=x"),
         (br#"{"key":"a","flags":0,"value":"1"}"#, "--format json --ignore-field flags", "a=1"),
@@ -124,6 +130,39 @@ fn ambiguous_input_names_the_flag_that_settles_it() {
     }
     assert_refused("a;1,5", "--no-header", "--separator");
     assert_refused("a,1,5", "--no-header", "3 cells instead of 2");
+    assert_refused("a=YQ==", "--no-header --separator =", "4 cells instead of 2");
+    assert_refused("sku,price\na,1", "--key-field sku --value-field prize", "`sku` and `prize`");
+}
+
+#[test]
+fn plain_text_is_not_taken_for_base64() {
+    for (input, flags) in [
+        (r#"{"key":"a","flags":0,"value":"true"}"#, ""),
+        (r#"[{"key":"a","value":"true","flags":0}]"#, ""),
+        (r#"[{"key":"a","flags":0,"value":"true"}]"#, "--ignore-field flags"),
+    ] {
+        assert_refused(input, flags, "--format consul to decode it, or --format json");
+        assert_read(input, "--format json --ignore-field flags", &["a=true"]);
+    }
+    assert_refused(r#"{"key":"user","value":"true","mod_revision":3}"#, "", "--format etcd");
+    assert_read(r#"{"key":"a","flags":["x"],"value":"true"}"#, "--ignore-field flags", &["a=true"]);
+    assert_read(r#"{"key":"a","flags":"beta"}"#, "--value-field flags", &["a=beta"]);
+}
+
+#[test]
+fn export_of_consul_may_have_binary_values() -> anyhow::Result<()> {
+    let export = br#"[{"key":"a","flags":0,"value":"/w=="}]"#;
+    let record = Records::open(Box::new(&export[..]), &InputOptions::default())?.read()?;
+    assert_eq!(record.expect("a record").value, [0xff]);
+    Ok(())
+}
+
+#[test]
+fn utf8_is_not_read_in_another_encoding() {
+    let mixed = b"key,value\na,Z\xc3\xbcrich\nb,Z\xfcrich";
+    assert_refused(mixed, "", "line 3 is not UTF-8, unlike earlier lines");
+    assert_refused(mixed, "--encoding windows-1252", "line 2 looks like UTF-8");
+    assert_read("key,value\na,ü", "--encoding utf-8", &["a=ü"]);
 }
 
 #[test]
@@ -149,6 +188,8 @@ fn error_has_the_line_and_the_cause() {
         ("key,value,Value\na,1,", "line 1: two columns"),
         ("key,value\na\0,1", "line 2: a cell has a NUL"),
         ("```json\n[]\n```", "code fence"),
+        ("{\u{a0}'key':'a'}", "no-break"),
+        ("[\n\u{a0}{'key':'a'}]", "line 2: invalid JSON: replace the no-break"),
         ("<html>", "HTML"),
         ("FLOTBAK1", "this is a backup"),
     ] {
@@ -167,11 +208,23 @@ fn omitted_parts_cause_a_warning() {
         ("key,value,note\na,1,x", "line 1: column 3 (`note`) is not imported"),
         ("Title\nkey,value\na,1", "line 1: the text above the header"),
         ("key\tvalue\na\t1\\n2", "line 2: backslashes"),
+        ("key,value\na,\\N", "line 2: backslashes"),
+        ("key;value\n4,00638E+12;1", "line 2: a spreadsheet may have rounded"),
+        ("key,value\n='007',1", "line 2: a formula"),
+        ("key,value\n#a,1", "line 2: a key that starts with #"),
+        ("key,value\n\u{200b}a,1", "line 2: a key is imported with an invisible"),
+        ("key,value\na,x,", "line 2: separators at the end"),
+        ("key,value,\n-,-,\na,#fff,\nb,1.5E+3,", ""),
+        ("key,value\n---,-----\na,1", "line 2: the dashes"),
+        ("key,value,expires_at_ms\na,1,0", "line 2: expires_at_ms is a time in 1970"),
+        ("{'key':'a','flags':0,'value':'YQ=='}", "line 1: decoding base64"),
     ] {
         let (_, warnings) = read(text.replace('\'', "\""), "").expect(text);
         assert!(warnings.starts_with(expected), "{text}: {warnings}");
         assert_eq!(warnings.is_empty(), expected.is_empty(), "{text}: {warnings}");
     }
+    let (_, warnings) = read("key,value\na,1", "--no-header").expect("valid");
+    assert!(warnings.contains("looks like a header"), "{warnings}");
 }
 
 #[test]

@@ -20,7 +20,10 @@ pub(super) struct Text {
     position: usize,
     line: u64,
     follows_carriage_return: bool,
+    is_at_line_start: bool,
     is_complete: bool,
+    /// The first line that has more than ASCII, and so shows the encoding.
+    first_non_ascii_line: Option<u64>,
 }
 
 enum Decoding {
@@ -55,7 +58,9 @@ impl Text {
             position: 0,
             line: 1,
             follows_carriage_return: false,
+            is_at_line_start: true,
             is_complete: false,
+            first_non_ascii_line: None,
         };
         text.skip_while(|character| character == BYTE_ORDER_MARK)?;
         Ok(text)
@@ -69,6 +74,11 @@ impl Text {
     /// The number of the line in which [`Text::rest`] starts, from 1.
     pub(super) fn line(&self) -> u64 {
         self.line
+    }
+
+    /// Like [`Text::line`], but the last line end of the input does not start a line.
+    pub(super) fn lines_reached(&self) -> u64 {
+        self.line - u64::from(self.is_at_line_start && self.rest().is_empty())
     }
 
     /// The number of the line after the next `length` bytes. CR, LF and CRLF each end a line.
@@ -98,6 +108,7 @@ impl Text {
         if length > 0 {
             self.line = self.line_after(length);
             self.follows_carriage_return = self.rest()[..length].ends_with('\r');
+            self.is_at_line_start = self.rest()[..length].ends_with(['\r', '\n']);
             self.position += length;
         }
     }
@@ -142,11 +153,21 @@ impl Text {
         let wanted = self.window.len().min(RECORD_BYTES_MAX - self.window.len()).max(CHUNK_BYTES);
         let count = self.bytes.by_ref().take(wanted as u64).read_to_end(&mut self.undecoded)?;
         self.is_complete = count < wanted;
-        if self.decode() {
+        let decoded = self.window.len();
+        let is_valid = self.decode();
+        if self.first_non_ascii_line.is_none() {
+            self.check_first_non_ascii_line(decoded)?;
+        }
+        if is_valid {
             return Ok(true);
         }
         let line = self.line_after(self.window.len());
+        let has_valid_line = self.first_non_ascii_line.is_some_and(|first| first < line);
         match &self.decoding {
+            Decoding::Unicode(Unicode::Utf8) if has_valid_line => bail!(
+                "line {line} is not UTF-8, unlike earlier lines: correct it if the file is cut off \
+                 or mixes encodings; --encoding applies to all lines"
+            ),
             Decoding::Unicode(Unicode::Utf8) => bail!(
                 "line {line} is not UTF-8: name the encoding, such as `--encoding windows-1252` \
                  for Western Europe and the Americas, or save the file as UTF-8"
@@ -158,6 +179,27 @@ impl Text {
                 bail!("line {line} is not {}: correct --encoding", decoder.encoding().name())
             }
         }
+    }
+
+    /// An encoding with one byte per character accepts UTF-8 too, and turns `ü` into `Ã¼`.
+    fn check_first_non_ascii_line(&mut self, start: usize) -> anyhow::Result<()> {
+        let Some(offset) = self.window[start..].bytes().position(|byte| !byte.is_ascii()) else {
+            return Ok(());
+        };
+        let line = self.line_after(start + offset);
+        self.first_non_ascii_line = Some(line);
+        let Decoding::Declared(decoder) = &self.decoding else { return Ok(()) };
+        let encoding = decoder.encoding();
+        let text = self.window[start + offset..].split(['\r', '\n']).next().unwrap_or_default();
+        let (bytes, ..) = encoding.encode(text);
+        if encoding.is_single_byte() && str::from_utf8(&bytes).is_ok() {
+            bail!(
+                "line {line} looks like UTF-8: remove --encoding, or convert the file with `iconv` \
+                 if it really is {}",
+                encoding.name()
+            );
+        }
+        Ok(())
     }
 
     /// Moves the complete characters of `undecoded` to the window. Returns false at an invalid one.

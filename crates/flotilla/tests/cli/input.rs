@@ -93,6 +93,34 @@ fn import_writes_nothing_if_the_last_line_is_invalid() {
 }
 
 #[test]
+fn summary_counts_all_lines_of_ndjson() {
+    let cluster = Cluster::start(1);
+    for (text, lines) in
+        [("@", 1), ("\n@\r\n\r\n@\n\n", 5), ("\n\n", 2), ("@\nx\n@", 2), ("[@,@]", 2)]
+    {
+        let input = text.replace('@', r#"{"key":"a","value":"1"}"#);
+        for flag in ["--dry-run", "--jobs=1"] {
+            let (_, out, error) = cluster.pipe(input.as_bytes(), &["import", "--json", flag]);
+            let summary: serde_json::Value = serde_json::from_str(&out).expect(&error);
+            assert_eq!(summary["lines"], lines, "{text:?} {flag}");
+        }
+    }
+}
+
+#[test]
+fn import_ignores_the_hidden_files_of_macos_in_an_archive() {
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    let mut archive = zip::ZipWriter::new(file.as_file());
+    for name in ["data/.DS_Store", "data/keys.csv", "__MACOSX/data/._keys.csv"] {
+        archive.start_file(name, zip::write::SimpleFileOptions::default()).expect("started");
+        archive.write_all(b"key,value\na,1").expect("written");
+    }
+    archive.finish().expect("written");
+    let (code, _, error) = flotilla(&["import", "--dry-run", &file.path().to_string_lossy()]);
+    assert_eq!(code, 0, "{error}");
+}
+
+#[test]
 fn txn_reads_any_unicode() {
     let cluster = Cluster::start(1);
     for input in
@@ -103,7 +131,14 @@ fn txn_reads_any_unicode() {
     }
     let (code, _, error) = cluster.pipe(b"{\n\"\xfc\"}", &["txn"]);
     assert!(code == 1 && error.contains("line 2 is not UTF-8"), "{error}");
-    for (input, cause) in [("```json\n{}\n```", "code fence"), ("// pay\n{}", "a comment")] {
+    for (input, cause) in [
+        ("```json\n{}\n```", "code fence"),
+        ("// pay\n{}", "a comment"),
+        ("{\n\u{a0}\"then\":[]}", "line 2, column 1: replace the no-break"),
+        ("{“then”:[]}", "curly quotes"),
+        ("{\"then\":[\n// pay\n]}", "a comment"),
+        ("{\"then\":[],}", "trailing comma"),
+    ] {
         let (code, _, error) = cluster.pipe(input.as_bytes(), &["txn"]);
         assert!(code == 2 && error.contains(cause), "{error}");
     }

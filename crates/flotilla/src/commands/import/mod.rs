@@ -69,11 +69,17 @@ impl ImportArgs {
             self.write(&source, None).await?;
             return Ok(ExitCode::SUCCESS);
         }
-        match self.check(&source) {
-            Ok(total) if self.dry_run => self.print_summary(ImportCount::default(), total, true)?,
+        let mut lines = 0;
+        let total = self.read(&source).and_then(|mut records| {
+            let total = self.check(&mut records);
+            lines = records.lines();
+            total
+        });
+        match total {
+            Ok(_) if self.dry_run => self.print_summary(ImportCount::default(), lines, true)?,
             Ok(total) => self.write(&source, Some(total)).await?,
             Err(error) => {
-                self.print_summary(ImportCount::default(), 0, false)?;
+                self.print_summary(ImportCount::default(), lines, false)?;
                 return Err(error.context(self.refusal()).into());
             }
         }
@@ -99,9 +105,12 @@ impl ImportArgs {
         })
     }
 
+    fn read(&self, source: &Source) -> anyhow::Result<Records> {
+        Records::open(source.bytes()?, &self.input)
+    }
+
     /// Reads the whole input and returns the number of its records.
-    fn check(&self, source: &Source) -> anyhow::Result<u64> {
-        let mut records = Records::open(source.bytes()?, &self.input)?;
+    fn check(&self, records: &mut Records) -> anyhow::Result<u64> {
         let bar = progress_bar("checking", None, 0);
         let mut count = 0_u64;
         while records.read()?.is_some() {
@@ -111,7 +120,7 @@ impl ImportArgs {
             }
         }
         bar.finish_and_clear();
-        self.print_warnings(&records);
+        self.print_warnings(records);
         if count == 0 {
             warn(format!("{} has no keys", self.name()));
         }
@@ -121,7 +130,7 @@ impl ImportArgs {
     /// `total` is `None` if the input could not be checked.
     async fn write(&self, source: &Source, total: Option<u64>) -> Result<(), CommandError> {
         let mut transfer = self.start_transfer(source, total).await?;
-        let resumed = transfer.count;
+        let resumed_lines = if transfer.count > 0 { transfer.records.lines() } else { 0 };
         let start = Instant::now();
         let interruption = interruption()?;
         let result = tokio::select! {
@@ -129,7 +138,7 @@ impl ImportArgs {
             () = interruption.notified() => Err(anyhow!("interrupted")),
             result = transfer.write_all() => result,
         };
-        let Transfer { records, count, mut import, mut state_file, bar } = transfer;
+        let Transfer { records, mut import, mut state_file, bar, .. } = transfer;
         // Batches that do not finish in time are sent again when the import continues.
         let _ = tokio::time::timeout(self.target.timeout, import.stop()).await;
         bar.finish_and_clear();
@@ -146,7 +155,8 @@ impl ImportArgs {
             let rate = written as f64 / start.elapsed().as_secs_f64().max(0.001);
             eprintln!("{} keys written, {} keys/s", HumanCount(written), HumanCount(rate as u64));
         }
-        self.print_summary(import.count(), count - resumed, result.is_ok())?;
+        let lines = records.lines().saturating_sub(resumed_lines);
+        self.print_summary(import.count(), lines, result.is_ok())?;
         let next_step = match state_file {
             Some(_) => "run the same command to continue from there",
             None => "the keys written so far are kept; run the whole import again",
@@ -163,8 +173,7 @@ impl ImportArgs {
         source: &Source,
         total: Option<u64>,
     ) -> anyhow::Result<Transfer> {
-        let mut records =
-            Records::open(source.bytes()?, &self.input).with_context(|| self.refusal())?;
+        let mut records = self.read(source).with_context(|| self.refusal())?;
         let state_file = match self.path() {
             Some(path) if !is_stream(path) => {
                 Some(StateFile::resume(path, self.target.cluster_id().await?, &mut records)?)
@@ -196,13 +205,13 @@ impl ImportArgs {
     fn print_summary(
         &self,
         count: ImportCount,
-        records: u64,
+        lines: u64,
         is_complete: bool,
     ) -> Result<(), CommandError> {
         let ImportCount { written, skipped, expired, repeated } = count;
         if self.json {
             let summary = serde_json::json!({
-                "lines": records,
+                "lines": lines,
                 "written": written,
                 "skipped": skipped,
                 "expired": expired,
@@ -214,7 +223,7 @@ impl ImportArgs {
         if expired > 0 {
             eprintln!("expired keys skipped: {}", HumanCount(expired));
         } else if self.dry_run && is_complete {
-            print_line(&format!("{records} lines are valid"))?;
+            print_line(&format!("{lines} lines are valid"))?;
         }
         Ok(())
     }
