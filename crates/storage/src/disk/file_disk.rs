@@ -32,6 +32,11 @@ pub struct DiskFile {
 }
 
 impl FileDisk {
+    /// The exact path. [`Disk::path`] is for messages: it replaces bytes that are not UTF-8.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// Creates `dir` and its parents if they do not exist, and makes their names durable.
     pub fn open(dir: impl Into<PathBuf>) -> Result<FileDisk, DiskError> {
         let dir = dir.into();

@@ -25,17 +25,17 @@ struct Tail {
 impl RaftLog<FileDisk> {
     /// Fails if a segment was deleted or replaced, or if the newest one was truncated.
     pub fn check_files(&self, known: &mut KnownSegments) -> Result<(), LostFile> {
-        let path = |number: u64| self.disk.path(&segment::segment_name(number));
+        let path = |number: u64| self.disk.dir().join(segment::segment_name(number));
         known.files.check(self.segments.keys().copied().map(path))?;
         let newest = self.newest();
         if self.disk.len(&newest.file).is_ok_and(|length| length < newest.size.into()) {
-            return Err(LostFile(path(self.number()).into()));
+            return Err(LostFile(path(self.number())));
         }
         if let Some(before) = &known.tail
             && let Some(now) = self.read_tail(before.segment, before.offset)
             && now.bytes != before.bytes
         {
-            return Err(LostFile(path(before.segment).into()));
+            return Err(LostFile(path(before.segment)));
         }
         known.tail = self.read_tail(self.number(), u64::from(self.position) - TAIL_BYTES as u64);
         Ok(())
@@ -45,5 +45,22 @@ impl RaftLog<FileDisk> {
         let mut bytes = [0; TAIL_BYTES];
         self.disk.read_at(&self.segments.get(&segment)?.file, offset, &mut bytes).ok()?;
         Some(Tail { segment, offset, bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::LogOptions;
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+
+    #[test]
+    fn segments_are_found_in_a_path_that_is_not_utf8() {
+        let parent = tempfile::tempdir().expect("a temporary directory");
+        let folder = parent.path().join(OsStr::from_bytes(b"Z\xfcrich"));
+        let disk = FileDisk::open(folder).expect("a new directory");
+        let (log, _) = RaftLog::open(disk, LogOptions::default()).expect("a new log");
+        assert_eq!(log.check_files(&mut KnownSegments::default()), Ok(()));
     }
 }
