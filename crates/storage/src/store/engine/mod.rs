@@ -182,7 +182,12 @@ impl Engine {
     fn publish(&self) {
         // With this lock, an older list cannot replace a newer one.
         let mut held = lock(&self.held);
-        let tables = Tables::of(&self.tree, self.next_number.get(), &mut held);
+        let number = self.next_number.get();
+        // Each change takes a number. An unchanged list keeps the gaps that scans have found.
+        if number == self.tables().number {
+            return;
+        }
+        let tables = Tables::of(&self.tree, number, &mut held);
         *lock(&self.newest) = tables;
     }
 

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::store::StoreView;
+use flotilla_types::Rng;
 use std::ops::ControlFlow;
 
 fn open(options: EngineOptions) -> (tempfile::TempDir, EngineStore) {
@@ -140,6 +141,7 @@ fn only_the_first_scan_reads_the_tombstones_of_a_queue() {
         read_bytes() - before
     };
     let first = bytes_to_find(["010000"; 2]);
+    assert!(!store.merge().expect("no fault"), "the periodic merge finds no work");
     let second = bytes_to_find(["010000"; 2]);
     assert!(second < first / 10, "{first}, then {second} bytes");
     write(&store, [5_000, 15_000], Some(b"inside the gaps"));
@@ -213,4 +215,52 @@ fn files_that_merges_delete_are_not_lost() {
             assert_eq!(store.check_files(&mut known), Ok(()));
         }
     });
+}
+
+/// The keys and first value bytes that a scan finds, in both directions.
+fn scan_both_ways(store: &EngineStore, from: u32, to: u32) -> Vec<(u32, u8)> {
+    let view = store.view().expect("no fault");
+    let [from, to] = [from, to].map(|key| format!("{key:06}").into_bytes());
+    let [forward, backward] = [EngineView::scan, EngineView::scan_back].map(|scan| {
+        let mut rows = Vec::new();
+        let visit = &mut |key: &[u8], value: &[u8]| {
+            rows.push((String::from_utf8_lossy(key).parse().expect("a number"), value[0]));
+            ControlFlow::Continue(())
+        };
+        scan(&view, &from, &to, visit).expect("no fault");
+        rows
+    });
+    assert!(forward.iter().eq(backward.iter().rev()));
+    forward
+}
+
+#[test]
+fn concurrent_merges_neither_lose_nor_revive_rows_of_deleted_ranges() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let options = EngineOptions { table_bytes: ByteSize(16 << 10), ..Default::default() };
+    let mut rng = Rng::new(1);
+    let mut model = BTreeMap::new();
+    for round in 0..12u8 {
+        let store = EngineStore::open(folder.path(), options).expect("an intact store");
+        let merge = || (0..4).for_each(|_| _ = store.merge().expect("no fault"));
+        for value in 4 * round..4 * round + 4 {
+            let start = rng.below(1_000) as u32;
+            let keys = start..start + rng.between(1, 600) as u32;
+            std::thread::scope(|scope| {
+                scope.spawn(merge);
+                if rng.below(2) == 0 {
+                    write(&store, keys.clone(), None);
+                    model.retain(|key, _| !keys.contains(key));
+                } else {
+                    let keys = keys.step_by([1, 1, 150][rng.below(3) as usize]);
+                    write(&store, keys.clone(), Some(&[value; 100]));
+                    model.extend(keys.map(|key| (key, value)));
+                }
+                for (from, to) in [(start + 50, start + 300), (0, 2_000)] {
+                    let expected = model.range(from..to).map(|(key, value)| (*key, *value));
+                    assert_eq!(scan_both_ways(&store, from, to), expected.collect::<Vec<_>>());
+                }
+            });
+        }
+    }
 }
