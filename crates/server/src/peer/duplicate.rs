@@ -18,10 +18,14 @@ const REFUSAL: &str = "another process runs with this node's id";
 /// For this long after a hello, the last bytes of a process that has ended may still arrive.
 const LAST_BYTES_TIME: Duration = Duration::from_millis(500);
 /// A linked process sends several messages per second. Less than the limit of a handshake.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A process exits only if a node still refuses it after this time. On a slow network, the last
-/// bytes of its predecessor can cause a single refusal.
+/// A longer wait means that this node has stalled, and could not hear the other process.
+const POLL_TIME_MAX: Duration = Duration::from_millis(250);
+/// Another process at the same address is usually the predecessor. On a slow network, the kernel
+/// sends its last bytes for seconds. So such refusals count only after this time.
+const PREDECESSOR_TIME: Duration = Duration::from_secs(20);
+/// A process exits only if a node still refuses it after this time.
 const CONFIRM_TIME: Duration = Duration::from_secs(2);
 /// How long the process that most nodes accept waits for the other one to exit.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(20);
@@ -30,18 +34,20 @@ impl Links {
     /// The reason to refuse a hello, if another process of its node keeps sending. Waits until that
     /// is clear, which takes no time after an ordinary restart.
     pub(super) async fn find_duplicate(&self, hello: &Hello) -> Option<String> {
-        let began = Instant::now();
+        let mut listened = Duration::ZERO;
         let mut bytes_before = None;
-        while began.elapsed() < SILENCE_MAX {
+        while listened < SILENCE_MAX {
             let place = self.other_process(hello)?;
             let bytes = self.count_of(hello.node).get().bytes_received;
             if bytes_before.is_some_and(|before| bytes > before) {
-                return Some(format!("{REFUSAL}, {}, at {place}", hello.node));
+                return Some(reason_for(hello.node, &place));
             }
-            if began.elapsed() >= LAST_BYTES_TIME {
+            if listened >= LAST_BYTES_TIME {
                 bytes_before = Some(bytes);
             }
+            let began = Instant::now();
             sleep(POLL_INTERVAL).await;
+            listened += began.elapsed().min(POLL_TIME_MAX);
         }
         None
     }
@@ -64,7 +70,11 @@ impl Links {
             peer.prefers_other_since = None;
             return;
         };
-        let refused_for = peer.prefers_other_since.get_or_insert_with(Instant::now).elapsed();
+        let mut refused_for = peer.prefers_other_since.get_or_insert_with(Instant::now).elapsed();
+        let own = &self.0.options;
+        if own.advertised.as_ref().is_some_and(|place| reason == reason_for(own.node, place)) {
+            refused_for = refused_for.saturating_sub(PREDECESSOR_TIME);
+        }
         let mut choices = Vec::new();
         for peer in peers.values() {
             if peer.prefers_other_since.is_some() {
@@ -82,6 +92,11 @@ impl Links {
     pub(crate) async fn superseded(&self) -> String {
         self.0.duplicate.wait().await.clone()
     }
+}
+
+/// `place` is the address of the process that stays. The refused one compares it with its own.
+pub(super) fn reason_for(node: NodeId, place: &str) -> String {
+    format!("{REFUSAL}, {node}, at {place}")
 }
 
 /// The process that a peer is linked with.

@@ -46,3 +46,43 @@ fn silent_process_is_replaced_but_one_that_sends_is_not() {
         assert!(matches!(dial(&b, &hello(&b, 2)).await.1, Answer::Accepted { .. }));
     });
 }
+
+#[test]
+fn own_stall_does_not_count_as_silence_of_the_linked_process() {
+    run(|| async {
+        let (a, b) = linked().await;
+        let hello = hello(&b, 1);
+        let stall_then_send = async {
+            std::thread::sleep(duplicate::SILENCE_MAX);
+            loop {
+                a.send(&b, &gone(1));
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = b.links.find_duplicate(&hello) => assert!(reason.is_some()),
+            () = stall_then_send => {}
+        }
+    });
+}
+
+#[test]
+fn restarted_process_outlasts_the_last_bytes_of_its_predecessor() {
+    run(|| async {
+        for (other, seconds, exits) in
+            [("127.0.0.1:1", 5, false), ("127.0.0.1:1", 25, true), ("127.0.0.1:2", 5, true)]
+        {
+            let own = End::with(1, |options| options.advertised = Some("127.0.0.1:1".into()));
+            let peer = End::new(2);
+            own.links.set_peers(vec![(peer.node, peer.address.clone())]);
+            let since = tokio::time::Instant::now() - Duration::from_secs(seconds);
+            for peer in own.links.0.peers.borrow_mut().values_mut() {
+                peer.prefers_other_since = Some(since);
+            }
+            own.links.note_refusal(peer.node, Some(&duplicate::reason_for(own.node, other)));
+            assert_eq!(own.links.0.duplicate.initialized(), exits, "{other} for {seconds} s");
+            own.kill();
+        }
+    });
+}
