@@ -5,6 +5,7 @@
 //! DIR/node-key        the private key by which other nodes know this one
 //! DIR/log/            the Raft log, with the node's identity; its LOCK excludes a second process
 //! DIR/store/          the state store
+//! DIR/superseded      the cluster has used another copy of the directory; the node does not start
 //! DIR/store-suspect   reason of the last store error; the next start verifies the whole store
 //! DIR/store-damaged/  damaged stores, until all their replicas are replaced
 //! DIR/store-kept/     the same, if the cluster was ever recovered from a lost quorum; an operator deletes it
@@ -351,7 +352,7 @@ fn sync_parents(path: &Path) -> io::Result<()> {
 }
 
 /// Creates a file of the directory atomically.
-fn write_durably(directory: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
+pub(crate) fn write_durably(directory: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;

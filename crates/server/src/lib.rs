@@ -42,6 +42,7 @@ pub mod server;
 pub mod shutdown;
 mod start_progress;
 mod start_up;
+mod superseded;
 mod systemd;
 mod threads;
 mod tickets;

@@ -25,6 +25,7 @@ use crate::profile;
 use crate::redis;
 use crate::start_progress::StartProgress;
 use crate::start_up::{OpenedNode, start_up};
+use crate::superseded;
 use crate::systemd;
 use crate::threads::{LogThread, Readers, StoreThread};
 use crate::tls::{self, Certificate, TlsError};
@@ -188,6 +189,7 @@ pub async fn run(
     // A new cluster has the highest format. Another one may have an earlier one.
     let new_format = if config.join.is_empty() { config.formats.max } else { config.formats.min };
     let mut data_dir = DataDir::find(&config.data_dir, config.formats, new_format)?;
+    superseded::check(&config.data_dir)?;
     let api_01 = Api01::choose(&config, &data_dir);
     let options = HttpOptions {
         api_01: api_01.clone(),
@@ -353,7 +355,7 @@ pub async fn run(
     running.spawn_local(driver.run());
     let stopped = tokio::select! {
         stopped = running.join_all() => stopped,
-        reason = links.superseded() => vec![Err(duplicate_error(&reason, &config))],
+        reason = links.superseded() => vec![Err(superseded::record(&config.data_dir, &reason))],
         never = announce => never,
         never = stop => never,
     };
@@ -393,14 +395,6 @@ pub fn serve_blocking(
     // A name lookup that hangs must not keep the process alive.
     runtime.shutdown_background();
     result
-}
-
-fn duplicate_error(reason: &str, config: &ServerConfig) -> String {
-    format!(
-        "{reason}: one data directory is a copy of the other, and the cluster uses that process; \
-         do not start {} again, and use an empty data directory to join as another node",
-        config.data_dir.display()
-    )
 }
 
 /// Deletes a damaged store that was set aside after all its replicas are replaced. If the cluster was ever recovered, an operator

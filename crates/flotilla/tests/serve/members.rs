@@ -47,15 +47,21 @@ fn assert_yields(process: &mut NodeProcess, own: &NodeSpec, other: &NodeSpec) {
 }
 
 #[test]
-fn original_exits_if_it_starts_after_its_copy() {
+fn original_exits_for_good_if_it_starts_after_its_copy() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let ([_, _, mut original], mut processes) = start_three(dir.path());
     processes[2].stop();
     let copy = copy_of(&original, dir.path());
-    let _copy = start_ready(&copy);
+    let mut running_copy = start_ready(&copy);
     wait_healthy(&copy);
     original.join.clear();
     assert_yields(&mut start(&original), &original, &copy);
+
+    // A supervisor keeps restarting it, also while the copy is stopped.
+    running_copy.stop();
+    assert_eq!(exit_code(&mut start(&original)), Some(1));
+    assert!(original.output_tail().contains("is outdated"), "{}", original.output_tail());
+    let _copy = start_ready(&copy);
 }
 
 #[test]
