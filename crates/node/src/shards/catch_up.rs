@@ -64,8 +64,11 @@ impl CatchUp {
         }
     }
 
-    pub(super) fn delays(&self, request: &Request) -> bool {
-        self.credit.is_some_and(|credit| credit <= 0) && needs_credit(request)
+    pub(super) fn delays(&self, request: &Request, cx: &Context) -> bool {
+        let Some(credit) = self.credit else { return false };
+        // A backup needs a moment without writes and locks, and a prepare has locks elsewhere.
+        let must_wait = if cx.is_paused() { request.prepare().is_none() } else { credit <= 0 };
+        must_wait && needs_credit(request)
     }
 
     pub(super) fn charge(&mut self, request: &Request) {

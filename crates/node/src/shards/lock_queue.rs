@@ -272,7 +272,7 @@ impl Replica {
         let holder = match waiting {
             _ if self.is_held(waiting, cx) => return Some(Obstacle::Hold),
             Waiting::Request(_, request)
-                if self.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request)) =>
+                if self.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) =>
             {
                 return Some(Obstacle::CatchUp);
             }

@@ -77,6 +77,13 @@ impl Lane {
     fn has_room(&self) -> bool {
         self.in_flight < LANE_BYTES_MAX
     }
+
+    fn take_next(&mut self, cx: &Context) -> Option<Delayed> {
+        // A backup needs a moment without writes and locks, and a prepare has locks elsewhere.
+        let may_run = |delayed: &Delayed| !cx.is_paused() || delayed.request.prepare().is_some();
+        let at = self.waiting.iter().position(may_run)?;
+        self.waiting.remove(at)
+    }
 }
 
 impl Rewrites {
@@ -125,10 +132,10 @@ impl Rewrites {
     }
 
     /// The oldest request of a lane that has room.
-    fn take_next(&mut self) -> Option<(Waiter, Request)> {
+    fn take_next(&mut self, cx: &Context) -> Option<(Waiter, Request)> {
         let mut open =
             [&mut self.costly, &mut self.usual].into_iter().filter(|lane| lane.has_room());
-        let Delayed { waiter, request, .. } = open.find_map(|lane| lane.waiting.pop_front())?;
+        let Delayed { waiter, request, .. } = open.find_map(|lane| lane.take_next(cx))?;
         self.waiting_bytes -= request.bytes();
         Some((waiter, request))
     }
@@ -192,7 +199,7 @@ impl Replica {
         if !self.is_leader() {
             return self.clients.rewrites.route_all(self.key.group, turn);
         }
-        while let Some((waiter, request)) = self.clients.rewrites.take_next() {
+        while let Some((waiter, request)) = self.clients.rewrites.take_next(cx) {
             self.admit_write(waiter, request, scans, cx, turn);
         }
     }

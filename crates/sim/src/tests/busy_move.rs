@@ -1,39 +1,52 @@
 //! A replica moves while clients write more than the Raft log keeps during one snapshot.
 
-use super::driver::{Repeaters, keys_in, quiet, start};
+use super::driver::{Repeaters, keys_in, quiet, send, start};
 use super::{GROUP, leader, request, seconds};
 use crate::scenario::Latency;
 use crate::verdict::views;
 use crate::world::World;
 use flotilla_node::protocol::admin::AdminAction;
 use flotilla_node::{Reply, Request};
-use flotilla_types::{Mutation, Slots};
+use flotilla_types::{Key, Mutation, Slots};
+use std::time::Duration;
 
 fn hosts_of_shard(world: &World) -> Vec<usize> {
     let replicas = views(world).into_iter().filter(|(_, view)| view.group == GROUP);
     replicas.map(|(host, _)| host).collect()
 }
 
-#[test]
-fn move_ends_although_writes_outrun_its_snapshot() {
+fn put(key: Key) -> Request {
+    Request::Write(Mutation::put(key, vec![7; 8 << 10]))
+}
+
+fn cluster() -> World {
     let mut scenario = quiet(4, 1);
     scenario.node.log_keep_bytes = 256 << 10;
     scenario.node.persist_bytes = 256 << 10;
     scenario.node.snapshot_chunk_bytes = 16 << 10;
     scenario.link = Latency { min_us: 10_000, max_us: 11_000 };
     let mut world = start(scenario);
-    let put = |key| Request::Write(Mutation::put(key, vec![7; 8 << 10]));
     for key in keys_in(Slots::ALL).take(128) {
         request(&mut world, 0, put(key), seconds(1));
     }
     let bytes_per_second = Some(256 << 10);
     world.request_as_operator(AdminAction::SetRebalancing { paused: None, bytes_per_second });
+    world
+}
+
+fn drain_follower(world: &mut World) -> usize {
+    let is_follower = |host: &usize| Some(*host) != leader(world, GROUP);
+    let source = hosts_of_shard(world).into_iter().find(is_follower).expect("a follower");
+    world.request_as_operator(AdminAction::Drain { node: world.hosts[source].name.clone() });
+    source
+}
+
+#[test]
+fn move_ends_although_writes_outrun_its_snapshot() {
+    let mut world = cluster();
     let mut clients = Repeaters::new(keys_in(Slots::ALL).take(3).map(put));
     let before = clients.run_for(&mut world, seconds(1)).len();
-
-    let is_follower = |host: &usize| Some(*host) != leader(&world, GROUP);
-    let source = hosts_of_shard(&world).into_iter().find(is_follower).expect("a follower");
-    world.request_as_operator(AdminAction::Drain { node: world.hosts[source].name.clone() });
+    let source = drain_follower(&mut world);
     let has_moved = (0..30).any(|_| {
         let replies = clients.run_for(&mut world, seconds(1));
         assert!(!replies.is_empty(), "writes continue");
@@ -43,4 +56,21 @@ fn move_ends_although_writes_outrun_its_snapshot() {
     assert!(has_moved);
     let after = clients.run_for(&mut world, seconds(1)).len();
     assert!(2 * after > before, "{before} writes per second, then {after}");
+}
+
+#[test]
+fn slowed_writes_wait_during_the_pause_of_a_backup() {
+    let mut world = cluster();
+    let mut clients = Repeaters::new(keys_in(Slots::ALL).take(3).map(put));
+    let before = clients.run_for(&mut world, seconds(1)).len();
+    drain_follower(&mut world);
+    assert!((0..30).any(|_| 4 * clients.run_for(&mut world, seconds(1)).len() < before));
+    for key in keys_in(Slots::ALL).take(30) {
+        clients.add(put(key));
+    }
+    clients.run_for(&mut world, Duration::from_millis(100));
+    send(&mut world, 0, Request::Pause(1_000), seconds(1));
+    clients.run_for(&mut world, Duration::from_millis(200));
+    assert_eq!(clients.run_for(&mut world, Duration::from_millis(700)).len(), 0);
+    assert!(!clients.run_for(&mut world, seconds(1)).is_empty());
 }

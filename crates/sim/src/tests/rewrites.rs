@@ -1,10 +1,11 @@
 //! Clients send far more rewrites of a large value than the stores can apply.
 
-use super::driver::{quiet, send, start};
+use super::driver::{Repeaters, quiet, send, start};
 use super::{request, seconds};
 use crate::scenario::Latency;
 use flotilla_node::{Reply, Request};
 use flotilla_types::{Edit, Key, Mutation, Outcome};
+use std::time::Duration;
 
 #[test]
 fn surplus_rewrites_are_not_applied_and_other_keys_stay_usable() {
@@ -35,4 +36,18 @@ fn surplus_rewrites_are_not_applied_and_other_keys_stay_usable() {
         assert!(matches!(reply, Some(Reply::Written(_))), "{reply:?}");
     }
     assert!(world.violation.is_none(), "{:?}", world.violation);
+}
+
+#[test]
+fn surplus_rewrites_wait_during_the_pause_of_a_backup() {
+    let mut world = start(quiet(3, 1));
+    world.scenario.link = Latency { min_us: 100_000, max_us: 100_000 };
+    let edit = Edit::SetDeadline { ttl: None, rules: Vec::new() };
+    let rewrite = Request::Write(Mutation::edit(Key::new("k").expect("short"), edit));
+    let mut clients = Repeaters::new(std::iter::repeat_n(rewrite, 2_000));
+    clients.run_for(&mut world, Duration::from_millis(100));
+    send(&mut world, 0, Request::Pause(2_000), seconds(1));
+    clients.run_for(&mut world, seconds(1));
+    assert_eq!(clients.run_for(&mut world, Duration::from_millis(900)).len(), 0);
+    assert!(!clients.run_for(&mut world, seconds(1)).is_empty());
 }
