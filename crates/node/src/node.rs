@@ -573,7 +573,7 @@ impl Node {
         stats.lock_waiters += self.coordinator.queued() as u64;
         let time = self.cx.time();
         stats.time_ahead_ms = time.0.saturating_sub(self.cx.now.wall.0);
-        stats.shard_clock_ahead_ms = self.shards.clock_ahead_ms(time, self.cx.now.instant);
+        stats.shard_clock_ahead_ms = self.shards.clock_ahead_ms(time, &self.cx);
         stats.last_backup_ms = self.cx.control.last_backup.0;
         (stats.shards, stats.migrations) =
             (self.cx.slots.shard_count().into(), self.cx.control.layout.ended);

@@ -9,6 +9,7 @@ use crate::effect::{Effects, Notice, ReplyTo, Waiter};
 use crate::event::Now;
 use crate::keyspace::SlotMap;
 use crate::peers::Peers;
+use crate::protocol::access::TokenHash;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::scan::{ScanPart, ScanRequest};
@@ -46,6 +47,12 @@ impl Context {
     /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time is not known.
     pub(crate) fn time(&self) -> Timestamp {
         self.peers.time(&self.control, self.now)
+    }
+
+    /// The time by which a token expires. Clocks that are set back do not extend its life.
+    pub(crate) fn token_time(&self, token: Option<TokenHash>) -> Timestamp {
+        let former = token.and_then(|token| self.peers.former_time_of(token, self.now));
+        self.time().max(former.unwrap_or(Timestamp(0)))
     }
 
     pub(crate) fn is_paused(&self) -> bool {

@@ -150,8 +150,8 @@ impl Cluster {
     ) {
         // The node that received the request may not know yet that its token was revoked.
         let is_allowed = match &request {
-            Request::Join(join) => cx.control.may_join(join, cx.time()),
-            Request::Admin(admin) => cx.control.is_admin(admin.token, cx.time()),
+            Request::Join(join) => cx.control.may_join(join, cx.token_time(join.token)),
+            Request::Admin(admin) => cx.control.is_admin(admin.token, cx.token_time(admin.token)),
             _ => true,
         };
         if !is_allowed {

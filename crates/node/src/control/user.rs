@@ -66,6 +66,13 @@ impl ControlState {
         Some(token.expires_at.is_none_or(|at| now != Timestamp(0) && now < at))
     }
 
+    /// The tokens with a deadline, including those that have expired.
+    pub(crate) fn expiring_tokens(&self) -> impl Iterator<Item = TokenHash> {
+        let replaced = self.users.values().flat_map(|user| &user.previous_tokens);
+        let for_joins = self.join_tokens.iter().filter(|token| token.expires_at.is_some());
+        replaced.map(|(hash, _)| *hash).chain(for_joins.map(|token| token.hash))
+    }
+
     /// Whether a node may join, or report its new addresses. A member that proved its key has no token.
     pub fn may_join(&self, join: &JoinRequest, now: Timestamp) -> bool {
         self.is_admin(join.token, now)

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// How long the clock of a peer counts.
 const FRESH_TIME: Duration = Duration::from_secs(3);
 /// A time that falls back by more is ignored, until a majority has shown it for [`RETURN_AFTER`].
-const FALL_BACK_MS_MAX: u64 = 1_000;
+pub(super) const FALL_BACK_MS_MAX: u64 = 1_000;
 const RETURN_AFTER: Duration = Duration::from_secs(5);
 /// Two clocks that differ do not show which one is wrong.
 const JUDGES_MIN: usize = 3;
@@ -87,6 +87,11 @@ impl Clock {
         time.map(Timestamp)
     }
 
+    /// The time as of [`Clock::advance`]. `None` until a majority was heard.
+    pub(super) fn recorded(&self, now: Now) -> Option<Timestamp> {
+        Some(Timestamp(continued(self.last?, now)))
+    }
+
     /// Records the time, for when fewer clocks are known. Call this regularly.
     pub(super) fn advance(&mut self, now: Now, needed: Needed) {
         // Recording a continued time would lose a fraction of a millisecond at each call.
@@ -113,7 +118,7 @@ impl Clock {
     }
 }
 
-fn continued((time, at): (Timestamp, Instant), now: Now) -> u64 {
+pub(super) fn continued((time, at): (Timestamp, Instant), now: Now) -> u64 {
     time.0.saturating_add(now.instant.saturating_since(at).as_millis() as u64)
 }
 

@@ -3,16 +3,19 @@
 //! [`Peers`] knows which nodes are reachable, which ones can lead, and what time it is.
 
 mod clock;
+mod former_time;
 mod leader_eligibility;
 mod reachability;
 
 use crate::control::{ControlState, NodeState};
 use crate::effect::{Effects, Notice, PeerAddress, PeerList};
 use crate::event::Now;
+use crate::protocol::access::TokenHash;
 use crate::protocol::message::{DegradedReason, PeerMessage};
 use crate::protocol::request::NodeProfile;
-use clock::Clock;
+use clock::{Clock, FALL_BACK_MS_MAX};
 use flotilla_types::{GroupId, Instant, NodeId, Timestamp};
+use former_time::{SteadyTime, TokenTimes};
 use leader_eligibility::LeaderEligibility;
 pub(crate) use leader_eligibility::Signs;
 use reachability::Contact;
@@ -33,6 +36,8 @@ pub(crate) struct Peers {
     /// each other before they can agree on anything.
     addresses: BTreeMap<NodeId, String>,
     clock: Clock,
+    steady_time: SteadyTime,
+    token_times: TokenTimes,
     leader_eligibility: LeaderEligibility,
 }
 
@@ -63,6 +68,8 @@ impl Peers {
             members: BTreeMap::new(),
             addresses: BTreeMap::new(),
             clock: Clock::default(),
+            steady_time: SteadyTime::default(),
+            token_times: TokenTimes::default(),
             leader_eligibility: LeaderEligibility::new(now),
         }
     }
@@ -198,7 +205,26 @@ impl Peers {
 
     /// Advances the time. Call this with each tick.
     pub(crate) fn advance_time(&mut self, control: &ControlState, now: Now) {
+        let before = self.clock.recorded(now);
         self.clock.advance(now, clocks_needed(control));
+        let Some(time) = self.clock.recorded(now) else { return };
+        self.steady_time.follow(time, now);
+        self.token_times.forget_unlisted(control);
+        if let Some(former) = before
+            && former.0.saturating_sub(time.0) > FALL_BACK_MS_MAX
+        {
+            self.token_times.note_return(former, control, now);
+        }
+    }
+
+    /// What the time would be if it had not returned to clocks that may be wrong.
+    pub(crate) fn former_time(&self, now: Now) -> Option<Timestamp> {
+        self.steady_time.ahead(now)
+    }
+
+    /// What the time would be if it had never returned since the token got its deadline.
+    pub(crate) fn former_time_of(&self, token: TokenHash, now: Now) -> Option<Timestamp> {
+        self.token_times.time_of(token, now)
     }
 
     /// Sends this node's wall clock to the peers. Call this several times a second.

@@ -57,7 +57,7 @@ impl Shards {
     pub(super) fn find_expired(&mut self, cx: &Context, turn: &mut Turn) {
         let node_time = cx.time();
         for replica in self.replicas.values_mut() {
-            replica.read_clock(node_time, cx.now.instant);
+            replica.read_clock(node_time, cx);
         }
         if self.unapplied_bytes > cx.config.unapplied_bytes_max
             || cx.is_shutting_down
@@ -76,7 +76,7 @@ impl Shards {
             {
                 continue;
             }
-            let time = replica.time_at(node_time, cx.now.instant);
+            let time = replica.time_at(node_time, cx);
             let expiry = &mut replica.expiry;
             let elapsed_ms = time.0.saturating_sub(expiry.clock.0);
             let is_busy = expiry.is_finding || expiry.proposed.is_some();

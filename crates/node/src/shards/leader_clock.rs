@@ -3,6 +3,9 @@
 //! It is usually the node's time. But a shard's clock never goes back, so it stays ahead after
 //! wall clocks have jumped and were corrected. The leader then advances it by the elapsed time, so
 //! that keys still expire.
+//!
+//! If the node's time has returned to clocks that may be wrong, the shard keeps the former time.
+//! Otherwise it would jump at their correction.
 
 use super::Shards;
 use super::replica::Replica;
@@ -22,9 +25,18 @@ const SLEW: u32 = 100;
 pub(super) struct LeaderClock {
     /// A reading of the shard's clock, and when this leader took it.
     reading: Option<(Timestamp, Instant)>,
+    /// The shard's clock at the last tick.
+    seen: Timestamp,
+    has_left_former_time: bool,
 }
 
 impl LeaderClock {
+    /// Whether another leader has advanced the shard by an earlier time than `former`. Resuming
+    /// that time would expire its keys.
+    fn has_left(&self, former: Timestamp, clock: Timestamp) -> bool {
+        if clock == self.seen { self.has_left_former_time } else { is_ahead(former, clock) }
+    }
+
     fn continued(&self, now: Instant) -> Timestamp {
         let Some((clock, at)) = self.reading else { return Timestamp(0) };
         let elapsed = now - at;
@@ -40,17 +52,33 @@ fn is_ahead(clock: Timestamp, time: Timestamp) -> bool {
 impl Replica {
     /// The time for an entry that is proposed now. 0 if the node's time is not known.
     pub(super) fn time(&self, cx: &Context) -> Timestamp {
-        self.time_at(cx.time(), cx.now.instant)
+        self.time_at(cx.time(), cx)
     }
 
     /// The same for callers that have the node's time.
-    pub(super) fn time_at(&self, node_time: Timestamp, now: Instant) -> Timestamp {
-        let clock = self.leader_clock.continued(now).max(self.expiry.clock);
+    pub(super) fn time_at(&self, node_time: Timestamp, cx: &Context) -> Timestamp {
+        let mut clock = self.leader_clock.continued(cx.now.instant).max(self.expiry.clock);
+        if let Some(former) = cx.peers.former_time(cx.now)
+            && !self.leader_clock.has_left(former, self.expiry.clock)
+        {
+            clock = clock.max(former);
+        }
         if is_ahead(clock, node_time) { clock } else { node_time }
     }
 
+    /// How far the time of new entries is ahead of the node's time.
+    pub(super) fn clock_ahead_ms(&self, node_time: Timestamp, cx: &Context) -> u64 {
+        self.time_at(node_time, cx).0 - node_time.0
+    }
+
     /// Call this with each tick.
-    pub(super) fn read_clock(&mut self, node_time: Timestamp, now: Instant) {
+    pub(super) fn read_clock(&mut self, node_time: Timestamp, cx: &Context) {
+        let former = cx.peers.former_time(cx.now);
+        self.leader_clock.has_left_former_time =
+            former.is_some_and(|former| self.leader_clock.has_left(former, self.expiry.clock));
+        self.leader_clock.seen = self.expiry.clock;
+
+        let now = cx.now.instant;
         let continued = self.leader_clock.continued(now);
         if !self.is_leader() || node_time == Timestamp(0) {
             self.leader_clock.reading = None;
@@ -68,7 +96,7 @@ impl Replica {
             return;
         }
         let time = cx.time();
-        if self.time_at(time, cx.now.instant) == time {
+        if self.time_at(time, cx) == time {
             return;
         }
         match request {
@@ -116,8 +144,8 @@ fn make_relative(mutation: &mut Mutation, time: Timestamp) {
 
 impl Shards {
     /// The most that the clock of a shard led here is ahead of the node's time.
-    pub(crate) fn clock_ahead_ms(&self, node_time: Timestamp, now: Instant) -> u64 {
+    pub(crate) fn clock_ahead_ms(&self, node_time: Timestamp, cx: &Context) -> u64 {
         let led = self.replicas.values().filter(|replica| replica.is_leader());
-        led.map(|replica| replica.time_at(node_time, now).0 - node_time.0).max().unwrap_or(0)
+        led.map(|replica| replica.clock_ahead_ms(node_time, cx)).max().unwrap_or(0)
     }
 }

@@ -49,13 +49,13 @@ impl View<'_> {
     pub fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
         self.cx
             .control
-            .user_of(token, self.cx.time())
+            .user_of(token, self.cx.token_time(Some(token)))
             .map(|(name, user)| (name.to_owned(), user.rights.clone()))
     }
 
     /// Whether a join token is still valid; `None` if the cluster does not list it.
     pub fn accepts_join_token(&self, token: TokenHash) -> Option<bool> {
-        self.cx.control.accepts_join_token(token, self.cx.time())
+        self.cx.control.accepts_join_token(token, self.cx.token_time(Some(token)))
     }
 
     /// Whether the control group's leader has been silent for some seconds. The members may have changed without this node.
