@@ -31,6 +31,8 @@ const VISITS_MAX: usize = 4096;
 const BUSY_TIME: Duration = Duration::from_secs(60);
 /// A slot with this share of a shard is hot, if the shard is too busy or too large.
 const HOT_PERCENT: u8 = 50;
+/// A merged shard continues with the later of both clocks, so they may differ only this much.
+const CLOCK_GAP_MS_MAX: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardRules {
@@ -520,6 +522,14 @@ impl<'a> Resharding<'a> {
             return Err(format!(
                 "the result would be split again: the nodes, --shards or `cluster split --total` require {} similar shards",
                 self.shards_needed()
+            ));
+        }
+        let gap_ms = report_a.slots.clock_ahead_ms.abs_diff(report_b.slots.clock_ahead_ms);
+        if gap_ms > CLOCK_GAP_MS_MAX {
+            return Err(format!(
+                "the clocks of the shards differ by {} s, so keys would expire early: \
+                 run `flotilla doctor`",
+                gap_ms / 1_000
             ));
         }
         let (source, slots, target) =

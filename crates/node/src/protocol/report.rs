@@ -13,6 +13,10 @@ use std::io;
 use std::time::Duration;
 
 const FORMAT: u8 = 9;
+/// The same, followed by each [`SlotReport::clock_ahead_ms`] that is not 0.
+const FORMAT_WITH_CLOCKS: u8 = 10;
+/// The first format level with [`FORMAT_WITH_CLOCKS`].
+pub(crate) const CLOCKS_LEVEL: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Report {
@@ -107,6 +111,9 @@ pub struct SlotReport {
     /// Only for shards above the size limit.
     pub by_size: Option<Median>,
     pub by_load: Option<Median>,
+    /// How far the shard's clock is ahead of its leader's time. Always 0 at format level 1.
+    #[borsh(skip)]
+    pub clock_ahead_ms: u64,
 }
 
 /// The slot that has the middle of a shard's bytes or requests.
@@ -192,11 +199,24 @@ pub struct ScrubReport {
 
 impl Report {
     pub(crate) fn encode(&self) -> Bytes {
-        encode_with_format(FORMAT, self)
+        let clocks = self.groups.iter().map(|(group, one)| (*group, one.slots.clock_ahead_ms));
+        let ahead: BTreeMap<GroupId, u64> = clocks.filter(|(_, ms)| *ms > 0).collect();
+        if ahead.is_empty() {
+            return encode_with_format(FORMAT, self);
+        }
+        encode_with_format(FORMAT_WITH_CLOCKS, &(self, ahead))
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Report, DecodeError> {
-        decode_with_format(FORMAT, "report", bytes)
+        if bytes.first() != Some(&FORMAT_WITH_CLOCKS) {
+            return decode_with_format(FORMAT, "report", bytes);
+        }
+        let (mut report, ahead): (Report, BTreeMap<GroupId, u64>) =
+            decode_with_format(FORMAT_WITH_CLOCKS, "report", bytes)?;
+        for (group, one) in &mut report.groups {
+            one.slots.clock_ahead_ms = ahead.get(group).copied().unwrap_or(0);
+        }
+        Ok(report)
     }
 }
 
@@ -222,4 +242,37 @@ fn serialize_links(
 fn deserialize_links(input: &mut impl io::Read) -> io::Result<BTreeMap<NodeId, Option<Duration>>> {
     let in_ms = BTreeMap::<NodeId, Option<u64>>::deserialize_reader(input)?;
     Ok(in_ms.into_iter().map(|(node, time)| (node, time.map(Duration::from_millis))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::report_of;
+
+    fn report_with(clock_ahead_ms: u64) -> Report {
+        let mut group = report_of(NodeId(1), Term(1), Membership::default());
+        group.slots.clock_ahead_ms = clock_ahead_ms;
+        Report {
+            at: Instant::ZERO,
+            epoch: 1,
+            replicas: 1,
+            bytes: 0,
+            keys: 0,
+            shutting_down: false,
+            damaged: Vec::new(),
+            links: BTreeMap::new(),
+            groups: [(GroupId(3), group)].into(),
+            figures: Figures::default(),
+        }
+    }
+
+    #[test]
+    fn clocks_that_are_ahead_follow_the_earlier_format() {
+        let usual = report_with(0).encode();
+        assert_eq!(usual[0], 9);
+        let clocks = b"\x01\0\0\0\x03\0\0\0\0\x20\0\0\0\0\0\0";
+        let expected = Bytes::from([&[10][..], &usual[1..], &clocks[..]].concat());
+        assert_eq!(report_with(0x2000).encode(), expected);
+        assert_eq!(Report::decode(expected), Ok(report_with(0x2000)));
+    }
 }

@@ -8,7 +8,7 @@ use super::replica::Replica;
 use crate::control::Stage;
 use crate::effect::{Notice, ReplyTo, Waiter};
 use crate::protocol::migration::{Migration, MigrationStep, Pace, PageEnd, PageRequest, Phase};
-use crate::protocol::report::SlotReport;
+use crate::protocol::report::{CLOCKS_LEVEL, SlotReport};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
 use crate::state_machine::unused_version;
@@ -281,7 +281,9 @@ impl Shards {
             (1_000 * migrator.copied_bytes)
                 .checked_div((cx.now.instant - migrator.since).as_millis() as u64)
         };
+        let reports_clock = cx.control.format_level >= CLOCKS_LEVEL;
         SlotReport {
+            clock_ahead_ms: if reports_clock { replica.clock_ahead_ms(cx.time(), cx) } else { 0 },
             finished: if own.has_finished() { own.number } else { 0 },
             released: own.released,
             foreign_bytes: own.foreign.bytes.max(0).unsigned_abs(),
