@@ -1,11 +1,12 @@
 //! All wall clocks jump, and are corrected later.
 
-use super::driver::{quiet, run_for, start};
+use super::driver::{key_in, quiet, run_for, start};
 use super::{GROUP, leader, request, seconds};
-use crate::world::World;
-use flotilla_node::protocol::admin::AdminAction;
+use crate::world::{SimEvent, World};
+use flotilla_node::protocol::access::{Rights, TokenHash};
+use flotilla_node::protocol::admin::{AdminAction, Credentials};
 use flotilla_node::{Reply, Request};
-use flotilla_types::{Key, Mutation, Operation, Timestamp, Transaction, Ttl};
+use flotilla_types::{Key, Mutation, Operation, Slots, Timestamp, Transaction, Ttl};
 
 const YEAR_MS: i64 = 365 * 86_400_000;
 
@@ -107,14 +108,123 @@ fn time_catches_up_with_a_shard_that_is_ahead() {
     assert_eq!(shard_clock_ahead_ms(&mut world), 0);
 }
 
+fn operate(world: &mut World, action: AdminAction) {
+    world.request_as_operator(action);
+    run_for(world, seconds(5));
+}
+
+fn restart(world: &mut World, host: usize) {
+    world.kill(host, false);
+    world.schedule(seconds(1), SimEvent::Start(host, world.hosts[host].incarnation));
+    run_for(world, seconds(10));
+}
+
 #[test]
 fn key_written_while_clocks_are_behind_does_not_expire_early() {
-    let mut world = start(quiet(1, 1));
-    put(&mut world, Ttl::For(seconds(1)));
+    for was_written in [true, false] {
+        let mut world = start(quiet(3, 1));
+        if was_written {
+            put(&mut world, Ttl::For(seconds(1)));
+        }
+        set_clocks(&mut world, -YEAR_MS);
+        run_for(&mut world, seconds(30));
+        operate(&mut world, AdminAction::MoveLeader { shard: 0, to: None });
+        put(&mut world, Ttl::For(seconds(10)));
+        set_clocks(&mut world, 0);
+        assert!(exists_after(&mut world, 9), "written before: {was_written}");
+        assert!(!exists_after(&mut world, 2));
+    }
+}
+
+#[test]
+fn jump_ahead_leaves_no_trace_in_a_shard_without_writes() {
+    let mut world = start(quiet(3, 1));
+    for offset_ms in [YEAR_MS, 0] {
+        set_clocks(&mut world, offset_ms);
+        run_for(&mut world, seconds(8));
+    }
+    put(&mut world, Ttl::For(seconds(100)));
+    assert_eq!(shard_clock_ahead_ms(&mut world), 0);
+}
+
+#[test]
+fn leader_does_not_resume_a_time_that_its_shard_has_left() {
+    let mut world = start(quiet(3, 1));
     set_clocks(&mut world, -YEAR_MS);
-    run_for(&mut world, seconds(30));
-    put(&mut world, Ttl::For(seconds(10)));
-    set_clocks(&mut world, 0);
-    assert!(exists_after(&mut world, 8));
-    assert!(!exists_after(&mut world, 3));
+    run_for(&mut world, seconds(8));
+    restart(&mut world, 0);
+    operate(&mut world, AdminAction::MoveLeader { shard: 0, to: Some("n1".into()) });
+    assert_eq!(leader(&world, GROUP), Some(0));
+    put(&mut world, Ttl::For(seconds(100)));
+    operate(&mut world, AdminAction::MoveLeader { shard: 0, to: Some("n2".into()) });
+    assert_eq!(leader(&world, GROUP), Some(1));
+    assert!(exists_after(&mut world, 1));
+}
+
+fn create_join_token(world: &mut World, byte: u8, lifetime_ms: u64) -> TokenHash {
+    let token = TokenHash([byte; 32]);
+    let lifetime_ms = Some(lifetime_ms);
+    operate(world, AdminAction::CreateJoinToken { token, lifetime_ms, revokes_earlier: false });
+    token
+}
+
+fn accepts(world: &mut World, token: TokenHash) -> bool {
+    let view = world.hosts[0].running().expect("it runs").node.view();
+    view.accepts_join_token(token).unwrap_or_else(|| view.user_of(token).is_some())
+}
+
+#[test]
+fn join_tokens_keep_their_lifetime_when_the_time_returns() {
+    for (first_ms, second_ms) in [(0, -YEAR_MS), (YEAR_MS, 0)] {
+        let mut world = start(quiet(1, 1));
+        set_clocks(&mut world, first_ms);
+        let expired = create_join_token(&mut world, 1, 1_000);
+        let earlier = create_join_token(&mut world, 2, 25_000);
+        set_clocks(&mut world, second_ms);
+        run_for(&mut world, seconds(8));
+        let later = create_join_token(&mut world, 3, 10_000);
+        let tokens = [expired, earlier, later];
+        assert_eq!(tokens.map(|token| accepts(&mut world, token)), [false, true, true]);
+        run_for(&mut world, seconds(10));
+        assert_eq!(tokens.map(|token| accepts(&mut world, token)), [false; 3]);
+    }
+}
+
+#[test]
+fn replaced_token_stays_expired_when_the_time_returns() {
+    let mut world = start(quiet(1, 1));
+    let tokens = [1, 2].map(|byte| TokenHash([byte; 32]));
+    let [first, second] = tokens.map(Credentials::Token);
+    let rights = Rights::default();
+    operate(&mut world, AdminAction::CreateUser { name: "app".into(), rights, credentials: first });
+    let rotation =
+        AdminAction::RotateToken { name: "app".into(), credentials: second, is_urgent: false };
+    operate(&mut world, rotation);
+    assert!(accepts(&mut world, tokens[0]));
+    for offset_ms in [YEAR_MS, 0, -YEAR_MS] {
+        set_clocks(&mut world, offset_ms);
+        run_for(&mut world, seconds(8));
+        assert_eq!(tokens.map(|token| accepts(&mut world, token)), [false, true]);
+    }
+}
+
+#[test]
+fn shards_merge_only_if_their_clocks_agree() {
+    for (offset_ms, shards) in [(0, 1), (YEAR_MS, 2)] {
+        let mut scenario = quiet(3, 1);
+        scenario.formats.max = 2;
+        let mut world = start(scenario);
+        let border = key().slot().0;
+        operate(&mut world, AdminAction::Split { shard: 0, slot: Some(border) });
+        set_clocks(&mut world, offset_ms);
+        run_for(&mut world, seconds(3));
+        let neighbor = key_in(Slots { start: 0, end: border });
+        request(&mut world, 0, Request::Write(Mutation::put(neighbor, "v")), seconds(5));
+        set_clocks(&mut world, 0);
+        run_for(&mut world, seconds(8));
+        put(&mut world, Ttl::For(seconds(3_600)));
+        operate(&mut world, AdminAction::Merge { shards: [0, 1] });
+        assert!(exists_after(&mut world, 5));
+        assert_eq!(world.hosts[0].running().expect("it runs").node.stats().shards, shards);
+    }
 }
