@@ -11,8 +11,10 @@ use flotilla_types::{
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Its format level is fixed, so that a new level changes no expected byte.
 fn profile(name: &str) -> NodeProfile {
-    NodeProfile::new(name, "h:1", "h:2")
+    let formats = Formats { min: 1, max: 1 };
+    NodeProfile { formats, data_format: 1, ..NodeProfile::new(name, "h:1", "h:2") }
 }
 
 fn new_cluster() -> ControlState {
