@@ -197,7 +197,7 @@ pub const RUNS: &[Run] = &[
     },
     Run {
         name: "compare-etcd",
-        about: "the same load on Flotilla, etcd and Redis (etcd, redis-server)",
+        about: "the same load on Flotilla, etcd, Redis, Valkey and Kvrocks (their servers)",
         options: "--rounds 5 --duration 10s --keys 10000 --value-bytes 256",
         kind: Custom(|context, report| Box::pin(compare_etcd::run(context, report))),
     },

@@ -9,15 +9,18 @@ mod pace;
 mod report;
 mod request;
 mod run;
+mod transport;
 
 pub use batches::BatchSizes;
 pub use keys::{Distribution, KeyChooser, ShardMap, key_of};
 pub use report::{LatencyMs, LoadReport};
 pub use request::{Protocol, Requests};
-pub use run::{LoadError, preload, run};
+pub use run::{LoadError, preload, preload_over, run, run_over};
+pub use transport::Transport;
 
 use flotilla_api::Token;
 use flotilla_client::Authorities;
+use flotilla_types::Rng;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -46,6 +49,14 @@ pub struct LoadPlan {
     /// For HTTPS.
     pub authorities: Option<Authorities>,
     pub seed: u64,
+}
+
+impl LoadPlan {
+    /// The value of all writes: random, printable bytes.
+    pub fn value(&self) -> Vec<u8> {
+        let mut rng = Rng::new(self.seed);
+        (0..self.value_bytes).map(|_| b'!' + rng.below(94) as u8).collect()
+    }
 }
 
 /// A short run.

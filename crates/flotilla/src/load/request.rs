@@ -4,14 +4,11 @@ use super::LoadPlan;
 use super::keys::key_of;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use flotilla_types::Rng;
 use std::net::SocketAddr;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Flotilla,
-    /// The JSON gateway of etcd's v3 API.
-    EtcdGateway,
     /// `POST /v1/txn` with two puts.
     Transactions,
     Redis {
@@ -22,7 +19,6 @@ pub enum Protocol {
 /// A read and a write for one target.
 #[derive(Clone, Debug)]
 pub struct Requests {
-    protocol: Protocol,
     put: Template,
     get: Template,
 }
@@ -32,11 +28,9 @@ pub struct Requests {
 struct Template(Vec<Vec<u8>>);
 
 impl Requests {
-    /// The values are random, so they cannot be compressed.
     pub fn new(plan: &LoadPlan, target: SocketAddr) -> Requests {
-        let LoadPlan { protocol, value_bytes, seed, ref token, .. } = *plan;
-        let mut rng = Rng::new(seed);
-        let value: Vec<u8> = (0..value_bytes).map(|_| b'!' + rng.below(94) as u8).collect();
+        let LoadPlan { protocol, value_bytes, ref token, .. } = *plan;
+        let value = plan.value();
         let template = |before: String, after: Vec<u8>| Template(vec![before.into_bytes(), after]);
         let token = token.as_ref().map_or_else(String::new, |token| {
             format!("authorization: Bearer {}\r\n", token.as_str())
@@ -44,7 +38,6 @@ impl Requests {
         let key_bytes = key_of(0).len();
         match protocol {
             Protocol::Redis { .. } => Requests {
-                protocol,
                 put: template(
                     format!("*3\r\n$3\r\nSET\r\n${key_bytes}\r\n"),
                     [format!("\r\n${value_bytes}\r\n").as_bytes(), &value, b"\r\n"].concat(),
@@ -69,7 +62,7 @@ impl Requests {
                     format!("{end}]}}"),
                 ];
                 let put = Template(parts.map(String::into_bytes).into());
-                Requests { protocol, get: put.clone(), put }
+                Requests { get: put.clone(), put }
             }
             Protocol::Flotilla => {
                 let put_tail = format!(
@@ -77,37 +70,11 @@ impl Requests {
                 );
                 let get_tail = format!(" HTTP/1.1\r\nhost: {target}\r\n{token}\r\n");
                 Requests {
-                    protocol,
                     put: template("PUT /v1/kv/".into(), [put_tail.as_bytes(), &value].concat()),
                     get: template("GET /v1/kv/".into(), get_tail.into_bytes()),
                 }
             }
-            Protocol::EtcdGateway => {
-                let key_length = BASE64_STANDARD.encode(key_of(0).as_bytes()).len();
-                let post = |route: &str, tail: String| {
-                    let body_length = r#"{"key":""#.len() + key_length + tail.len();
-                    let head = format!(
-                        "POST /v3/kv/{route} HTTP/1.1\r\nhost: {target}\r\ncontent-type: application/json\r\ncontent-length: {body_length}\r\n\r\n"
-                    );
-                    template(head + r#"{"key":""#, tail.into_bytes())
-                };
-                // Without `serializable`, reads are linearizable, as in Flotilla.
-                Requests {
-                    protocol,
-                    put: post(
-                        "put",
-                        format!(r#"","value":"{}"}}"#, BASE64_STANDARD.encode(&value)),
-                    ),
-                    get: post("range", r#""}"#.into()),
-                }
-            }
         }
-    }
-
-    /// Replaces `buffer` with a request for the key [`key_of`]`(number)`.
-    pub fn write(&self, buffer: &mut Vec<u8>, is_put: bool, number: u64) {
-        buffer.clear();
-        self.append(buffer, is_put, || number);
     }
 
     /// Calls `choose` for the number of each key.
@@ -120,28 +87,22 @@ impl Requests {
         let Template(parts) = if is_put { &self.put } else { &self.get };
         buffer.extend_from_slice(&parts[0]);
         for part in &parts[1..] {
-            self.append_key(buffer, choose());
+            append_key(buffer, choose());
             buffer.extend_from_slice(part);
         }
     }
+}
 
-    fn append_key(&self, buffer: &mut Vec<u8>, number: u64) {
-        match self.protocol {
-            Protocol::Flotilla | Protocol::Transactions | Protocol::Redis { .. } => {
-                // Faster than `key_of`.
-                let mut digits = *b"bench/000000000000";
-                let (mut rest, mut at) = (number, digits.len());
-                while rest > 0 && at > 6 {
-                    at -= 1;
-                    digits[at] = b'0' + (rest % 10) as u8;
-                    rest /= 10;
-                }
-                buffer.extend_from_slice(&digits);
-            }
-            Protocol::EtcdGateway => buffer
-                .extend_from_slice(BASE64_STANDARD.encode(key_of(number).as_bytes()).as_bytes()),
-        }
+/// Faster than [`key_of`].
+fn append_key(buffer: &mut Vec<u8>, number: u64) {
+    let mut digits = *b"bench/000000000000";
+    let (mut rest, mut at) = (number, digits.len());
+    while rest > 0 && at > 6 {
+        at -= 1;
+        digits[at] = b'0' + (rest % 10) as u8;
+        rest /= 10;
     }
+    buffer.extend_from_slice(&digits);
 }
 
 #[cfg(test)]
@@ -152,17 +113,17 @@ mod tests {
     fn text(protocol: Protocol, is_put: bool) -> String {
         let mut buffer = Vec::new();
         let target = "127.0.0.1:80".parse().expect("an address");
-        Requests::new(&LoadPlan { protocol, ..plan_for(target) }, target).write(
+        Requests::new(&LoadPlan { protocol, ..plan_for(target) }, target).append(
             &mut buffer,
             is_put,
-            1234,
+            || 1234,
         );
         String::from_utf8(buffer).expect("text")
     }
 
     #[test]
     fn put_has_correct_length() {
-        for protocol in [Protocol::Flotilla, Protocol::EtcdGateway] {
+        for protocol in [Protocol::Flotilla, Protocol::Transactions] {
             let request = text(protocol, true);
             let (head, body) = request.split_once("\r\n\r\n").expect("a head");
             assert!(head.contains(&format!("content-length: {}", body.len())), "{request}");
@@ -175,9 +136,5 @@ mod tests {
             text(Protocol::Flotilla, false)
                 .starts_with(&format!("GET /v1/kv/{} HTTP/1.1\r\n", key_of(1234)))
         );
-        assert!(text(Protocol::EtcdGateway, false).ends_with(&format!(
-            r#"{{"key":"{}"}}"#,
-            BASE64_STANDARD.encode(key_of(1234).as_bytes())
-        )));
     }
 }

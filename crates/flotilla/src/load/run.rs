@@ -5,11 +5,11 @@ use super::batches::{BatchSizes, batch_counts};
 use super::keys::{KeyChooser, key_of};
 use super::pace::Pace;
 use super::report::{LatencyMs, LoadReport, per_100k};
-use super::request::{Protocol, Requests};
+use super::request::Protocol;
+use super::transport::{Native, Transport};
 use crate::process_cpu::{
     listening_processes, processor_time_between, processor_times, thread_times,
 };
-use flotilla_client::{Connection, Stream};
 use flotilla_types::{Key, Rng};
 use hdrhistogram::Histogram;
 use std::cell::{Cell, RefCell};
@@ -63,14 +63,21 @@ struct Worker {
 /// # Errors
 /// If a target cannot be reached at the start. The report counts later failures.
 pub async fn run(plan: LoadPlan, progress: impl Fn(f64, u64)) -> Result<LoadReport, LoadError> {
+    run_over::<Native>(plan, progress).await
+}
+
+/// Like [`run`], with another transport.
+pub async fn run_over<T: Transport>(
+    plan: LoadPlan,
+    progress: impl Fn(f64, u64),
+) -> Result<LoadReport, LoadError> {
     let mut connections = Vec::with_capacity(plan.connections);
     for index in 0..plan.connections {
         let target = plan.targets[index % plan.targets.len()];
-        connections.push(
-            Connection::open_with(target, plan.authorities.as_ref())
-                .await
-                .map_err(|source| LoadError::Connect { target, source })?,
-        );
+        let transport = T::new(&plan, target);
+        let connection =
+            transport.connect().await.map_err(|source| LoadError::Connect { target, source })?;
+        connections.push((transport, connection));
     }
     let plan = Rc::new(plan);
     let chooser = Rc::new(KeyChooser::new(plan.key_count, plan.distribution));
@@ -87,7 +94,7 @@ pub async fn run(plan: LoadPlan, progress: impl Fn(f64, u64)) -> Result<LoadRepo
 
     let local = LocalSet::new();
     let mut tasks = Vec::new();
-    for (index, connection) in connections.into_iter().enumerate() {
+    for (index, (transport, connection)) in connections.into_iter().enumerate() {
         let worker = Worker {
             plan: plan.clone(),
             chooser: chooser.clone(),
@@ -98,7 +105,7 @@ pub async fn run(plan: LoadPlan, progress: impl Fn(f64, u64)) -> Result<LoadRepo
             pace: pace.clone(),
             end,
         };
-        tasks.push(local.spawn_local(worker.work(connection)));
+        tasks.push(local.spawn_local(worker.work(transport, connection)));
     }
     if let Some(pace) = pace {
         local.spawn_local(async move { pace.drive().await });
@@ -175,28 +182,35 @@ pub async fn run(plan: LoadPlan, progress: impl Fn(f64, u64)) -> Result<LoadRepo
 /// # Errors
 /// If a target cannot be reached or a write fails.
 pub async fn preload(plan: &LoadPlan, progress: impl Fn(f64)) -> Result<(), LoadError> {
+    preload_over::<Native>(plan, progress).await
+}
+
+/// Like [`preload`], with another transport.
+pub async fn preload_over<T: Transport>(
+    plan: &LoadPlan,
+    progress: impl Fn(f64),
+) -> Result<(), LoadError> {
     let next = Rc::new(Cell::new(0u64));
     let local = LocalSet::new();
     let tasks: Vec<_> = (0..plan.connections.min(plan.key_count as usize))
         .map(|index| {
             let (target, next, key_count) =
                 (plan.targets[index % plan.targets.len()], next.clone(), plan.key_count);
-            let (protocol, requests, authorities) =
-                (plan.protocol, Requests::new(plan, target), plan.authorities.clone());
+            let mut transport = T::new(plan, target);
             local.spawn_local(async move {
-                let mut connection = Connection::open_with(target, authorities.as_ref())
+                let mut connection = transport
+                    .connect()
                     .await
                     .map_err(|source| LoadError::Connect { target, source })?;
-                let mut buffer = Vec::new();
                 while next.get() < key_count {
                     let number = next.replace(next.get() + 1);
-                    requests.write(&mut buffer, true, number);
+                    transport.queue(true, || number);
                     let mut problem = None;
                     let take = |status, body: &[u8]| {
                         problem = (status >= 300)
                             .then(|| format!("status {status}: {}", String::from_utf8_lossy(body)))
                     };
-                    let error = exchange(&mut connection, protocol, &buffer, 1, take).await.err();
+                    let error = transport.exchange(&mut connection, take).await.err();
                     let Some(problem) = error.map(|error| error.to_string()).or(problem) else {
                         continue;
                     };
@@ -221,11 +235,8 @@ pub async fn preload(plan: &LoadPlan, progress: impl Fn(f64)) -> Result<(), Load
 }
 
 impl Worker {
-    async fn work(mut self, connection: Connection<Box<dyn Stream>>) {
-        let address = self.plan.targets[self.target];
-        let requests = Requests::new(&self.plan, address);
+    async fn work<T: Transport>(mut self, mut transport: T, connection: T::Connection) {
         let mut connection = Some(connection);
-        let mut buffer = Vec::new();
         while Instant::now() < self.end
             && self.plan.operations_max.is_none_or(|max| self.tally.sent.get() < max)
         {
@@ -237,7 +248,7 @@ impl Worker {
                 None => None,
             };
             if connection.is_none() {
-                match Connection::open_with(address, self.plan.authorities.as_ref()).await {
+                match transport.connect().await {
                     Ok(opened) => connection = Some(opened),
                     Err(_) => {
                         self.tally.fail(0);
@@ -250,9 +261,8 @@ impl Worker {
             let count =
                 if let Protocol::Redis { pipeline } = self.plan.protocol { pipeline } else { 1 };
             let is_put = !self.rng.chance(u64::from(self.plan.read_percent), 100);
-            buffer.clear();
             for _ in 0..count {
-                requests.append(&mut buffer, is_put, || {
+                transport.queue(is_put, || {
                     choose_key(
                         &self.chooser,
                         self.leader_of_key.as_deref(),
@@ -263,38 +273,14 @@ impl Worker {
             }
             self.tally.sent.set(self.tally.sent.get() + count as u64);
             let sent = Instant::now();
-            let kept = exchange(open, self.plan.protocol, &buffer, count, |status, _| {
-                self.tally.count(status, is_put, sent, due)
-            })
-            .await;
+            let kept = transport
+                .exchange(open, |status, _| self.tally.count(status, is_put, sent, due))
+                .await;
             if !kept.inspect_err(|_| self.tally.fail(0)).unwrap_or(false) {
                 connection = None;
             }
         }
     }
-}
-
-/// Sends `count` requests, and passes on the status and the body of each response. Returns whether the connection stays open.
-async fn exchange(
-    connection: &mut Connection<Box<dyn Stream>>,
-    protocol: Protocol,
-    requests: &[u8],
-    count: usize,
-    mut take: impl FnMut(u16, &[u8]),
-) -> io::Result<bool> {
-    if !matches!(protocol, Protocol::Redis { .. }) {
-        let response = connection.exchange(requests).await?;
-        take(response.status, response.body);
-        return Ok(response.keep_alive);
-    }
-    connection.send(requests).await?;
-    for _ in 0..count {
-        match connection.read_redis_reply().await? {
-            error @ [b'-', ..] => take(503, error),
-            reply => take(if reply.starts_with(b"$-1") { 404 } else { 200 }, reply),
-        }
-    }
-    Ok(true)
 }
 
 /// If the leaders are known, chooses a key whose leader is `target`.

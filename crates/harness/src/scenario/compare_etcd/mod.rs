@@ -1,0 +1,180 @@
+//! The same load on Flotilla and etcd with three members each, and on one process each of Redis,
+//! Valkey and Kvrocks. The stores take turns, because the speed of the machine varies.
+
+pub mod grpc;
+pub mod servers;
+
+use crate::cluster::{Cluster, loopback_specs};
+use crate::options::{Options, RunContext};
+use crate::plot;
+use crate::progress::log;
+use crate::report::{Report, Summary};
+use anyhow::Context;
+use flotilla::load::{self, Distribution, LoadError, LoadPlan, LoadReport, Protocol};
+use flotilla::process_cpu::{listening_processes, processor_time_between, processor_times};
+use grpc::EtcdGrpc;
+use servers::Servers;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+const CONNECTIONS: [usize; 2] = [64, 256];
+
+#[derive(Clone, Copy)]
+pub enum Api {
+    Http,
+    Grpc,
+    Redis,
+}
+
+pub struct Store {
+    pub name: &'static str,
+    pub api: Api,
+    pub addresses: Vec<SocketAddr>,
+}
+
+pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
+    let RunContext { binary, directory, options } = context;
+    for program in ["etcd", "redis-server", "valkey-server", "kvrocks"] {
+        report.figure(program, servers::version(program)?);
+    }
+    report.figure("processors", std::thread::available_parallelism().map_or(0, usize::from));
+    let etcd = Servers::etcd(directory).await?;
+    let redis = Servers::redis("redis-server", directory).await?;
+    let valkey = Servers::redis("valkey-server", directory).await?;
+    let kvrocks = Servers::kvrocks(directory).await?;
+    let mut cluster = Cluster::start(binary, loopback_specs(directory, 3)?).await?;
+    let stores = [
+        Store { name: "Flotilla", api: Api::Http, addresses: cluster.addresses() },
+        Store { name: "etcd", api: Api::Grpc, addresses: etcd.addresses.clone() },
+        Store { name: "Redis", api: Api::Redis, addresses: redis.addresses.clone() },
+        Store { name: "Valkey", api: Api::Redis, addresses: valkey.addresses.clone() },
+        Store { name: "Kvrocks", api: Api::Redis, addresses: kvrocks.addresses.clone() },
+    ];
+    let mut processes = BTreeSet::new();
+    for store in &stores {
+        store.preload(options).await.context(store.name)?;
+        processes.extend(listening_processes(&store.addresses));
+    }
+    let mut groups = Vec::new();
+    for (workload, read_percent) in [("put", 0), ("get", 100)] {
+        for connections in CONNECTIONS {
+            let name = format!("{workload}, {connections} connections");
+            let mut runs = stores.each_ref().map(|_| Vec::new());
+            let mut turns: Vec<_> = stores.iter().zip(&mut runs).collect();
+            for _ in 0..options.rounds {
+                for (store, runs) in &mut turns {
+                    wait_idle(&processes).await;
+                    let plan = store.plan(options, read_percent, connections);
+                    let run = store.measure(plan).await.context(store.name)?;
+                    log(format!("{name}: {} {:.0} op/s", store.name, run.operations_per_s));
+                    runs.push(run);
+                }
+                turns.reverse();
+            }
+            let rates = runs.each_ref().map(|runs| median(runs, |run| run.operations_per_s));
+            for (store, rate) in stores.iter().zip(rates).skip(1) {
+                let ratio = (100.0 * rates[0] / rate).round() / 100.0;
+                report.figure(format!("{name}: times {}", store.name), ratio);
+            }
+            for (store, runs) in stores.iter().zip(&runs) {
+                summarize(report, &format!("{name}: {}", store.name), runs);
+            }
+            groups.push((name, rates));
+        }
+    }
+    if let Some(file) = &options.plot {
+        let labels = stores.each_ref().map(Store::label);
+        std::fs::write(file, plot::bars("Requests per second", labels, &groups))?;
+    }
+    report.add_faults(cluster.stop());
+    Ok(())
+}
+
+impl Store {
+    pub fn plan(&self, options: &Options, read_percent: u8, connections: usize) -> LoadPlan {
+        LoadPlan {
+            targets: self.addresses.clone(),
+            protocol: match self.api {
+                Api::Redis => Protocol::Redis { pipeline: 1 },
+                // For gRPC, this only means one request at a time.
+                Api::Http | Api::Grpc => Protocol::Flotilla,
+            },
+            connections,
+            rate_per_s: None,
+            duration: options.duration,
+            operations_max: None,
+            warmup: options.duration.min(Duration::from_secs(1)),
+            read_percent,
+            key_count: options.keys,
+            distribution: Distribution::Uniform,
+            value_bytes: options.value_bytes,
+            leaders: None,
+            token: None,
+            authorities: None,
+            seed: options.seed,
+        }
+    }
+
+    async fn preload(&self, options: &Options) -> Result<(), LoadError> {
+        let plan = self.plan(options, 0, 256);
+        match self.api {
+            Api::Grpc => load::preload_over::<EtcdGrpc>(&plan, |_| ()).await,
+            Api::Http | Api::Redis => load::preload(&plan, |_| ()).await,
+        }
+    }
+
+    async fn measure(&self, plan: LoadPlan) -> Result<LoadReport, LoadError> {
+        match self.api {
+            Api::Grpc => load::run_over::<EtcdGrpc>(plan, |_, _| ()).await,
+            Api::Http | Api::Redis => load::run(plan, |_, _| ()).await,
+        }
+    }
+
+    fn label(&self) -> String {
+        match self.addresses.len() {
+            1 => format!("{}, no replica", self.name),
+            nodes => format!("{}, {nodes} nodes", self.name),
+        }
+    }
+}
+
+/// Reports the medians of one store under one load. Failed requests invalidate the comparison.
+fn summarize(report: &mut Report, name: &str, runs: &[LoadReport]) {
+    let mut figure = |unit: &str, of: fn(&LoadReport) -> f64| {
+        report.figure(format!("{name}, {unit}"), median(runs, of));
+    };
+    figure("op/s", |run| run.operations_per_s);
+    figure("median ms", |run| run.latency.p50);
+    figure("99th percentile, ms", |run| run.latency.p99);
+    figure("CPU s/100k", |run| run.server_cpu_s_per_100k.unwrap_or(0.0));
+    figure("client's CPU s/100k", |run| run.client_cpu_s_per_100k.unwrap_or(0.0));
+    if runs.iter().all(|run| run.batches.is_some()) {
+        figure("writes per sync", |run| run.batches.unwrap_or_default().writes_per_sync);
+    }
+    let failures: u64 = runs.iter().map(LoadReport::failure_count).sum();
+    let misses: u64 = runs.iter().map(|run| run.misses).sum();
+    report.figure(format!("{name}, failures"), failures);
+    report.require(failures == 0, format!("{name}: {failures} requests failed"));
+    report.require(misses == 0, format!("{name}: {misses} gets did not find their value"));
+    report.require(runs.iter().all(|run| run.operations > 0), format!("{name}: no responses"));
+}
+
+fn median(runs: &[LoadReport], figure: fn(&LoadReport) -> f64) -> f64 {
+    Summary::of(runs.iter().map(figure)).median
+}
+
+/// Waits until the servers have finished the work of the last load, for at most half a minute.
+async fn wait_idle(servers: &BTreeSet<u32>) {
+    let mut before = processor_times(servers);
+    for _ in 0..60 {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let now = processor_times(servers);
+        if processor_time_between(&before, &now)
+            .is_none_or(|time| time <= Duration::from_millis(100))
+        {
+            return;
+        }
+        before = now;
+    }
+}

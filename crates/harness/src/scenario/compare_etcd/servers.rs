@@ -1,0 +1,132 @@
+//! Starts the other stores on loopback. Each one syncs a write before it responds.
+
+use crate::cluster::START_TIME_MAX;
+use crate::node_client::NodeClient;
+use crate::progress::wait_for;
+use anyhow::{Context, ensure};
+use flotilla::local_cluster::{free_addresses, spawn_bound};
+use flotilla_client::{Connection, encode_command};
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+const HEALTHY: &[u8] = br#"{"health":"true"#;
+/// etcd keeps all old versions, so a long run could reach its default of 2 GiB.
+const ETCD_QUOTA_BYTES: u64 = 8 << 30;
+
+/// The first line that `program --version` prints.
+pub fn version(program: &str) -> anyhow::Result<String> {
+    let output = Command::new(program)
+        .arg("--version")
+        .output()
+        .with_context(|| format!("running {program} (see docs/benchmarks.md)"))?;
+    Ok(String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned())
+}
+
+/// They are killed when dropped.
+pub struct Servers {
+    members: Vec<Child>,
+    pub addresses: Vec<SocketAddr>,
+}
+
+impl Servers {
+    /// One process of Redis or Valkey.
+    pub async fn redis(program: &str, directory: &Path) -> anyhow::Result<Servers> {
+        let settings = [("appendonly", "yes"), ("appendfsync", "always"), ("save", "")];
+        Servers::single(program, &settings, directory).await
+    }
+
+    pub async fn kvrocks(directory: &Path) -> anyhow::Result<Servers> {
+        Servers::single("kvrocks", &[("rocksdb.write_options.sync", "yes")], directory).await
+    }
+
+    /// Starts a server of the Redis protocol, and checks that the settings are in effect.
+    async fn single(
+        program: &str,
+        settings: &[(&str, &str)],
+        directory: &Path,
+    ) -> anyhow::Result<Servers> {
+        let address = free_addresses(1, None)?[0];
+        let directory = directory.join(program);
+        fs::create_dir_all(&directory)?;
+        let output = File::create(directory.join("output"))?;
+        let mut command = Command::new(program);
+        command.arg("--bind").arg(address.ip().to_string());
+        command.arg("--port").arg(address.port().to_string());
+        command.arg("--dir").arg(&directory);
+        for (name, value) in settings {
+            command.arg(format!("--{name}")).arg(value);
+        }
+        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+        let process = spawn_bound(&mut command).with_context(|| format!("starting {program}"))?;
+        let server = Servers { members: vec![process], addresses: vec![address] };
+        wait_for(program, START_TIME_MAX, async || Connection::open(address).await.is_ok()).await?;
+
+        let mut connection = Connection::open(address).await?;
+        for &(name, value) in settings {
+            connection.send(&encode_command(&["CONFIG", "GET", name])).await?;
+            let reply = connection.read_redis_reply().await?;
+            ensure!(reply == encode_command(&[name, value]), "{program} did not set {name}");
+        }
+        Ok(server)
+    }
+
+    /// Three members.
+    pub async fn etcd(directory: &Path) -> anyhow::Result<Servers> {
+        let addresses = free_addresses(6, None)?;
+        let (clients, peers) = addresses.split_at(3);
+        let cluster = peers
+            .iter()
+            .enumerate()
+            .map(|(member, peer)| format!("e{member}=http://{peer}"))
+            .collect::<Vec<_>>()
+            .join(",");
+        let mut etcd = Servers { members: Vec::new(), addresses: clients.to_vec() };
+        for member in 0..3 {
+            let (name, client, peer) = (
+                format!("e{member}"),
+                format!("http://{}", clients[member]),
+                format!("http://{}", peers[member]),
+            );
+            let output = File::create(directory.join(format!("{name}.output")))?;
+            let mut command = Command::new("etcd");
+            command.args([
+                "--name",
+                &name,
+                "--initial-cluster",
+                &cluster,
+                "--initial-cluster-state",
+                "new",
+            ]);
+            command.arg(format!("--quota-backend-bytes={ETCD_QUOTA_BYTES}"));
+            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+            command
+                .args(["--logger", "zap", "--log-level", "error", "--data-dir"])
+                .arg(directory.join(&name));
+            command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
+            etcd.members.push(spawn_bound(&mut command).context("starting etcd")?);
+        }
+        for &client in clients {
+            let mut node = NodeClient::new(client, Duration::from_secs(2));
+            let is_healthy = async || {
+                node.exchange("GET", "/health", b"")
+                    .await
+                    .is_ok_and(|response| response.body.starts_with(HEALTHY))
+            };
+            wait_for("a healthy etcd", Duration::from_secs(60), is_healthy).await?;
+        }
+        Ok(etcd)
+    }
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        for member in &mut self.members {
+            let _ = member.kill();
+            let _ = member.wait();
+        }
+    }
+}
