@@ -297,7 +297,7 @@ impl Page<'_> {
         )
     }
 
-    /// The page must fit into wide and narrow windows. Saves screenshots of both.
+    /// The page must fit into wide and narrow windows. Saves the screenshots of the docs.
     fn check_width(&mut self, scheme: &str, screenshots: Option<&Path>) -> anyhow::Result<()> {
         for (name, width) in [("wide", WIDE), ("narrow", NARROW)] {
             self.browser.set_view(scheme, width)?;
@@ -309,7 +309,8 @@ impl Page<'_> {
                 fits,
                 format!("the page is {content} px wide in a {scheme} window of {width} px"),
             );
-            if let Some(directory) = screenshots {
+            let is_in_docs = matches!((width, scheme), (WIDE, "light") | (NARROW, "dark"));
+            if let Some(directory) = screenshots.filter(|_| is_in_docs) {
                 self.save_screenshots(directory, &format!("{name}-{scheme}"), width)?;
             }
         }
