@@ -43,6 +43,8 @@ pub enum Event {
         /// HOST:PORT.
         address: String,
     },
+    /// The links have refused a second process with this node id.
+    Duplicate { peer: NodeId },
     /// Another node reports that this one was removed from the cluster.
     Removed { by: NodeId },
     /// This log job and all earlier ones are on disk.

@@ -191,6 +191,7 @@ impl Node {
             Event::PeerAt { peer, address } => {
                 cx.peers.note_address(peer, address, &cx.control, &mut turn.effects)
             }
+            Event::Duplicate { peer } => cx.peers.duplicates.note(peer, cx.now.instant),
             Event::Removed { by } => {
                 if cluster.control_copy.believes(by, &shards.control_group(), cx) {
                     turn.effects.fatal =

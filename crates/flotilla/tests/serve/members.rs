@@ -49,13 +49,18 @@ fn assert_yields(process: &mut NodeProcess, own: &NodeSpec, other: &NodeSpec) {
 #[test]
 fn original_exits_for_good_if_it_starts_after_its_copy() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let ([_, _, mut original], mut processes) = start_three(dir.path());
+    let ([first, _, mut original], mut processes) = start_three(dir.path());
     processes[2].stop();
     let copy = copy_of(&original, dir.path());
     let mut running_copy = start_ready(&copy);
     wait_healthy(&copy);
     original.join.clear();
-    assert_yields(&mut start(&original), &original, &copy);
+    let mut refused = start(&original);
+    wait_for("problem in the health", || {
+        let status = block_on(client(&first).get("/v1/cluster?consistency=stale")).ok()?;
+        String::from_utf8_lossy(&status).contains("n3 runs twice").then_some(())
+    });
+    assert_yields(&mut refused, &original, &copy);
 
     // A supervisor keeps restarting it, also while the copy is stopped.
     running_copy.stop();

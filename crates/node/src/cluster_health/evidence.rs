@@ -27,6 +27,8 @@ pub struct NodeEvidence {
     pub unreachable_for: Option<Duration>,
     /// Why it should not lead.
     pub unfit: Option<DegradedReason>,
+    /// Whether a second process with its id tries to connect.
+    pub runs_twice: bool,
     /// Whether it gets a share of the replicas.
     pub takes_replicas: bool,
     /// Whether it has replicas of shards.

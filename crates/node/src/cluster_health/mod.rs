@@ -288,6 +288,12 @@ fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
     nodes.sort_by_key(|(_, node)| &node.name);
     for (id, node) in nodes {
         let name = &node.name;
+        if node.runs_twice {
+            problems.push(format!(
+                "{name} runs twice, on copies of one data directory: stop the process whose log \
+                 says that it is refused"
+            ));
+        }
         match node.unreachable_for {
             _ if node.is_joining() => {}
             Some(time) if time < SUSPECT_TIME => problems.push(format!("{name} does not answer")),

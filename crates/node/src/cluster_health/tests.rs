@@ -29,6 +29,7 @@ fn cluster(count: u64, groups: &[&[u64]]) -> Evidence {
             name: format!("n{id}"),
             unreachable_for: None,
             unfit: None,
+            runs_twice: false,
             takes_replicas: true,
             has_replicas: groups.iter().any(|group| group.contains(&id)),
             links: (1..=count)

@@ -3,6 +3,7 @@
 //! [`Peers`] knows which nodes are reachable, which ones can lead, and what time it is.
 
 mod clock;
+mod duplicates;
 mod former_time;
 mod leader_eligibility;
 mod reachability;
@@ -14,6 +15,7 @@ use crate::protocol::access::TokenHash;
 use crate::protocol::message::{DegradedReason, PeerMessage};
 use crate::protocol::request::NodeProfile;
 use clock::{Clock, FALL_BACK_MS_MAX};
+use duplicates::Duplicates;
 use flotilla_types::{GroupId, Instant, NodeId, Timestamp};
 use former_time::{SteadyTime, TokenTimes};
 use leader_eligibility::LeaderEligibility;
@@ -35,6 +37,7 @@ pub(crate) struct Peers {
     /// Addresses of members that the control group does not know yet. All nodes may have moved at once, and then they must find
     /// each other before they can agree on anything.
     addresses: BTreeMap<NodeId, String>,
+    pub(crate) duplicates: Duplicates,
     clock: Clock,
     steady_time: SteadyTime,
     token_times: TokenTimes,
@@ -67,6 +70,7 @@ impl Peers {
             links: BTreeMap::new(),
             members: BTreeMap::new(),
             addresses: BTreeMap::new(),
+            duplicates: Duplicates::default(),
             clock: Clock::default(),
             steady_time: SteadyTime::default(),
             token_times: TokenTimes::default(),

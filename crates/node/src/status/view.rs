@@ -179,6 +179,7 @@ impl View<'_> {
                     .unreachable_since(id, now)
                     .map(|since| now.saturating_since(since)),
                 unfit: cx.peers.degraded(id, now),
+                runs_twice: cx.peers.duplicates.contains(id, now),
                 takes_replicas: record.state == NodeState::Active && record.profile.weight > 0,
                 has_replicas: with_replicas.contains(&id),
                 links: report_of(id)

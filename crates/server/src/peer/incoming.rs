@@ -135,7 +135,10 @@ async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
         let mut answer = links.answer(&hello, key.as_deref());
         if matches!(answer, Answer::Accepted { .. }) {
             answer = match links.find_duplicate(&hello).await {
-                Some(reason) => Answer::Refused { reason },
+                Some(reason) => {
+                    links.0.inbox.push(Event::Duplicate { peer: hello.node });
+                    Answer::Refused { reason }
+                }
                 // The node may have been removed meanwhile.
                 None => links.answer(&hello, key.as_deref()),
             };

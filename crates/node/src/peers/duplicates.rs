@@ -1,0 +1,23 @@
+//! Members of which the links have recently refused a second process.
+
+use flotilla_types::{Instant, NodeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A refused process dials again within this time, unless it has ended.
+const REDIAL_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The time of each member's last refusal.
+#[derive(Debug, Default)]
+pub(crate) struct Duplicates(BTreeMap<NodeId, Instant>);
+
+impl Duplicates {
+    pub(crate) fn note(&mut self, node: NodeId, now: Instant) {
+        self.0.retain(|_, refused| now < *refused + REDIAL_TIME_MAX);
+        self.0.insert(node, now);
+    }
+
+    pub(crate) fn contains(&self, node: NodeId, now: Instant) -> bool {
+        self.0.get(&node).is_some_and(|refused| now < *refused + REDIAL_TIME_MAX)
+    }
+}
