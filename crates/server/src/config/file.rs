@@ -111,11 +111,18 @@ fn syntax_advice(line: &str) -> Option<&'static str> {
     if line.parse::<toml::Table>().is_ok() {
         return None;
     }
-    let value = line.split_once('=').map_or("", |(_, value)| value.trim());
+    let (name, value) = line.split_once('=').unwrap_or_default();
+    let value = value.trim();
     if line.trim_start().starts_with("```") {
         Some("remove this Markdown code fence")
     } else if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
         Some("replace the no-break or other special space with an ordinary one")
+    } else if line.contains(['\u{200b}', '\u{200c}', '\u{200d}', '\u{2060}', '\u{feff}']) {
+        Some("remove the invisible character: a zero-width space or a byte order mark")
+    } else if name.contains(['‐', '‑', '–', '—', '−']) {
+        Some("replace the dash in the name with an ordinary hyphen")
+    } else if value.starts_with('"') && value.contains('\\') {
+        Some("put text with a backslash into single quotes")
     } else if value.starts_with(['“', '”', '„', '‘', '’']) {
         Some("replace the curly quotes with straight ones")
     } else if !value.is_empty() && !value.contains(['"', '\'', '[']) {
