@@ -3,7 +3,7 @@
 //! The marker decides what `converting/` is. With format 1, it is unfinished work. With a higher
 //! one, it is the node's data, and its content moves up one level.
 
-use super::{DataDir, DataDirError, failed, ignore_absent, marker_text, write_durably};
+use super::{DataDir, DataDirError, failed, ignore_absent, write_durably};
 use crate::convert::FORMAT_LEVEL;
 use std::fs::{self, File};
 use std::io;
@@ -90,7 +90,8 @@ impl DataDir {
             let kept = self.path.join(KEPT);
             fs::create_dir_all(&kept)?;
             sync(&self.path)?;
-            write_durably(&kept, &DataDir::marker(&kept), marker_text(1).as_bytes())?;
+            // It gets no marker. If release 0.1 ran in there, the next upgrade would miss
+            // its writes.
             move_each(&OLD_NAMES, &self.path, &kept)?;
         }
         move_each(&NEW_NAMES, &self.staging(), &self.path)
@@ -164,7 +165,7 @@ mod tests {
             let path = directory.path();
             find(path).raise_format(FORMAT_LEVEL).expect("it is committed");
             if done > 0 {
-                DataDir::open(&path.join(KEPT), Formats::SUPPORTED, 1).expect("a new directory");
+                fs::create_dir(path.join(KEPT)).expect("a new directory");
             }
             for (name, from, to) in &renames[..done] {
                 move_each(&[name], &path.join(from), &path.join(to)).expect("it is moved");
@@ -172,6 +173,9 @@ mod tests {
             assert_eq!(content(path), ["new", "new"], "after {done} renames");
             find(path).settle_conversion().expect("it is finished");
             assert_eq!(content(path), ["new", "new"], "after {done} renames");
+            let marker = DataDir::marker(&path.join(KEPT));
+            assert!(!marker.exists());
+            fs::write(marker, crate::data_dir::marker_text(1)).expect("a new file");
             assert_eq!(content(&path.join(KEPT)), ["old", "old"], "after {done} renames");
             assert!(!find(path).has_open_conversion() && find(path).has_clients_of_release_01());
         }

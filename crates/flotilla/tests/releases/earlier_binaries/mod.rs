@@ -10,6 +10,7 @@ use crate::{RELEASE_01, RELEASE_02, archive, current_binary};
 use flotilla_types::Rng;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Instant;
 
 const CLUSTERS: [&str; 4] = ["one-stopped", "one-killed", "three-stopped", "three-killed"];
@@ -145,6 +146,18 @@ fn converted_node_serves_old_commands_and_refuses_old_servers() {
     assert_eq!(archive::fingerprint(&cluster.path("n1")), before);
 
     cluster.specs[0].data_dir.push("release-0.1");
+    cluster.refusal(0, old);
+    cluster.specs[0].data_dir.pop();
+
+    let page = include_str!("../../../../../docs/upgrade.md");
+    let way_back = page.lines().skip_while(|line| *line != "    cd DIR").skip(1).take(3);
+    let script = way_back.collect::<String>();
+    let status = Command::new("sh").args(["-c", &script]).current_dir(cluster.path("n1")).status();
+    assert!(status.expect("a shell").success());
     cluster.start(old);
-    Content::load(&cluster).verify(&cluster, Preserved::Values);
+    let mut content = Content::load(&cluster);
+    content.write(&cluster, "c");
+    content.save(&cluster);
+    cluster.kill_all();
+    assert_opens_whole(&mut cluster);
 }
