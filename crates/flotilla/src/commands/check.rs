@@ -74,7 +74,6 @@ impl CheckArgs {
         if !dir.is_dir() {
             return Err(CommandError::Usage(format!("{} is not a directory", dir.display())));
         }
-        let lock = lock(dir)?;
         let bar = if std::io::stderr().is_terminal() {
             ProgressBar::new_spinner()
         } else {
@@ -93,13 +92,9 @@ impl CheckArgs {
             output_error: None,
         };
         let (log, rows) = match report.marker(dir)? {
-            Some(data_dir) if convert::is_needed(&data_dir) => {
-                // The conversion takes the lock itself.
-                drop(lock);
-                report.release_01(&data_dir)?
-            }
-            Some(data_dir) => report.current(&data_dir.log(), &data_dir.store())?,
-            None => report.current(&dir.join("log"), &dir.join("store"))?,
+            Some(data_dir) if convert::is_needed(&data_dir) => report.release_01(&data_dir)?,
+            Some(data_dir) => report.current(dir, &data_dir.log(), &data_dir.store())?,
+            None => report.current(dir, &dir.join("log"), &dir.join("store"))?,
         };
         report.summary(&log, rows.as_ref())?;
         match report.output_error.take() {
@@ -154,7 +149,8 @@ impl Report {
         Ok(Some(data_dir.map_err(anyhow::Error::from)?))
     }
 
-    fn current(&mut self, log: &Path, store: &Path) -> Result<Checked, CommandError> {
+    fn current(&mut self, dir: &Path, log: &Path, store: &Path) -> Result<Checked, CommandError> {
+        let _lock = lock(dir)?;
         let log = if log.is_dir() {
             log::verify(&FileDisk::read_only(log), self)
         } else {

@@ -35,6 +35,7 @@ fn converted_node_serves_old_clients_until_its_operator_ends_that() {
 
     restart(&mut cluster, &[]);
     assert_eq!(statuses(&cluster), OLD);
+    cluster.ask("GET /livez", "host: unix:/run/kv.sock", b"");
     let stats = cluster.ask("GET /v1/stats", "", b"");
     assert_eq!(stats.header("access-control-allow-origin"), Some("*"));
     assert_eq!(cluster.request("GET /v1/kv", "authorization: Bearer ft_x", b"").status, 401);

@@ -93,8 +93,14 @@ fn damage_to_the_only_replica_changes_nothing() {
 }
 
 #[test]
-fn log_that_02_has_deleted_is_named_as_the_cause() {
-    assert_refused(&Cluster::unpack(RELEASE_01, "one-ruined"), "release 0.2.0 has deleted");
+fn node_continues_without_the_log_that_02_deleted_only_on_request() {
+    let mut cluster = Cluster::unpack(RELEASE_01, "one-ruined");
+    assert_refused(&cluster, "accept-lost-log");
+    fs::write(cluster.path("n1/accept-lost-log"), "").expect("a new file");
+    cluster.start(current_binary());
+    assert_eq!(cluster.json("/v1/kv/a/counter"), 8);
+    crate::content::Content::load(&cluster).verify_state(&cluster);
+    crate::replicas::verify(&mut cluster);
 }
 
 #[test]
@@ -107,6 +113,9 @@ fn check_names_release_01_and_finds_no_damage() {
 #[test]
 fn conversion_needs_plain_links_and_a_place_for_the_old_files() {
     let mut cluster = Cluster::unpack(RELEASE_01, "three-killed");
+    fs::rename(cluster.path("n1/log"), cluster.path("log")).expect("a log");
+    std::os::unix::fs::symlink("../log", cluster.path("n1/log")).expect("a link");
+    assert_refused(&cluster, "a mount point or a link");
     fs::create_dir_all(cluster.path("n1/release-0.1/log")).expect("a new directory");
     assert_refused(&cluster, "an earlier conversion");
     cluster.specs[0].flags.push("--require-credentials".into());

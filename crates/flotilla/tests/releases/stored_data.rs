@@ -61,6 +61,7 @@ fn converted_nodes_of_level_2_open_whole() {
 fn log_of_01_rebuilds_a_missing_store() {
     let mut cluster = Cluster::unpack(RELEASE_01, "one-killed");
     std::fs::remove_dir_all(cluster.path("n1/store")).expect("a store");
+    cluster.command(current_binary(), "check --data-dir n1");
     assert_opens_whole(&mut cluster);
 }
 

@@ -25,12 +25,20 @@ pub enum ConvertError {
     )]
     LogReplaced,
     #[error(
+        "a start of release 0.2.0 has deleted its log; its store has {keys} keys, but lacks the \
+         last writes if the node was killed: restore the directory, or create the file {consent} \
+         to continue with these keys"
+    )]
+    OnlyStoreLeft { keys: u64, consent: String },
+    #[error(
         "this needs {needed_mib} MiB of free space, and the disk has {free_mib} MiB: free some space and start again"
     )]
     NoSpace { needed_mib: u64, free_mib: u64 },
     #[error("{0} has the files of an earlier conversion: move or delete it, and start again")]
     KeptFilesExist(String),
-    #[error("{0} is a mount point: copy the data directory to one file system, and start there")]
+    #[error(
+        "{0} is a mount point or a link: copy the data directory with `cp -aL`, and start there"
+    )]
     MountPoint(String),
     #[error(
         "its nodes need plain links until they have exchanged keys: start all of them once with \

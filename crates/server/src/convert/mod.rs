@@ -8,6 +8,7 @@
 mod control;
 mod error;
 mod log;
+mod lost_log;
 mod store;
 
 pub use error::{ConvertError, REPAIR_ADVICE};
@@ -56,7 +57,16 @@ pub fn is_needed(data_dir: &DataDir) -> bool {
 impl Conversion {
     /// Changes no file.
     pub fn read(data_dir: &DataDir) -> Result<Conversion, ConvertError> {
-        let (lock, mut log) = read_release_01(FileDisk::read_only(data_dir.log()))?;
+        let read_store = || ConvertedStore::new(ClosedStore::read_release_01(&data_dir.store())?);
+        let (lock, mut log) = match read_release_01(FileDisk::read_only(data_dir.log())) {
+            Err(LogError::UnknownRecord { .. }) => {
+                let mut store = read_store()?;
+                let log = lost_log::rebuild(data_dir, &mut store)?;
+                // No earlier release can run here.
+                return Ok(Conversion { log, store, _lock: None });
+            }
+            read => read?,
+        };
         // Damage that has cost no replica a record stays behind in the old files.
         let damage = std::mem::take(&mut log.damage);
         if log.may_hide_replicas || log.replicas.values().any(|replica| replica.is_lost) {
@@ -64,7 +74,7 @@ impl Conversion {
             let detail = detail.unwrap_or_else(|| "the log has lost records".to_owned());
             return Err(ConvertError::Damaged(detail));
         }
-        let store = ConvertedStore::new(ClosedStore::read_release_01(&data_dir.store())?)?;
+        let store = read_store()?;
         let conversion = Conversion { log: log::convert(log)?, store, _lock: lock };
         conversion.check_replicas()?;
         Ok(conversion)

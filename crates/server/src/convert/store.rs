@@ -5,7 +5,7 @@ use super::{ConvertError, control};
 use bytes::Bytes;
 use flotilla_node::StoredStates;
 use flotilla_node::control::{ControlState, RowKey};
-use flotilla_node::state_machine::{ReplicaState, converted};
+use flotilla_node::state_machine::{ReplicaState, VERSION_MARGIN, converted};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{ClosedStore, StoreError};
 use flotilla_types::wire::{DecodeError, Reader};
@@ -45,6 +45,13 @@ impl ConvertedStore {
     /// The number of keys that the states count.
     pub(super) fn keys(&self) -> u64 {
         self.states.values().map(|state| state.keys).sum()
+    }
+
+    /// Lost writes have used versions, which must not return.
+    pub(super) fn skip_lost_versions(&mut self) {
+        for state in self.states.values_mut() {
+            state.version.0 += VERSION_MARGIN;
+        }
     }
 
     /// All rows in key order.

@@ -30,11 +30,12 @@ impl DataDir {
         OLD_NAMES.iter().any(|name| kept.join(name).exists()).then_some(kept)
     }
 
-    /// A part of the directory that cannot be renamed, because it is a file system of its own.
+    /// A part of the directory that is stored elsewhere. Its new files would not be.
     pub(crate) fn mounted_part(&self) -> Option<PathBuf> {
         let device = self.path.metadata().ok()?.dev();
         let mut parts = OLD_NAMES.iter().map(|name| self.path.join(name));
-        parts.find(|part| part.symlink_metadata().is_ok_and(|metadata| metadata.dev() != device))
+        let is_elsewhere = |found: fs::Metadata| found.is_symlink() || found.dev() != device;
+        parts.find(|part| part.symlink_metadata().is_ok_and(is_elsewhere))
     }
 
     /// Creates the directory for the converted files.

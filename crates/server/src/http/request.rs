@@ -84,13 +84,15 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         let host = find_host(&parts.uri, parts.version, &parts.headers)?;
         let any_site = server.options.open_to_any_site();
         if !host.is_empty() && *server.accepted_host.borrow() != host {
-            let parsed = parse_host(host)?;
-            // A website has no credentials.
-            if !server.options.require_credentials
-                && let Err(unknown) = check_host(&parsed, &server.options.host_names)
-            {
-                let Some(api) = any_site else { return Err(unknown) };
-                api.note_unknown_host(parsed.host());
+            let names = &server.options.host_names;
+            match (parse_host(host), any_site) {
+                (Ok(parsed), Some(api)) if check_host(&parsed, names).is_err() => {
+                    api.note_unknown_host(parsed.host())
+                }
+                (_, Some(_)) => {}
+                // A website has no credentials.
+                (Ok(_), None) if server.options.require_credentials => {}
+                (parsed, None) => check_host(&parsed?, names)?,
             }
             host.clone_into(&mut server.accepted_host.borrow_mut());
         }

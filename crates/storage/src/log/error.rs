@@ -18,8 +18,8 @@ pub enum LogError {
     )]
     NewerFormat { file: String, found: u32, known: u32 },
     #[error(
-        "{file} is intact, but has a record of another release at byte {offset}: run the release \
-         that wrote it"
+        "{file} is intact, but has a record of another release at byte {offset}: run that release, \
+         or move the file away if a failed start of release 0.1 created it"
     )]
     UnknownRecord { file: String, offset: u64 },
     #[error(
