@@ -80,7 +80,8 @@ impl Hello {
         if low > high {
             let (theirs, ours) = (self.formats, LINK_FORMATS);
             return Err(format!(
-                "node {} supports link formats {} to {}, node {node} supports {} to {}: run versions with a common format",
+                "node {} supports link formats {} to {}, node {node} supports {} to {}: \
+                 stop the nodes of the earlier release, and upgrade all of them",
                 self.node, theirs.0, theirs.1, ours.0, ours.1
             ));
         }

@@ -373,8 +373,13 @@ fn versions(facts: &Facts) -> Judgement {
         .map(|(version, nodes)| format!("{version} on {}", nodes.join(", ")))
         .collect();
     let Some((_, (newest, _))) = versions.pop_last() else { return (Vec::new(), None) };
+    let steps = if versions.keys().any(|numbers| numbers.starts_with(&[0, 1])) {
+        "restart them together: 0.1 cannot connect to later releases"
+    } else {
+        "restart one node at a time"
+    };
     let old: Vec<&str> = versions.into_values().flat_map(|(_, nodes)| nodes).collect();
-    let fix = format!("install {newest} on {}, and restart one node at a time", old.join(", "));
+    let fix = format!("install {newest} on {}, and {steps}", old.join(", "));
     (
         (!old.is_empty()).then(|| (texts.join("; "), fix)).into_iter().collect(),
         Some(format!("all nodes run {newest}")),
