@@ -14,6 +14,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// If it cannot be read, or `path` is a secret instead of a path.
+#[expect(clippy::disallowed_methods, reason = "the user names this file")]
 pub fn read(flag: &str, path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| match secret::find(&path.to_string_lossy()) {
         Some(Secret::Pem) => {
