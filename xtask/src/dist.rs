@@ -45,7 +45,8 @@ pub(crate) fn run() -> Result<()> {
             .arg(&symbols),
     )?;
     let archive = archive(root, &binary, &files, &format!("flotilla-{version}-{target}"))?;
-    let package = package(root, &binary, &files, &version)?;
+    // Debian sorts a version with a tilde before its release.
+    let package = package(root, &binary, &files, &version.replace('-', "~"))?;
     let image = image(&binary, &files, &version)?;
     let sums = output(
         Command::new("sha256sum").args([&archive, &package, &image, &symbols]).current_dir(&files),
