@@ -13,7 +13,7 @@ use flotilla_node::check::compare;
 use flotilla_node::protocol::request::Formats;
 use flotilla_node::state_machine::check::{CheckedRows, RowCheck};
 use flotilla_node::state_machine::preview_states;
-use flotilla_server::convert::{self, Conversion};
+use flotilla_server::convert::{self, Conversion, ConvertError};
 use flotilla_server::data_dir::DataDir;
 use flotilla_storage::disk::{Disk, DiskError, FileDisk};
 use flotilla_storage::log::{self, LogReport, RecordLayout, Recovered};
@@ -39,6 +39,12 @@ const CONVERT: &str = "stop all nodes, then start this release: it converts the 
 
 /// The log, and the rows unless they cannot be read.
 type Checked = (LogReport, Option<CheckedRows>);
+
+enum Marker {
+    Valid(DataDir),
+    OtherFormat,
+    Damaged,
+}
 
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
@@ -92,9 +98,13 @@ impl CheckArgs {
             output_error: None,
         };
         let (log, rows) = match report.marker(dir)? {
-            Some(data_dir) if convert::is_needed(&data_dir) => report.release_01(&data_dir)?,
-            Some(data_dir) => report.current(dir, &data_dir.log(), &data_dir.store())?,
-            None => report.current(dir, &dir.join("log"), &dir.join("store"))?,
+            Marker::Valid(data_dir) if convert::is_needed(&data_dir) => {
+                report.release_01(&data_dir)?
+            }
+            Marker::Valid(data_dir) => report.current(dir, &data_dir.log(), &data_dir.store())?,
+            // Its files would look damaged.
+            Marker::OtherFormat => (LogReport::default(), None),
+            Marker::Damaged => report.current(dir, &dir.join("log"), &dir.join("store"))?,
         };
         report.summary(&log, rows.as_ref())?;
         match report.output_error.take() {
@@ -118,8 +128,8 @@ fn lock(dir: &Path) -> Result<Option<<FileDisk as Disk>::Lock>, CommandError> {
 }
 
 impl Report {
-    /// Checks the file that marks a data directory. `None` if it is damaged.
-    fn marker(&mut self, dir: &Path) -> Result<Option<DataDir>, CommandError> {
+    /// Checks the file that marks a data directory.
+    fn marker(&mut self, dir: &Path) -> Result<Marker, CommandError> {
         let marker = DataDir::marker(dir);
         let bytes = match std::fs::read(&marker) {
             Ok(bytes) => bytes,
@@ -142,11 +152,15 @@ impl Report {
             let what =
                 format!("invalid marker file: \"{}\"", bytes[..bytes.len().min(64)].escape_ascii());
             self.finding(Finding::damage(file, 0..length, what, REPLACE_MARKER));
-            return Ok(None);
+            return Ok(Marker::Damaged);
         }
-        // The files of a later release would look damaged.
-        let data_dir = DataDir::find(dir, Formats::SUPPORTED, Formats::SUPPORTED.max);
-        Ok(Some(data_dir.map_err(anyhow::Error::from)?))
+        match DataDir::find(dir, Formats::SUPPORTED, Formats::SUPPORTED.max) {
+            Ok(data_dir) => Ok(Marker::Valid(data_dir)),
+            Err(error) => {
+                self.finding(Finding::other_format(file, error.to_string()));
+                Ok(Marker::OtherFormat)
+            }
+        }
     }
 
     fn current(&mut self, dir: &Path, log: &Path, store: &Path) -> Result<Checked, CommandError> {
@@ -180,9 +194,19 @@ impl Report {
     /// Checks the directory as its conversion would read it.
     fn release_01(&mut self, data_dir: &DataDir) -> Result<Checked, CommandError> {
         let name = data_dir.path().display().to_string();
-        let conversion = Conversion::read(data_dir).map_err(|error| {
-            anyhow!("data directory {name} is from release 0.1, and cannot be converted: {error}")
-        })?;
+        let conversion = match Conversion::read(data_dir) {
+            Ok(conversion) => conversion,
+            Err(error @ ConvertError::InUse) => {
+                return Err(anyhow!("cannot check {name}: {error}").into());
+            }
+            Err(error) => {
+                let what = format!("release 0.1 wrote it, and it cannot be converted: {error}");
+                let is_damage = matches!(error, ConvertError::Damaged(_));
+                let weight = if is_damage { Weight::Damage } else { Weight::Refused };
+                self.finding(Finding { weight, ..Finding::other_format(name, what) });
+                return Ok((LogReport::default(), None));
+            }
+        };
         let needed = HumanBytes(conversion.needed_bytes());
         let what = format!("release 0.1 wrote it, and its conversion needs {needed} of free space");
         self.finding(Finding::note(name, 0..0, what, CONVERT));

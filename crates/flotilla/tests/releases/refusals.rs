@@ -28,6 +28,11 @@ fn assert_other_format(cluster: &Cluster, reason: &str) {
     assert_refused(cluster, reason);
     let (code, output) = check(cluster);
     assert!(code == 1 && output.contains(reason) && !output.contains("damage"), "{output}");
+    let (_, json) = cluster.try_command(current_binary(), "check --data-dir n1 --json");
+    assert!(
+        json.contains(r#""kind":"unreadable""#) && json.contains(r#""kind":"summary""#),
+        "{json}"
+    );
 }
 
 /// Damages the first file whose path contains `part`.

@@ -45,11 +45,13 @@ pub(super) fn check(binary: &Path, directory: &Path) -> anyhow::Result<Checked> 
             .with_context(|| format!("parsing a line of flotilla check: {line}"))?;
         match value["kind"].as_str() {
             Some("file") => checked.files.push(serde_json::from_value(value)?),
-            Some("damage" | "note") => checked.findings.push(serde_json::from_value(value)?),
+            Some("damage" | "note" | "unreadable") => {
+                checked.findings.push(serde_json::from_value(value)?)
+            }
             _ => {}
         }
     }
-    let has_damage = checked.findings.iter().any(|finding| finding.kind == "damage");
+    let has_damage = checked.findings.iter().any(|finding| finding.kind != "note");
     let errors = String::from_utf8_lossy(&output.stderr);
     let is_expected = output.status.code() == Some(i32::from(has_damage)) && errors.is_empty();
     ensure!(is_expected, "flotilla check ended with {} and printed: {text}{errors}", output.status);
@@ -75,7 +77,8 @@ pub(super) fn judge(damage: &Damage, before: &Checked, after: &Checked) -> Optio
     let new: Vec<&Finding> =
         after.findings.iter().filter(|finding| !before.findings.contains(finding)).collect();
     let has = |kind: &str| new.iter().filter(is_about).any(|finding| finding.kind == kind);
-    if has("damage") {
+    // With another digit, the marker is that of another release.
+    if has("damage") || (has("unreadable") && file.ends_with("flotilla-data")) {
         return Some(Detection::Found);
     }
     if has("note") {
@@ -88,6 +91,6 @@ pub(super) fn judge(damage: &Damage, before: &Checked, after: &Checked) -> Optio
 
 /// Writes the marker file again, as `flotilla check` advises. No other node has its content.
 pub(super) fn repair_marker(directory: &Path) -> anyhow::Result<()> {
-    std::fs::write(directory.join("flotilla-data"), "flotilla data-dir, format 1\n")
+    std::fs::write(directory.join("flotilla-data"), "flotilla data-dir, format 2\n")
         .context("writing the marker file")
 }

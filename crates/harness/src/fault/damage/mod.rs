@@ -121,11 +121,15 @@ impl Counts {
                     after.findings
                 )),
             }
-            // Damage hides how much of a file is used.
-            before.findings = after.findings;
+            if damage.target.file.ends_with("flotilla-data") {
+                // With the marker of another release, no other file is checked.
+                judge::repair_marker(&directory)?;
+            } else {
+                // Damage hides how much of a file is used.
+                before.findings = after.findings;
+            }
             damages.push(damage);
         }
-        judge::repair_marker(&directory)?;
         Ok(damages)
     }
 
