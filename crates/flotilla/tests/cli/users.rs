@@ -83,7 +83,7 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
         "export keys",
         "import keys --retry-for 5s",
         "backup all",
-        "bench put -c 1 --keys 10 --duration 100ms",
+        "bench put -c 1 --keys 10 --duration 3s",
     ] {
         let output = https(&Vec::from_iter(command.split(' ')), true);
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));

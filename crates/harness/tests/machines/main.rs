@@ -172,7 +172,7 @@ fn first_five_minutes_of_the_readme_work() {
             ["export" | "python3", _] => continue,
             ["kill", _] => (format!("sh -c '{kill}'"), 0),
             [_, "watch"] => (format!("timeout 1 {command}"), 124),
-            [_, "bench"] => (format!("{command} --duration 200ms --warmup 0s"), 0),
+            [_, "bench"] => (format!("{command} --duration 3s --warmup 0s"), 0),
             ["curl", _] if comment.is_empty() => (format!("{command} --fail --retry 3"), 0),
             _ => (command.to_owned(), 0),
         };

@@ -137,7 +137,13 @@ impl Site {
         spec.flags.extend(self.cluster.secure_flags().await?);
         self.cluster.add(spec)?;
         self.operator = self.cluster.operator();
-        self.cluster.wait_ready(self.cluster.size() - 1).await
+        let node = self.cluster.size() - 1;
+        // A node that takes the place of a lost one is ready only after its slow copies.
+        if self.gone.is_empty() {
+            self.cluster.wait_ready(node).await
+        } else {
+            self.wait_started(node).await
+        }
     }
 
     pub(super) fn members(&self) -> Vec<usize> {
