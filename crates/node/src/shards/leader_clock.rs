@@ -26,7 +26,7 @@ pub(super) struct LeaderClock {
     /// A reading of the shard's clock, and when this leader took it.
     reading: Option<(Timestamp, Instant)>,
     /// The shard's clock at the last tick.
-    seen: Timestamp,
+    seen: Option<Timestamp>,
     has_left_former_time: bool,
 }
 
@@ -34,7 +34,11 @@ impl LeaderClock {
     /// Whether another leader has advanced the shard by an earlier time than `former`. Resuming
     /// that time would expire its keys.
     fn has_left(&self, former: Timestamp, clock: Timestamp) -> bool {
-        if clock == self.seen { self.has_left_former_time } else { is_ahead(former, clock) }
+        if Some(clock) == self.seen {
+            return self.has_left_former_time;
+        }
+        // A new shard has the clock 0. It takes the time of the shard whose keys it gets.
+        former.0.saturating_sub(clock.0) > TOLERANCE_MS
     }
 
     fn continued(&self, now: Instant) -> Timestamp {
@@ -76,7 +80,7 @@ impl Replica {
         let former = cx.peers.former_time(cx.now);
         self.leader_clock.has_left_former_time =
             former.is_some_and(|former| self.leader_clock.has_left(former, self.expiry.clock));
-        self.leader_clock.seen = self.expiry.clock;
+        self.leader_clock.seen = Some(self.expiry.clock);
 
         let now = cx.now.instant;
         let continued = self.leader_clock.continued(now);

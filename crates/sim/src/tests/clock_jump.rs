@@ -159,6 +159,10 @@ fn leader_does_not_resume_a_time_that_its_shard_has_left() {
     operate(&mut world, AdminAction::MoveLeader { shard: 0, to: Some("n2".into()) });
     assert_eq!(leader(&world, GROUP), Some(1));
     assert!(exists_after(&mut world, 1));
+
+    operate(&mut world, AdminAction::Split { shard: 0, slot: Some(key().slot().0) });
+    assert_eq!(world.hosts[0].running().expect("it runs").node.stats().shards, 2);
+    assert!(exists_after(&mut world, 5), "the new shard has resumed the former time");
 }
 
 fn create_join_token(world: &mut World, byte: u8, lifetime_ms: u64) -> TokenHash {
