@@ -153,11 +153,13 @@ impl JsonReader {
             );
         }
         let record = object.to_record(line, dialect, options, warnings)?;
-        if self.place == Place::Array && object.has_order_of_export() {
+        // Words such as `true` are valid base64 too, but rarely that of a text.
+        let is_text = str::from_utf8(&record.key).is_ok() && str::from_utf8(&record.value).is_ok();
+        let is_export = self.place == Place::Array && object.has_order_of_export();
+        if is_export && is_text {
             return Ok(record);
         }
-        // Words such as `true` are valid base64 too, but rarely that of a text.
-        if str::from_utf8(&record.key).is_err() || str::from_utf8(&record.value).is_err() {
+        if !is_export && !is_text {
             return Err(dialect.ambiguity());
         }
         let warning = format!("decoding base64 as from {dialect}: --format json turns that off");

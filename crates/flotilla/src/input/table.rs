@@ -112,7 +112,9 @@ impl TableReader {
             );
         }
         let is_name = |(cell, column): (&Cell, &Column)| is_same_name(&cell.text, &column.name);
-        if !options.no_header && row.cells.iter().zip(columns).all(is_name) {
+        // In files that were joined, the second header may have other columns.
+        let repeats_header = row.cells.iter().zip(columns).all(is_name) || is_header(row);
+        if !options.no_header && repeats_header {
             bail!(
                 "the row repeats the header: delete it, or use --no-header and --skip-lines if it \
                  is data"
@@ -148,7 +150,7 @@ impl TableReader {
 
 fn is_header(row: &Row) -> bool {
     let has = |name| row.cells.iter().any(|cell| is_same_name(&cell.text, name));
-    has("key") && has("value")
+    (has("key") || has("key_b64")) && (has("value") || has("value_b64"))
 }
 
 /// As in Markdown, and in the output of SQL clients.

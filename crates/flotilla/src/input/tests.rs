@@ -228,6 +228,22 @@ fn omitted_parts_cause_a_warning() {
 }
 
 #[test]
+fn second_header_with_other_columns_is_refused() {
+    for header in ["value,key", "key,value_b64"] {
+        assert_refused(format!("key,value\na,1\n{header}\nb,2"), "", "repeats the header");
+    }
+}
+
+#[test]
+fn binary_value_in_the_shape_of_consul_causes_a_warning() {
+    let input = Box::new(Cursor::new(r#"[{"key":"a","flags":0,"value":"true"}]"#));
+    let options = Flags::parse_from(["import"]).options;
+    let mut records = Records::open(input, &options).expect("an array");
+    assert_eq!(records.read().expect("valid").expect("a record").value.len(), 3);
+    assert!(records.warnings().join("\n").contains("decoding base64"));
+}
+
+#[test]
 fn window_may_end_at_any_byte() {
     let first_window = flotilla_api::text::DETECTION_BYTES + CHUNK_BYTES;
     for (start, end) in [
