@@ -257,8 +257,8 @@ fn clocks(facts: &Facts) -> Judgement {
             "the clock of a shard that {name} leads is {time} ahead, after a jump of the wall \
              clocks: TTLs work, but reported expiry times are late by that much"
         );
-        let fix = "it catches up by 14 minutes per day; to reset it, restore a backup into a new \
-                   cluster";
+        let fix = "it catches up by 14 minutes per day, at the latest after a restart of each \
+                   node; to reset it, restore a backup into a new cluster";
         problems.push((text, fix.to_owned()));
     }
     (problems, healthy)

@@ -150,7 +150,7 @@ fn converted_node_serves_old_commands_and_refuses_old_servers() {
     cluster.specs[0].data_dir.pop();
 
     let page = include_str!("../../../../../docs/upgrade.md");
-    let way_back = page.lines().skip_while(|line| *line != "    cd DIR").skip(1).take(3);
+    let way_back = page.lines().skip_while(|line| *line != "    cd DIR &&").skip(1).take(3);
     let script = way_back.collect::<String>();
     let status = Command::new("sh").args(["-c", &script]).current_dir(cluster.path("n1")).status();
     assert!(status.expect("a shell").success());
