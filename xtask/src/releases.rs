@@ -21,7 +21,7 @@ pub(crate) fn run(filter: &str) -> Result<()> {
             .args(["test", "--workspace", "--test", "releases"])
             .arg(format!("earlier_binaries::{filter}"))
             .args(["--", "--ignored", "--nocapture", "--test-threads=1"])
-            .env("FLOTILLA_RELEASES", releases),
+            .env("EARLIER_RELEASES", releases),
     )
 }
 

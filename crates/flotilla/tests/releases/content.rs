@@ -90,7 +90,9 @@ impl Content {
         let token = created.split_whitespace().find(|word| word.starts_with("ft_"));
         self.token = Some(token.expect("a token").to_owned());
         self.put_atomically(cluster, "before");
-        cluster.command(binary, "cluster split 0");
+        // A split is refused while the leader changes.
+        let split = || cluster.try_command(binary, "cluster split 0").0;
+        cluster.wait_for("a split", || (split() == 0).then_some(()));
         self.put_atomically(cluster, "after");
     }
 

@@ -11,12 +11,13 @@ use flotilla_types::Rng;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Instant;
+use std::time::Duration;
 
+const KILLS: u32 = 20;
 const CLUSTERS: [&str; 4] = ["one-stopped", "one-killed", "three-stopped", "three-killed"];
 
 fn source_of(release: &str) -> PathBuf {
-    let releases = std::env::var_os("FLOTILLA_RELEASES").expect("run `cargo xtask releases`");
+    let releases = std::env::var_os("EARLIER_RELEASES").expect("run `cargo xtask releases`");
     PathBuf::from(releases).join(release)
 }
 
@@ -80,24 +81,28 @@ fn conversion_survives_kills() {
         let saved = tempfile::tempdir().expect("a temporary directory");
         let saved = saved.path().join("cluster.zip");
         archive::pack(&cluster.path(""), &saved);
-        let duration = {
-            let began = begin_conversion(&mut cluster, 0);
-            cluster
-                .wait_for("the conversion", || cluster.path("n1/api-0.1").exists().then_some(()));
-            began.elapsed()
-        };
+        let mut delay_max = Duration::from_secs(2);
         let mut stages = BTreeMap::<_, u32>::new();
-        for round in 0..20 {
+        for round in 0..100 {
+            if stages.values().sum::<u32>() == KILLS {
+                break;
+            }
             cluster.kill_all();
             std::fs::remove_dir_all(cluster.path("")).expect("the last round");
             archive::unpack(&saved, &cluster.path(""));
             let node = round % cluster.size();
-            begin_conversion(&mut cluster, node);
-            std::thread::sleep(duration * (rng.next_u64() % 110) as u32 / 100);
+            cluster.launch(node, current_binary());
+            cluster.wait_for("a conversion", || cluster.output(node).find("converting"));
+            std::thread::sleep(delay_max * rng.below(100) as u32 / 100);
             cluster.kill_all();
             let stage = ["api-0.1", "release-0.1", "converting/log", "converting"]
                 .into_iter()
                 .find(|name| cluster.specs[node].data_dir.join(name).exists());
+            if stage == Some("api-0.1") {
+                // The conversion had ended.
+                delay_max = delay_max * 9 / 10;
+                continue;
+            }
             *stages.entry(stage).or_default() += 1;
             if stage == Some("converting") && round % 2 == 0 {
                 cluster.start(&binary_of(RELEASE_01));
@@ -106,14 +111,9 @@ fn conversion_survives_kills() {
             }
             assert_opens_whole(&mut cluster);
         }
+        assert_eq!(stages.values().sum::<u32>(), KILLS);
         println!("{name}: equal after kills at {stages:?}");
     }
-}
-
-fn begin_conversion(cluster: &mut Cluster, node: usize) -> Instant {
-    cluster.launch(node, current_binary());
-    cluster
-        .wait_for("a conversion", || cluster.output(node).contains("converting").then(Instant::now))
 }
 
 #[test]
