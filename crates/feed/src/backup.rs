@@ -7,7 +7,7 @@ use crate::block::{Block, End, Sequel};
 use crate::reader::{Item, Reader};
 use crate::{FeedError, Gateway, Place};
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_node::keyspace::{SlotMap, even_range, shard_of};
+use flotilla_node::protocol::keyspace::{SlotMap, even_range, shard_of};
 use flotilla_node::protocol::request::{Failure, FailureReason, Request};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::Filter;

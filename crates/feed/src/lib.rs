@@ -24,7 +24,7 @@ pub use bookmark::Place;
 pub use restore::Restore;
 pub use watch::{Watch, WatchEvent};
 
-use flotilla_node::keyspace::SlotMap;
+use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};

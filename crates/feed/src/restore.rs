@@ -4,7 +4,7 @@
 
 use crate::block::{Block, End, VERSION_MAX};
 use crate::{FeedError, Gateway, error_of};
-use flotilla_node::keyspace::{SlotMap, even_range};
+use flotilla_node::protocol::keyspace::{SlotMap, even_range};
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply, Step};

@@ -2,7 +2,7 @@
 
 use crate::reader::Reader;
 use crate::{Backup, Gateway, Pending, Place, Sequel, Watch, WatchEvent};
-use flotilla_node::keyspace::SlotMap;
+use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};

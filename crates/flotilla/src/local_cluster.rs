@@ -6,7 +6,7 @@
 
 use anyhow::{Context, bail};
 use flotilla_client::{Client, Endpoint};
-use flotilla_node::status::ClusterStatus;
+use flotilla_node::protocol::status::ClusterStatus;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpListener, TcpStream};

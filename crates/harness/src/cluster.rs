@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
 use flotilla_api::Token;
 use flotilla_client::{Client, Endpoint, Method, Request};
-use flotilla_node::status::ClusterStatus;
+use flotilla_node::protocol::status::ClusterStatus;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@ use crate::node_client::NodeClient;
 use anyhow::{Context, bail};
 use flotilla_api::Token;
 use flotilla_client::Response;
-use flotilla_node::status::{ClusterStatus, NodeStatus, ShardStatus};
+use flotilla_node::protocol::status::{ClusterStatus, NodeStatus, ShardStatus};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 

@@ -7,8 +7,9 @@
 #![expect(clippy::unwrap_used, reason = "a measurement ends when it cannot go on")]
 
 use bytes::Bytes;
+use flotilla_node::state_machine::read::key;
 use flotilla_node::state_machine::{
-    Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults, read,
+    Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults,
 };
 use flotilla_storage::store::layout::Filing;
 use flotilla_storage::store::{EngineOptions, EngineStore, StateStore, StoreView, layout};
@@ -108,9 +109,9 @@ fn reads(store: &EngineStore) {
             (cpu_ns("/proc/thread-self/schedstat") - before) / count
         );
     };
-    timed("read::get", &mut |key| {
+    timed("key::get", &mut |key| {
         drop(std::hint::black_box(
-            read::get(store, replica(0), Filing { under: replica(0), generation: 1 }, key).unwrap(),
+            key::get(store, replica(0), Filing { under: replica(0), generation: 1 }, key).unwrap(),
         ))
     });
     timed("a get through a view", &mut |key| {

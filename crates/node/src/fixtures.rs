@@ -2,11 +2,11 @@
 
 use crate::config::NodeConfig;
 use crate::control::ControlState;
-use crate::event::Now;
 use crate::peers::Peers;
 use crate::protocol::report::GroupReport;
 use crate::protocol::request::NodeProfile;
 use crate::turn::Context;
+use crate::turn::event::Now;
 use flotilla_types::{
     ClusterId, GroupId, Instant, LogIndex, Member, Membership, NodeId, ReplicaId, ReplicaKey, Term,
     Timestamp,

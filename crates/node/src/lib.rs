@@ -17,18 +17,14 @@
 //! | [`boot`], [`check`] | start-up, and whether log and store match |
 
 pub mod boot;
-pub mod check;
 pub mod cluster;
 pub mod cluster_health;
 pub mod config;
 pub mod control;
 mod coordinator;
-pub mod effect;
-pub mod event;
 #[cfg(test)]
 mod fixtures;
 pub mod fuzzing;
-pub mod keyspace;
 pub mod node;
 mod peers;
 pub mod placement;
@@ -36,20 +32,18 @@ pub mod protocol;
 pub mod router;
 mod shards;
 pub mod state_machine;
-pub mod stats;
-pub mod status;
 pub mod store_worker;
-mod turn;
+pub mod turn;
 
-pub use check::StartError;
+pub use boot::check::StartError;
 pub use config::NodeConfig;
 pub use coordinator::RETURNED_BYTES_MAX;
-pub use effect::{Effects, ReadJob, ReplyTo, StoreJob};
-pub use event::{Event, Now, StoreEvent, Ticket};
 pub use node::Node;
 pub use protocol::message::PeerMessage;
 pub use protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
+pub use protocol::stats::NodeStats;
+pub use protocol::status::{ClusterStatus, Location};
 pub use state_machine::run_scan;
-pub use stats::NodeStats;
-pub use status::{ClusterStatus, Location};
 pub use store_worker::{StoreWorker, StoredStates, run_range, run_read};
+pub use turn::effect::{Effects, ReadJob, ReplyTo, StoreJob};
+pub use turn::event::{Event, Now, StoreEvent, Ticket};

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
-use flotilla_node::state_machine::check::RowCheck;
+use flotilla_node::state_machine::maintenance::check::RowCheck;
 use flotilla_node::state_machine::{
     Applier, GroupApply, MutationBatch, ReplicaState, StateMachineFaults,
 };

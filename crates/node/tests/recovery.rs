@@ -3,8 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use bytes::Bytes;
+use flotilla_node::boot::check;
 use flotilla_node::boot::{self, Identity};
-use flotilla_node::check;
 use flotilla_node::control::{ControlCommand, ControlState, NodeState, RecoveredGroup, Recovery};
 use flotilla_node::protocol::migration::{Migration, MigrationStep};
 use flotilla_node::protocol::ownership::Assignment;
@@ -12,10 +12,11 @@ use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::protocol::transaction::Step;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::state_machine::GENESIS_START;
-use flotilla_node::state_machine::check::RowCheck;
+use flotilla_node::state_machine::maintenance::check::RowCheck;
+use flotilla_node::state_machine::read::key;
 use flotilla_node::state_machine::{
     Applier, GroupApply, MutationBatch, NextControlState, RecoveryJob, ReplicaState,
-    SnapshotReader, StateMachineFaults, VERSION_MARGIN, read,
+    SnapshotReader, StateMachineFaults, VERSION_MARGIN,
 };
 use flotilla_node::{Node, NodeConfig, Now, StoreJob};
 use flotilla_storage::log::{LogRecord, Recovered, RecoveredReplica};
@@ -93,7 +94,7 @@ fn holds(
     keys: impl IntoIterator<Item = u64>,
 ) {
     for number in keys {
-        let found = read::get(store, of, state.filing(of), &key(number)).unwrap();
+        let found = key::get(store, of, state.filing(of), &key(number)).unwrap();
         assert_eq!(found.map(|(_, value)| value), Some(value(number)), "key {number}");
     }
     let mut check = RowCheck::default();
@@ -131,7 +132,7 @@ fn last_replica_becomes_only_voter_with_its_whole_log() {
         "the rows do not move"
     );
     holds(applier.store(), new, &state, 1..=8);
-    assert!(!read::is_in_force(applier.store(), old, 1, &Key::new("k").unwrap()).unwrap());
+    assert!(!key::is_in_force(applier.store(), old, 1, &Key::new("k").unwrap()).unwrap());
 
     // Repeating it changes nothing, also after a restart.
     assert_eq!(applier.recover(job(Some(old), new, Vec::new())).unwrap().unwrap(), state);
@@ -198,9 +199,7 @@ fn replica_with_damaged_row_continues_without_later_writes() {
     let state = applier.recover(job(Some(old), new, vec![again(8), put(9)])).unwrap().unwrap();
     assert_eq!((state.applied.0, state.keys), (LogIndex(7), 7));
     assert_eq!(
-        read::get(applier.store(), new, state.filing(new), &key(7))
-            .unwrap()
-            .map(|(_, value)| value),
+        key::get(applier.store(), new, state.filing(new), &key(7)).unwrap().map(|(_, value)| value),
         Some(value(7))
     );
 }

@@ -7,10 +7,11 @@ use flotilla_node::Reply;
 use flotilla_node::control::{ControlAnswer, ControlCommand, ControlState};
 use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::protocol::transaction::{Part, Step};
+use flotilla_node::state_machine::read::key;
 use flotilla_node::state_machine::{
     Applier, ApplyError, CHECKPOINT_EVERY, ChunkError, ENTRY_KEYS_MAX, GroupApplied, GroupApply,
     InstallError, MutationBatch, RETENTION_MS, ReplicaState, SnapshotReader, StateMachineFaults,
-    StopReason, read,
+    StopReason,
 };
 use flotilla_storage::store::layout::{CHUNK_BYTES, Filing, INLINE_VALUE_BYTES_MAX};
 use flotilla_storage::store::simulated::{InjectedFault, SimulatedView};
@@ -191,7 +192,7 @@ impl Model {
             let key = key(number);
             let expected = self.keys.get(&key).cloned();
             assert_eq!(
-                read::get(store, replica, state.filing(replica), &key).unwrap(),
+                key::get(store, replica, state.filing(replica), &key).unwrap(),
                 expected,
                 "{key}"
             );
@@ -431,7 +432,7 @@ fn real_store_behaves_like_simulated_store() {
     Model::of(&ops).check(applier.store(), b, &installed);
     applier.destroy(a).unwrap();
     while applier.sweep(10).unwrap() {}
-    assert_eq!(read::get(applier.store(), a, first_filing(a), &key(7)).unwrap(), None);
+    assert_eq!(key::get(applier.store(), a, first_filing(a), &key(7)).unwrap(), None);
     assert!(applier.store().disk_bytes() > 0);
 
     // The simulated store had the same digest.
@@ -533,8 +534,8 @@ fn damage_is_detected_and_stops_only_its_replica() {
             continue;
         }
         let number = damaged[damaged.len() - 1] - b'0';
-        assert!(read::get(&store, a, first_filing(a), &key(number)).is_err());
-        assert!(read::get(&store, a, first_filing(a), &key(1 - number)).unwrap().is_some());
+        assert!(key::get(&store, a, first_filing(a), &key(number)).is_err());
+        assert!(key::get(&store, a, first_filing(a), &key(1 - number)).unwrap().is_some());
         let mut reader = SnapshotReader::open(store.view().unwrap(), a).unwrap().unwrap();
         assert!(matches!(reader.next_chunk(1 << 20), Err(StoreError::Damaged(_))));
         let result = apply_one(&mut applier, a, &[put(3, number, 1)]);
@@ -730,7 +731,7 @@ fn key_is_missing_after_its_deadline() {
         .iter()
         .map(|entry| {
             apply_one(&mut one_by_one, a, std::slice::from_ref(entry));
-            let there = read::get(one_by_one.store(), a, first_filing(a), &key(0)).unwrap();
+            let there = key::get(one_by_one.store(), a, first_filing(a), &key(0)).unwrap();
             there.is_some()
         })
         .collect();
@@ -772,7 +773,7 @@ fn put_with_passed_deadline_deletes_key() {
     ];
     assert_eq!(answers(&apply_one(&mut applier, a, &entries[..2])), expected[..2]);
     let (head, _) =
-        read::get_at(applier.store(), first_filing(a), &key(0), Timestamp(0)).unwrap().unwrap();
+        key::get_at(applier.store(), first_filing(a), &key(0), Timestamp(0)).unwrap().unwrap();
     assert_eq!(head.deadline, Some(Timestamp(101)));
     assert_eq!(answers(&apply_one(&mut applier, a, &entries[2..])), expected[2..]);
     assert_eq!(data_rows(applier.store()), 0);
@@ -1025,11 +1026,11 @@ fn stored_rows_match_fixture() {
         ((LogIndex(3), Term(1)), 2, membership())
     );
     assert_eq!(
-        read::get(applier.store(), a, first_filing(a), &key(0)).unwrap(),
+        key::get(applier.store(), a, first_filing(a), &key(0)).unwrap(),
         Some((Version(1), value(SIZES[1], 1)))
     );
     assert_eq!(
-        read::get(applier.store(), a, first_filing(a), &key(1)).unwrap(),
+        key::get(applier.store(), a, first_filing(a), &key(1)).unwrap(),
         Some((Version(2), value(SIZES[3], 2)))
     );
 }

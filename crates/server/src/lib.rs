@@ -10,49 +10,23 @@
 //! - [`output`]: queues for standard output and standard error
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
 
-pub mod admission;
-mod audit;
-mod backend;
-pub mod clock;
 pub mod config;
 pub mod convert;
-pub mod data_dir;
-mod disk_space;
-mod driver;
-mod early_probes;
 pub mod error;
-mod file_limit;
-pub mod first_access;
-pub mod handle;
+pub mod host;
 pub mod http;
-mod https_ready;
-mod job_queue;
-pub mod join;
 pub mod listener;
-mod local_access;
-mod loopback;
-mod mailbox;
 pub mod metrics;
-pub mod output;
 pub mod peer;
-mod profile;
 pub mod redis;
-mod route;
-pub mod server;
-pub mod shutdown;
-mod start_progress;
-mod start_up;
-mod superseded;
-mod systemd;
-mod threads;
-mod tickets;
+pub mod runtime;
+pub mod startup;
 mod tls;
-mod unread_replies;
 
-pub use audit::AuditTarget;
 pub use config::{ConfigError, LogFormat, ServerConfig, Settings};
-pub use handle::NodeHandle;
-pub use local_access::LocalNode;
-pub use loopback::is_loopback;
-pub use server::{ServerError, Started, run, serve_blocking};
+pub use listener::audit::AuditTarget;
+pub use runtime::handle::NodeHandle;
+pub use startup::local_access::LocalNode;
+pub use startup::loopback::is_loopback;
+pub use startup::{ServerError, Started, run, serve_blocking};
 pub use tls::CertificateFiles;

@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use flotilla_node::control::ControlState;
 use flotilla_node::protocol::request::{Formats, JoinRequest, NodeProfile};
 use flotilla_server::ServerConfig;
-use flotilla_server::data_dir::DataDir;
+use flotilla_server::host::data_dir::DataDir;
 use flotilla_server::http::join;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};

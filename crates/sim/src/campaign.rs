@@ -1,8 +1,8 @@
 //! Runs one seed or many seeds, and returns the results.
 
 use crate::checkers::Violation;
+use crate::clients::history::Moment;
 use crate::coverage::Coverage;
-use crate::history::Moment;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::world::World;

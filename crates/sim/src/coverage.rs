@@ -1,6 +1,6 @@
 //! Counts which capabilities of the nodes were used during which faults.
 
-use crate::history::Moment;
+use crate::clients::history::Moment;
 use std::fmt::Write;
 use std::time::Duration;
 

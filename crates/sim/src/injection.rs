@@ -1,9 +1,9 @@
 //! Injects faults into machines and links: selects the next fault, its target and its duration, and ends it.
 
+use crate::clients::history::Moment;
 use crate::coverage::Fault;
-use crate::history::Moment;
-use crate::host::FlippedRow;
-use crate::network::{HostNumber, Pipe};
+use crate::machine::host::FlippedRow;
+use crate::machine::network::{HostNumber, Pipe};
 use crate::scenario::Family;
 use crate::verdict;
 use crate::world::{SimEvent, Waiter, World};

@@ -10,34 +10,19 @@
 //! - [`checkers`] has one property per file.
 //! - [`moves`] kills nodes during replica moves, and [`fleet`] runs the planner with many modelled nodes.
 
-pub mod bank;
 pub mod campaign;
 pub mod checkers;
 mod clients;
-pub mod clock;
 pub mod coverage;
-mod event_loop;
+pub mod families;
 mod feeds;
 pub mod fleet;
-pub mod history;
-pub mod host;
 mod injection;
-mod keys;
-mod links;
-pub mod move_kill;
-pub mod moves;
-pub mod network;
+pub mod machine;
 pub mod queue;
-mod scans;
 pub mod scenario;
-mod splits;
-mod stale;
-mod start_up;
-mod tellers;
 #[cfg(test)]
 mod tests;
-mod threads;
 pub mod trace;
 mod verdict;
-pub mod workload;
 pub mod world;

@@ -1,6 +1,6 @@
 //! The queue of future events, ordered by time. Events at the same time keep the order in which they were added.
 
-use crate::history::Moment;
+use crate::clients::history::Moment;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 

@@ -2,8 +2,8 @@
 //!
 //! Each planted bug has a family of scenarios in which it causes violations often. All families also run without bugs.
 
+use crate::clients::workload::WorkloadConfig;
 use crate::coverage::Fault;
-use crate::workload::WorkloadConfig;
 use flotilla_node::NodeConfig;
 use flotilla_node::control::ShardRules;
 use flotilla_node::protocol::request::Formats;

@@ -1,6 +1,6 @@
 //! The trace of a run: one hash of all events, to compare two runs, and optionally one line of text per event.
 
-use crate::history::Moment;
+use crate::clients::history::Moment;
 
 #[derive(Debug, Default)]
 pub struct Trace {

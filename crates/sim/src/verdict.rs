@@ -1,7 +1,6 @@
 //! The end of a run: the faults stop, and the cluster must converge. Then a write to each shard and a read of each key must succeed, and the
 //! checkers verify the whole run.
 
-use crate::bank;
 use crate::checkers::convergence::{self, DesiredMembers, ReplicaStatus};
 use crate::checkers::durability::{self, Survivors};
 use crate::checkers::exactly_once::Counters;
@@ -9,20 +8,21 @@ use crate::checkers::replica_agreement::{self, ReplicaRows};
 use crate::checkers::{
     self, Violation, exactly_once, expiry, honest_outcomes, linearizability, one_leader, versions,
 };
+use crate::clients::bank;
+use crate::clients::history::{KeyNumber, Moment};
+use crate::clients::workload::{TTL_MAX, Workload};
 use crate::coverage::Fault;
-use crate::history::{KeyNumber, Moment};
-use crate::host::Process;
-use crate::network::HostNumber;
+use crate::machine::host::Process;
+use crate::machine::network::HostNumber;
+use crate::machine::startup::LARGE;
+use crate::machine::threads::read_state;
 use crate::scenario::Family;
-use crate::start_up::LARGE;
-use crate::threads::read_state;
-use crate::workload::{TTL_MAX, Workload};
 use crate::world::{Load, SimEvent, World};
 use bytes::Bytes;
 use flotilla_node::control::{ControlState, NodeState, Rebalancing};
 use flotilla_node::protocol::admin::AdminAction;
-use flotilla_node::state_machine::read;
-use flotilla_node::status::GroupView;
+use flotilla_node::protocol::status::GroupView;
+use flotilla_node::state_machine::read::key;
 use flotilla_storage::store::layout::{self, Filing};
 use flotilla_storage::store::{StateStore, StoreView};
 use flotilla_types::{GroupId, NodeId, PlantedFault, ReplicaKey};
@@ -339,7 +339,7 @@ impl World {
             };
             let (mut present, mut expiring) = (bank_keys, 0);
             for number in keys.iter().filter(|key| map.shard_of(&Workload::key(**key)) == shard) {
-                let found = read::get(&store, replica, view.filing, &Workload::key(*number))
+                let found = key::get(&store, replica, view.filing, &Workload::key(*number))
                     .map_err(|error| wrong(error.to_string()))?;
                 let Some((version, bytes)) = found else { continue };
                 present += 1;

@@ -5,28 +5,28 @@
 //! The node of a machine is in `start_up`, `event_loop` and `threads`, the network in `links`, the clients in `clients`, the faults in
 //! `injection`, and the end of a run in `verdict`.
 
-use crate::bank::{Bank, Order};
 use crate::checkers::Violation;
 use crate::checkers::one_leader::Leaders;
 use crate::checkers::replica_agreement::Hashes;
-use crate::clock::Clock;
+use crate::clients::bank::{Bank, Order};
+use crate::clients::history::{History, KeyNumber, Moment};
+use crate::clients::scans::PendingScan;
+use crate::clients::stale::PendingStaleRead;
+use crate::clients::workload::Workload;
 use crate::coverage::{Coverage, Fault};
+use crate::families::move_kill::MoveKill;
+use crate::families::splits::Owners;
 use crate::feeds::{Feeds, ReplySlot};
-use crate::history::{History, KeyNumber, Moment};
-use crate::host::{Host, Process};
 use crate::injection::Ending;
-use crate::links::CONNECT_INTERVAL;
-use crate::move_kill::MoveKill;
-use crate::network::{HostNumber, Network, Pipe};
+use crate::machine::clock::Clock;
+use crate::machine::host::{Host, Process};
+use crate::machine::links::CONNECT_INTERVAL;
+use crate::machine::network::{HostNumber, Network, Pipe};
 use crate::queue::Queue;
-use crate::scans::PendingScan;
 use crate::scenario::{Latency, Scenario};
-use crate::splits::Owners;
-use crate::stale::PendingStaleRead;
 use crate::trace::{Lines, Trace};
-use crate::workload::Workload;
 use bytes::Bytes;
-use flotilla_node::effect::RangeJob;
+use flotilla_node::turn::effect::RangeJob;
 use flotilla_node::{Event, ReadJob, Reply};
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::store::{RecentStore, SimulatedStore};

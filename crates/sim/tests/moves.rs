@@ -2,9 +2,9 @@
 
 use flotilla_sim::campaign::catch_panics;
 use flotilla_sim::checkers::is_found;
+use flotilla_sim::families::move_kill::{Participant, Phase};
+use flotilla_sim::families::moves::{Case, cases, run_case, run_cases, table};
 use flotilla_sim::fleet::{FleetSize, incidents, resharding};
-use flotilla_sim::move_kill::{Participant, Phase};
-use flotilla_sim::moves::{Case, cases, run_case, run_cases, table};
 use flotilla_sim::trace::Lines;
 use flotilla_types::PlantedFault;
 

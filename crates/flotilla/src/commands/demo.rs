@@ -55,7 +55,7 @@ impl DemoArgs {
             )));
         }
         // Before the first node starts. Otherwise a signal could stop this process without its nodes.
-        let mut stop = std::pin::pin!(flotilla_server::shutdown::signal_received()?);
+        let mut stop = std::pin::pin!(flotilla_server::host::signals::signal_received()?);
         let temporary = match &self.dir {
             Some(dir) => {
                 std::fs::create_dir_all(dir)

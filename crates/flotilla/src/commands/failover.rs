@@ -4,7 +4,7 @@ use super::Target;
 use anyhow::bail;
 use flotilla::output::warn;
 use flotilla_client::{Client, ClientError, Endpoint};
-use flotilla_node::status::ClusterStatus;
+use flotilla_node::protocol::status::ClusterStatus;
 use std::time::{Duration, Instant};
 
 /// Watches and backups send something more often.

@@ -30,7 +30,7 @@ use flotilla::output::{escape_lines, warn};
 use flotilla_api::http::{encode_key, parse_duration};
 use flotilla_api::{ErrorCode, Token};
 use flotilla_client::{Authorities, Client, ClientError, Endpoint, Request, Response, key_files};
-use flotilla_node::status::ClusterStatus;
+use flotilla_node::protocol::status::ClusterStatus;
 use flotilla_server::{LocalNode, Settings};
 use flotilla_types::{ClusterId, KEY_BYTES_MAX};
 use serde::Deserialize;

@@ -10,11 +10,10 @@ use clap::ArgMatches;
 use flotilla::local_cluster::free_addresses;
 use flotilla_api::printable;
 use flotilla_node::boot::StartKind;
-use flotilla_server::first_access::FirstAccess;
-use flotilla_server::server::{Started, serve_blocking};
-use flotilla_server::{
-    ConfigError, LogFormat, ServerError, Settings, is_loopback, output, shutdown,
-};
+use flotilla_server::host::{output, signals};
+use flotilla_server::startup::first_access::FirstAccess;
+use flotilla_server::startup::{Started, serve_blocking};
+use flotilla_server::{ConfigError, LogFormat, ServerError, Settings, is_loopback};
 use logging::log_to_stderr;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -22,7 +21,7 @@ use std::process::{Command, ExitCode};
 
 /// `flags` are those of `settings`. They override the file of `--config`.
 pub(super) fn run(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandError> {
-    shutdown::ignore_output_signals();
+    signals::ignore_output_signals();
     // The caller would wait for a blocked standard error, and the process would never end.
     let code = serve(settings, flags).unwrap_or_else(|error| {
         let message = match &error {

@@ -22,7 +22,7 @@ mod users;
 
 use flotilla::local_cluster::{NodeProcess, NodeSpec, free_addresses, wait_ready, wait_settled};
 use flotilla_client::Client;
-use flotilla_node::status::ClusterStatus;
+use flotilla_node::protocol::status::ClusterStatus;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 
 use super::{Cluster, flotilla};
 use flotilla_node::cluster_health::HealthLevel;
-use flotilla_node::status::ClusterStatus;
+use flotilla_node::protocol::status::ClusterStatus;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;

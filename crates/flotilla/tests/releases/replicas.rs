@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, items, send};
 use crate::current_binary;
-use flotilla_node::state_machine::converted::DIGEST_PAUSED;
+use flotilla_node::state_machine::apply::converted::DIGEST_PAUSED;
 use flotilla_node::state_machine::{CHECKPOINT_EVERY, preview_states};
 use flotilla_storage::store::{ClosedStore, layout};
 use flotilla_types::{GroupId, Version};

@@ -4,8 +4,8 @@ use crate::report::Report;
 use flotilla_sim::checkers::durability::{self, Survivors};
 use flotilla_sim::checkers::exactly_once::{self, Counters};
 use flotilla_sim::checkers::{expiry, honest_outcomes, linearizability, versions};
-use flotilla_sim::history::{Answer, Operation};
-use flotilla_sim::workload::Workload;
+use flotilla_sim::clients::history::{Answer, Operation};
+use flotilla_sim::clients::workload::Workload;
 use std::time::Duration;
 
 /// `survivors` and `counters` are the values after the last request.
@@ -72,7 +72,7 @@ fn with_stale_read(operations: &[Operation]) -> Option<Vec<Operation>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_sim::history::{Call, Guard, History, KeyNumber, Moment, ValueNumber};
+    use flotilla_sim::clients::history::{Call, Guard, History, KeyNumber, Moment, ValueNumber};
 
     #[test]
     fn stale_read_is_found() {

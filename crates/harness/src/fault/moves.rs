@@ -6,7 +6,7 @@ use crate::operator::spread;
 use crate::progress::log;
 use crate::report::Summary;
 use anyhow::Context;
-use flotilla_node::status::{ClusterStatus, MoveStatus, ShardStatus};
+use flotilla_node::protocol::status::{ClusterStatus, MoveStatus, ShardStatus};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -10,7 +10,7 @@ use crate::progress::{log, wait_for};
 use crate::report::Report;
 use crate::workload::writers::{Load, Period};
 use anyhow::{Context, ensure};
-use flotilla_node::status::{ClusterStatus, ShardStatus};
+use flotilla_node::protocol::status::{ClusterStatus, ShardStatus};
 use flotilla_types::ShardId;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -9,7 +9,7 @@ use crate::operator::{merge_path, split_path};
 use crate::progress::{log, wait_for};
 use crate::report::Summary;
 use anyhow::Context;
-use flotilla_node::status::ClusterStatus;
+use flotilla_node::protocol::status::ClusterStatus;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

@@ -8,8 +8,8 @@ use crate::report::{Report, Summary};
 use flotilla_api::Token;
 use flotilla_client::Response;
 use flotilla_node::{Failure, FailureReason, Reply};
-use flotilla_sim::bank::Bank;
-use flotilla_sim::history::Moment;
+use flotilla_sim::clients::bank::Bank;
+use flotilla_sim::clients::history::Moment;
 use flotilla_types::{
     Change, Check, Expected, MutationResult, Operation, OperationResult, Outcome, Rng, Transaction,
     TransactionResult, Version,

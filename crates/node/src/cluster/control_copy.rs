@@ -6,8 +6,8 @@
 
 use super::recovery::plan::EPOCH_MARGIN;
 use crate::control::{ControlState, Standing};
-use crate::effect::Notice;
 use crate::protocol::message::PeerMessage;
+use crate::turn::effect::Notice;
 use crate::turn::{Context, ControlGroup, FollowUp, Turn};
 use bytes::Bytes;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaId, ReplicaKey};

@@ -3,8 +3,8 @@
 use super::operator::review::Review;
 use super::reports::Reports;
 use crate::control::{ControlAnswer, ControlCommand, NodeState, Refusal};
-use crate::effect::Waiter;
 use crate::protocol::request::{Failure, FailureReason, JoinRequest, Reply};
+use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, Proposer, Turn};
 use flotilla_types::{LogIndex, Term};
 

@@ -20,11 +20,11 @@ mod tests;
 use crate::control::{
     ControlAnswer, Inventory, Observed, PlanLimits, Resharder, plan, replace_damaged,
 };
-use crate::effect::{Notice, Waiter};
 use crate::peers::SILENCE_MAX;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Report;
 use crate::protocol::request::{FailureReason, Request};
+use crate::turn::effect::{Notice, Waiter};
 use crate::turn::{Context, ControlGroup, FollowUp, Proposer, Turn};
 use bytes::Bytes;
 use control_copy::ControlCopy;

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::control::{ControlCommand, ControlState, NodeState};
-use crate::effect::{Effects, ReplyTo};
-use crate::event::Ticket;
 use crate::fixtures::{add_nodes, at, context, members, report_of};
 use crate::protocol::admin::{AdminAction, AdminRequest, RemovalMode};
+use crate::turn::effect::{Effects, ReplyTo};
+use crate::turn::event::Ticket;
 use flotilla_types::Membership;
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@ use super::command::{ControlAnswer, Refusal};
 use super::group::GroupRecord;
 use super::row::RowKey;
 use super::state::ControlState;
-use crate::keyspace::SlotMap;
+use crate::protocol::keyspace::SlotMap;
 use crate::protocol::migration::Migration;
 use crate::protocol::ownership::Assignment;
 use borsh::{BorshDeserialize, BorshSerialize};

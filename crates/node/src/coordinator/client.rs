@@ -1,9 +1,9 @@
 //! The transaction of a client: split into a part for each shard, with the results merged again.
 
 use super::space::Reservation;
-use crate::effect::Waiter;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::transaction::{Part, ShardReply};
+use crate::turn::effect::Waiter;
 use crate::turn::{Context, Turn};
 use flotilla_types::{
     ByteSize, GroupId, Instant, Operation, OperationResult, Outcome, Transaction, TransactionResult,

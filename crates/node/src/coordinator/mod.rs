@@ -14,9 +14,9 @@ mod space;
 #[cfg(test)]
 mod tests;
 
-use crate::effect::{ReplyTo, Waiter};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{FENCE_LEVEL, ShardReply, Step, TransactionId};
+use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;

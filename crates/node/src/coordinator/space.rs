@@ -135,10 +135,10 @@ impl Drop for Returned {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::effect::{ReplyTo, Waiter};
-    use crate::event::Ticket;
     use crate::fixtures::{at, context};
     use crate::turn::Turn;
+    use crate::turn::effect::{ReplyTo, Waiter};
+    use crate::turn::event::Ticket;
     use flotilla_types::{Key, Operation, Transaction, Version};
 
     fn reader_of(bytes: usize) -> Client {

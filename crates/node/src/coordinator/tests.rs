@@ -1,10 +1,10 @@
 //! When a coordinator repeats a transaction. The tests play two shards.
 
 use super::*;
-use crate::event::Ticket;
 use crate::fixtures::{at, context};
-use crate::keyspace::SlotMap;
+use crate::protocol::keyspace::SlotMap;
 use crate::protocol::transaction::Vote;
+use crate::turn::event::Ticket;
 use flotilla_types::{Key, Mutation, Operation, Outcome};
 
 const ABSENT: ShardReply = ShardReply::Absent { floor: 1 };

@@ -2,11 +2,11 @@
 
 use super::Node;
 use crate::cluster::recovery::RecoverRequest;
-use crate::effect::{ReplyTo, Waiter};
 use crate::protocol::admin::{AdminAction, AdminRequest};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::Step;
+use crate::turn::effect::{ReplyTo, Waiter};
 use flotilla_types::Slot;
 use std::sync::Arc;
 use std::time::Duration;

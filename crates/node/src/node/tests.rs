@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::control::JoinToken;
-use crate::event::Ticket;
 use crate::fixtures::{SHARD, START, add_nodes, at, control, members};
 use crate::protocol::access::TokenHash;
 use crate::protocol::admin::{AdminAction, AdminRequest};
@@ -12,6 +11,7 @@ use crate::protocol::scan::{PageFill, ScanRequest};
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::{StoreWorker, run_read};
 use crate::turn::LocalRequest;
+use crate::turn::event::Ticket;
 use flotilla_storage::log::{LogRecord, RecoveredReplica};
 use flotilla_storage::store::SimulatedStore;
 use flotilla_types::{Key, KeyRange, Membership, Mutation, MutationResult, ReplicaKey, Timestamp};

@@ -1,11 +1,11 @@
 //! The periodic work of the node: ticks, reports, and moving groups towards the control state.
 
 use super::{Node, TICK};
-use crate::effect::StoreJob;
 use crate::peers::Signs;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Report;
 use crate::protocol::request::Reply;
+use crate::turn::effect::StoreJob;
 use std::time::Duration;
 
 /// How often the node compares its groups with the control state.

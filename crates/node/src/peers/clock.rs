@@ -10,7 +10,7 @@
 //!
 //! If the clocks of a majority stay behind the time for five seconds, it returns to them.
 
-use crate::event::Now;
+use crate::turn::event::Now;
 use flotilla_types::{Instant, NodeId, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,8 +5,8 @@
 
 use super::clock::{FALL_BACK_MS_MAX, continued};
 use crate::control::ControlState;
-use crate::event::Now;
 use crate::protocol::access::TokenHash;
+use crate::turn::event::Now;
 use flotilla_types::{Instant, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,11 +9,11 @@ mod leader_eligibility;
 mod reachability;
 
 use crate::control::{ControlState, NodeState};
-use crate::effect::{Effects, Notice, PeerAddress, PeerList};
-use crate::event::Now;
 use crate::protocol::access::TokenHash;
 use crate::protocol::message::{DegradedReason, PeerMessage};
 use crate::protocol::request::NodeProfile;
+use crate::turn::effect::{Effects, Notice, PeerAddress, PeerList};
+use crate::turn::event::Now;
 use clock::{Clock, FALL_BACK_MS_MAX};
 use duplicates::Duplicates;
 use flotilla_types::{GroupId, Instant, NodeId, Timestamp};

@@ -3,7 +3,7 @@
 use super::Peers;
 use crate::cluster_health::{JOIN_TIME, time_in_words};
 use crate::control::ControlState;
-use crate::effect::{Effects, Notice};
+use crate::turn::effect::{Effects, Notice};
 use flotilla_types::{Instant, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod keyspace;
 pub mod message;
 pub mod migration;
 pub mod ownership;
@@ -9,5 +10,7 @@ pub mod report;
 pub mod request;
 pub mod restore;
 pub mod scan;
+pub mod stats;
+pub mod status;
 pub mod transaction;
 pub mod watch;

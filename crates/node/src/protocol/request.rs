@@ -204,7 +204,7 @@ pub enum Reply {
         /// Whether that node responds.
         alive: bool,
     },
-    /// [`crate::status::ClusterStatus`] as JSON.
+    /// [`crate::protocol::status::ClusterStatus`] as JSON.
     Status(Bytes),
     Page(ScanPage),
     Admin(AdminReply),

@@ -8,9 +8,9 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
-use crate::effect::{ReplyTo, Waiter};
 use crate::protocol::message::{Forward, PeerMessage};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Local, LocalRequest, Turn};
 use flotilla_types::{GroupId, Instant, NodeId, Outcome, PlantedFault};
 pub use merge::merge;

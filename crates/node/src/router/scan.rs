@@ -11,10 +11,10 @@
 //! one item.
 
 use super::{Router, merge};
-use crate::effect::Waiter;
 use crate::protocol::message::{PeerMessage, ScanForward};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
+use crate::turn::effect::Waiter;
 use crate::turn::{Context, FollowUp, Local, PartId, ScanPartRequest, Turn};
 use flotilla_types::{GroupId, Instant, NodeId, Slots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

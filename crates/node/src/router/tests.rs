@@ -1,11 +1,11 @@
 //! The router alone. The tests play the replicas on this node, and the other nodes.
 
 use super::*;
-use crate::effect::Effects;
-use crate::event::Ticket;
 use crate::fixtures::{SHARD, at, context, members};
-use crate::keyspace::SlotMap;
+use crate::protocol::keyspace::SlotMap;
 use crate::protocol::scan::{PageFill, ScanPart, ScanRequest};
+use crate::turn::effect::Effects;
+use crate::turn::event::Ticket;
 use crate::turn::{LocalReplica, ScanPartRequest};
 use flotilla_types::{Key, KeyRange, Mutation, Term};
 

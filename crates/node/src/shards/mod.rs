@@ -24,81 +24,55 @@
 //! | `readiness` | whether the replicas have caught up after a start |
 //! | `report` | what other nodes and the status document show of the replicas here |
 
-mod apply_queue;
-mod catch_up;
-mod checkpoints;
-mod clients;
-mod cursors;
-mod damage;
-mod divergence;
-mod expiry;
-mod fast_followers;
-mod history;
-mod lag;
-mod leader_clock;
 mod leadership;
-mod lock_queue;
-mod locks;
-mod log_queue;
-mod membership;
 mod migration;
-mod ownership;
-mod raft;
 mod rate_limit;
 mod readiness;
-mod reads;
-mod recovery;
+mod repair;
 mod replica;
-mod replicas;
+mod replication;
 mod report;
 mod requests;
-mod rewrites;
-mod scan;
-mod scrub;
-mod slot_stats;
-mod snapshot_receiver;
-mod snapshot_sender;
+mod snapshot;
 mod start;
 #[cfg(test)]
 mod tests;
 mod watch;
-mod write_batch;
-mod writes;
 
 use crate::boot;
 use crate::control::{ControlCommand, Standing};
-use crate::effect::{Notice, RangeJob, StoreJob};
-use crate::event::StoreEvent;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::ownership::Ownership;
 use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState, SWEEP_BYTES, Scanned};
+use crate::turn::effect::{Notice, RangeJob, StoreJob};
+use crate::turn::event::StoreEvent;
 use crate::turn::{Context, ScanPartRequest, Turn};
-use apply_queue::ApplyQueue;
 use bytes::Bytes;
-use checkpoints::CheckpointNeeds;
-use cursors::Cursors;
-use damage::Damaged;
-use fast_followers::FastFollowers;
 use flotilla_consensus::{Group, GroupConfig, ReadConfirm, ReadConfirmed, Restored};
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{
     GroupId, Instant, LogIndex, Membership, NodeId, PlantedFault, ReplicaId, ReplicaKey, Rng, Term,
 };
-use log_queue::LogQueue;
 use migration::Migrator;
 use readiness::Readiness;
-use reads::Reads;
-use recovery::Recoveries;
+use repair::damage::Damaged;
+use repair::recovery::Recoveries;
+use repair::scrub::Scrubs;
 use replica::Replica;
-use replicas::Replicas;
+use replica::table::Replicas;
+use replication::apply_queue::ApplyQueue;
+use replication::checkpoints::CheckpointNeeds;
+use replication::fast_followers::FastFollowers;
+use replication::log_queue::LogQueue;
+use replication::write_batch::WriteBatch;
 pub use report::GroupView;
-use scan::ScanParts;
-use scrub::Scrubs;
-use snapshot_sender::Transfers;
+use requests::cursors::Cursors;
+use requests::reads::Reads;
+use requests::scan::ScanParts;
+use snapshot::sender::Transfers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use watch::Watches;
-use write_batch::WriteBatch;
 
 /// A replica without a leader for this long asks whether it was removed: 10 election timeouts.
 const ORPHAN_AFTER: Duration = Duration::from_secs(12);

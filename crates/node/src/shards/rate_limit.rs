@@ -4,18 +4,18 @@ use flotilla_types::Instant;
 
 /// A token bucket. Bytes can be used while the allowance is above zero, and the last use may exceed it.
 #[derive(Debug)]
-pub(super) struct RateLimit {
+pub(crate) struct RateLimit {
     allowance: i64,
     filled_at: Instant,
 }
 
 impl RateLimit {
-    pub(super) fn new(now: Instant) -> RateLimit {
+    pub(crate) fn new(now: Instant) -> RateLimit {
         RateLimit { allowance: 0, filled_at: now }
     }
 
     /// Adds the bytes for the time that has passed, but at most those of 100 ms.
-    pub(super) fn refill(&mut self, bytes_per_second: u64, now: Instant) {
+    pub(crate) fn refill(&mut self, bytes_per_second: u64, now: Instant) {
         let nanos = now.saturating_since(self.filled_at).as_nanos();
         let earned =
             i64::try_from(nanos * u128::from(bytes_per_second) / 1_000_000_000).unwrap_or(i64::MAX);
@@ -28,11 +28,11 @@ impl RateLimit {
     }
 
     /// Bytes that can be used now. 0: none.
-    pub(super) fn allowance(&self) -> u64 {
+    pub(crate) fn allowance(&self) -> u64 {
         self.allowance.max(0).unsigned_abs()
     }
 
-    pub(super) fn spend(&mut self, bytes: u64) {
+    pub(crate) fn spend(&mut self, bytes: u64) {
         self.allowance = self.allowance.saturating_sub_unsigned(bytes);
     }
 }

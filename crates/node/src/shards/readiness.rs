@@ -5,15 +5,15 @@
 //! a leader count only for a while: a partial outage must not spread.
 
 use super::Shards;
-use super::lag::current_at;
 use super::replica::Replica;
+use super::requests::lag::current_at;
 use crate::cluster_health::JOIN_TIME;
 use crate::control::{GroupRecord, NodeState};
 use crate::turn::Context;
 use flotilla_types::{GroupId, Instant, Member, Role};
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Readiness {
+pub(crate) enum Readiness {
     CatchingUp {
         /// The start, or the last time at which a replica that was behind had a leader. Groups are
         /// repaired a few at a time, so the next one may begin soon after it.
@@ -25,7 +25,7 @@ pub(super) enum Readiness {
 
 impl Readiness {
     /// A new node that only adds capacity has nothing to wait for.
-    pub(super) fn at_start(has_replicas: bool, cx: &Context) -> Readiness {
+    pub(crate) fn at_start(has_replicas: bool, cx: &Context) -> Readiness {
         if has_replicas || groups_that_need_vote(cx).next().is_some() {
             Readiness::CatchingUp { last_led: cx.started }
         } else {

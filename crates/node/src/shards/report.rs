@@ -5,7 +5,7 @@ use super::replica::Replica;
 use crate::peers::SILENCE_MAX;
 use crate::protocol::ownership::Ownership;
 use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
-use crate::stats::NodeStats;
+use crate::protocol::stats::NodeStats;
 use crate::turn::Context;
 use flotilla_consensus::RaftRole;
 use flotilla_storage::store::layout::Filing;

@@ -1,20 +1,20 @@
 //! Creates the replicas of a node from what its log and its store contain.
 
-use super::apply_queue::ApplyQueue;
-use super::damage::{Damaged, Remains};
-use super::log_queue::{ENTRY_OVERHEAD, LogQueue};
 use super::readiness::Readiness;
-use super::reads::Reads;
-use super::recovery::Recoveries;
+use super::repair::damage::{Damaged, Remains};
+use super::repair::recovery::Recoveries;
+use super::repair::scrub::Scrubs;
 use super::replica::Replica;
-use super::scan::ScanParts;
-use super::scrub::Scrubs;
-use super::snapshot_sender::Transfers;
+use super::replication::apply_queue::ApplyQueue;
+use super::replication::log_queue::{ENTRY_OVERHEAD, LogQueue};
+use super::requests::reads::Reads;
+use super::requests::scan::ScanParts;
+use super::snapshot::sender::Transfers;
 use super::{Replicas, Shards};
-use crate::check::{self, StartError, successor};
-use crate::effect::{Notice, StoreJob};
+use crate::boot::check::{self, StartError, successor};
 use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState};
 use crate::store_worker::StoredStates;
+use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Group, GroupConfig, Restored};
 use flotilla_storage::log::{InstallPhase, LogRecord, Recovered, RecoveredReplica};

@@ -1,8 +1,9 @@
 //! Access to private decoders for the fuzz targets (`crates/fuzzing`).
 
-use super::rows::KeyHead;
-use super::snapshot::Incoming;
-use super::{expiry, generation, idempotency};
+use super::apply::{expiry, idempotency};
+use super::format::rows::KeyHead;
+use super::format::snapshot::Incoming;
+use super::maintenance::generation;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES};
 

@@ -1,7 +1,7 @@
 //! Checks the addresses in the settings, and finds the defaults of the others.
 
 use super::{ConfigError, invalid};
-use crate::route::source_address;
+use crate::host::route::source_address;
 use flotilla_api::secret;
 use flotilla_client::{Endpoint, look_up};
 use std::cell::OnceCell;

@@ -4,7 +4,8 @@ use super::control;
 use bytes::Bytes;
 use flotilla_node::boot::Identity;
 use flotilla_node::control::ControlState;
-use flotilla_node::state_machine::{GENESIS_START, Mutations, ReplicaState, converted};
+use flotilla_node::state_machine::apply::converted;
+use flotilla_node::state_machine::{GENESIS_START, Mutations, ReplicaState};
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{
     InstallPhase, LogBatch, LogError, LogRecord, RaftLog, Recovered, RecoveredReplica,

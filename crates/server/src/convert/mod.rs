@@ -14,10 +14,10 @@ mod store;
 pub use error::{ConvertError, REPAIR_ADVICE};
 pub use store::ConvertedStore;
 
-use crate::data_dir::DataDir;
+use crate::host::data_dir::DataDir;
 use flotilla_node::boot::Identity;
-use flotilla_node::check::compare;
-use flotilla_node::state_machine::check::RowCheck;
+use flotilla_node::boot::check::compare;
+use flotilla_node::state_machine::maintenance::check::RowCheck;
 use flotilla_storage::disk::{Disk, FileDisk};
 use flotilla_storage::log::{ClosedLog, LogError, LogOptions, RaftLog, Recovered, read_release_01};
 use flotilla_storage::store::{ClosedStore, EngineOptions, EngineStore, RowWrite, StateStore};

@@ -4,10 +4,10 @@
 //! the header, the client's certificate counts.
 
 use super::HttpServer;
-use super::backend::Backend;
 use super::connections::ConnectionState;
 use super::route::Route;
 use super::routes::parse_filter;
+use crate::listener::node::Backend;
 use crate::metrics::increment;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

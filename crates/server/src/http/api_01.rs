@@ -5,7 +5,7 @@
 
 use crate::config::{Api, ServerConfig};
 use crate::convert;
-use crate::data_dir::DataDir;
+use crate::host::data_dir::DataDir;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use std::cell::RefCell;
@@ -47,7 +47,7 @@ impl Api01 {
         }
     }
 
-    pub(super) fn serves_any_site(&self) -> bool {
+    pub(crate) fn serves_any_site(&self) -> bool {
         !self.checks_sites
     }
 

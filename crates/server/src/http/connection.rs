@@ -1,13 +1,13 @@
 //! Serves one connection until the client, the sweep or the server ends it: first plain requests, then hyper for all others.
 
 use super::HttpServer;
-use super::backend::Backend;
 use super::connections::{ConnectionState, Registration, Verdict};
 use super::handler::handle;
 use super::plain_requests::serve_plain_requests;
 use super::response::raw_problem;
 use super::stream::HttpStream;
-use crate::admission::Place;
+use crate::listener::node::Backend;
+use crate::runtime::admission::Place;
 use crate::tls::Socket;
 use flotilla_api::{ErrorCode, Problem};
 use hyper::server::conn::http1;

@@ -4,7 +4,7 @@
 //! `Cell`.
 
 use super::access::KnownCredentials;
-use super::options::HttpOptions;
+use crate::listener::options::HttpOptions;
 use flotilla_node::protocol::access::TokenHash;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

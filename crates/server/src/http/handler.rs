@@ -1,7 +1,6 @@
 //! Handles one request: from its head to the response.
 
 use super::HttpServer;
-use super::backend::Backend;
 use super::connections::{ConnectionState, Phase};
 use super::request::{HttpRequest, is_write, may_start_later};
 use super::request_body::RequestBody;
@@ -9,7 +8,8 @@ use super::response::{EVENT_STREAM, Response};
 use super::response_body::ResponseBody;
 use super::route::{Route, RouteKind};
 use super::routes;
-use crate::audit::AuditLine;
+use crate::listener::audit::AuditLine;
+use crate::listener::node::Backend;
 use crate::metrics::add;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_types::Outcome;

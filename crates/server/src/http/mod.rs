@@ -9,13 +9,11 @@
 
 mod access;
 mod api_01;
-mod backend;
 mod connection;
 mod connections;
 mod handler;
 mod host;
 mod metrics;
-mod options;
 mod plain_requests;
 mod recent_stats;
 mod request;
@@ -24,21 +22,20 @@ mod response;
 mod response_body;
 mod route;
 mod routes;
-mod socket_options;
 mod stream;
 mod surplus;
 
+pub use crate::listener::node::Backend;
+pub use crate::listener::options::HttpOptions;
+pub(crate) use crate::listener::socket_options::set_socket_options;
 pub(crate) use access::USERS_UNKNOWN;
 pub use api_01::Api01;
-pub use backend::Backend;
-pub use options::HttpOptions;
 pub use routes::{join, join_tokens_json, users_json};
-pub(crate) use socket_options::set_socket_options;
 
-use crate::admission::Admission;
-use crate::clock::Clock;
-use crate::listener::Listener;
-use crate::unread_replies::{Budget, UnreadReplies};
+use crate::host::clock::Clock;
+use crate::listener::bind::Listener;
+use crate::runtime::admission::Admission;
+use crate::runtime::unread_replies::{Budget, UnreadReplies};
 use access::Caller;
 use connection::serve_connection;
 use connections::Connections;

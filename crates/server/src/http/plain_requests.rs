@@ -7,11 +7,11 @@
 //! Only parsing and writing differ from hyper: [`respond`] executes the requests of both. A test compares the responses.
 
 use super::HttpServer;
-use super::backend::Backend;
 use super::connections::ConnectionState;
 use super::handler::respond;
 use super::request_body::RequestBody;
 use super::stream::HttpStream;
+use crate::listener::node::Backend;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{Either, Full};
 use hyper::Method;

@@ -4,9 +4,9 @@
 //! interpolated from the buckets of the histograms.
 
 use super::metrics::{HttpMetrics, Totals};
-use crate::clock::Clock;
+use crate::host::clock::Clock;
 use bytes::Bytes;
-use flotilla_node::status::Figures;
+use flotilla_node::protocol::status::Figures;
 use serde::Serialize;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

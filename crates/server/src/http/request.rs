@@ -2,15 +2,15 @@
 
 use super::HttpServer;
 use super::access::{Caller, authenticate, check_access};
-use super::backend::Backend;
 use super::connections::{ConnectionState, Phase};
 use super::host::{check_host, find_host, parse_host};
 use super::request_body::{RequestBody, body_stalled};
 use super::response::problem_of;
 use super::route::{Route, RouteKind};
 use super::routes::not_built;
-use crate::admission::Permit;
+use crate::listener::node::Backend;
 use crate::metrics::add;
+use crate::runtime::admission::Permit;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;

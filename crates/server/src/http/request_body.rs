@@ -2,7 +2,7 @@
 
 use super::connections::{ConnectionState, Phase};
 use super::response::problem_of;
-use crate::admission::{Admission, Permit};
+use crate::runtime::admission::{Admission, Permit};
 use bytes::{Bytes, BytesMut};
 use flotilla_api::{ErrorCode, Problem};
 use http_body_util::{Either, Full};

@@ -2,7 +2,7 @@
 
 use super::connections::ConnectionState;
 use super::response_body::{Next, ResponseBody, Step, StepFuture};
-use crate::unread_replies::Reservation;
+use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::{Pieces, write_etag};
 use flotilla_api::{

@@ -1,7 +1,7 @@
 //! The body of a response: complete bytes, or a stream.
 
 use super::connections::ConnectionState;
-use crate::unread_replies::Reservation;
+use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::Pieces;
 use hyper::body::{Body, Frame, SizeHint};

@@ -2,10 +2,10 @@
 //! node is not restarted and stays visible. All other requests get 503.
 
 use super::HttpServer;
-use super::backend::Backend;
 use super::connection::{Reuse, refuse, serve_with_hyper};
 use super::route::Route;
 use super::stream::HttpStream;
+use crate::listener::node::Backend;
 use crate::metrics::increment;
 use crate::tls::Socket;
 use bytes::BytesMut;

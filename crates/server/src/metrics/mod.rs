@@ -9,13 +9,11 @@
 
 pub mod counter;
 pub mod exposition;
-mod node;
-pub mod process;
 
+pub(crate) use crate::host::process::resident_bytes;
+pub(crate) use crate::runtime::metrics::write_node_metrics;
 pub use counter::{Counter, Histogram};
 pub use exposition::{CONTENT_TYPE, Exposition, MetricKind, MetricValue, Sample};
-pub(crate) use node::write_node_metrics;
-pub(crate) use process::resident_bytes;
 
 use std::cell::Cell;
 

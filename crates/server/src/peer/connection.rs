@@ -2,7 +2,7 @@
 
 use super::LinkOptions;
 use super::handshake::{self, Answer, HandshakeError, Hello};
-use flotilla_node::effect::PeerAddress;
+use flotilla_node::turn::effect::PeerAddress;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::ClientConnection;

@@ -10,8 +10,8 @@ use super::connection::{self, Encryption};
 use super::handshake::{self, Answer, Hello};
 use super::{Links, PeerCount, count, frame::FrameWriter, socket};
 use flotilla_client::dial;
-use flotilla_node::effect::PeerAddress;
 use flotilla_node::protocol::message::{Channel, PeerMessage};
+use flotilla_node::turn::effect::PeerAddress;
 use flotilla_types::{GroupId, NodeId};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -306,7 +306,7 @@ async fn run(links: Links, shared: Rc<Shared>) {
                 false
             }
             Err(NotConnected::Removed) => {
-                links.0.inbox.push(flotilla_node::event::Event::Removed { by: peer });
+                links.0.inbox.push(flotilla_node::turn::event::Event::Removed { by: peer });
                 backoff = BACKOFF_MAX;
                 false
             }
@@ -485,6 +485,6 @@ impl Links {
     fn abort_transfer(&self, peer: NodeId, group: GroupId, transfer: u64, number: u32) {
         let messages =
             vec![PeerMessage::SnapshotTaken { group, transfer, number, accepted: false }];
-        self.0.inbox.push(flotilla_node::event::Event::Messages { from: peer, messages });
+        self.0.inbox.push(flotilla_node::turn::event::Event::Messages { from: peer, messages });
     }
 }

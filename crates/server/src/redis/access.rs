@@ -1,8 +1,8 @@
 //! The user of a connection, and whether it may run a command. The password of `AUTH` is a token.
 
 use super::RedisServer;
-use crate::audit::AuditLine;
 use crate::http::USERS_UNKNOWN;
+use crate::listener::audit::AuditLine;
 use crate::metrics::increment;
 use flotilla_api::Token;
 use flotilla_api::redis::{Call, Credentials, KeyspaceCall, Value};

@@ -1,7 +1,7 @@
 //! Commands that were received, but wait until their client reads earlier replies.
 
+use crate::runtime::unread_replies::{Budget, Reservation};
 use crate::tls::Socket;
-use crate::unread_replies::{Budget, Reservation};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;

@@ -4,7 +4,7 @@ use super::pipeline::Pipeline;
 use super::session::Session;
 use super::stream::{Stream, StreamError};
 use super::{Activity, RedisServer, Wait};
-use crate::admission::Place;
+use crate::runtime::admission::Place;
 use crate::tls::Socket;
 use flotilla_api::redis::{Call, Limits, Reader, Value};
 use std::io;

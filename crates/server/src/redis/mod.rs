@@ -25,14 +25,14 @@ mod stream;
 
 pub use metrics::RedisMetrics;
 
-use crate::handle::NodeHandle;
 use crate::http::{HttpOptions, set_socket_options};
-use crate::listener::Listener;
+use crate::listener::bind::Listener;
 use crate::metrics::increment;
-use crate::unread_replies::{Budget, too_many_unread};
+use crate::runtime::handle::NodeHandle;
+use crate::runtime::unread_replies::{Budget, too_many_unread};
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
-use flotilla_node::keyspace::SlotMap;
+use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{Operation, OperationResult, Outcome, Rng, Transaction, TransactionResult};
 use std::cell::{Cell, RefCell};

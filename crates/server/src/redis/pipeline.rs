@@ -7,7 +7,7 @@
 use super::stream::{Stream, StreamError};
 use super::{DISK_FULL, RedisServer, result_of};
 use flotilla_api::redis::{Call, Plan, Protocol, Shape, Value};
-use flotilla_node::keyspace::SlotMap;
+use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{RETURNED_BYTES_MAX, Request};
 use flotilla_types::{Change, Key, Operation, OperationResult, ShardId, Transaction};
 use std::collections::{BTreeMap, BTreeSet};

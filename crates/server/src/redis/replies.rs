@@ -1,6 +1,6 @@
 //! The encoded replies of a connection that its socket has not taken yet.
 
-use crate::unread_replies::Budget;
+use crate::runtime::unread_replies::Budget;
 use bytes::{Buf, Bytes};
 use flotilla_api::redis::{Protocol, Value};
 use std::collections::VecDeque;

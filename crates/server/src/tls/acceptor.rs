@@ -2,7 +2,7 @@
 //! would delay heartbeats until leaders change.
 
 use super::TlsError;
-use crate::threads::lower_priority;
+use crate::runtime::threads::lower_priority;
 use rustls::ServerConfig;
 use std::io;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use super::client_key::AnyClient;
 use super::{CertificateFiles, TlsError, provider};
-use crate::handle::NodeHandle;
-use crate::local_access::LocalAccess;
+use crate::runtime::handle::NodeHandle;
+use crate::startup::local_access::LocalAccess;
 use crate::tls::Acceptor;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

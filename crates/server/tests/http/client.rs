@@ -1,8 +1,8 @@
 //! A server on a free port, and a client that sends arbitrary bytes.
 
 use super::fake_node::FakeNode;
-use flotilla_server::admission::{Admission, AdmissionLimits};
 use flotilla_server::http::{HttpOptions, serve};
+use flotilla_server::runtime::admission::{Admission, AdmissionLimits};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;

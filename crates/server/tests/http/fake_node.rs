@@ -6,9 +6,9 @@ use flotilla_node::protocol::access::{Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
 use flotilla_node::protocol::transaction::{Part, ShardRead, ShardReply, Vote};
-use flotilla_server::admission::Permit;
 use flotilla_server::http::Backend;
 use flotilla_server::metrics::Exposition;
+use flotilla_server::runtime::admission::Permit;
 use flotilla_types::{
     Change, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, RequestId, ShardId,
     Version, WriteRefusal,

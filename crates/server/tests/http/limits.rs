@@ -1,8 +1,8 @@
 //! Tests limits on bodies, connections and times.
 
 use super::client::{with_limits, with_server};
-use flotilla_server::admission::AdmissionLimits;
 use flotilla_server::http::HttpOptions;
+use flotilla_server::runtime::admission::AdmissionLimits;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -2,8 +2,8 @@
 
 use super::client::with_limits;
 use flotilla_node::protocol::request::Request;
-use flotilla_server::admission::AdmissionLimits;
 use flotilla_server::http::HttpOptions;
+use flotilla_server::runtime::admission::AdmissionLimits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The effects of some connections.

@@ -3,7 +3,7 @@
 //! Linearizability and the final reads imply this too. But this checker reads the stores, so it also finds losses that a wrong read hides.
 
 use super::Violation;
-use crate::history::{Answer, Call, KeyNumber, Operation, ValueNumber};
+use crate::clients::history::{Answer, Call, KeyNumber, Operation, ValueNumber};
 use std::collections::BTreeMap;
 
 pub(crate) const PROPERTY: &str = "durability";

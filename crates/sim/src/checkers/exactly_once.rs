@@ -4,7 +4,7 @@
 //! Each increment adds 1. So the returned values show the order of the increments.
 
 use super::Violation;
-use crate::history::{Answer, Call, KeyNumber, Moment, Operation};
+use crate::clients::history::{Answer, Call, KeyNumber, Moment, Operation};
 use std::collections::BTreeMap;
 
 pub(crate) const PROPERTY: &str = "exactly once";

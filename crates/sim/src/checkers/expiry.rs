@@ -1,7 +1,7 @@
 //! Keys with a TTL: an expired value never returns, and no value expires early.
 
 use super::Violation;
-use crate::history::{Answer, Call, KeyNumber, Moment, Operation, ValueNumber};
+use crate::clients::history::{Answer, Call, KeyNumber, Moment, Operation, ValueNumber};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::Violation;
 use super::durability::Survivors;
-use crate::history::{Answer, Operation, ValueNumber};
+use crate::clients::history::{Answer, Operation, ValueNumber};
 use std::collections::BTreeMap;
 
 pub(crate) const PROPERTY: &str = "honest outcomes";
@@ -39,7 +39,7 @@ pub fn check(operations: &[Operation], survivors: &Survivors) -> Result<(), Viol
 mod tests {
     use super::super::sample::{get, op};
     use super::*;
-    use crate::history::{Call, Guard, KeyNumber};
+    use crate::clients::history::{Call, Guard, KeyNumber};
 
     #[test]
     fn refused_write_has_no_effect() {

@@ -13,7 +13,7 @@
 //! read returned is unassigned until an answer contains it.
 
 use super::Violation;
-use crate::history::{Answer, Call, Guard, KeyNumber, Operation, ValueNumber};
+use crate::clients::history::{Answer, Call, Guard, KeyNumber, Operation, ValueNumber};
 use std::collections::BTreeMap;
 #[expect(
     clippy::disallowed_types,
@@ -414,7 +414,7 @@ fn fingerprint(operation: usize) -> u128 {
 mod tests {
     use super::super::sample::{absent, delete, get, lost_put, op, put};
     use super::*;
-    use crate::history::Moment;
+    use crate::clients::history::Moment;
 
     fn holds(operations: &[Operation]) -> bool {
         check(operations).is_ok()

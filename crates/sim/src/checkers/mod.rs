@@ -65,12 +65,12 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         | KeyExpiresWhileLocked
         | RetryIgnoresRecord => (Family::Transactions, serializability::PROPERTY),
         RowsNotInSnapshot => (Family::Transactions, replica_agreement::PROPERTY),
-        UnorderedWaits => (Family::Transactions, crate::tellers::LOCKS),
+        UnorderedWaits => (Family::Transactions, crate::clients::tellers::LOCKS),
         WaitWithoutCheck | StartNotConfirmed | ListedChangesSkipped | PageBeforeChanges
         | HistoryClaimsMore | IdAheadOfEvents => (Family::Feeds, crate::feeds::WATCH),
         OneReading | PreparedIgnored | ExpiredKeysKept | ChangesAfterPoint | BlocksNotChecked
         | WriteDuringRestore | VersionNotRaised => (Family::Feeds, crate::feeds::BACKUP),
-        OpenWithoutRelease | OpenWithFewerVoters => (Family::Split, crate::splits::SLOTS),
+        OpenWithoutRelease | OpenWithFewerVoters => (Family::Split, crate::families::splits::SLOTS),
         VersionNotCopied | OldRowsKept | SlotsNotChecked | ReleaseIgnoresLocks
         | WatchSkipsToTarget => (Family::Split, crate::feeds::WATCH),
         ScanShowsForeignRows => (Family::Split, "answers"),
@@ -87,7 +87,7 @@ pub fn is_found(fault: PlantedFault, violation: Option<&Violation>) -> bool {
 /// Operations for tests of the checkers.
 #[cfg(test)]
 pub(crate) mod sample {
-    use crate::history::{Answer, Call, Guard, KeyNumber, Moment, Operation, ValueNumber};
+    use crate::clients::history::{Answer, Call, Guard, KeyNumber, Moment, Operation, ValueNumber};
 
     pub(crate) fn op(call: Call, answer: Answer, from: u64, to: u64) -> Operation {
         Operation {

@@ -5,7 +5,7 @@
 //! ended before it began. The history is strictly serializable exactly if these constraints have no cycle.
 
 use super::Violation;
-use crate::history::Moment;
+use crate::clients::history::Moment;
 use bytes::Bytes;
 use flotilla_types::Key;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The version of a key increases with each change and is never reused, also after a delete. A version always has the same value.
 
 use super::Violation;
-use crate::history::{Answer, Call, KeyNumber, Operation, ValueNumber};
+use crate::clients::history::{Answer, Call, KeyNumber, Operation, ValueNumber};
 use std::collections::BTreeMap;
 
 const PROPERTY: &str = "versions";

@@ -2,15 +2,15 @@
 
 use super::truth::{Keys, Truth, apply, compare};
 use super::{BACKUP, Port};
-use crate::bank;
 use crate::checkers::Violation;
 use crate::checkers::serializability::balance;
-use crate::history::Moment;
+use crate::clients::bank;
+use crate::clients::history::Moment;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::world::{SimEvent, World};
 use flotilla_feed::{Backup, Block, End, FeedError, Gateway, Place, Restore, Sequel};
-use flotilla_node::keyspace::shard_of;
+use flotilla_node::protocol::keyspace::shard_of;
 use flotilla_node::protocol::watch::Position;
 use flotilla_node::{Reply, Request};
 use flotilla_types::{Key, Mutation};

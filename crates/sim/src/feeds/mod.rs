@@ -5,12 +5,12 @@ mod truth;
 mod watchers;
 
 use crate::checkers::Violation;
-use crate::history::Moment;
-use crate::network::HostNumber;
+use crate::clients::history::Moment;
+use crate::machine::network::HostNumber;
 use crate::scenario::Family;
 use crate::world::{SimEvent, Waiter, World};
 use flotilla_feed::{Block, Gateway, Pending};
-use flotilla_node::keyspace::SlotMap;
+use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::protocol::request::Failure;
 use flotilla_node::{Event, FailureReason, Reply, Request, Ticket};
 use flotilla_types::{ClusterId, GroupId, Instant, NodeId, PlantedFault, Rng, ShardId, Timestamp};

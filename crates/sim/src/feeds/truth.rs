@@ -1,11 +1,12 @@
 //! All changes that any replica has applied. Watches and backups are compared with them, and in the end the rows.
 
-use crate::history::Moment;
-use crate::threads::read_state;
+use crate::clients::history::Moment;
+use crate::machine::threads::read_state;
 use crate::verdict::views;
 use crate::world::World;
 use flotilla_node::protocol::watch::{ChangeKind, KeyChange, Position};
-use flotilla_node::state_machine::{GroupApplied, read};
+use flotilla_node::state_machine::GroupApplied;
+use flotilla_node::state_machine::read::key;
 use flotilla_types::{Key, ReplicaKey, Slot, Slots, Timestamp};
 use std::collections::BTreeMap;
 
@@ -137,7 +138,7 @@ impl World {
             let expected: Keys =
                 self.feeds.truth.borrow().keys_at(slots, Position::of(state.version)).collect();
             let row = |key: &Key| {
-                let (head, value) = read::get_at(store, view.filing, key, Timestamp(0)).ok()??;
+                let (head, value) = key::get_at(store, view.filing, key, Timestamp(0)).ok()??;
                 Some((
                     key.clone(),
                     KeyChange {

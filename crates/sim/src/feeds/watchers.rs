@@ -2,9 +2,9 @@
 
 use super::Port;
 use super::truth::{Keys, Truth, apply, compare};
-use crate::bank;
-use crate::history::KeyNumber;
-use crate::workload::Workload;
+use crate::clients::bank;
+use crate::clients::history::KeyNumber;
+use crate::clients::workload::Workload;
 use flotilla_feed::{FeedError, Place, Watch, WatchEvent};
 use flotilla_node::protocol::watch::{Filter, KeyChange, Listed};
 use std::rc::Rc;

@@ -4,8 +4,8 @@ use super::driver::{Repeaters, increment_all, key_in, keys_in, quiet, send, star
 use super::{leader, seconds};
 use crate::scenario::Latency;
 use crate::world::World;
-use flotilla_node::keyspace::even_range;
 use flotilla_node::protocol::admin::AdminAction;
+use flotilla_node::protocol::keyspace::even_range;
 use flotilla_node::{FailureReason, Reply, Request};
 use flotilla_types::{GroupId, Outcome};
 use std::collections::BTreeSet;

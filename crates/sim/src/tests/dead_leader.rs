@@ -1,7 +1,7 @@
 //! The process of a leader ends under load. The others learn it from their connections, and do not wait for the election timeout.
 
 use super::{leader, seconds};
-use crate::history::Moment;
+use crate::clients::history::Moment;
 use crate::scenario::{Family, Latency, Scenario};
 use crate::trace::Lines;
 use crate::verdict;

@@ -2,7 +2,7 @@
 
 use super::seconds;
 use crate::feeds::ReplySlot;
-use crate::network::HostNumber;
+use crate::machine::network::HostNumber;
 use crate::scenario::{Family, Latency, Scenario};
 use crate::trace::Lines;
 use crate::world::{Load, Waiter, World};

@@ -3,7 +3,7 @@
 
 use super::driver::{quiet, start};
 use super::{GROUP, leader, request, seconds};
-use crate::host::FlippedRow;
+use crate::machine::host::FlippedRow;
 use crate::verdict;
 use crate::world::{SimEvent, World};
 use bytes::Bytes;

@@ -2,20 +2,21 @@
 //! machines lose power repeatedly.
 
 use super::{request, seconds, three_voters, voters};
-use crate::history::{KeyNumber, Moment};
-use crate::host::{FlippedRow, Process};
-use crate::network::HostNumber;
+use crate::clients::history::{KeyNumber, Moment};
+use crate::clients::workload::Workload;
+use crate::machine::host::{FlippedRow, Process};
+use crate::machine::network::HostNumber;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::verdict::views;
-use crate::workload::Workload;
 use crate::world::{Load, SimEvent, World};
 use bytes::Bytes;
 use flotilla_node::control::ShardRules;
-use flotilla_node::keyspace::shard_of;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest, AdminStatus};
+use flotilla_node::protocol::keyspace::shard_of;
 use flotilla_node::protocol::scan::{PageFill, ScanRequest};
-use flotilla_node::state_machine::{VERSION_MARGIN, read};
+use flotilla_node::state_machine::VERSION_MARGIN;
+use flotilla_node::state_machine::read::key;
 use flotilla_node::{Event, FailureReason, Reply, Request};
 use flotilla_types::{GroupId, Key, Mutation, ReplicaKey, Rng, Version};
 use std::collections::BTreeMap;
@@ -87,7 +88,7 @@ impl Test {
             let keys = (0..self.world.workload.key_count())
                 .filter(|key| shard_of(&Workload::key(KeyNumber(*key)), 6) == shard);
             let value = |key: u32| {
-                let found = read::get(
+                let found = key::get(
                     &self.world.hosts[host].store,
                     replica,
                     view.filing,
@@ -255,7 +256,7 @@ fn recover_lost_quorum(seed: u64) {
                 );
             }
         }
-        let state = crate::threads::read_state(
+        let state = crate::machine::threads::read_state(
             &test.world.hosts[host].store,
             ReplicaKey { group: group_id, replica: view.replica },
         );

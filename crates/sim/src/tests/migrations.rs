@@ -1,7 +1,7 @@
 //! Splits and merges without faults.
 
 use super::seconds;
-use crate::history::{Answer, Call, Moment};
+use crate::clients::history::{Answer, Call, Moment};
 use crate::scenario::{Family, Latency, Scenario};
 use crate::trace::Lines;
 use crate::verdict::desired;

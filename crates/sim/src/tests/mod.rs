@@ -18,8 +18,8 @@ mod transactions;
 mod wiped_voter;
 mod wrong_clock;
 
-use crate::history::Moment;
-use crate::network::HostNumber;
+use crate::clients::history::Moment;
+use crate::machine::network::HostNumber;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::verdict;

@@ -1,7 +1,7 @@
 //! The only replica of a shard is damaged: a scrub finds the damage, and the node continues but refuses writes.
 
 use super::request;
-use crate::history::Moment;
+use crate::clients::history::Moment;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::world::World;

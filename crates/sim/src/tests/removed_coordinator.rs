@@ -3,8 +3,8 @@
 use super::driver::{increment_all, key_in, quiet, run_for, send, start};
 use super::{leader, request, seconds};
 use crate::verdict::{desired, views};
-use flotilla_node::keyspace::even_range;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest, RemovalMode};
+use flotilla_node::protocol::keyspace::even_range;
 use flotilla_node::{Reply, Request};
 use flotilla_types::{GroupId, Outcome};
 use std::time::Duration;

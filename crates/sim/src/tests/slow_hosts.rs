@@ -1,7 +1,7 @@
 //! Slow snapshots while a cluster grows, a blocked disk, and a long pause.
 
 use super::{GROUP, leader, request, seconds, three_voters};
-use crate::history::{Answer, Moment};
+use crate::clients::history::{Answer, Moment};
 use crate::scenario::{Family, Latency, Scenario};
 use crate::trace::Lines;
 use crate::verdict;

@@ -2,7 +2,7 @@
 //! If the empty node were still a voter, it could elect the third one, which lacks the entry.
 
 use super::{GROUP, leader, request, seconds, three_voters};
-use crate::network::HostNumber;
+use crate::machine::network::HostNumber;
 use crate::world::SimEvent;
 use bytes::Bytes;
 use flotilla_node::{Reply, Request};

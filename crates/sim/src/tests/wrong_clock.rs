@@ -1,6 +1,6 @@
 //! A node with a wrong clock transfers its leaderships, and leads again after the clock is corrected.
 
-use crate::network::HostNumber;
+use crate::machine::network::HostNumber;
 use crate::scenario::{Family, Scenario};
 use crate::trace::Lines;
 use crate::verdict;

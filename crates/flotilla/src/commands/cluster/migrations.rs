@@ -6,7 +6,7 @@ use crate::commands::{CommandError, print_json, print_line};
 use anyhow::Context;
 use flotilla_client::{Method, Response};
 use flotilla_node::protocol::admin::ReshardTask;
-use flotilla_node::status::MigrationStatus;
+use flotilla_node::protocol::status::MigrationStatus;
 use indicatif::{HumanBytes, HumanDuration};
 use std::collections::BTreeSet;
 use std::time::Duration;

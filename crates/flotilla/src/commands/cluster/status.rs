@@ -9,7 +9,7 @@ use crate::commands::{CommandError, print, print_json};
 use anyhow::Context;
 use clap::Args;
 use flotilla_api::printable::{self, escape_controls};
-use flotilla_node::status::{ClusterStatus, HotSlot, MoveStatus, UpgradeStatus};
+use flotilla_node::protocol::status::{ClusterStatus, HotSlot, MoveStatus, UpgradeStatus};
 use flotilla_server::is_loopback;
 use flotilla_types::ByteSize;
 use indicatif::{HumanBytes, HumanDuration};

@@ -2,7 +2,8 @@
 
 use crate::commands::CommandError;
 use flotilla_api::{printable, secret};
-use flotilla_server::{LogFormat, output};
+use flotilla_server::LogFormat;
+use flotilla_server::host::output;
 use serde_json::Value;
 use std::io::{self, IsTerminal, Write};
 use tracing_subscriber::EnvFilter;

@@ -9,7 +9,7 @@ use crate::workload::ballast;
 use crate::workload::witness::{Witness, counter_slot};
 use anyhow::{Context, bail, ensure};
 use flotilla_client::{Authorities, Connection, Method, Request};
-use flotilla_node::status::{ClusterStatus, ShardStatus};
+use flotilla_node::protocol::status::{ClusterStatus, ShardStatus};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -12,9 +12,9 @@ mod users;
 
 use super::reports::Reports;
 use crate::control::{ControlAnswer, Refusal};
-use crate::effect::{ReplyTo, Waiter};
 use crate::protocol::admin::{AdminReply, AdminRequest};
 use crate::protocol::request::{Failure, FailureReason, Reply};
+use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, ControlGroup, FollowUp, Proposer, Turn};
 use flotilla_types::{LogIndex, Term};
 use review::{Decision, Review, refusal};

@@ -10,12 +10,12 @@
 pub mod plan;
 
 use crate::control::{ControlCommand, ControlState, Inventory};
-use crate::effect::{Notice, Waiter};
 use crate::protocol::admin::{
     AdminReply, AdminStatus, KeptReplicaStatus, LostGroupStatus, RecoveryTask,
 };
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply};
+use crate::turn::effect::{Notice, Waiter};
 use crate::turn::{Context, ControlRecovery, FollowUp, Proposer, Turn};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;

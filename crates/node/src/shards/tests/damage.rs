@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::control::{ControlCommand, GroupRecovery};
-use crate::effect::StoreJob;
 use crate::state_machine::{
     GroupApply, MutationBatch, RecoveryJob, ScrubMark, ScrubStep, StopReason,
 };
 use crate::store_worker::StoreWorker;
 use crate::turn::FollowUp;
+use crate::turn::effect::StoreJob;
 use crate::{FailureReason, Reply};
 use flotilla_storage::log::LogRecord;
 use flotilla_storage::store::SimulatedStore;

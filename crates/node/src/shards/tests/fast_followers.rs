@@ -1,8 +1,8 @@
 //! Which followers get a new entry, and when.
 
 use super::*;
-use crate::effect::StoreJob;
 use crate::store_worker::StoreWorker;
+use crate::turn::effect::StoreJob;
 use flotilla_storage::store::SimulatedStore;
 use flotilla_types::{EntryKind, Mutation};
 

@@ -1,15 +1,15 @@
 //! What a replica serves while slots move.
 
 use super::*;
-use crate::effect::StoreJob;
 use crate::protocol::migration::{Copied, Migration, PageRequest, Phase};
 use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::{RestoreState, RestoreStep};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
 use crate::protocol::watch::{Listed, Position};
-use crate::shards::clients::Waiting;
-use crate::shards::history::History;
+use crate::shards::replica::clients::Waiting;
+use crate::shards::watch::history::History;
 use crate::state_machine::PageJob;
+use crate::turn::effect::StoreJob;
 use flotilla_types::{Mutation, ShardId, Slots};
 
 const MIGRATION: Migration =

@@ -1,9 +1,9 @@
 //! Appends, flow control, purging, reads and snapshots.
 
 use super::*;
-use crate::effect::StoreJob;
 use crate::protocol::message::{LeaderCommit, LeaderCommits};
-use crate::shards::log_queue::ENTRY_OVERHEAD;
+use crate::shards::replication::log_queue::ENTRY_OVERHEAD;
+use crate::turn::effect::StoreJob;
 use flotilla_types::Mutation;
 
 #[test]
@@ -195,7 +195,7 @@ fn writes_in_progress_are_limited_over_all_shards() {
     (config.group.uncommitted_bytes_max, config.group.message_bytes_max) = (10_000, 5_000);
     let mut test = TestShards::following(config, SHARDS);
     test.cx.control.shards_min = SHARDS;
-    test.cx.slots = crate::keyspace::SlotMap::even(SHARDS).into();
+    test.cx.slots = crate::protocol::keyspace::SlotMap::even(SHARDS).into();
     for group in (0..SHARDS).map(|other| GroupId(SHARD.group.0 + other)) {
         test.elect(group);
     }

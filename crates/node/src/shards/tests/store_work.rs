@@ -1,12 +1,12 @@
 //! The limits on the work of the store, and its checkpoints. The leader has a real state machine.
 
 use super::{TestShards, accepted};
-use crate::effect::StoreJob;
-use crate::event::StoreEvent;
 use crate::fixtures::{SHARD, START, members};
 use crate::protocol::request::{FailureReason, Reply, Request};
 use crate::state_machine::{GroupApply, MutationBatch, ReplicaState};
 use crate::store_worker::StoreWorker;
+use crate::turn::effect::StoreJob;
+use crate::turn::event::StoreEvent;
 use flotilla_storage::store::{CheckpointAdvice, SimulatedStore};
 use flotilla_types::{
     DeadlineRule, Edit, Entry, EntryKind, GroupId, Key, LogIndex, Membership, Mutation, Outcome,

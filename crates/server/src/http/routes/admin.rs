@@ -2,9 +2,9 @@
 //! rotate the certificate authority, finish an upgrade.
 
 use super::unexpected;
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
+use crate::listener::node::Backend;
 use flotilla_api::http::{MOVE_RATE_MIN, decode_segment, parse_move_rate};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::admin::{

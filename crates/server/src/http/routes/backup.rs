@@ -2,16 +2,16 @@
 
 use super::admin::rate_of;
 use super::feed_problem;
-use crate::data_dir::random_bytes;
+use crate::host::data_dir::random_bytes;
 use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
 use crate::http::response_body::{Next, Step, StepFuture};
+use crate::listener::node::Backend;
 use crate::metrics::add;
-use crate::unread_replies::Reservation;
+use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::{ErrorCode, Problem};

@@ -2,9 +2,9 @@
 
 use super::unexpected;
 use crate::http::api_01;
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
+use crate::listener::node::Backend;
 use bytes::Bytes;
 use flotilla_api::http::{Consistency, decode_key};
 use flotilla_api::{ErrorCode, Problem};

@@ -5,9 +5,9 @@
 
 use super::scan::{PAGE_BYTES_MAX, STREAM_ITEMS_MAX, fetch_page};
 use crate::http::HttpServer;
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
+use crate::listener::node::Backend;
 use bytes::Bytes;
 use flotilla_api::http::parse_range;
 use flotilla_api::{ErrorCode, Problem};

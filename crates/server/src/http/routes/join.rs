@@ -4,10 +4,10 @@
 
 use super::unexpected;
 use crate::http::access::{CallerKind, forbidden};
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
+use crate::listener::node::Backend;
 use crate::tls::hash_of_node_key;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

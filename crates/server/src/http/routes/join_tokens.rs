@@ -1,10 +1,10 @@
 //! `/v1/cluster/join-tokens`: the tokens with which new nodes join.
 
 use super::admin;
-use crate::first_access::JOIN_TOKEN_LIFETIME;
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
+use crate::listener::node::Backend;
+use crate::startup::first_access::JOIN_TOKEN_LIFETIME;
 use bytes::Bytes;
 use flotilla_api::http::parse_duration;
 use flotilla_api::{ErrorCode, Problem};

@@ -22,11 +22,11 @@ pub use join_tokens::join_tokens_json;
 pub use users::users_json;
 pub(super) use watch::parse_filter;
 
-use super::backend::Backend;
 use super::request::HttpRequest;
 use super::request_body::RequestBody;
 use super::response::{Response, problem_of};
 use super::route::Route;
+use crate::listener::node::Backend;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_feed::FeedError;
 use flotilla_node::protocol::request::Reply;

@@ -1,9 +1,9 @@
 //! `GET /livez`, `/readyz`, `/ca.pem`, `/metrics` and `/v1/stats`.
 
-use crate::audit::AuditLog;
 use crate::http::HttpServer;
-use crate::http::backend::Backend;
 use crate::http::response::Response;
+use crate::listener::audit::AuditLog;
+use crate::listener::node::Backend;
 use crate::metrics::{CONTENT_TYPE, Exposition, Sample};
 use flotilla_api::{ErrorCode, Problem};
 use hyper::StatusCode;
@@ -44,7 +44,7 @@ pub(super) fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {
     exposition.sample(&Sample::counter(
         "flotilla_log_lines_dropped_total",
         "Log lines that standard error did not accept.",
-        crate::output::dropped_lines(),
+        crate::host::output::dropped_lines(),
     ));
     server.backend.write_metrics(&mut exposition);
     Response::new(StatusCode::OK, CONTENT_TYPE, exposition.into_text())

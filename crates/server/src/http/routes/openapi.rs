@@ -1,9 +1,9 @@
 //! `GET /openapi.json`: the OpenAPI document, with an `ETag` of its content.
 
 use super::read;
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
+use crate::listener::node::Backend;
 use bytes::Bytes;
 use flotilla_api::{OPENAPI, Problem};
 use flotilla_node::protocol::request::Reply;

@@ -1,9 +1,9 @@
 //! `GET` and `HEAD /v1/kv/{key}`.
 
 use super::{condition_problem, unexpected};
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
+use crate::listener::node::Backend;
 use flotilla_api::http::{Consistency, decode_key};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::request::{Reply, Request};

@@ -6,12 +6,12 @@
 
 use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::{Response, problem_of};
 use crate::http::response_body::{Next, Step, StepFuture};
+use crate::listener::node::Backend;
 use crate::metrics::add;
-use crate::unread_replies::too_many_unread;
+use crate::runtime::unread_replies::too_many_unread;
 use flotilla_api::Problem;
 use flotilla_api::http::{
     LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, Pieces, ScanParameters, SharedItem,

@@ -3,11 +3,11 @@
 use super::batch::{absent, lost};
 use super::{refusal_problem, unexpected};
 use crate::http::access::forbidden;
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
-use crate::unread_replies::too_many_unread;
+use crate::listener::node::Backend;
+use crate::runtime::unread_replies::too_many_unread;
 use flotilla_api::http::{BatchResult, parse_transaction, transaction_response};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::request::{Reply, Request};

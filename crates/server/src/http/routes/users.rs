@@ -1,11 +1,11 @@
 //! `/v1/users`: the users, their rights and their tokens.
 
 use super::admin;
-use crate::data_dir::random_bytes;
-use crate::http::backend::Backend;
+use crate::host::data_dir::random_bytes;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
+use crate::listener::node::Backend;
 use crate::tls::client_key;
 use bytes::Bytes;
 use flotilla_api::http::{JsonBody, decode_segment};

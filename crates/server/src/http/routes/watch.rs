@@ -3,12 +3,12 @@
 use super::{feed_problem, read};
 use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::response::{EVENT_STREAM, Response};
 use crate::http::response_body::{Next, Step, StepFuture};
+use crate::listener::node::Backend;
 use crate::metrics::add;
-use crate::unread_replies::Reservation;
+use crate::runtime::unread_replies::Reservation;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;

@@ -1,10 +1,10 @@
 //! `PUT` and `DELETE /v1/kv/{key}`, and `POST /v1/kv/{key}/incr`.
 
 use super::{condition_problem, refusal_problem, unexpected};
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
+use crate::listener::node::Backend;
 use flotilla_api::http::{decode_key, increment_response, put_response};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::request::{Reply, Request};

@@ -5,8 +5,8 @@
 //! one shard first try a common request, which is enough for small values.
 
 use super::{Batch, Chain, Job, JobEnd, result_of};
-use crate::http::backend::Backend;
-use crate::unread_replies::too_many_unread;
+use crate::listener::node::Backend;
+use crate::runtime::unread_replies::too_many_unread;
 use flotilla_api::http::BatchOp;
 use flotilla_node::protocol::access::KeyAccess;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};

@@ -8,13 +8,13 @@
 mod gets;
 
 use super::{condition_problem, refusal_problem};
-use crate::admission::Permit;
 use crate::http::access::{Caller, forbidden};
-use crate::http::backend::Backend;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::{Response, problem_of};
-use crate::unread_replies::Reservation;
+use crate::listener::node::Backend;
+use crate::runtime::admission::Permit;
+use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::{BatchOp, BatchResult, batch_response, parse_batch};
 use flotilla_api::{ErrorCode, Problem};

@@ -1,0 +1,374 @@
+//! Start-up as a state machine. [`Boot::next_step`] returns the next step, and the caller carries it out and reports the result:
+//! the server with real files and connections, the simulation with simulated ones.
+//!
+//! Each step follows from the content of the disk. So an interrupted start continues where it ended.
+
+pub mod check;
+mod identity;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use identity::created;
+pub use identity::{Identity, genesis, joined, new_identity};
+
+use crate::control::ControlState;
+use crate::protocol::request::{JoinRequest, NodeProfile};
+use crate::state_machine::GENESIS_START;
+use crate::store_worker::StoredStates;
+use flotilla_storage::log::{LogBatch, Recovered, RecoveredReplica};
+use flotilla_types::wire::DecodeError;
+use flotilla_types::{ClusterId, GroupId, NodeId, ReplicaKey};
+use std::collections::BTreeSet;
+
+/// Settings of the process that starts.
+#[derive(Clone, Debug)]
+pub struct BootOptions {
+    /// The desired name. Without it, the node keeps its recorded name, or gets one that is derived from its id.
+    pub name: Option<String>,
+    /// Addresses, zone and weight. [`Boot`] sets the name.
+    pub profile: NodeProfile,
+    /// Random ids for a new node and a new cluster.
+    pub new_ids: (NodeId, ClusterId),
+    pub new_node: NewNode,
+}
+
+/// How a node without a cluster gets one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewNode {
+    CreateCluster { shards: u32, replicas: u32 },
+    JoinCluster { replace: bool },
+}
+
+/// How the node became a member of its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartKind {
+    CreatedCluster,
+    JoinedCluster,
+    /// It was a member before this start.
+    Restarted,
+}
+
+/// What the caller of [`Boot`] does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BootStep {
+    /// Append the batch to the log, sync it and open the log again. Then call [`Boot::log_opened`].
+    WriteLog(LogBatch),
+    /// Send the request to members of the cluster until one accepts it. Then call [`Boot::join_accepted`].
+    Join(JoinRequest),
+    /// Call [`Boot::store_opened`] or [`Boot::store_damaged`].
+    OpenStore,
+    /// As `OpenStore`, but accept damage that does not prevent the use of the store.
+    OpenDamagedStore,
+    /// Ask these members whether all groups serve without this node. Then call [`Boot::members_answered`].
+    AskMembers(NodeId, Box<ControlState>),
+    /// Close the store and set its files aside. Then call [`Boot::store_discarded`].
+    DiscardStore { damage: String },
+    /// Start the node with this data.
+    Run(Box<NodeData>),
+}
+
+/// Data on disk of a node that can run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeData {
+    pub identity: Identity,
+    pub recovered: Recovered,
+    pub stored: StoredStates,
+    pub start: StartKind,
+    /// The store is damaged but stays in use, because the cluster may need its data.
+    pub store_damage: Option<String>,
+}
+
+/// Why the node cannot start.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BootError {
+    #[error("the node's identity cannot be read: {0}")]
+    Identity(DecodeError),
+    #[error(
+        "it has a state store but no raft log: restore the log directory, or start with an empty data directory, --join and --replace"
+    )]
+    NoLog,
+    #[error(
+        "damage in the Raft log hides which cluster it belongs to: restore the log directory, or start with an empty data directory, --join and --replace"
+    )]
+    UnknownCluster,
+    #[error(
+        "it belongs to node {recorded}, not to {given}: start it with --name {recorded} or without --name, or use another data directory"
+    )]
+    OtherName { recorded: String, given: String },
+    #[error(
+        "the state store is damaged ({damage}), and no other node has all of its data: restore the data directory or a backup"
+    )]
+    LastReplicaDamaged { damage: String },
+}
+
+/// The state of a start-up.
+#[derive(Debug)]
+pub struct Boot {
+    options: BootOptions,
+    recovered: Recovered,
+    store: Store,
+    accepted: Option<ControlState>,
+    start: StartKind,
+    /// The answer to [`BootStep::AskMembers`].
+    is_dispensable: Option<bool>,
+}
+
+#[derive(Debug)]
+enum Store {
+    Closed {
+        exists: bool,
+    },
+    Open(StoredStates),
+    /// It did not pass the verification.
+    Damaged {
+        damage: String,
+    },
+    /// It was opened in spite of its damage.
+    OpenDamaged {
+        damage: String,
+        states: StoredStates,
+    },
+    /// It cannot be opened.
+    Unusable {
+        damage: String,
+    },
+}
+
+impl Boot {
+    /// `recovered` is the content of the log. `has_store` says whether a store exists, which is not open yet.
+    pub fn new(options: BootOptions, recovered: Recovered, has_store: bool) -> Boot {
+        Boot {
+            options,
+            recovered,
+            store: Store::Closed { exists: has_store },
+            accepted: None,
+            start: StartKind::Restarted,
+            is_dispensable: None,
+        }
+    }
+
+    /// Returns the next step.
+    ///
+    /// # Errors
+    /// If the node cannot start with this data.
+    pub fn next_step(&mut self) -> Result<BootStep, BootError> {
+        let identity = match &self.recovered.identity {
+            Some(bytes) => Identity::decode(bytes.clone()).map_err(BootError::Identity)?,
+            // The log is synced before the store is created, so the log was lost.
+            None if self.has_store() => return Err(BootError::NoLog),
+            None => {
+                let node = self.options.new_ids.0;
+                Identity::new(node, format!("node-{:06x}", node.0 & 0xff_ffff))
+            }
+        };
+        if identity.cluster.is_none() {
+            return if self.has_data() {
+                self.find_cluster(identity)
+            } else {
+                Ok(self.enter_cluster(identity))
+            };
+        }
+        if let Some(given) = self.options.name.as_ref().filter(|name| **name != identity.name) {
+            return Err(BootError::OtherName { recorded: identity.name, given: given.clone() });
+        }
+        match &self.store {
+            Store::Closed { .. } => Ok(BootStep::OpenStore),
+            Store::Damaged { .. } => Ok(BootStep::OpenDamagedStore),
+            Store::OpenDamaged { damage, states }
+                if !may_have_last_replica(&identity, &self.recovered, Some(states))? =>
+            {
+                // The stores of the other voters may be damaged too.
+                let log_has_all = !self.recovered.may_hide_replicas
+                    && self.recovered.replicas.values().all(is_in_log);
+                match (
+                    self.is_dispensable.or(log_has_all.then_some(true)),
+                    identity.last_control().map_err(BootError::Identity)?,
+                ) {
+                    (Some(true), _) => Ok(BootStep::DiscardStore { damage: damage.clone() }),
+                    (None, Some(control)) => {
+                        Ok(BootStep::AskMembers(identity.node, Box::new(control)))
+                    }
+                    _ => Ok(self.run(identity)),
+                }
+            }
+            Store::Unusable { damage } => {
+                match may_have_last_replica(&identity, &self.recovered, None)? {
+                    true => Err(BootError::LastReplicaDamaged { damage: damage.clone() }),
+                    false => Ok(BootStep::DiscardStore { damage: damage.clone() }),
+                }
+            }
+            Store::Open(_) | Store::OpenDamaged { .. } => Ok(self.run(identity)),
+        }
+    }
+
+    /// Finds out whether the start would be refused, without any step that writes. `store` has the
+    /// states in the store, or the damage that prevents its use.
+    ///
+    /// # Errors
+    /// If the node cannot start with this data.
+    pub fn rehearse(mut self, store: &Result<StoredStates, String>) -> Result<(), BootError> {
+        while let BootStep::OpenStore | BootStep::OpenDamagedStore = self.next_step()? {
+            match store.clone() {
+                Ok(states) => self.store_opened(states),
+                Err(damage) => self.store_damaged(damage),
+            }
+        }
+        Ok(())
+    }
+
+    /// The batch of [`BootStep::WriteLog`] is synced, and the log was opened again.
+    pub fn log_opened(&mut self, recovered: Recovered) {
+        self.recovered = recovered;
+    }
+
+    /// A member accepted the request of [`BootStep::Join`].
+    pub fn join_accepted(&mut self, state: ControlState) {
+        self.accepted = Some(state);
+    }
+
+    /// The store is open and has these replicas.
+    pub fn store_opened(&mut self, states: StoredStates) {
+        self.store = match &self.store {
+            Store::Damaged { damage } => Store::OpenDamaged { damage: damage.clone(), states },
+            _ => Store::Open(states),
+        };
+    }
+
+    /// The store was not opened because of this damage.
+    pub fn store_damaged(&mut self, damage: String) {
+        self.store = match &self.store {
+            Store::Damaged { damage } => Store::Unusable { damage: damage.clone() },
+            _ => Store::Damaged { damage },
+        };
+    }
+
+    pub fn members_answered(&mut self, is_dispensable: bool) {
+        self.is_dispensable = Some(is_dispensable);
+    }
+
+    /// The next [`BootStep::OpenStore`] creates an empty store.
+    pub fn store_discarded(&mut self) {
+        self.store = Store::Closed { exists: false };
+    }
+
+    fn has_store(&self) -> bool {
+        !matches!(self.store, Store::Closed { exists: false })
+    }
+
+    fn has_data(&self) -> bool {
+        self.has_store() || self.recovered.may_hide_replicas || !self.recovered.replicas.is_empty()
+    }
+
+    /// Damage in a young log can hide the record of the cluster. The store of a node with a control replica has it too.
+    fn find_cluster(&self, identity: Identity) -> Result<BootStep, BootError> {
+        let states = match &self.store {
+            Store::Closed { .. } => return Ok(BootStep::OpenStore),
+            Store::Open(states) => states,
+            _ => return Err(BootError::UnknownCluster),
+        };
+        let mut controls =
+            states.values().filter_map(|state| state.as_ref().ok()?.control.as_ref());
+        let control = controls
+            .find(|control| control.nodes.contains_key(&identity.node))
+            .ok_or(BootError::UnknownCluster)?;
+        Ok(BootStep::WriteLog(joined(identity, control).1))
+    }
+
+    /// Creates or joins a cluster.
+    fn enter_cluster(&mut self, recorded: Identity) -> BootStep {
+        let name = self.options.name.clone().unwrap_or_else(|| recorded.name.clone());
+        let identity = Identity { name: name.clone(), ..recorded };
+        let profile = NodeProfile { name, ..self.options.profile.clone() };
+        // The identity gets a batch before all others. So the cluster never sees an id that the next start does not know, and damage to
+        // the batch that creates the cluster does not hide the identity.
+        if self.recovered.identity != Some(identity.encode()) {
+            return BootStep::WriteLog(new_identity(&identity));
+        }
+        match (self.options.new_node, self.accepted.take()) {
+            (NewNode::CreateCluster { shards, replicas }, _) => {
+                self.start = StartKind::CreatedCluster;
+                BootStep::WriteLog(
+                    genesis(identity, self.options.new_ids.1, profile, shards, replicas).1,
+                )
+            }
+            (NewNode::JoinCluster { .. }, Some(state)) => {
+                self.start = StartKind::JoinedCluster;
+                BootStep::WriteLog(joined(identity, &state).1)
+            }
+            (NewNode::JoinCluster { replace }, None) => {
+                BootStep::Join(JoinRequest { id: identity.node, profile, replace, token: None })
+            }
+        }
+    }
+
+    fn run(&mut self, identity: Identity) -> BootStep {
+        let (stored, store_damage) =
+            match std::mem::replace(&mut self.store, Store::Closed { exists: true }) {
+                Store::Open(states) => (states, None),
+                Store::OpenDamaged { damage, states } => (states, Some(damage)),
+                _ => unreachable!("the store is open"),
+            };
+        let recovered = std::mem::take(&mut self.recovered);
+        BootStep::Run(Box::new(NodeData {
+            identity,
+            recovered,
+            stored,
+            start: self.start,
+            store_damage,
+        }))
+    }
+}
+
+/// Whether the log can rebuild the replica.
+fn is_in_log(replica: &RecoveredReplica) -> bool {
+    !replica.is_lost && !replica.first_state.is_empty()
+}
+
+/// Whether a damaged store may have the last replica of a shard that the log cannot rebuild. `states` is `None` if the store cannot be
+/// opened.
+fn may_have_last_replica(
+    identity: &Identity,
+    recovered: &Recovered,
+    states: Option<&StoredStates>,
+) -> Result<bool, BootError> {
+    let control = identity.last_control().map_err(BootError::Identity)?;
+    let is_only_here = |group| {
+        control
+            .as_ref()
+            .and_then(|state| state.groups.get(&group))
+            .is_none_or(|record| record.is_only_on(identity.node))
+    };
+    let Some(states) = states else {
+        let groups: BTreeSet<GroupId> = match &control {
+            // The log may have lost all records of a replica.
+            Some(state) if recovered.may_hide_replicas => state.groups.keys().copied().collect(),
+            None if recovered.may_hide_replicas => return Ok(true),
+            _ => recovered.replicas.keys().map(|key| key.group).collect(),
+        };
+        let can_rebuild = |group: GroupId| {
+            let mut replicas = recovered
+                .replicas
+                .iter()
+                .filter(|(key, _)| key.group == group)
+                .map(|(_, replica)| replica)
+                .peekable();
+            replicas.peek().is_some() && replicas.all(is_in_log)
+        };
+        return Ok(groups.into_iter().any(|group| is_only_here(group) && !can_rebuild(group)));
+    };
+    let keys: BTreeSet<&ReplicaKey> = recovered.replicas.keys().chain(states.keys()).collect();
+    Ok(keys.into_iter().filter(|key| !recovered.tombstones.contains(key)).any(|key| {
+        match (recovered.replicas.get(key), states.get(key)) {
+            (Some(replica), _) if is_in_log(replica) => false,
+            // The process ended before the log had the new replica.
+            (None, Some(Ok(state)))
+                if state.applied <= GENESIS_START && !recovered.may_hide_replicas =>
+            {
+                false
+            }
+            // While a cluster grows, the desired voters include nodes that have no data yet. So the applied voters count.
+            (_, Some(Ok(state))) => !state.membership.is_quorum(|_, node| node != identity.node),
+            _ => is_only_here(key.group),
+        }
+    }))
+}

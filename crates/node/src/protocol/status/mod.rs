@@ -1,0 +1,218 @@
+//! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view` builds it from the parts of the node.
+
+mod json;
+
+use crate::cluster_health::Health;
+pub use crate::control::UpgradeStatus;
+pub use crate::node::view::View;
+pub use crate::protocol::admin::MigrationStatus;
+pub use crate::protocol::report::Figures;
+pub use crate::shards::GroupView;
+use bytes::Bytes;
+use flotilla_types::{ClusterId, NodeId, ShardId};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+/// The response of `GET /v1/cluster`. Clients also read the responses of older nodes, so a new field needs a default.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    pub cluster_id: ClusterId,
+    /// The desired replicas of each shard.
+    pub replicas_wanted: u32,
+    pub shards_total: u32,
+    /// The number of shards after the splits and merges that are in progress or due.
+    #[serde(default)]
+    pub shards_planned: u32,
+    /// Newer features wait for the end of an upgrade. Null if there is none.
+    #[serde(default)]
+    pub upgrade: Option<UpgradeStatus>,
+    /// Whether `rotate-ca` has added an authority, and not retired the old one yet.
+    #[serde(default)]
+    pub rotating_ca: bool,
+    /// The restore point of the last complete backup, in Unix time.
+    #[serde(default)]
+    pub last_backup_ms: Option<u64>,
+    pub control: ControlStatus,
+    /// Members, by name.
+    pub nodes: Vec<NodeStatus>,
+    /// Shards, in the order of their slots.
+    pub shards: Vec<ShardStatus>,
+    /// Replicas that are moving.
+    pub moves: Vec<MoveStatus>,
+    /// Splits and merges in progress.
+    #[serde(default)]
+    pub migrations: Vec<MigrationStatus>,
+    #[serde(default)]
+    pub hot_slots: Vec<HotSlot>,
+    /// Whether and how fast replicas move.
+    pub rebalancing: RebalancingStatus,
+    /// The node that answers.
+    pub seen_by: String,
+    /// Whether that node leads the control group. Otherwise, its view may be old.
+    pub authoritative: bool,
+    pub health: Health,
+}
+
+/// Whether and how fast replicas move.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RebalancingStatus {
+    /// Whether an operator paused moves for balance.
+    pub paused: bool,
+    /// Bytes that each node sends of moving replicas; 0: no limit.
+    pub bytes_per_second: u64,
+    /// Whether that is less than by default.
+    pub throttled: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ControlStatus {
+    pub leader: Option<String>,
+    pub voters: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeStatus {
+    pub name: String,
+    pub id: NodeId,
+    /// HOST:PORT of its HTTP API.
+    pub http: Option<String>,
+    /// HOST:PORT for other nodes.
+    pub peer: Option<String>,
+    /// HOST:PORT for Redis clients.
+    pub resp: Option<String>,
+    pub zone: String,
+    /// Whether it accepts other nodes without TLS: on loopback, or with `--insecure`.
+    #[serde(default)]
+    pub plain_links: bool,
+    /// up, suspect, down, joining, draining or removed.
+    pub state: Cow<'static, str>,
+    /// Null if it is not down.
+    pub down_for_ms: Option<u64>,
+    /// Why it should not lead: slow-disk, stands-still, disk-full, shutting-down, wrong-clock, damaged-store or stuck-store; null if it may.
+    pub unfit: Option<Cow<'static, str>>,
+    /// Replicas on it, without the control group's.
+    pub replicas: u64,
+    /// Shards that it leads.
+    pub leaders: u64,
+    /// Bytes of its keys and values.
+    pub bytes: u64,
+    /// Null if this node does not know them.
+    #[serde(default)]
+    pub figures: Option<Figures>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShardStatus {
+    pub id: ShardId,
+    /// Its first and last slot.
+    pub slots: [u16; 2],
+    /// Bytes of its keys and values.
+    #[serde(default)]
+    pub bytes: u64,
+    /// Requests per second; a write counts as four. Null while its leader is new.
+    #[serde(default)]
+    pub load: Option<u64>,
+    pub leader: Option<String>,
+    pub term: u64,
+    pub replicas: Vec<ReplicaStatus>,
+    /// Null without a report of its leader.
+    pub scrub: Option<ScrubStatus>,
+}
+
+/// The scrubs of one shard under its present leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ScrubStatus {
+    pub last: Option<LastScrubStatus>,
+    pub running: Option<ScrubProgress>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LastScrubStatus {
+    /// The log index at which the rows were compared.
+    pub index: u64,
+    /// When it ended, in milliseconds since 1970, by the leader's clock.
+    pub at_ms: u64,
+    /// agreed, incomplete, differed or undecided.
+    pub result: Cow<'static, str>,
+    /// Replicas that were compared.
+    pub copies: u32,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ScrubProgress {
+    /// Bytes that the leader has read.
+    pub bytes_done: u64,
+    /// An estimate.
+    pub bytes_total: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReplicaStatus {
+    pub node: String,
+    /// voter or learner.
+    pub role: Cow<'static, str>,
+    /// Whether its node has reported damage in it.
+    #[serde(default)]
+    pub damaged: bool,
+}
+
+/// A replica that moves.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MoveStatus {
+    /// Null for the control group.
+    pub shard: Option<ShardId>,
+    pub from: Option<String>,
+    pub to: Option<String>,
+    /// waiting, adding, catching-up, switching or removing.
+    pub phase: String,
+    /// Null if this node does not know it.
+    pub bytes_done: Option<u64>,
+    pub bytes_total: u64,
+    pub eta_ms: Option<u64>,
+}
+
+/// A slot that no split can relieve.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HotSlot {
+    pub slot: u16,
+    pub shard: ShardId,
+    /// load or size.
+    pub by: Cow<'static, str>,
+    /// Its share of the shard.
+    pub percent: u8,
+}
+
+/// The shard of a key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Location {
+    pub slot: u16,
+    pub shard: ShardId,
+    pub leader: Option<String>,
+    pub replicas: Vec<String>,
+}
+
+impl ClusterStatus {
+    pub fn to_json(&self) -> Bytes {
+        serde_json::to_vec(self).expect("plain data with text keys").into()
+    }
+
+    /// Nodes that are not removed.
+    pub fn members(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter(|node| node.state != "removed")
+    }
+
+    pub fn node(&self, name: &str) -> Option<&NodeStatus> {
+        self.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// Whether all members are up, and each shard has a leader and all its replicas. No replica moves.
+    pub fn is_settled(&self) -> bool {
+        self.authoritative
+            && self.health.shards_incomplete == 0
+            && self.shards.iter().all(|shard| shard.leader.is_some())
+            && self.moves.is_empty()
+            && self.migrations.is_empty()
+            && self.shards_total >= self.shards_planned
+            && self.members().all(|node| node.state == "up")
+    }
+}

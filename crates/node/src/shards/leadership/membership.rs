@@ -1,0 +1,142 @@
+//! Moves the groups that this node leads to their desired members and leader.
+//!
+//! The control state has the desired members, each group's Raft configuration the actual ones. No progress is stored: a new leader
+//! continues where the last one stopped.
+
+use crate::control::{GroupRecord, Step, next_step};
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::turn::Context;
+use bytes::Bytes;
+use flotilla_types::{GroupId, Instant, MembershipChange, NodeId, ReplicaId};
+use std::time::Duration;
+
+/// A node that was just connected gets no leadership for this long.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+/// Leaderships that a node transfers to their preferred leaders in one round.
+const TRANSFERS_MAX: usize = 8;
+
+impl Shards {
+    /// Takes the next step of each group towards its desired members and leader.
+    pub(in crate::shards) fn reconcile_members(
+        &mut self,
+        confirmed: Option<Instant>,
+        cx: &Context,
+    ) {
+        let is_current = self.control_group().is_current;
+        if confirmed.is_none() && !is_current {
+            return;
+        }
+        let mut transfers = 0;
+        let led: Vec<GroupId> = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.is_leader())
+            .map(|(group, _)| *group)
+            .collect();
+        for group in led {
+            let (Some(replica), Some(record)) =
+                (self.replicas.get(&group), cx.control.groups.get(&group))
+            else {
+                continue;
+            };
+            if replica.group.is_transferring() || cx.is_shutting_down {
+                continue;
+            }
+            // Its damaged rows are replaced when another replica leads.
+            if self.damaged.contains(replica.key)
+                && self.is_transfer_due(group, cx)
+                && self.best_successor(group, cx).is_some()
+            {
+                self.transferred.insert(group, cx.now.instant);
+                self.hand_over_group(group, cx);
+                continue;
+            }
+            let caught_up = |id: ReplicaId| {
+                let has_settled = || {
+                    replica.node_of(id).is_some_and(|node| {
+                        cx.peers.is_linked_for(node, SETTLE_TIME, cx.now.instant)
+                    })
+                };
+                replica.is_heard(id, cx.now.instant)
+                    && replica.group.is_caught_up(id)
+                    && has_settled()
+            };
+            // With a control state that is older than its election, this leader could add a replica that an earlier leader has
+            // removed, and that its node is deleting.
+            if !is_current && confirmed.is_none_or(|at| at <= replica.leads_since) {
+                continue;
+            }
+            let can_lead = |node: NodeId| cx.peers.can_lead(node, cx.now.instant);
+            match next_step(
+                record,
+                replica.group.membership(),
+                replica.key.replica,
+                caught_up,
+                can_lead,
+                replica.change_pending(),
+            ) {
+                Some(Step::Propose(change)) => self.propose_membership(group, &change),
+                Some(Step::LeaveJoint) => {
+                    self.propose_membership(group, &MembershipChange::leave_joint())
+                }
+                Some(Step::TransferLeadership(to)) => {
+                    if transfers < TRANSFERS_MAX
+                        && replica.node_of(to).is_some_and(can_lead)
+                        && self.is_transfer_due(group, cx)
+                    {
+                        transfers += 1;
+                        self.transferred.insert(group, cx.now.instant);
+                        self.transfer(group, to);
+                    } else {
+                        self.mark_membership(group, cx);
+                    }
+                }
+                None => self.mark_membership(group, cx),
+            }
+        }
+    }
+
+    /// Members that have left are deleted only when a quorum of the others has the new membership as committed on its disk.
+    /// Otherwise, restarted voters would wait for votes of deleted replicas. A later entry shows it, since it is synced with the
+    /// commit index.
+    fn mark_membership(&mut self, group: GroupId, cx: &Context) {
+        let (Some(replica), Some(record)) =
+            (self.replicas.get_mut(&group), cx.control.groups.get(&group))
+        else {
+            return;
+        };
+        let has_left =
+            record.going().any(|member| !replica.group.membership().contains(member.replica));
+        let is_marked =
+            replica.membership_mark.is_some_and(|(term, _)| term == replica.group.term());
+        if has_left && !is_marked && !replica.change_pending() {
+            replica.membership_mark = replica.group.propose(Bytes::new()).ok();
+            self.dirty.insert(group);
+        }
+    }
+
+    fn propose_membership(&mut self, group: GroupId, change: &MembershipChange) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if let Ok((_, index)) = replica.group.propose_membership(change) {
+            replica.change_at = Some(index);
+            replica.membership_mark = None;
+            self.dirty.insert(group);
+        }
+    }
+
+    /// Whether members that have left the group can be deleted (see [`Shards::mark_membership`]).
+    pub(in crate::shards) fn has_durable_membership(
+        &self,
+        replica: &Replica,
+        cx: &Context,
+    ) -> bool {
+        let is_marked = replica
+            .membership_mark
+            .is_some_and(|(term, index)| term == replica.group.term() && replica.applied >= index);
+        let has_left = |record: &GroupRecord| {
+            record.going().any(|member| !replica.group.membership().contains(member.replica))
+        };
+        is_marked || !cx.control.groups.get(&replica.key.group).is_some_and(has_left)
+    }
+}

@@ -1,0 +1,307 @@
+//! Drives the migrations of the shards that this node leads (decision 28).
+//!
+//! A leader sends one request at a time, to its own shard or to the source. The state of the shard and the control state show the
+//! next one, so a new leader just continues, and any request may fail.
+
+pub(crate) mod ownership;
+pub(crate) mod slot_stats;
+
+use super::Shards;
+use super::replica::Replica;
+use crate::control::Stage;
+use crate::protocol::migration::{Migration, MigrationStep, Pace, PageEnd, PageRequest, Phase};
+use crate::protocol::report::{CLOCKS_LEVEL, SlotReport};
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::state_machine::unused_version;
+use crate::turn::effect::{Notice, ReplyTo, Waiter};
+use crate::turn::{Context, FollowUp, Turn};
+use flotilla_types::{GroupId, Instant, PlantedFault, ReplicaId, ReplicaKey};
+use std::sync::Arc;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(30);
+/// After a full or damaged disk. Each try reads a page, and uses up the rate limit that moves need to repair or free the disk.
+const DISK_PAUSE: Duration = Duration::from_secs(1);
+/// Between two tries to release. Each can delay writes.
+const RELEASE_PAUSE: Duration = Duration::from_secs(2);
+/// While the node has clients, a shard rests twice as long as its last page took, but not longer than this.
+const REST_MAX: Duration = Duration::from_millis(50);
+
+/// What a leader remembers between two requests.
+#[derive(Debug, Default)]
+pub(crate) struct Migrator {
+    /// The request in flight, or the last one.
+    task: u64,
+    /// Also the deadline of the request in flight.
+    next_at: Instant,
+    /// When the last page was requested.
+    asked_at: Instant,
+    /// Of the last page, with the serial that the shard has after it.
+    pace: Option<(u64, Pace)>,
+    release_asked_at: Option<Instant>,
+    /// The request of the last release.
+    release_task: u64,
+    next_release_at: Instant,
+    since: Instant,
+    copied_bytes: u64,
+}
+
+fn step(group: GroupId, step: MigrationStep) -> Request {
+    Request::Step(group, Arc::new(Step::Migrate(step)))
+}
+
+impl Migrator {
+    fn send(&mut self, request: Request, cx: &Context, turn: &mut Turn) {
+        (self.task, self.next_at) = (turn.next_number(), cx.now.instant + TIMEOUT);
+        let waiter =
+            Waiter { to: ReplyTo::Task { task: self.task, participant: 0 }, expires: self.next_at };
+        turn.follow_ups.push(FollowUp::Send { waiter, request });
+    }
+
+    /// The release, if the last page has left the target up to date.
+    fn release(&mut self, replica: &mut Replica, cx: &Context) -> Option<Request> {
+        let (own, now) = (&replica.ownership, cx.now.instant);
+        let (Phase::Receiving(migration, _), (serial, Pace::CaughtUp { growth, voters })) =
+            (&own.phase, self.pace?)
+        else {
+            return None;
+        };
+        let has_voters = replica.group.membership().voters.len() >= voters as usize
+            || cx.config.has_fault(PlantedFault::OpenWithFewerVoters);
+        if serial != own.serial || !has_voters || now < self.next_release_at {
+            return None;
+        }
+        (self.pace, self.release_asked_at) = (Some((serial, Pace::Urgent)), Some(now));
+        replica.hold.begin_switch(now);
+        let release = MigrationStep::Release {
+            number: migration.number,
+            size: own.foreign.minus(growth),
+            position: replica.history.end,
+        };
+        Some(step(migration.source.group(), release))
+    }
+}
+
+/// The migration of which the replica's shard is the target, until it opens or aborts.
+fn incoming(replica: &Replica, cx: &Context) -> Option<Migration> {
+    let record = cx.control.layout.migration_of(replica.key.group.shard()?)?;
+    let is_incoming =
+        record.stage == Stage::Copying && record.migration.target.group() == replica.key.group;
+    Some(record.migration)
+        .filter(|migration| is_incoming && replica.ownership.may_abort(*migration))
+}
+
+/// `copy_bytes` is what the rate limit allows.
+fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Request> {
+    let (group, own, layout) = (replica.key.group, &replica.ownership, &cx.control.layout);
+    let shard = group
+        .shard()
+        .filter(|_| replica.is_leader() && !replica.is_restoring() && !cx.is_shutting_down)?;
+    let page = |group, phase, bytes: u64| {
+        let bytes_max = bytes.min(2 * cx.config.snapshot_chunk_bytes as u64) as u32;
+        Request::ReadShard(
+            group,
+            Arc::new(ShardRead::Page(PageRequest { serial: own.serial, phase, bytes_max })),
+        )
+    };
+    match (&own.phase, layout.migration_of(shard)) {
+        // It cannot load pages. If the source has released the slots, they have no owner until the abort.
+        _ if let Some(migration) = incoming(replica, cx).filter(|_| !replica.accepts_writes()) => {
+            Some(page(migration.source.group(), Phase::Aborted(migration), 0))
+        }
+        (Phase::Receiving(migration, _), _) => {
+            Some(page(migration.source.group(), own.phase.clone(), copy_bytes))
+        }
+        (Phase::Cleaning(_), _) => Some(page(group, own.phase.clone(), u64::MAX)),
+        (_, Some(record))
+            if record.stage == Stage::Copying && own.number < record.migration.number =>
+        {
+            let (migration, owned) =
+                (record.migration, layout.slots.slots_of(shard).unwrap_or_default());
+            let version = unused_version(ReplicaId(cx.control.next_replica), cx.time());
+            let undo = MigrationStep::Undo { number: own.number, owned, version };
+            Some(step(
+                group,
+                if own.phase == Phase::Idle {
+                    MigrationStep::Begin { migration, owned }
+                } else {
+                    undo
+                },
+            ))
+        }
+        (Phase::Idle, None) => {
+            let is_large =
+                cx.config.shard_rules.is_some_and(|rules| replica.bytes > rules.bytes_max)
+                    && replica.slot_stats.is_outdated(replica.bytes);
+            is_large.then(|| {
+                Request::ReadShard(
+                    group,
+                    Arc::new(ShardRead::Sizes(replica.slot_stats.cursor.clone())),
+                )
+            })
+        }
+        (Phase::Released(migration), Some(record))
+            if (record.migration, record.stage) == (*migration, Stage::Cleaning) =>
+        {
+            Some(step(group, MigrationStep::Clean { number: migration.number }))
+        }
+        _ => None,
+    }
+}
+
+impl Shards {
+    /// Creates this node's replicas of new shards, and looks for shards with a step to take.
+    pub(super) fn begin_migrations(&mut self, cx: &Context, turn: &mut Turn) {
+        for record in &cx.control.layout.migrations {
+            let group = record.migration.target.group();
+            let Some(replica) =
+                record.founders.replica_on(cx.me).filter(|_| !self.replicas.contains_key(&group))
+            else {
+                continue;
+            };
+            let key = ReplicaKey { group, replica };
+            if cx.control.is_wanted(key) && !self.tombstones.contains(&key) {
+                self.ensure_replica(key, cx.me, cx, turn);
+            }
+        }
+        for (group, _) in
+            self.replicas.iter().filter(|(_, replica)| next_request(replica, 0, cx).is_some())
+        {
+            self.migrators
+                .entry(*group)
+                .or_insert_with(|| Migrator { since: cx.now.instant, ..Migrator::default() });
+        }
+    }
+
+    /// When [`Shards::advance_migrations`] or [`Shards::end_rests`] is due.
+    pub(crate) fn next_copy_step(&self) -> Option<Instant> {
+        self.migrators
+            .values()
+            .map(|migrator| migrator.next_at)
+            .chain(self.transfers.resting.iter().map(|(until, ..)| *until))
+            .min()
+    }
+
+    pub(crate) fn advance_migrations(&mut self, cx: &Context, turn: &mut Turn) {
+        self.migrators.retain(|group, migrator| {
+            let Some(replica) = self.replicas.get_mut(group).filter(|replica| replica.is_leader())
+            else {
+                return false;
+            };
+            if cx.now.instant < migrator.next_at {
+                return true;
+            }
+            (migrator.pace, migrator.asked_at) = (None, cx.now.instant);
+            next_request(replica, self.transfers.allowance(cx), cx)
+                .map(|request| migrator.send(request, cx, turn))
+                .is_some()
+        });
+    }
+
+    pub(crate) fn has_migration_task(&self, task: u64) -> bool {
+        self.migrators.values().any(|migrator| migrator.task == task)
+    }
+
+    pub(crate) fn handle_migration_reply(
+        &mut self,
+        task: u64,
+        reply: Reply,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some((group, migrator)) =
+            self.migrators.iter_mut().find(|(_, migrator)| migrator.task == task)
+        else {
+            return;
+        };
+        let (Some(replica), now) = (self.replicas.get_mut(group), cx.now.instant) else { return };
+        if task == migrator.release_task {
+            migrator.next_release_at = now + RELEASE_PAUSE;
+        }
+        migrator.next_at = now
+            + match migrator.pace {
+                Some((_, Pace::Urgent)) => Duration::ZERO,
+                Some((_, Pace::CaughtUp { .. })) => RETRY_PAUSE,
+                Some(_) if self.transfers.allowance(cx) == 0 => RETRY_PAUSE,
+                _ if !self.transfers.has_clients(now) => Duration::ZERO,
+                _ => (2 * (now - migrator.asked_at)).min(REST_MAX),
+            };
+        match reply {
+            Reply::Failed(Failure {
+                reason: FailureReason::DiskFull | FailureReason::Damaged,
+                ..
+            }) => migrator.next_at = now + DISK_PAUSE,
+            Reply::Failed(_) => migrator.next_at = now + RETRY_PAUSE,
+            Reply::Shard(ShardReply::Sizes(rows, cursor)) => {
+                replica.slot_stats.add_sizes(rows, cursor, replica.bytes)
+            }
+            Reply::Shard(ShardReply::Page(page)) if let PageEnd::Abort(position) = page.end => {
+                match incoming(replica, cx) {
+                    Some(migration) => migrator.send(
+                        step(*group, MigrationStep::Abort { migration, position }),
+                        cx,
+                        turn,
+                    ),
+                    None => migrator.next_at = now + RETRY_PAUSE,
+                }
+            }
+            Reply::Shard(ShardReply::Page(page)) => {
+                if let PageEnd::Copied(_, pace) = page.end {
+                    let bytes = page
+                        .changes
+                        .iter()
+                        .map(|change| (change.key.as_bytes().len() + change.value.len()) as u64)
+                        .sum::<u64>();
+                    self.transfers.spend(bytes);
+                    turn.stats.migrated_bytes += bytes;
+                    (migrator.pace, migrator.copied_bytes) =
+                        (Some((page.serial + 1, pace)), migrator.copied_bytes + bytes);
+                }
+                if page.end == PageEnd::Restart {
+                    let line = "a split or merge starts over: if this repeats, raise --watch-history-bytes on all nodes";
+                    turn.notify(Notice::warning(line).of_group(*group));
+                }
+                migrator.send(step(*group, MigrationStep::Load(page)), cx, turn);
+            }
+            _ => {
+                if let Some(release) = migrator.release(replica, cx) {
+                    migrator.send(release, cx, turn);
+                    migrator.release_task = migrator.task;
+                } else if let Some(asked) =
+                    migrator.release_asked_at.take_if(|_| replica.ownership.phase == Phase::Idle)
+                {
+                    turn.stats.migration_wait_us = (now - asked).as_micros() as u64;
+                }
+            }
+        }
+    }
+
+    pub(super) fn slot_report(&self, replica: &Replica, cx: &Context) -> SlotReport {
+        let own = &replica.ownership;
+        let speed = |migrator: &Migrator| {
+            (1_000 * migrator.copied_bytes)
+                .checked_div((cx.now.instant - migrator.since).as_millis() as u64)
+        };
+        let reports_clock = cx.control.format_level >= CLOCKS_LEVEL;
+        SlotReport {
+            clock_ahead_ms: if reports_clock { replica.clock_ahead_ms(cx.time(), cx) } else { 0 },
+            finished: if own.has_finished() { own.number } else { 0 },
+            released: own.released,
+            foreign_bytes: own.foreign.bytes.max(0).unsigned_abs(),
+            bytes_per_second: self.migrators.get(&replica.key.group).and_then(speed).unwrap_or(0),
+            has_transactions: match own.phase {
+                Phase::Sending(_) => replica.hold.waits_for_locks(),
+                _ => replica.locks.holder_count() + replica.locks.committed_count() > 0,
+            },
+            is_disk_full: self.has_full_disk(),
+            by_size: replica.slot_stats.by_size,
+            by_load: replica
+                .load
+                .get(cx.now.instant)
+                .filter(|load| *load > 0)
+                .and_then(|_| replica.slot_stats.by_load()),
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Which requests a replica serves while its slots change, and the pages that it serves to the target of a migration.
+
+use crate::protocol::keyspace::even_range;
+use crate::protocol::migration::{
+    Copied, Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
+};
+use crate::protocol::ownership::Ownership;
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::protocol::transaction::{ShardRead, ShardReply};
+use crate::protocol::watch::{
+    ChangeKind, Filter, KeyChange, ListRequest, Listed, Position, Watched,
+};
+use crate::shards::replica::Replica;
+use crate::shards::replica::clients::Waiting;
+use crate::shards::watch::history::Budget;
+use crate::state_machine::PageJob;
+use crate::turn::effect::{ReplyTo, StoreJob};
+use crate::turn::{Context, FollowUp, Turn};
+use flotilla_types::{Instant, PlantedFault, Slots};
+use std::time::Duration;
+
+/// How long writes wait for a target that lags, and for prepared transactions in the first try of
+/// a release.
+const HOLD_TIME: Duration = Duration::from_millis(200);
+/// Each failed release doubles that time, up to 6.4 s. By then, leaders have ended all locks.
+const DOUBLINGS_MAX: u32 = 5;
+/// How long requests wait for a release or an opening that was asked for.
+const SWITCH_TIME_MAX: Duration = Duration::from_secs(5);
+/// Changes must leave the history before it drops them, so a page has this many times more space for them than for rows.
+const CHANGES_FACTOR: usize = 8;
+const CHANGES_MAX: usize = 50_000;
+/// After this many pages in a row that did not have space for all changes, writes wait.
+const FULL_PAGES_MAX: u32 = 4;
+
+/// Lets requests for the moving slots wait in the lock queue. It only saves retries: the state machine checks the slots again.
+#[derive(Debug, Default)]
+pub(crate) struct Hold {
+    until: Instant,
+    full_pages: u32,
+    /// Of the last page that was counted.
+    serial: u64,
+    /// Releases that locks have prevented.
+    failed_releases: u32,
+}
+
+impl Hold {
+    /// A release has arrived. Returns how long it may wait for locks.
+    pub(crate) fn begin_release(&mut self, now: Instant) -> Duration {
+        let time = HOLD_TIME * (1 << self.failed_releases.min(DOUBLINGS_MAX));
+        self.until = self.until.max(now + time);
+        time
+    }
+
+    pub(crate) fn fail_release(&mut self) {
+        self.until = Instant::ZERO;
+        self.failed_releases = self.failed_releases.saturating_add(1);
+    }
+
+    pub(crate) fn waits_for_locks(&self) -> bool {
+        self.failed_releases > 0
+    }
+
+    pub(crate) fn begin_switch(&mut self, now: Instant) {
+        self.until = now + SWITCH_TIME_MAX;
+    }
+
+    fn note_page(&mut self, serial: u64, is_full: bool, now: Instant) {
+        // The target has not loaded the last page, perhaps because its disk is full. Then it does not help if writes wait.
+        if std::mem::replace(&mut self.serial, serial) == serial {
+            return;
+        }
+        if is_full {
+            self.full_pages += 1;
+        } else if self.full_pages > 0 {
+            *self = Hold { failed_releases: self.failed_releases, ..Hold::default() };
+        }
+        if self.full_pages >= FULL_PAGES_MAX {
+            self.until = self.until.max(now + HOLD_TIME);
+        }
+    }
+}
+
+impl Replica {
+    /// Returns whether the slots have changed.
+    pub(crate) fn set_ownership(&mut self, ownership: Ownership, turn: &mut Turn) -> bool {
+        let before = std::mem::replace(&mut self.ownership, ownership);
+        if before.serial != self.ownership.serial && self.ownership.has_finished() {
+            turn.follow_ups.push(FollowUp::ReportSoon);
+        }
+        let has_changed = before.slots != self.ownership.slots;
+        if has_changed {
+            (self.hold, self.slot_stats) = Default::default();
+        }
+        has_changed
+    }
+
+    /// Requests for new slots can arrive before the replica has begun its first migration.
+    pub(crate) fn slots(&self, cx: &Context) -> Slots {
+        self.ownership
+            .slots
+            .or_else(|| Some(even_range(self.key.group.shard()?.0, cx.control.shards_min)))
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn has_slots_of(&self, request: &Request, cx: &Context) -> bool {
+        let own = self.slots(cx);
+        match request.shard_read() {
+            Some(ShardRead::Count(slots)) => own == *slots,
+            Some(ShardRead::State(slots) | ShardRead::List(ListRequest { slots, .. })) => {
+                own.covers(*slots)
+            }
+            _ => {
+                request.keys().all(|key| own.has_key(key))
+                    || (request.is_write() && cx.config.has_fault(PlantedFault::SlotsNotChecked))
+            }
+        }
+    }
+
+    pub(crate) fn is_held(&self, waiting: &Waiting, cx: &Context) -> bool {
+        let Some(Migration { slots, .. }) =
+            self.ownership.pending().filter(|_| cx.now.instant < self.hold.until)
+        else {
+            return false;
+        };
+        let is_source = self.ownership.covers(slots);
+        matches!(waiting, Waiting::Request(_, request) if (request.is_write() || !is_source) && request.keys().any(|key| slots.has_key(key)))
+    }
+
+    /// The slots that the request would release.
+    pub(crate) fn released_by(&self, request: &Request) -> Option<Slots> {
+        match (&self.ownership.phase, request.migration_step()?) {
+            (Phase::Sending(migration), MigrationStep::Release { number, .. })
+                if migration.number == *number =>
+            {
+                Some(migration.slots)
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn read_page(
+        &mut self,
+        to: ReplyTo,
+        request: &PageRequest,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let (own, PageRequest { serial, phase, bytes_max }) = (&self.ownership, request.clone());
+        let empty_page = |end| {
+            Reply::Shard(ShardReply::Page(Box::new(Page {
+                serial,
+                changes: Vec::new(),
+                results: Vec::new(),
+                end,
+            })))
+        };
+        // A copy could take long, or fail on a full or damaged disk. But a source that restarted empty has nothing to serve.
+        let wants_slots_back = if own.is_recovered {
+            own.last_change != Position(0)
+        } else {
+            matches!(phase, Phase::Aborted(_))
+        };
+        let job = match phase {
+            Phase::Cleaning(after) => Some(PageJob::Clean { serial, after, bytes_max }),
+            Phase::Receiving(migration, _) | Phase::Aborted(migration)
+                if own.released == migration.number && wants_slots_back =>
+            {
+                return turn.answer(to, empty_page(PageEnd::Abort(self.history.end)));
+            }
+            Phase::Aborted(_) => {
+                return turn.refuse(
+                    to,
+                    FailureReason::Damaged,
+                    "the target of the migration is damaged",
+                );
+            }
+            Phase::Receiving(migration, copied)
+                if own.phase == Phase::Sending(migration) || own.released == migration.number =>
+            {
+                self.copy_job(request, migration, copied, cx)
+            }
+            _ => return turn.answer(to, Reply::Failed(Failure::migrating())),
+        };
+        match job {
+            Some(job) => turn.effects.store.push(StoreJob::ReadPage {
+                to,
+                replica: self.key,
+                job: Box::new(job),
+            }),
+            None => turn.answer(to, empty_page(PageEnd::Restart)),
+        }
+    }
+
+    /// `None` if the history lacks changes.
+    fn copy_job(
+        &mut self,
+        request: &PageRequest,
+        migration: Migration,
+        mut copied: Copied,
+        cx: &Context,
+    ) -> Option<PageJob> {
+        let (page_bytes, is_released) =
+            (cx.config.snapshot_chunk_bytes, self.ownership.released == migration.number);
+        let needs_history = copied.listed != Listed::None
+            && self.ownership.has_changes_after(copied.position, migration);
+        let after = if needs_history { copied.position } else { self.history.end };
+        let mut budget = Budget { bytes: CHANGES_FACTOR * page_bytes, changes: CHANGES_MAX };
+        let (changes, position, has_more) = match self.history.read(
+            migration.slots,
+            after,
+            &Filter::default(),
+            true,
+            &mut budget,
+        ) {
+            Watched::Changes { changes, end, has_more, .. } => (changes, end, has_more),
+            Watched::Expired | Watched::Behind => return None,
+        };
+        copied.position = position;
+        let (changes, unlisted): (Vec<_>, Vec<_>) = changes
+            .into_iter()
+            .map(|(_, change)| change)
+            .partition(|change| copied.listed.contains(&change.key));
+        let is_full = has_more || budget.bytes == 0;
+        self.hold.note_page(request.serial, is_full, cx.now.instant);
+        let pace = match copied.listed {
+            _ if is_full || is_released => Pace::Urgent,
+            Listed::All => Pace::CaughtUp {
+                growth: self.ownership.foreign,
+                voters: self.group.membership().voters.len() as u32,
+            },
+            _ => Pace::Steady,
+        };
+        // The list must be faster than new keys arrive, and it skips the rows of other slots.
+        let created: usize = unlisted
+            .iter()
+            .filter(|change| change.kind == ChangeKind::Create)
+            .map(KeyChange::bytes)
+            .sum();
+        let bytes_max = match changes.iter().map(KeyChange::bytes).sum::<usize>() {
+            // Two of the largest values do not fit into a message.
+            bytes if bytes > 2 * CHANGES_FACTOR * page_bytes => 0,
+            _ if is_released => CHANGES_FACTOR * page_bytes,
+            _ => (request.bytes_max as usize + 4 * created).min(2 * CHANGES_FACTOR * page_bytes),
+        };
+        let may_open =
+            !has_more && (is_released || cx.config.has_fault(PlantedFault::OpenWithoutRelease));
+        Some(PageJob::Copy {
+            serial: request.serial,
+            slots: migration.slots,
+            changes,
+            copied,
+            pace,
+            may_open,
+            bytes_max: bytes_max as u32,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_wait_only_for_a_target_that_makes_progress() {
+        let mut hold = Hold::default();
+        for second in 1..10 {
+            let now = Instant::ZERO + Duration::from_secs(second);
+            hold.note_page(second.min(6), true, now);
+            assert_eq!(now < hold.until, (4..=6).contains(&second), "page {second}");
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Replaces replicas that differ from the others.
+//!
+//! A group's leader compares hashes of the same log index: digests of all applied entries, and hashes of the stored rows (`scrub`).
+//! A replica that differs from a majority of the voters is replaced. Without a majority, the group refuses writes.
+
+use crate::protocol::message::PeerMessage;
+use crate::shards::Shards;
+use crate::turn::effect::Notice;
+use crate::turn::{Context, Turn};
+use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId, ReplicaKey};
+use std::collections::BTreeMap;
+
+const CHECKPOINTS_KEPT: usize = 8;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Comparison {
+    /// All known hashes are equal.
+    Agreed,
+    /// Some differ, and more voters must answer to show which ones are right.
+    Open,
+    /// These differ from a majority.
+    Minority(Vec<ReplicaId>),
+    /// All voters have answered, and no majority agrees.
+    Undecided,
+}
+
+/// Compares hashes of one index.
+pub(crate) fn compare(hashes: &BTreeMap<ReplicaId, u64>, membership: &Membership) -> Comparison {
+    let mut values = hashes.values();
+    let first = values.next();
+    if values.all(|other| Some(other) == first) {
+        return Comparison::Agreed;
+    }
+    // A single voter is a quorum, but of two different replicas, either can be right.
+    let is_shared = |hash: &u64| hashes.values().filter(|other| *other == hash).count() > 1;
+    let agreed = hashes.values().copied().find(|hash| {
+        is_shared(hash) && membership.is_quorum(|id, _| hashes.get(&id) == Some(hash))
+    });
+    match agreed {
+        Some(agreed) => Comparison::Minority(
+            hashes.iter().filter(|(_, hash)| **hash != agreed).map(|(id, _)| *id).collect(),
+        ),
+        None if membership.voters.keys().all(|voter| hashes.contains_key(voter)) => {
+            Comparison::Undecided
+        }
+        None => Comparison::Open,
+    }
+}
+
+impl Shards {
+    pub(in crate::shards) fn report_checkpoint(
+        &mut self,
+        group: GroupId,
+        index: LogIndex,
+        hash: u64,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get(&group) else { return };
+        let own = replica.key.replica;
+        if replica.is_leader() {
+            self.handle_checkpoint(group, own, index, hash, turn);
+        } else if let Some(node) = replica.leader_node().filter(|node| cx.peers.is_linked(*node)) {
+            turn.send(node, PeerMessage::Checkpoint { group, replica: own, index, hash });
+        }
+    }
+
+    /// Compares the digests of a group led here.
+    pub(crate) fn handle_checkpoint(
+        &mut self,
+        group: GroupId,
+        from: ReplicaId,
+        index: LogIndex,
+        hash: u64,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_leader())
+        else {
+            return;
+        };
+        if replica.group.membership().role_of(from).is_none() {
+            return;
+        }
+        let at = replica.checkpoints.entry(index).or_default();
+        at.insert(from, hash);
+        let comparison = compare(at, replica.group.membership());
+        while replica.checkpoints.len() > CHECKPOINTS_KEPT {
+            replica.checkpoints.pop_first();
+        }
+        self.handle_comparison(group, index, &comparison, turn);
+    }
+
+    pub(in crate::shards) fn handle_comparison(
+        &mut self,
+        group: GroupId,
+        index: LogIndex,
+        comparison: &Comparison,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let minority = match comparison {
+            Comparison::Agreed | Comparison::Open => return,
+            Comparison::Undecided => {
+                if !std::mem::replace(&mut replica.diverged, true) {
+                    let line = format!(
+                        "{group}: its replicas differ at {index} and no majority agrees; its writes are refused"
+                    );
+                    turn.notify(Notice::error(line).of_group(group));
+                }
+                return;
+            }
+            Comparison::Minority(minority) => minority,
+        };
+        replica.diverged = false;
+        let (own, membership) = (replica.key.replica, replica.group.membership().clone());
+        for id in minority {
+            if *id == own {
+                self.handle_diverged(group, own, index, turn);
+            } else if let Some(node) = membership.node_of(*id) {
+                turn.send(node, PeerMessage::Diverged { group, replica: *id, index });
+            }
+        }
+    }
+
+    pub(crate) fn handle_diverged(
+        &mut self,
+        group: GroupId,
+        replica: ReplicaId,
+        index: LogIndex,
+        turn: &mut Turn,
+    ) {
+        let key = ReplicaKey { group, replica };
+        if self.replicas.get(&group).is_some_and(|here| here.key == key) {
+            let line =
+                format!("{key} differs from a majority of its group at {index} and is replaced");
+            turn.notify(Notice::error(line).of_replica(key));
+            self.retire_damaged(key, turn);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_types::{Member, NodeId};
+
+    #[test]
+    fn only_a_majority_of_voters_decides_which_replica_differs() {
+        let members = (1..=3).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) });
+        let mut membership = Membership::of_voters(members);
+        membership.learners.insert(ReplicaId(4), NodeId(4));
+        let compare = |hashes: &[(u64, u64)]| {
+            compare(&hashes.iter().map(|(id, hash)| (ReplicaId(*id), *hash)).collect(), &membership)
+        };
+        assert_eq!(compare(&[(1, 7)]), Comparison::Agreed);
+        assert_eq!(compare(&[(1, 7), (2, 7), (3, 7), (4, 7)]), Comparison::Agreed);
+        assert_eq!(compare(&[(1, 7), (2, 8)]), Comparison::Open, "one of two, and a third to come");
+        assert_eq!(compare(&[(1, 7), (4, 8)]), Comparison::Open, "a learner is no majority");
+        assert_eq!(compare(&[(1, 7), (2, 8), (3, 7)]), Comparison::Minority(vec![ReplicaId(2)]));
+        assert_eq!(compare(&[(1, 7), (2, 7), (4, 8)]), Comparison::Minority(vec![ReplicaId(4)]));
+        assert_eq!(compare(&[(1, 7), (2, 8), (3, 9)]), Comparison::Undecided);
+        let mut two = Membership::of_voters([Member { replica: ReplicaId(1), node: NodeId(1) }]);
+        two.learners.insert(ReplicaId(2), NodeId(2));
+        assert_eq!(
+            super::compare(&[(ReplicaId(1), 7), (ReplicaId(2), 8)].into(), &two),
+            Comparison::Undecided,
+            "either may be damaged"
+        );
+    }
+}

@@ -1,0 +1,429 @@
+//! Scrubs compare the stored rows of a shard's replicas, one shard after the other (decision 13). They find rows that were lost or changed
+//! without a write.
+//!
+//! The leader proposes a mark. Each replica opens a view of its rows at the mark's log index, hashes them in small steps on the apply
+//! thread, and sends the hash to the leader. All scrubs of a node together read at most `NodeConfig::scrub_bytes_per_second`. The
+//! leader compares the hashes as in `divergence`. It does not wait for replicas that are cut off or cannot take part.
+//!
+//! A node leads one scrub at a time. Nothing is stored: after a restart or an election, the shard is scrubbed later.
+
+use super::divergence::{Comparison, compare};
+use crate::protocol::message::PeerMessage;
+use crate::protocol::report::{LastScrub, ScrubReport, ScrubResult};
+use crate::shards::Shards;
+use crate::shards::rate_limit::RateLimit;
+use crate::shards::replica::Replica;
+use crate::state_machine::{ScrubMark, ScrubStep, scrub_mark};
+use crate::turn::effect::{Notice, StoreJob};
+use crate::turn::{Context, Turn};
+use flotilla_types::{GroupId, Instant, LogIndex, ReplicaId, ReplicaKey, Term};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+/// The bytes of one step. Entries that are applied later wait for it.
+const STEP_BYTES_MAX: u64 = 256 << 10;
+/// A scrub ends if its mark was not applied within this time.
+const MARK_TIME_MAX: Duration = Duration::from_secs(10);
+/// Other replicas may take this many times as long as the leader, plus `ANSWER_WITHIN`.
+const TIME_FACTOR: u32 = 4;
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// The first scrub of a new leader, and the next one after an incomplete scrub, follow after the interval divided by this.
+const SOON: u32 = 8;
+
+/// The views of this node that are read one after the other.
+#[derive(Debug)]
+pub(crate) struct Scrubs {
+    queue: VecDeque<Reading>,
+    is_stepping: bool,
+    rate_limit: RateLimit,
+}
+
+#[derive(Debug)]
+struct Reading {
+    replica: ReplicaKey,
+    index: LogIndex,
+    bytes_done: u64,
+}
+
+/// The scrubs of one replica.
+#[derive(Debug)]
+pub(crate) struct Scrub {
+    /// When the leader begins the next one.
+    due: Instant,
+    /// The last mark applied here.
+    own: Option<Own>,
+    /// The scrub that this replica leads.
+    round: Option<Round>,
+    last: Option<LastScrub>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Own {
+    index: LogIndex,
+    term: Term,
+    began: Instant,
+    ended: Option<Instant>,
+}
+
+/// The answers to one mark. Other replicas may answer before the leader has applied it.
+#[derive(Debug)]
+struct Round {
+    index: LogIndex,
+    term: Term,
+    began: Instant,
+    /// `None`: the replica could not take part.
+    answers: BTreeMap<ReplicaId, Option<u64>>,
+    /// Replicas that were cut off since the mark. Their answers may be lost.
+    absent: BTreeSet<ReplicaId>,
+    worst: Option<ScrubResult>,
+}
+
+impl Scrubs {
+    pub(crate) fn new(now: Instant) -> Scrubs {
+        Scrubs { queue: VecDeque::new(), is_stepping: false, rate_limit: RateLimit::new(now) }
+    }
+
+    pub(crate) fn views(&self) -> usize {
+        self.queue.len()
+    }
+
+    pub(crate) fn drop_replica(&mut self, replica: ReplicaKey) {
+        self.queue.retain(|reading| reading.replica != replica);
+    }
+}
+
+impl Scrub {
+    pub(crate) fn new(now: Instant) -> Scrub {
+        Scrub { due: now, own: None, round: None, last: None }
+    }
+
+    /// Another replica leads now.
+    pub(crate) fn stop_leading(&mut self) {
+        self.round = None;
+    }
+
+    /// The scrubs of earlier leaders are not known.
+    pub(crate) fn start_leading(&mut self, interval: Duration, now: Instant) {
+        *self = Scrub { due: now + interval / SOON, own: self.own, ..Scrub::new(now) };
+    }
+}
+
+impl Shards {
+    /// Ends complete scrubs, and begins the next one.
+    pub(in crate::shards) fn begin_and_end_scrubs(&mut self, cx: &Context, turn: &mut Turn) {
+        let led: Vec<GroupId> = self
+            .replicas
+            .iter()
+            .filter(|(_, replica)| replica.scrub.round.is_some())
+            .map(|(group, _)| *group)
+            .collect();
+        for group in led {
+            self.end_scrub_if_complete(group, cx, turn);
+        }
+        let is_busy = self.unapplied_bytes > cx.config.unapplied_bytes_max / 4
+            || self.log_is_full
+            || cx.is_shutting_down;
+        if cx.config.scrub_bytes_per_second == 0 || is_busy || self.scrubs.queue.len() > 1 {
+            return;
+        }
+        if self.replicas.values().any(|replica| replica.scrub.round.is_some()) {
+            return;
+        }
+        let may = |replica: &Replica| {
+            replica.group.serves_reads()
+                && replica.install.is_none()
+                && !replica.group.is_transferring()
+                && !replica.change_pending()
+        };
+        let due = self
+            .replicas
+            .iter_mut()
+            .filter(|(_, replica)| replica.scrub.due <= cx.now.instant && may(replica));
+        let Some((group, replica)) = due.min_by_key(|(_, replica)| replica.scrub.due) else {
+            return;
+        };
+        // If the group accepts no mark now, the others do not wait for it.
+        replica.scrub.due = cx.now.instant + cx.config.scrub_interval / SOON;
+        if let Ok((term, index)) = replica.group.propose(scrub_mark()) {
+            replica.scrub.round = Some(Round::new(index, term, cx.now.instant));
+            turn.stats.proposals += 1;
+            turn.stats.scrubs_begun += 1;
+            self.dirty.insert(*group);
+        }
+    }
+
+    /// A mark was applied here. The apply thread has opened a view, if it could.
+    pub(crate) fn handle_scrub_mark(
+        &mut self,
+        key: ReplicaKey,
+        mark: ScrubMark,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let takes_part = mark.is_open && cx.config.scrub_bytes_per_second > 0;
+        self.scrubs.drop_replica(key);
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
+        let ScrubMark { index, term, .. } = mark;
+        replica.scrub.own = Some(Own { index, term, began: cx.now.instant, ended: None });
+        if takes_part {
+            self.scrubs.queue.push_back(Reading { replica: key, index, bytes_done: 0 });
+        } else {
+            if mark.is_open {
+                turn.effects.store.push(StoreJob::CloseScrub { replica: key });
+            }
+            self.answer_scrub(key, index, None, cx, turn);
+        }
+    }
+
+    /// Reads the next rows, if the rate limit allows.
+    pub(in crate::shards) fn step_scrubs(&mut self, cx: &Context, turn: &mut Turn) {
+        self.scrubs.rate_limit.refill(cx.config.scrub_bytes_per_second, cx.now.instant);
+        let is_behind = self.unapplied_bytes > cx.config.unapplied_bytes_max / 4;
+        if self.scrubs.is_stepping || self.scrubs.rate_limit.allowance() == 0 || is_behind {
+            return;
+        }
+        if let Some(Reading { replica, index, .. }) = self.scrubs.queue.front() {
+            let bytes_max = self.scrubs.rate_limit.allowance().min(STEP_BYTES_MAX);
+            turn.effects.store.push(StoreJob::Scrub {
+                replica: *replica,
+                index: *index,
+                bytes_max,
+            });
+            self.scrubs.is_stepping = true;
+        }
+    }
+
+    pub(in crate::shards) fn handle_scrubbed(
+        &mut self,
+        key: ReplicaKey,
+        index: LogIndex,
+        step: ScrubStep,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        self.scrubs.is_stepping = false;
+        if let ScrubStep::More { bytes } | ScrubStep::Done { bytes, .. } = &step {
+            self.scrubs.rate_limit.spend(*bytes);
+            turn.stats.scrub_bytes += bytes;
+        }
+        // There may be a newer mark by now, or the replica was removed.
+        let Some(reading) = self
+            .scrubs
+            .queue
+            .front_mut()
+            .filter(|reading| (reading.replica, reading.index) == (key, index))
+        else {
+            return;
+        };
+        let hash = match step {
+            ScrubStep::More { bytes } => return reading.bytes_done += bytes,
+            ScrubStep::Done { hash, .. } => Some(hash),
+            ScrubStep::Gone => None,
+            ScrubStep::Damaged(detail) => {
+                self.scrubs.queue.pop_front();
+                return self.handle_scrub_damage(key, index, &detail, cx, turn);
+            }
+            ScrubStep::Incomplete(detail) => {
+                self.scrubs.queue.pop_front();
+                if let Some(replica) =
+                    self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+                {
+                    replica.diverged = true;
+                }
+                return self.handle_scrub_damage(key, index, &detail, cx, turn);
+            }
+        };
+        self.scrubs.queue.pop_front();
+        self.answer_scrub(key, index, hash, cx, turn);
+    }
+
+    /// Rows of this replica are damaged or missing. It is replaced if a majority of other replicas exists. Otherwise, the right rows are not
+    /// known, and it refuses writes.
+    fn handle_scrub_damage(
+        &mut self,
+        key: ReplicaKey,
+        index: LogIndex,
+        detail: &str,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        turn.stats.scrub_damage += 1;
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
+        if replica.group.membership().voters.len() >= 3 {
+            self.handle_damaged_rows(key, detail, cx, turn);
+            return self.answer_scrub(key, index, None, cx, turn);
+        }
+        replica.is_read_only = true;
+        if let Some(round) = &mut replica.scrub.round {
+            round.worst = Some(ScrubResult::Undecided);
+        }
+        let line = format!(
+            "{key} is damaged, and there is no majority to replace it from; while it leads, writes are refused: {detail}"
+        );
+        turn.notify(Notice::error(line).of_replica(key));
+        self.answer_scrub(key, index, None, cx, turn);
+    }
+
+    /// Sends the hash to the leader. `None`: this replica could not take part.
+    fn answer_scrub(
+        &mut self,
+        key: ReplicaKey,
+        index: LogIndex,
+        hash: Option<u64>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
+        let Some(own) = replica.scrub.own.as_mut().filter(|own| own.index == index) else { return };
+        own.ended = Some(cx.now.instant);
+        let term = own.term;
+        if replica.is_leader() {
+            self.handle_scrub_answer(key.group, key.replica, (index, term), hash, cx, turn);
+        } else if let Some(node) = replica.leader_node().filter(|node| cx.peers.is_linked(*node)) {
+            turn.send(
+                node,
+                PeerMessage::Scrubbed { group: key.group, replica: key.replica, index, term, hash },
+            );
+        }
+    }
+
+    /// A replica has answered this leader.
+    pub(crate) fn handle_scrub_answer(
+        &mut self,
+        group: GroupId,
+        from: ReplicaId,
+        at: (LogIndex, Term),
+        hash: Option<u64>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_leader())
+        else {
+            return;
+        };
+        if replica.group.membership().role_of(from).is_none() {
+            return;
+        }
+        let Some(round) =
+            replica.scrub.round.as_mut().filter(|round| (round.index, round.term) == at)
+        else {
+            return;
+        };
+        round.answers.insert(from, hash);
+        let comparison = compare(&round.hashes(), replica.group.membership());
+        match &comparison {
+            Comparison::Minority(minority) => {
+                // Later answers of the majority change nothing.
+                let is_new = minority.contains(&from) || round.worst != Some(ScrubResult::Differed);
+                round.worst = Some(ScrubResult::Differed);
+                if is_new {
+                    turn.stats.scrub_differing += 1;
+                    self.handle_comparison(group, at.0, &comparison, turn);
+                }
+            }
+            Comparison::Undecided => {
+                round.worst = Some(ScrubResult::Undecided);
+                turn.stats.scrub_differing += 1;
+                self.handle_comparison(group, at.0, &comparison, turn);
+            }
+            Comparison::Agreed | Comparison::Open => {}
+        }
+        self.end_scrub_if_complete(group, cx, turn);
+    }
+
+    /// Ends a scrub if all replicas have answered, or are cut off, or take too long.
+    fn end_scrub_if_complete(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
+        let Some(replica) = self.replicas.get(&group) else { return };
+        let members = replica.group.membership().members();
+        let me = cx.me;
+        let cut_off: Vec<ReplicaId> = members
+            .iter()
+            .filter(|(_, node)| **node != me && !cx.peers.is_linked(**node))
+            .map(|(id, _)| *id)
+            .collect();
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let is_leader = replica.is_leader();
+        let Scrub { own, round: Some(round), .. } = &mut replica.scrub else { return };
+        if !is_leader {
+            replica.scrub.round = None;
+            return;
+        }
+        round.absent.extend(cut_off);
+        let waited_for =
+            members.keys().any(|id| !round.answers.contains_key(id) && !round.absent.contains(id));
+        let own = own.filter(|own| (own.index, own.term) == (round.index, round.term));
+        let out_of_time = match own {
+            None => cx.now.instant.saturating_since(round.began) > MARK_TIME_MAX,
+            Some(Own { ended: None, .. }) => false,
+            Some(Own { began, ended: Some(ended), .. }) => {
+                cx.now.instant.saturating_since(ended)
+                    > ended.saturating_since(began) * TIME_FACTOR + ANSWER_WITHIN
+            }
+        };
+        if waited_for && !out_of_time {
+            return;
+        }
+        let (index, copies) = (round.index, round.hashes().len());
+        let result = round.worst.unwrap_or(if copies == members.len() {
+            ScrubResult::Agreed
+        } else {
+            ScrubResult::Incomplete
+        });
+        let interval = cx.config.scrub_interval;
+        replica.scrub.round = None;
+        replica.scrub.last =
+            Some(LastScrub { index, at: cx.now.wall, result, copies: copies as u32 });
+        replica.scrub.due =
+            cx.now.instant + if result == ScrubResult::Agreed { interval } else { interval / SOON };
+        if result == ScrubResult::Agreed {
+            // The chained hash was compared as well.
+            (replica.diverged, replica.is_read_only) = (false, false);
+        }
+        turn.stats.scrubs_ended += 1;
+        turn.stats.scrubs_whole += u64::from(result == ScrubResult::Agreed);
+    }
+
+    /// The scrubs of a group led here, for reports.
+    pub(in crate::shards) fn scrub_report(&self, replica: &Replica) -> ScrubReport {
+        let reading = self.scrubs.queue.iter().find(|reading| reading.replica == replica.key);
+        let has_ended = |round: &Round| {
+            replica.scrub.own.is_some_and(|own| own.index == round.index && own.ended.is_some())
+        };
+        let done = |round| {
+            reading.map_or(if has_ended(round) { replica.bytes } else { 0 }, |reading| {
+                reading.bytes_done
+            })
+        };
+        ScrubReport { last: replica.scrub.last, bytes_done: replica.scrub.round.as_ref().map(done) }
+    }
+}
+
+impl Round {
+    fn new(index: LogIndex, term: Term, began: Instant) -> Round {
+        Round { index, term, began, answers: BTreeMap::new(), absent: BTreeSet::new(), worst: None }
+    }
+
+    fn hashes(&self) -> BTreeMap<ReplicaId, u64> {
+        self.answers.iter().filter_map(|(id, hash)| Some((*id, (*hash)?))).collect()
+    }
+}
+
+impl ScrubResult {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ScrubResult::Agreed => "agreed",
+            ScrubResult::Incomplete => "incomplete",
+            ScrubResult::Differed => "differed",
+            ScrubResult::Undecided => "undecided",
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! The clients that wait for one replica: for a proposal, for a commit, or for a read.
+
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::shards::requests::rewrites::{Cost, Rewrites};
+use crate::state_machine::MutationBatch;
+use crate::turn::Turn;
+use crate::turn::effect::Waiter;
+use flotilla_types::{GroupId, Instant, KeyRange, LogIndex, Slots, Term};
+use std::collections::VecDeque;
+
+/// Why a request was refused that waited for a leadership check.
+pub(crate) const NOT_CONFIRMED: &str =
+    "no majority of the shard's replicas confirmed in time that this node leads it";
+
+/// A request that waits for a leadership check, for the apply thread or for locks.
+#[derive(Clone, Debug)]
+pub(crate) enum Waiting {
+    Request(Waiter, Request),
+    /// The shard's share of a part of a scan. If it cannot be read, the part itself notices.
+    Scan {
+        part: u64,
+        range: KeyRange,
+        slots: Slots,
+        expires: Instant,
+    },
+}
+
+impl Waiting {
+    pub(crate) fn expires(&self) -> Instant {
+        let (Waiting::Request(Waiter { expires, .. }, _) | Waiting::Scan { expires, .. }) = self;
+        *expires
+    }
+
+    /// Whether its time has run out. Refuses it then.
+    pub(crate) fn expire(
+        &self,
+        now: Instant,
+        reason: FailureReason,
+        detail: &str,
+        turn: &mut Turn,
+    ) -> bool {
+        let is_over = self.expires() <= now;
+        if is_over && let Waiting::Request(waiter, _) = self {
+            turn.refuse(waiter.to, reason, detail);
+        }
+        is_over
+    }
+
+    /// Sends it to the shard's leader. For scans, see `ScanParts::refuse`.
+    pub(crate) fn route(self, group: GroupId, turn: &mut Turn) {
+        if let Waiting::Request(waiter, request) = self {
+            turn.route(group, waiter, request);
+        }
+    }
+}
+
+/// A write that is not proposed yet.
+#[derive(Debug)]
+struct Pending {
+    waiter: Waiter,
+    request: Request,
+    cost: Cost,
+}
+
+/// A proposed entry, and a waiter for each of its mutations. A waiter whose time ran out is `None`.
+#[derive(Debug)]
+struct Proposed {
+    index: LogIndex,
+    term: Term,
+    bytes: usize,
+    cost: Cost,
+    waiters: Vec<Option<Waiter>>,
+}
+
+/// Invariant: `proposed` rises in term, and in index within a term. A later term can begin at an earlier index, where another
+/// leader replaced this one's entries.
+#[derive(Debug, Default)]
+pub(crate) struct Clients {
+    /// Writes to propose at the end of this turn.
+    pending: Vec<Pending>,
+    pending_bytes: usize,
+    proposed: VecDeque<Proposed>,
+    /// Its work in flight is the cost of `pending` and `proposed`.
+    pub(crate) rewrites: Rewrites,
+    /// Reads that wait for the next leadership check.
+    reads: Vec<Waiting>,
+    /// Reads that can run once an index is applied, in rising order.
+    confirmed_reads: VecDeque<(LogIndex, Waiting)>,
+}
+
+impl Clients {
+    // ---- writes ----
+
+    pub(crate) fn add_write(&mut self, waiter: Waiter, request: Request) {
+        let cost = self.rewrites.cost_of(&request);
+        // A released lock can admit many writes at once. A prepare has its locks, and cannot wait.
+        if !self.rewrites.has_room(cost) && request.prepare().is_none() {
+            return self.rewrites.delay(waiter, request, cost);
+        }
+        self.rewrites.begin(cost);
+        self.pending_bytes += request.bytes();
+        self.pending.push(Pending { waiter, request, cost });
+    }
+
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.pending_bytes
+    }
+
+    /// Adds pending writes to an entry until it is full. Returns their number.
+    pub(crate) fn fill(&self, entry: &mut MutationBatch) -> usize {
+        let push = |pending: &&Pending| match &pending.request {
+            Request::Write(mutation) => entry.push(mutation),
+            Request::Step(_, step) => entry.push_step(step),
+            _ => unreachable!("only writes are pending"),
+        };
+        self.pending.iter().take_while(push).count()
+    }
+
+    /// The first `count` pending writes were proposed as one entry.
+    pub(crate) fn note_proposed(
+        &mut self,
+        count: usize,
+        index: LogIndex,
+        term: Term,
+        bytes: usize,
+    ) {
+        let mut cost = Cost::default();
+        let mut waiters = Vec::with_capacity(count);
+        for pending in self.pending.drain(..count) {
+            self.pending_bytes -= pending.request.bytes();
+            cost.include(pending.cost);
+            waiters.push(Some(pending.waiter));
+        }
+        self.proposed.push_back(Proposed { index, term, bytes, cost, waiters });
+    }
+
+    pub(crate) fn has_proposed(&self) -> bool {
+        !self.proposed.is_empty()
+    }
+
+    /// Bytes of entries that were proposed and are not applied yet.
+    pub(crate) fn proposed_bytes(&self) -> usize {
+        self.proposed.iter().map(|proposed| proposed.bytes).sum()
+    }
+
+    /// Sends the writes that were not proposed to the shard's leader.
+    pub(crate) fn route_pending(&mut self, group: GroupId, turn: &mut Turn) {
+        self.pending_bytes = 0;
+        for Pending { waiter, request, cost } in self.pending.drain(..) {
+            self.rewrites.end(cost);
+            turn.route(group, waiter, request);
+        }
+        self.rewrites.route_all(group, turn);
+    }
+
+    /// The entry at `index` was applied: answers its clients.
+    pub(crate) fn handle_results(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        results: Vec<Reply>,
+        turn: &mut Turn,
+    ) {
+        self.settle_superseded((term, index), false, turn);
+        let Some(proposed) =
+            self.proposed.pop_front_if(|proposed| (proposed.index, proposed.term) == (index, term))
+        else {
+            return;
+        };
+        self.rewrites.end(proposed.cost);
+        assert_eq!(
+            proposed.waiters.len(),
+            results.len(),
+            "entry {index} has one result for each mutation"
+        );
+        for (waiter, result) in proposed.waiters.into_iter().zip(results) {
+            if let Some(waiter) = waiter {
+                turn.answer(waiter.to, result);
+            }
+        }
+    }
+
+    /// Answers the clients of entries that were proposed before `end`, in the order of terms, then indexes, and have no result.
+    ///
+    /// The state machine has applied an entry of `end`'s term, and terms never fall along a log. So entries of earlier terms that
+    /// were not applied never will be. After a snapshot, it is unknown which entries up to its index were applied.
+    pub(crate) fn settle_superseded(
+        &mut self,
+        end: (Term, LogIndex),
+        is_snapshot: bool,
+        turn: &mut Turn,
+    ) {
+        while let Some(proposed) =
+            self.proposed.pop_front_if(|proposed| (proposed.term, proposed.index) < end)
+        {
+            self.rewrites.end(proposed.cost);
+            let may_be_applied = proposed.index < end.1 && (is_snapshot || proposed.term == end.0);
+            for waiter in proposed.waiters.into_iter().flatten() {
+                let failure = if may_be_applied {
+                    Failure::unknown(
+                        FailureReason::Timeout,
+                        "the shard's leader changed while the write was in progress",
+                    )
+                } else {
+                    let detail =
+                        "the shard's leader changed before the write was committed: try again";
+                    Failure::not_applied(FailureReason::NoQuorum, detail)
+                };
+                turn.answer(waiter.to, Reply::Failed(failure));
+            }
+        }
+    }
+
+    // ---- reads ----
+
+    pub(crate) fn add_read(&mut self, read: Waiting) {
+        self.reads.push(read);
+    }
+
+    pub(crate) fn take_reads(&mut self) -> Vec<Waiting> {
+        std::mem::take(&mut self.reads)
+    }
+
+    /// Puts reads back whose leadership check failed. They come before later ones.
+    pub(crate) fn return_reads(&mut self, reads: Vec<Waiting>) {
+        self.reads.splice(..0, reads);
+    }
+
+    /// The read can run once `index` is applied.
+    pub(crate) fn add_confirmed_read(&mut self, index: LogIndex, read: Waiting) {
+        let place = self.confirmed_reads.partition_point(|(at, _)| *at <= index);
+        self.confirmed_reads.insert(place, (index, read));
+    }
+
+    /// The next read that can run, now that `applied` is applied.
+    pub(crate) fn next_confirmed_read(&mut self, applied: LogIndex) -> Option<Waiting> {
+        self.confirmed_reads.pop_front_if(|(index, _)| *index <= applied).map(|(_, read)| read)
+    }
+
+    // ---- the end ----
+
+    /// Answers clients whose time ran out.
+    pub(crate) fn expire(&mut self, now: Instant, turn: &mut Turn) {
+        let is_over = |waiter: &Waiter| waiter.expires <= now;
+        self.reads.retain(|read| !read.expire(now, FailureReason::NoQuorum, NOT_CONFIRMED, turn));
+        let behind = "the store is behind with applying writes";
+        self.confirmed_reads
+            .retain(|(_, read)| !read.expire(now, FailureReason::Overloaded, behind, turn));
+        self.rewrites.expire(now, turn);
+        // A prepare has locked its keys, and only its entry releases them.
+        let is_refused =
+            |write: &mut Pending| is_over(&write.waiter) && write.request.prepare().is_none();
+        for Pending { waiter, request, cost } in self.pending.extract_if(.., is_refused) {
+            self.rewrites.end(cost);
+            self.pending_bytes -= request.bytes();
+            turn.refuse(waiter.to, FailureReason::NoQuorum, NOT_CONFIRMED);
+        }
+        for waiter in self.proposed.iter_mut().flat_map(|proposed| &mut proposed.waiters) {
+            if let Some(late) = waiter.take_if(|waiter| is_over(waiter)) {
+                let detail = "no majority of the shard's replicas confirmed the write in time";
+                turn.answer(
+                    late.to,
+                    Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)),
+                );
+            }
+        }
+    }
+
+    /// The replica leaves this node. Its leader, if there is one, gets the requests that were not proposed.
+    pub(crate) fn dismiss(mut self, group: GroupId, turn: &mut Turn) {
+        self.route_pending(group, turn);
+        self.confirmed_reads.drain(..).for_each(|(_, read)| read.route(group, turn));
+        for waiter in self.proposed.into_iter().flat_map(|proposed| proposed.waiters).flatten() {
+            let detail = "the shard's replica left this node while the write was in progress";
+            turn.answer(waiter.to, Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)));
+        }
+    }
+}

@@ -1,0 +1,395 @@
+//! One member of a Raft group: the Raft state, the clients that wait for it, and the position of its state machine.
+
+pub(crate) mod clients;
+pub(crate) mod table;
+
+use super::migration::ownership::Hold;
+use super::migration::slot_stats::SlotStats;
+use super::repair::scrub::Scrub;
+use super::replication::catch_up::CatchUp;
+use super::requests::expiry::Expiry;
+use super::requests::lag::Freshness;
+use super::requests::leader_clock::LeaderClock;
+use super::requests::lock_queue::LockQueue;
+use super::requests::locks::Locks;
+use super::requests::scan::ScanParts;
+use super::snapshot::receiver::{Incoming, Install};
+use super::watch::history::History;
+use crate::control::HeldReplica;
+use crate::protocol::migration::Phase;
+use crate::protocol::ownership::Ownership;
+use crate::protocol::restore::{RestoreState, ShardState};
+use crate::protocol::watch::Position;
+use crate::state_machine::ReplicaState;
+use crate::turn::{Context, Turn};
+use clients::{Clients, Waiting};
+use flotilla_consensus::{Group, RaftRole};
+use flotilla_storage::store::layout::Filing;
+use flotilla_types::{Instant, LogIndex, NodeId, PlantedFault, ReplicaId, ReplicaKey, Role, Term};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// A replica that has sent nothing for this long does not answer its leader: more than two election timeouts.
+const HEARD_WITHIN: Duration = Duration::from_secs(3);
+
+/// The last message that a leader got from another replica.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Heard {
+    /// The term of both replicas.
+    pub(crate) term: Term,
+    pub(crate) at: Instant,
+    /// The earliest time at which the other replica sent it, if known.
+    pub(crate) sent_after: Option<Instant>,
+}
+
+/// The work that a leader does for clients, in reads per second, averaged over about ten seconds.
+#[derive(Debug, Default)]
+pub(crate) struct Load {
+    /// Reads since the last measurement.
+    done: u64,
+    /// The first and the last measurement.
+    measured: Option<(Instant, Instant)>,
+    milli_per_second: u64,
+}
+
+impl Load {
+    /// The cost of a write in reads, measured in CPU time of the leader.
+    pub(crate) const WRITE: u64 = 4;
+    const AVERAGED_OVER: Duration = Duration::from_secs(10);
+    const KNOWN_AFTER: Duration = Duration::from_secs(30);
+
+    pub(crate) fn add(&mut self, reads: u64) {
+        self.done += reads;
+    }
+
+    /// Call this regularly. The average starts again when the replica becomes the leader.
+    pub(crate) fn measure(&mut self, leads: bool, now: Instant) {
+        let done = std::mem::take(&mut self.done);
+        let Some((since, last)) = self.measured.filter(|_| leads) else {
+            (self.measured, self.milli_per_second) = (leads.then_some((now, now)), 0);
+            return;
+        };
+        let elapsed_ms = now.saturating_since(last).as_millis() as u64;
+        if elapsed_ms == 0 {
+            self.done = done;
+            return;
+        }
+        let share = elapsed_ms.min(Self::AVERAGED_OVER.as_millis() as u64);
+        let rate = done.saturating_mul(1_000_000) / elapsed_ms;
+        let over = Self::AVERAGED_OVER.as_millis() as u64;
+        self.milli_per_second = (self.milli_per_second * (over - share) + rate * share) / over;
+        self.measured = Some((since, now));
+    }
+
+    /// In reads per second. `None` until it was measured for long enough.
+    pub(crate) fn get(&self, now: Instant) -> Option<u64> {
+        let (since, _) = self.measured?;
+        (now.saturating_since(since) >= Self::KNOWN_AFTER).then_some(self.milli_per_second / 1_000)
+    }
+}
+
+/// One member of a Raft group. Invariants:
+/// - While `install` is set, no `Ready` is taken from the Raft group.
+/// - `synced_wait` is the number of the last log job with records of this replica. It is 0 if all of them are on disk.
+pub(crate) struct Replica {
+    pub(crate) key: ReplicaKey,
+    pub(crate) group: Group,
+    pub(crate) clients: Clients,
+    pub(crate) locks: Locks,
+    pub(crate) lock_queue: LockQueue,
+    pub(crate) history: History,
+    pub(crate) restore: Option<RestoreState>,
+    pub(crate) ownership: Ownership,
+    pub(crate) hold: Hold,
+    pub(crate) slot_stats: SlotStats,
+    /// Where its current rows are.
+    pub(crate) filing: Filing,
+    /// The next generation of rows that a snapshot may fill.
+    pub(crate) next_generation: u32,
+    pub(crate) applied: LogIndex,
+    pub(crate) applied_term: Term,
+    /// Entries that the apply thread has not finished: the last index and the bytes of each run.
+    pub(crate) applying: VecDeque<(LogIndex, usize)>,
+    /// Keys in the state machine, and the bytes of these and their values.
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
+    pub(crate) synced_wait: u64,
+    pub(crate) incoming: Option<Incoming>,
+    pub(crate) install: Option<Install>,
+    /// The nodes of replicas that are not in our configuration yet, or not any more.
+    pub(crate) senders: BTreeMap<ReplicaId, NodeId>,
+
+    // The leader.
+    /// The leader at the end of the last turn.
+    pub(crate) leader_seen: Option<NodeId>,
+    /// When this replica last became the leader.
+    pub(crate) leads_since: Instant,
+    /// Whether it was a candidate at the end of the last turn.
+    pub(crate) campaigns_seen: bool,
+    pub(crate) leaderless_since: Option<Instant>,
+    /// When this node last asked whether the replica was removed.
+    pub(crate) asked_if_removed: Option<Instant>,
+    /// When this replica should campaign, because its leader's process has ended.
+    pub(crate) campaign_at: Option<Instant>,
+    /// Skipped by a new leader, so that its heartbeats go out with those of the other groups led here.
+    pub(crate) ticks_to_skip: usize,
+    pub(crate) freshness: Freshness,
+    /// The last messages of the other replicas to this leader.
+    pub(crate) heard: BTreeMap<ReplicaId, Heard>,
+
+    // Work of the leader.
+    /// The configuration change that this leader has proposed and that is not committed yet.
+    pub(crate) change_at: Option<LogIndex>,
+    /// The entry that shows that a quorum has the last membership on disk, proposed by this leader.
+    pub(crate) membership_mark: Option<(Term, LogIndex)>,
+    /// Digests of the replicas' state machines at the same index.
+    pub(crate) checkpoints: BTreeMap<LogIndex, BTreeMap<ReplicaId, u64>>,
+    pub(crate) load: Load,
+    pub(crate) expiry: Expiry,
+    pub(crate) leader_clock: LeaderClock,
+    pub(crate) catch_up: Option<CatchUp>,
+    pub(crate) scrub: Scrub,
+
+    // Damage.
+    /// It differs from other replicas, and they may be right: it serves nothing.
+    pub(crate) diverged: bool,
+    /// Some rows are damaged, and no other replica has them. The others can be read, but a write could stop the replica.
+    pub(crate) is_read_only: bool,
+}
+
+impl Replica {
+    pub(crate) fn new(key: ReplicaKey, group: Group, now: Instant) -> Replica {
+        Replica {
+            applied: group.applied(),
+            key,
+            group,
+            applied_term: Term(0),
+            clients: Clients::default(),
+            locks: Locks::default(),
+            lock_queue: LockQueue::default(),
+            history: History::default(),
+            restore: None,
+            ownership: Ownership::default(),
+            hold: Hold::default(),
+            slot_stats: SlotStats::default(),
+            filing: Filing { under: key, generation: 1 },
+            next_generation: 2,
+            applying: VecDeque::new(),
+            keys: 0,
+            bytes: 0,
+            synced_wait: 0,
+            incoming: None,
+            install: None,
+            senders: BTreeMap::new(),
+            leader_seen: None,
+            leads_since: now,
+            campaigns_seen: false,
+            leaderless_since: Some(now),
+            asked_if_removed: None,
+            campaign_at: None,
+            ticks_to_skip: 0,
+            freshness: Freshness::default(),
+            heard: BTreeMap::new(),
+            change_at: None,
+            membership_mark: None,
+            checkpoints: BTreeMap::new(),
+            load: Load::default(),
+            expiry: Expiry::default(),
+            leader_clock: LeaderClock::default(),
+            catch_up: None,
+            scrub: Scrub::new(now),
+            diverged: false,
+            is_read_only: false,
+        }
+    }
+
+    /// Continues with a state from the store or from a snapshot.
+    pub(crate) fn load(&mut self, state: &ReplicaState, now: Instant) {
+        (self.applied, self.applied_term) = state.applied;
+        (self.keys, self.bytes, self.expiry.clock) = (state.keys, state.bytes, state.clock);
+        (self.history, self.restore) =
+            (History::starting_at(Position::of(state.version), state.clock), state.restore);
+        (self.locks, self.ownership, self.slot_stats) =
+            (Locks::default(), state.ownership.clone(), SlotStats::default());
+        state
+            .transactions
+            .iter()
+            .for_each(|(id, open)| self.locks.update(id, Some(open), None, now));
+    }
+
+    /// Whether it has data. A new replica waits for its first snapshot.
+    pub(crate) fn is_initialized(&self) -> bool {
+        self.applied > LogIndex(0)
+    }
+
+    /// What the inventory of this node shows of it.
+    pub(crate) fn inventory(&self) -> HeldReplica {
+        let last = self.group.last_index();
+        HeldReplica {
+            key: self.key,
+            last: (self.group.term_at(last).unwrap_or_default(), last),
+            commit: self.group.commit(),
+            applied: self.applied,
+            membership: self.group.membership().clone(),
+            keys: self.keys,
+            bytes: self.bytes,
+            is_damaged: false,
+        }
+    }
+
+    /// Whether it has something to propose, to write, to send or to apply.
+    pub(crate) fn has_work(&self) -> bool {
+        self.group.has_work() || self.clients.has_pending()
+    }
+
+    // ---- requests ----
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.restore.is_some_and(RestoreState::is_closed)
+    }
+
+    pub(crate) fn state(&self) -> Box<ShardState> {
+        let (position, oldest, has_locks) =
+            (self.history.end, self.history.start, self.locks.holder_count() > 0);
+        let (is_migrating, is_uncounted) =
+            (self.ownership.phase != Phase::Idle, self.ownership.is_recovered);
+        let (clock, marks) = (self.history.clock, self.history.marks.clone());
+        Box::new(ShardState {
+            position,
+            oldest,
+            clock,
+            marks,
+            keys: self.own_keys(),
+            has_locks,
+            is_migrating,
+            is_uncounted,
+            restore: self.restore,
+        })
+    }
+
+    pub(crate) fn own_keys(&self) -> u64 {
+        self.keys.saturating_sub(self.ownership.foreign_keys())
+    }
+
+    pub(crate) fn accepts_writes(&self) -> bool {
+        !self.diverged && !self.is_read_only
+    }
+
+    /// Whether it can serve reads once a quorum has confirmed that it leads.
+    pub(crate) fn may_serve_reads(&self, cx: &Context) -> bool {
+        let has_own_entry =
+            self.group.serves_reads() || cx.config.has_fault(PlantedFault::ReadBeforeOwnTermEntry);
+        self.is_leader() && has_own_entry && !self.diverged
+    }
+
+    pub(crate) fn may_serve_stale(&self) -> bool {
+        self.is_initialized() && !self.diverged && self.install.is_none()
+    }
+
+    pub(crate) fn may_serve_scans(&self) -> bool {
+        self.is_leader() && !self.diverged && !self.group.is_transferring()
+    }
+
+    /// Runs a confirmed read as soon as `index` is applied.
+    pub(crate) fn read_at(
+        &mut self,
+        index: LogIndex,
+        read: Waiting,
+        scans: &mut ScanParts,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        if self.applied < index {
+            return self.clients.add_confirmed_read(index, read);
+        }
+        self.admit(read, scans, cx, turn);
+    }
+
+    /// Runs the confirmed reads that waited for the entries that are applied now.
+    pub(crate) fn run_reads(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+        while let Some(read) = self.clients.next_confirmed_read(self.applied) {
+            self.admit(read, scans, cx, turn);
+        }
+    }
+
+    // ---- the other replicas ----
+
+    /// This replica got a message that `from` sent after `sent_after`.
+    pub(crate) fn note_heard(
+        &mut self,
+        from: ReplicaId,
+        sent_after: Option<Instant>,
+        now: Instant,
+    ) {
+        if self.is_leader() {
+            self.heard.insert(from, Heard { term: self.group.term(), at: now, sent_after });
+        }
+    }
+
+    /// The index up to which all other replicas that answer this leader have its log. `None` if it has not heard any.
+    /// Replicas that need a snapshot do not count. On followers, the end of the log: only a leader sends entries.
+    pub(crate) fn matched_by_others(&self, now: Instant) -> Option<LogIndex> {
+        if !self.is_leader() {
+            return Some(self.group.last_index());
+        }
+        let answering = self
+            .heard
+            .keys()
+            .filter(|id| self.is_heard(**id, now))
+            .filter_map(|id| self.group.progress(*id));
+        answering
+            .filter(|progress| !progress.in_snapshot && !progress.needs_snapshot)
+            .map(|progress| progress.matched)
+            .min()
+    }
+
+    /// The index up to which all other members have this leader's log, also members that are down. On followers, the end of the log.
+    pub(crate) fn matched_by_all(&self) -> LogIndex {
+        let others =
+            self.group.membership().members().into_keys().filter(|id| *id != self.key.replica);
+        others
+            .filter_map(|id| self.group.progress(id))
+            .map(|progress| progress.matched)
+            .min()
+            .unwrap_or_else(|| self.group.last_index())
+    }
+
+    /// Whether a replica answers this leader.
+    pub(crate) fn is_heard(&self, replica: ReplicaId, now: Instant) -> bool {
+        self.last_heard(replica).is_some_and(|at| now.saturating_since(at) < HEARD_WITHIN)
+    }
+
+    /// When a replica last answered this leader.
+    pub(crate) fn last_heard(&self, replica: ReplicaId) -> Option<Instant> {
+        self.heard
+            .get(&replica)
+            .filter(|heard| heard.term == self.group.term())
+            .map(|heard| heard.at)
+    }
+
+    /// The term, if this replica is a voter and so confirms the leader of that term. A learner does not: it may have replaced a
+    /// voter that took part in a later election.
+    pub(crate) fn voter_term(&self) -> Option<Term> {
+        let is_voter = self.group.membership().role_of(self.key.replica) == Some(Role::Voter);
+        is_voter.then(|| self.group.term())
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.group.role() == RaftRole::Leader
+    }
+
+    /// Whether a configuration change is in progress. A new leader does not know yet whether earlier ones were committed.
+    pub(crate) fn change_pending(&self) -> bool {
+        self.change_at.is_some() || self.group.has_pending_change()
+    }
+
+    /// The leader, as far as this replica knows.
+    pub(crate) fn leader_node(&self) -> Option<NodeId> {
+        self.group.leader().and_then(|leader| self.node_of(leader))
+    }
+
+    /// The node that a replica of this group is on.
+    pub(crate) fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
+        self.group.membership().node_of(replica).or_else(|| self.senders.get(&replica).copied())
+    }
+}

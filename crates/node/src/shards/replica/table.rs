@@ -1,0 +1,67 @@
+//! The replicas on this node, by their group.
+
+use super::Replica;
+use flotilla_types::GroupId;
+use std::ops::Index;
+
+/// A write looks up its replica dozens of times. Group ids are small and dense, so they are the positions.
+#[derive(Default)]
+pub(crate) struct Replicas {
+    slots: Vec<Option<(GroupId, Box<Replica>)>>,
+    len: usize,
+}
+
+impl Replicas {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn contains_key(&self, group: &GroupId) -> bool {
+        self.get(group).is_some()
+    }
+
+    pub(crate) fn get(&self, group: &GroupId) -> Option<&Replica> {
+        Some(&self.slots.get(group.0 as usize)?.as_ref()?.1)
+    }
+
+    pub(crate) fn get_mut(&mut self, group: &GroupId) -> Option<&mut Replica> {
+        Some(&mut self.slots.get_mut(group.0 as usize)?.as_mut()?.1)
+    }
+
+    pub(crate) fn insert(&mut self, replica: Replica) {
+        let group = replica.key.group;
+        self.slots.resize_with(self.slots.len().max(group.0 as usize + 1), || None);
+        self.len +=
+            usize::from(self.slots[group.0 as usize].replace((group, Box::new(replica))).is_none());
+    }
+
+    pub(crate) fn remove(&mut self, group: &GroupId) -> Option<Replica> {
+        let (_, replica) = self.slots.get_mut(group.0 as usize)?.take()?;
+        self.len -= 1;
+        Some(*replica)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&GroupId, &Replica)> + Clone {
+        self.slots.iter().flatten().map(|(group, replica)| (group, &**replica))
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&GroupId, &mut Replica)> {
+        self.slots.iter_mut().flatten().map(|(group, replica)| (&*group, &mut **replica))
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Replica> + Clone {
+        self.iter().map(|(_, replica)| replica)
+    }
+
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
+        self.iter_mut().map(|(_, replica)| replica)
+    }
+}
+
+impl Index<&GroupId> for Replicas {
+    type Output = Replica;
+
+    fn index(&self, group: &GroupId) -> &Replica {
+        self.get(group).expect("the group has a replica on this node")
+    }
+}

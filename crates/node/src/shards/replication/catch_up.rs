@@ -1,0 +1,165 @@
+//! Slows the writes of a shard whose new replica cannot catch up with them (decision 32).
+//!
+//! The Raft log keeps a limited number of bytes. If clients write more during a snapshot, the
+//! replica needs another one, and so on. From the second snapshot on, writes therefore need credit,
+//! which the replica earns with its progress. The same holds if it lags for long after a snapshot.
+//! Voters never slow writes in this way, and neither does a replica that makes no progress.
+
+use super::log_queue::ENTRY_OVERHEAD;
+use crate::protocol::request::Request;
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::turn::effect::Notice;
+use crate::turn::{Context, Turn};
+use flotilla_types::{Instant, LogIndex, ReplicaId};
+use std::time::Duration;
+
+/// A replica that lags for this long after its snapshot slows the writes.
+const LAG_TIME_MAX: Duration = Duration::from_secs(10);
+/// Writes do not wait for a replica that has made no progress for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// Writes get this much credit however slow the replica is.
+const BYTES_PER_MS_MIN: u64 = 64;
+/// About what a snapshot has for each key, besides the key and its value.
+const ROW_OVERHEAD: u64 = 32;
+
+/// A leader's view of a learner that is to become a voter, and lags.
+#[derive(Debug)]
+pub(crate) struct CatchUp {
+    learner: ReplicaId,
+    /// As of the last tick.
+    last: Reading,
+    progress_at: Instant,
+    /// When it last needed a snapshot.
+    snapshot_at: Instant,
+    /// Snapshots after which it still lacked purged entries.
+    wasted_snapshots: u32,
+    /// The bytes that clients may write. `None`: there is no limit.
+    credit: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    at: Instant,
+    matched: LogIndex,
+    needs_snapshot: bool,
+    /// Sent by the transfer in progress.
+    snapshot_bytes: u64,
+}
+
+/// Steps that end transactions or move slots have no keys, and never wait.
+fn needs_credit(request: &Request) -> bool {
+    request.is_write() && request.keys().next().is_some()
+}
+
+impl CatchUp {
+    fn new(learner: ReplicaId, last: Reading) -> CatchUp {
+        CatchUp {
+            learner,
+            last,
+            progress_at: last.at,
+            snapshot_at: last.at,
+            wasted_snapshots: 0,
+            credit: None,
+        }
+    }
+
+    pub(crate) fn delays(&self, request: &Request, cx: &Context) -> bool {
+        let Some(credit) = self.credit else { return false };
+        // A backup needs a moment without writes and locks, and a prepare has locks elsewhere.
+        let must_wait = if cx.is_paused() { request.prepare().is_none() } else { credit <= 0 };
+        must_wait && needs_credit(request)
+    }
+
+    pub(crate) fn charge(&mut self, request: &Request) {
+        if let Some(credit) = &mut self.credit
+            && needs_credit(request)
+        {
+            *credit = credit.saturating_sub_unsigned((request.bytes() + ENTRY_OVERHEAD) as u64);
+        }
+    }
+
+    fn update(&mut self, reading: Reading, leader: &Replica, cx: &Context) {
+        let now = reading.at;
+        let last = std::mem::replace(&mut self.last, reading);
+        let sent_bytes = reading.snapshot_bytes.saturating_sub(last.snapshot_bytes);
+        let has_advanced = reading.matched > last.matched;
+        if sent_bytes > 0 || has_advanced {
+            self.progress_at = now;
+        }
+        if reading.needs_snapshot {
+            self.snapshot_at = now;
+            let had_data = reading.matched > LogIndex(0);
+            if had_data && (has_advanced || !last.needs_snapshot) {
+                self.wasted_snapshots += 1;
+            }
+        }
+
+        let is_outrun = self.wasted_snapshots > 0 || now - self.snapshot_at >= LAG_TIME_MAX;
+        if !is_outrun || now - self.progress_at >= STALLED_AFTER {
+            self.credit = None;
+            return;
+        }
+        let earned = if last.needs_snapshot {
+            // A whole snapshot earns what the log keeps. Other shards need the log too, so each
+            // further try earns half as much.
+            let budget = (2 * cx.config.log_keep_bytes as u64).unbounded_shr(self.wasted_snapshots);
+            let total = leader.bytes + leader.keys * ROW_OVERHEAD;
+            sent_bytes.saturating_mul(budget) / total.max(1)
+        } else {
+            leader.group.bytes_between(last.matched, reading.matched) as u64 / 2
+        };
+        let least = BYTES_PER_MS_MIN * (now - last.at).as_millis() as u64;
+        self.credit = Some(self.credit.unwrap_or(0).saturating_add_unsigned(earned.max(least)));
+    }
+}
+
+impl Replica {
+    fn lagging_learner(&self, cx: &Context) -> Option<ReplicaId> {
+        if !self.is_leader() {
+            return None;
+        }
+        let is_desired = |id: ReplicaId| {
+            let record = cx.control.groups.get(&self.key.group);
+            record.is_some_and(|record| record.voters.iter().any(|voter| voter.replica == id))
+        };
+        let mut learners = self.group.membership().learners.keys().copied();
+        learners.find(|id| is_desired(*id) && !self.group.is_caught_up(*id))
+    }
+
+    fn is_slowed(&self) -> bool {
+        self.catch_up.as_ref().is_some_and(|catch_up| catch_up.credit.is_some())
+    }
+}
+
+impl Shards {
+    /// Call this with each tick.
+    pub(in crate::shards) fn pace_writes(&mut self, cx: &Context, turn: &mut Turn) {
+        for (group, replica) in self.replicas.iter_mut() {
+            let was_slowed = replica.is_slowed();
+            let known = replica.catch_up.take();
+            if let Some(learner) = replica.lagging_learner(cx)
+                && let Some(progress) = replica.group.progress(learner)
+            {
+                let reading = Reading {
+                    at: cx.now.instant,
+                    matched: progress.matched,
+                    needs_snapshot: progress.in_snapshot || progress.needs_snapshot,
+                    snapshot_bytes: self.transfers.bytes_sent(*group, learner),
+                };
+                let known = known.filter(|known| known.learner == learner);
+                let mut catch_up = known.unwrap_or_else(|| CatchUp::new(learner, reading));
+                catch_up.update(reading, replica, cx);
+                replica.catch_up = Some(catch_up);
+            }
+            if was_slowed {
+                replica.admit_waiting(&mut self.scans, cx, turn);
+                self.dirty.insert(*group);
+            } else if replica.is_slowed() {
+                let line = "writes are slowed until a new replica has caught up: \
+                            `flotilla cluster rebalance limit` sets the speed of its snapshot";
+                turn.notify(Notice::warning(line).of_group(*group));
+            }
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Log records of the current turn, and messages that wait until they are on disk (decision 2).
+
+use crate::shards::replica::Replica;
+use crate::turn::effect::LogJob;
+use flotilla_consensus::Message;
+use flotilla_storage::log::{InstallPhase, LogBatch, LogRecord};
+use flotilla_types::ReplicaKey;
+use std::collections::VecDeque;
+
+/// Bytes of entries after which a log job takes no further groups.
+const JOB_BYTES_MAX: usize = 64 << 20;
+/// Bytes of an entry beside its data, for limits.
+pub(crate) const ENTRY_OVERHEAD: usize = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct LogQueue {
+    batch: LogBatch,
+    batch_bytes: usize,
+    /// Bytes of entries that are not synced, including this turn's job.
+    unsynced_bytes: usize,
+    /// Bytes of entries in appends that were accepted in this turn. They are in its job.
+    accepted_bytes: usize,
+    must_sync: bool,
+    /// Whether this turn's job has entries that were proposed here.
+    has_proposals: bool,
+    held: Vec<Held>,
+    /// Number of the last job sent.
+    sent: u64,
+    synced: u64,
+    jobs: VecDeque<UnsyncedJob>,
+}
+
+/// A job of the log thread.
+#[derive(Debug)]
+struct UnsyncedJob {
+    number: u64,
+    bytes: usize,
+    has_proposals: bool,
+    /// Released when the job is synced.
+    held: Vec<Held>,
+}
+
+/// Released when its job is on disk.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub(crate) replica: ReplicaKey,
+    /// The Ready that is persisted by then.
+    pub(crate) number: u64,
+    pub(crate) messages: Vec<Message>,
+    /// The record of a snapshot's installation that is on disk by then.
+    pub(crate) install: Option<InstallPhase>,
+}
+
+impl LogQueue {
+    /// Adds a record to this turn's job, which must be synced.
+    pub(crate) fn push(&mut self, record: LogRecord) {
+        if let LogRecord::Entries { entries, .. } = &record {
+            let bytes =
+                entries.iter().map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum::<usize>();
+            self.batch_bytes += bytes;
+            self.unsynced_bytes += bytes;
+        }
+        self.batch.records.push(record);
+        self.must_sync = true;
+    }
+
+    /// Adds a record that may be lost in a crash.
+    pub(crate) fn push_without_sync(&mut self, record: LogRecord) {
+        self.batch.records.push(record);
+    }
+
+    pub(crate) fn require_sync(&mut self) {
+        self.must_sync = true;
+    }
+
+    /// Whether this turn's job has its maximum size. The rest goes into the next one.
+    pub(crate) fn is_full(&self) -> bool {
+        self.batch_bytes >= JOB_BYTES_MAX
+    }
+
+    /// Bytes of entries that are not synced.
+    pub(crate) fn unsynced_bytes(&self) -> usize {
+        self.unsynced_bytes
+    }
+
+    /// The same, with the appends that were accepted in this turn.
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.unsynced_bytes + self.accepted_bytes
+    }
+
+    pub(crate) fn note_accepted(&mut self, bytes: usize) {
+        self.accepted_bytes += bytes;
+    }
+
+    pub(crate) fn note_proposal(&mut self) {
+        self.has_proposals = true;
+    }
+
+    /// Whether entries of an earlier turn that were proposed here are not synced.
+    pub(crate) fn has_unsynced_proposals(&self) -> bool {
+        self.jobs.iter().any(|job| job.has_proposals)
+    }
+
+    /// The number of the oldest job that is not synced.
+    pub(crate) fn oldest_job(&self) -> Option<u64> {
+        self.jobs.front().map(|job| job.number)
+    }
+
+    /// The number of this turn's job.
+    pub(crate) fn next_job(&self) -> u64 {
+        self.sent + 1
+    }
+
+    /// The number of the last job that is on disk.
+    pub(crate) fn synced_job(&self) -> u64 {
+        self.synced
+    }
+
+    /// Whether all records of a replica are on disk.
+    pub(crate) fn is_synced(&self, replica: &Replica) -> bool {
+        replica.synced_wait <= self.synced
+    }
+
+    /// Holds something back until this turn's job is on disk, or the last one with records of the replica.
+    pub(crate) fn hold(&mut self, replica: &mut Replica, with_records: bool, held: Held) {
+        if with_records {
+            replica.synced_wait = self.next_job();
+        }
+        match self.jobs.iter_mut().find(|job| job.number == replica.synced_wait) {
+            Some(job) => job.held.push(held),
+            None => self.held.push(held),
+        }
+    }
+
+    /// Ends the turn. Returns its job, if there is anything to write or to wait for.
+    pub(crate) fn take_job(&mut self) -> Option<LogJob> {
+        self.accepted_bytes = 0;
+        if self.batch.records.is_empty() && self.held.is_empty() {
+            return None;
+        }
+        self.sent += 1;
+        let (bytes, held) = (std::mem::take(&mut self.batch_bytes), std::mem::take(&mut self.held));
+        let has_proposals = std::mem::take(&mut self.has_proposals);
+        self.jobs.push_back(UnsyncedJob { number: self.sent, bytes, has_proposals, held });
+        Some(LogJob {
+            number: self.sent,
+            batch: std::mem::take(&mut self.batch),
+            must_sync: std::mem::take(&mut self.must_sync),
+        })
+    }
+
+    /// This job and all earlier ones are on disk. Returns what waited for them.
+    pub(crate) fn handle_synced(&mut self, job: u64) -> Vec<Held> {
+        self.synced = self.synced.max(job);
+        let mut released = Vec::new();
+        while let Some(UnsyncedJob { bytes, held, .. }) =
+            self.jobs.pop_front_if(|unsynced| unsynced.number <= job)
+        {
+            self.unsynced_bytes -= bytes;
+            released.extend(held);
+        }
+        released
+    }
+}

@@ -1,0 +1,9 @@
+//! The path of an entry: from Raft to the log, to the followers and to the store.
+
+pub(crate) mod apply_queue;
+pub(crate) mod catch_up;
+pub(crate) mod checkpoints;
+pub(crate) mod fast_followers;
+pub(crate) mod log_queue;
+pub(crate) mod raft;
+pub(crate) mod write_batch;

@@ -1,0 +1,281 @@
+//! Passes what Raft has ready to the log, to other nodes and to the apply thread, and their results back to Raft.
+//!
+//! All groups' records of one turn go into one log job. Messages that acknowledge or vote wait until it is synced. A `Ready` with
+//! nothing to write is sent at once, unless an earlier one of its group is still being written.
+
+use super::log_queue::{ENTRY_OVERHEAD, Held};
+use crate::protocol::message::PeerMessage;
+use crate::shards::Shards;
+use crate::shards::snapshot::receiver::Install;
+use crate::turn::effect::Notice;
+use crate::turn::{Context, Turn};
+use flotilla_consensus::{Message, MessageKind, Ready, StepError};
+use flotilla_storage::log::{InstallPhase, LogRecord};
+use flotilla_types::{GroupId, LogIndex, NodeId, PlantedFault, ReplicaKey};
+use std::collections::BTreeMap;
+
+impl Shards {
+    /// Takes everything that a group has ready.
+    pub(in crate::shards) fn take_readies(
+        &mut self,
+        group: GroupId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        while let Some(replica) = self.replicas.get_mut(&group)
+            && replica.install.is_none()
+            && let Some(ready) = replica.group.take_ready()
+        {
+            self.take_ready(group, ready, cx, turn);
+        }
+        let wanted = self
+            .replicas
+            .get_mut(&group)
+            .map(|replica| replica.group.snapshots_wanted())
+            .unwrap_or_default();
+        for follower in wanted {
+            self.begin_transfer(group, follower, cx, turn);
+        }
+    }
+
+    fn take_ready(&mut self, group: GroupId, mut ready: Ready, cx: &Context, turn: &mut Turn) {
+        self.send_raft(group, std::mem::take(&mut ready.send_now), cx, turn);
+        if cx.config.has_fault(PlantedFault::LoneVoterSendsBeforeSync) {
+            self.send_raft(group, std::mem::take(&mut ready.send_when_persisted), cx, turn);
+        }
+        let committed = std::mem::take(&mut ready.committed);
+        self.queue_apply(group, committed, cx, turn);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let key = replica.key;
+        if let Some(snapshot) = &ready.snapshot {
+            // The store must apply earlier entries before it switches to the snapshot.
+            self.apply.release_all();
+            let incoming = replica.incoming.take();
+            let Some((incoming, state)) = incoming.and_then(|incoming| {
+                incoming.complete_at(snapshot.index).map(|state| (incoming, state))
+            }) else {
+                turn.effects.fatal =
+                    Some(format!("{key} got a snapshot at {} without its rows", snapshot.index));
+                return;
+            };
+            let record = incoming.install_record(snapshot);
+            self.log.push(LogRecord::Installing { replica: key, snapshot: record });
+            let held = Held {
+                replica: key,
+                number: ready.number,
+                messages: Vec::new(),
+                install: Some(InstallPhase::Installing),
+            };
+            self.log.hold(replica, true, held);
+            replica.install = Some(Install { state, record, ready });
+            return;
+        }
+        self.persist_ready(group, ready, cx, turn);
+    }
+
+    /// Writes the records of a `Ready`, and holds its acknowledgements and votes back until they are on disk.
+    fn persist_ready(&mut self, group: GroupId, ready: Ready, cx: &Context, turn: &mut Turn) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let (key, number) = (replica.key, ready.number);
+        let messages = ready.send_when_persisted;
+        if !ready.needs_log && self.log.is_synced(replica) {
+            replica.group.on_persisted(number);
+            return self.send_raft(group, messages, cx, turn);
+        }
+        if ready.needs_log {
+            if let Some(hard_state) = ready.hard_state
+                && !cx.config.has_fault(PlantedFault::VoteNotPersisted)
+            {
+                self.log.push(LogRecord::HardState { replica: key, hard_state });
+            }
+            if !ready.entries.is_empty() {
+                self.log.push(LogRecord::Entries { replica: key, entries: ready.entries });
+            }
+            self.log.require_sync();
+        }
+        let held = Held { replica: key, number, messages, install: None };
+        self.log.hold(replica, ready.needs_log, held);
+    }
+
+    pub(crate) fn handle_log_synced(&mut self, job: u64, cx: &Context, turn: &mut Turn) {
+        self.log_is_full = false;
+        if self.awaited_entry.is_none() {
+            self.release_writes();
+        }
+        for Held { replica: key, number, messages, install } in self.log.handle_synced(job) {
+            let Some(replica) =
+                self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+            else {
+                continue;
+            };
+            match install {
+                None => {
+                    replica.group.on_persisted(number);
+                    if replica.has_work() {
+                        self.dirty.insert(key.group);
+                    }
+                    self.send_raft(key.group, messages, cx, turn);
+                }
+                Some(phase) => {
+                    self.dirty.insert(key.group);
+                    self.advance_install(key.group, phase, cx, turn);
+                }
+            }
+        }
+        self.delete_retired_rows(cx, turn);
+    }
+
+    pub(in crate::shards) fn send_raft(
+        &mut self,
+        group: GroupId,
+        messages: Vec<Message>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        for message in messages {
+            if message.is_snapshot() {
+                self.attach_snapshot(group, message, cx, turn);
+                continue;
+            }
+            let Some(replica) = self.replicas.get(&group) else { return };
+            if let Some(node) = replica.node_of(message.to()) {
+                turn.stats.raft_messages += 1;
+                turn.send(node, PeerMessage::Raft { group, message });
+            }
+        }
+    }
+
+    pub(crate) fn handle_raft(
+        &mut self,
+        from: NodeId,
+        group: GroupId,
+        message: Message,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let key = ReplicaKey { group, replica: message.to() };
+        if !self.ensure_replica(key, from, cx, turn) {
+            return;
+        }
+        if message.entry_count() > 0 {
+            let unsynced_bytes = self.log.pending_bytes();
+            let is_stuck = group != GroupId::CONTROL && self.is_store_stuck(cx);
+            if is_stuck
+                || self.unapplied_bytes > cx.config.unapplied_bytes_max
+                || unsynced_bytes > cx.config.unsynced_bytes_max
+            {
+                turn.stats.appends_dropped += 1;
+                return; // Raft sends it again, as after a full link.
+            }
+            self.log
+                .note_accepted(message.entries_bytes() + message.entry_count() * ENTRY_OVERHEAD);
+            if !self.log.has_unsynced_proposals() {
+                self.release_writes();
+            }
+        }
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        // The sender may be the leader that this replica could not find.
+        if replica.senders.insert(message.from(), from) != Some(from) {
+            self.dirty.insert(group);
+        }
+        if message.is_snapshot() {
+            return; // Valid only with its last chunk of rows.
+        }
+        let candidate_end = message.candidate_end();
+        if candidate_end.is_some() {
+            replica.forget_dead_leader(cx);
+        }
+        let (sender, term, commit) = (message.from(), message.term(), replica.group.commit());
+        let is_ack = message.kind() == MessageKind::AppendAnswer;
+        let sent_after = cx.peers.sent_after(from);
+        match replica.group.step(message) {
+            // A voter that already takes part in a later election does not confirm this leader.
+            Ok(()) if term == replica.group.term() => {
+                replica.note_heard(sender, sent_after, cx.now.instant)
+            }
+            Ok(()) => {}
+            Err(error) => return self.handle_step_error(key, from, &error, cx, turn),
+        }
+        if replica.has_work() {
+            self.dirty.insert(group);
+        }
+        if is_ack
+            && replica.group.progress(sender).is_some_and(|progress| progress.matched > commit)
+        {
+            self.fast_followers.note_needed_ack(from);
+        }
+        // It refuses the candidate, which lacks some of its entries. Without a third voter, no other can win.
+        if let Some(end) = candidate_end
+            && replica.group.leader().is_none()
+            && end < replica.group.end()
+            && cx.peers.degraded(cx.me, cx.now.instant).is_none()
+        {
+            replica.campaign_at = Some(cx.now.instant);
+        }
+    }
+
+    /// A replica did not accept a message.
+    pub(in crate::shards) fn handle_step_error(
+        &mut self,
+        key: ReplicaKey,
+        from: NodeId,
+        error: &StepError,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        if matches!(error, StepError::CommitPastEnd { .. } | StepError::Diverged { .. }) {
+            // It must not vote with an incomplete log.
+            let line =
+                format!("{key} has lost entries that it acknowledged, and is replaced: {error}");
+            turn.notify(Notice::error(line).of_replica(key));
+            self.retire_damaged(key, turn);
+        } else {
+            let line = format!("{key} refused a message: {error}");
+            turn.notify(Notice::debug(line).of_replica(key).of_peer(cx.control.name_of(from)));
+        }
+    }
+
+    /// Purges entries from memory and log that the store has synced. The log keeps entries that other replicas lack: without a limit
+    /// while all groups together are small, and fewer the larger they are. A replica that lacks purged entries gets a snapshot.
+    pub(in crate::shards) fn handle_persisted(
+        &mut self,
+        indexes: &BTreeMap<ReplicaKey, LogIndex>,
+        cx: &Context,
+    ) {
+        self.persisting = false;
+        let keep_max = cx.config.log_keep_bytes;
+        let share = keep_max / self.replicas.len().max(1);
+        let mut held: usize =
+            self.replicas.values().map(|replica| replica.group.entries_bytes()).sum();
+        for (key, persisted) in indexes {
+            let Some(replica) = self
+                .replicas
+                .get_mut(&key.group)
+                .filter(|replica| replica.key == *key && replica.install.is_none())
+            else {
+                continue;
+            };
+            let down_to_share = replica.group.purge_point(share);
+            let before = replica.group.entries_bytes();
+            // The receiver of a snapshot needs all later entries.
+            let sending = self.transfers.oldest_index(key.group).unwrap_or(*persisted);
+            let through = match held {
+                // Members that are down may return.
+                held if held <= keep_max => down_to_share.min(replica.matched_by_all()),
+                _ if before <= share => down_to_share,
+                held if held <= 4 * keep_max => {
+                    sending.min(replica.matched_by_others(cx.now.instant).unwrap_or(down_to_share))
+                }
+                _ => *persisted,
+            };
+            let through = through.min(*persisted);
+            if through >= replica.group.first_index()
+                && let Some(term) = replica.group.term_at(through)
+            {
+                self.log.push_without_sync(LogRecord::Purge { replica: *key, through, term });
+                replica.group.purge(through);
+                held -= before - replica.group.entries_bytes();
+            }
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Deletes expired keys. The leader of a shard deletes them through the log, in batches. These entries also move the shard's clock
+//! past the deadlines, so that keys expire in shards without writes.
+//!
+//! The apply thread finds the keys. The leader asks it at the next deadline that it knows, and after its election.
+
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
+use crate::turn::effect::StoreJob;
+use crate::turn::{Context, Turn};
+use flotilla_types::{Change, GroupId, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
+
+/// A read-only shard deletes no keys. It only advances its clock, in steps, so that they still expire.
+const CLOCK_STEP_MS: u64 = 1_000;
+/// A shard that is ahead and has deadlines stores its clock this often, because the next leader
+/// continues from there.
+const AHEAD_CLOCK_STEP_MS: u64 = 5_000;
+/// While the store is stuck, all entries stay in memory.
+const STUCK_CLOCK_STEP_MS: u64 = 60_000;
+
+/// The state of one replica. Only leaders use it.
+#[derive(Debug, Default)]
+pub(crate) struct Expiry {
+    /// No key expires earlier. `None`: no key expires.
+    due: Option<Timestamp>,
+    /// The apply thread is looking for keys.
+    is_finding: bool,
+    /// The entry that deletes the last keys found.
+    proposed: Option<LogIndex>,
+    /// The shard's clock, as last applied here.
+    pub(crate) clock: Timestamp,
+}
+
+impl Expiry {
+    /// The next deadline is not known after an election.
+    pub(crate) fn start_leading(&mut self) {
+        self.due = Some(Timestamp(0));
+        self.proposed = None;
+    }
+
+    /// Whether a key may have expired at this time.
+    pub(crate) fn is_due(&self, time: Timestamp) -> bool {
+        self.due.is_some_and(|due| due <= time.max(self.clock))
+    }
+
+    pub(crate) fn take_applied(&mut self, applied: &GroupApplied) {
+        self.clock = applied.clock;
+        if let Some(deadline) = applied.deadline {
+            self.due = Some(self.due.map_or(deadline, |due| due.min(deadline)));
+        }
+        self.proposed = self.proposed.filter(|index| *index > applied.applied.0);
+    }
+}
+
+impl Shards {
+    /// Asks the apply thread for the expired keys of the shards led here.
+    pub(in crate::shards) fn find_expired(&mut self, cx: &Context, turn: &mut Turn) {
+        let node_time = cx.time();
+        for replica in self.replicas.values_mut() {
+            replica.read_clock(node_time, cx);
+        }
+        if self.unapplied_bytes > cx.config.unapplied_bytes_max
+            || cx.is_shutting_down
+            || cx.is_paused()
+        {
+            return;
+        }
+        let step_ms = if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
+        // A later block of a restore may extend a deadline.
+        for (group, replica) in
+            self.replicas.iter_mut().filter(|(_, replica)| !replica.is_restoring())
+        {
+            if *group == GroupId::CONTROL
+                || !replica.group.serves_reads()
+                || replica.install.is_some()
+            {
+                continue;
+            }
+            let time = replica.time_at(node_time, cx);
+            let expiry = &mut replica.expiry;
+            let elapsed_ms = time.0.saturating_sub(expiry.clock.0);
+            let is_busy = expiry.is_finding || expiry.proposed.is_some();
+            if is_busy || (replica.is_read_only && elapsed_ms < step_ms) {
+                continue;
+            }
+            let needs_steps = time > node_time && expiry.due.is_some();
+            if expiry.is_due(time) {
+                expiry.is_finding = true;
+                turn.effects.store.push(StoreJob::FindExpired {
+                    replica: replica.key,
+                    clock: time,
+                    is_read_only: replica.is_read_only,
+                });
+            } else if needs_steps && elapsed_ms >= step_ms.max(AHEAD_CLOCK_STEP_MS) {
+                replica.propose_expiry(&[], cx, turn);
+                self.dirty.insert(*group);
+            }
+        }
+    }
+
+    pub(in crate::shards) fn handle_expired_found(
+        &mut self,
+        key: ReplicaKey,
+        found: Result<ExpiredKeys, String>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let found =
+            found.inspect_err(|detail| self.handle_damaged_rows(key, detail, cx, turn)).ok();
+        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
+        replica.expiry.is_finding = false;
+        let keys = match found {
+            Some(found) if found.keys.is_empty() => return replica.expiry.due = found.next,
+            _ if replica.is_read_only => Vec::new(),
+            Some(found) => found.keys,
+            // Another replica takes over.
+            None => return replica.expiry.due = None,
+        };
+        // There may be more. The next tick asks again when these are deleted.
+        replica.expiry.due = Some(Timestamp(0));
+        replica.propose_expiry(&keys, cx, turn);
+        self.dirty.insert(key.group);
+    }
+}
+
+impl Replica {
+    /// Advances the shard's clock, and deletes those of the keys that have expired by then.
+    fn propose_expiry(&mut self, keys: &[Key], cx: &Context, turn: &mut Turn) {
+        if !self.is_leader() || self.diverged {
+            return;
+        }
+        let mut batch = MutationBatch::default();
+        for key in keys {
+            batch.push(&Mutation::new(key.clone(), Change::Expire));
+        }
+        if let Ok((_, index)) = self.group.propose(batch.finish(self.time(cx))) {
+            turn.stats.proposals += 1;
+            turn.stats.mutations += keys.len() as u64;
+            self.expiry.proposed = Some(index);
+        }
+    }
+}

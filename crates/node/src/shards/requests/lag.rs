@@ -1,0 +1,169 @@
+//! How old the data of a stale read can be (`Flotilla-Lag-Ms`).
+//!
+//! With their heartbeats, leaders send the commit indexes of their groups, in one message per node ([`LeaderCommits`]). Raft's own
+//! heartbeats do not suffice: their commit index never exceeds the follower's log. A replica that has applied such an index has all
+//! data that was committed when the leader read the index.
+//!
+//! The follower must know that time on its own clock, and messages can be late, because processes can pause for minutes. So
+//! followers answer with their clock, and the leader adds a lower bound of that clock to its next message. The answers also show a
+//! leader until when its followers knew no later leader.
+
+use crate::protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::turn::{Context, Turn};
+use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How current a replica's data is.
+#[derive(Debug, Default)]
+pub(crate) struct Freshness {
+    /// The last moment at which this replica had applied all that was committed.
+    current: Option<Instant>,
+    /// An index, and the last such moment once it is applied.
+    next: Option<(LogIndex, Instant)>,
+}
+
+impl Freshness {
+    /// At this moment the group's commit index was at most `commit`.
+    fn note_commit(&mut self, commit: LogIndex, at: Instant, applied: LogIndex) {
+        self.current = self.current_at(applied);
+        if self.next.is_none_or(|(index, _)| index <= applied) {
+            self.next = Some((commit, at));
+        }
+    }
+
+    pub(crate) fn current_at(&self, applied: LogIndex) -> Option<Instant> {
+        let reached = self.next.filter(|(index, _)| *index <= applied).map(|(_, at)| at);
+        self.current.max(reached)
+    }
+}
+
+/// An upper bound of the age of a replica's data. A replica that has heard no leader since the process started cannot know it: its
+/// data may be from 1970.
+pub(crate) fn lag_ms(replica: &Replica, key: &Key, cx: &Context) -> u64 {
+    // A prepared transaction may be acknowledged already.
+    let holder = replica.locks.holder(key).filter(|holder| holder.is_prepared);
+    holder
+        .map_or_else(|| current_at(replica, cx), |holder| holder.current_at)
+        .map_or(cx.now.wall.0, |current| millis_up(cx.now.instant.saturating_since(current)))
+}
+
+/// The last moment at which a replica is known to have had all committed data.
+pub(crate) fn current_at(replica: &Replica, cx: &Context) -> Option<Instant> {
+    let leads_up_to_date =
+        replica.group.serves_reads() && replica.applied >= replica.group.commit();
+    let confirmed =
+        if leads_up_to_date { confirmed_at(replica, cx.now.instant, None) } else { None };
+    confirmed.max(replica.freshness.current_at(replica.applied))
+}
+
+/// The last moment at which a quorum that includes `confirming` knew no later leader than this one.
+fn confirmed_at(leader: &Replica, now: Instant, confirming: Option<ReplicaId>) -> Option<Instant> {
+    let sent_after = |replica: ReplicaId| match replica {
+        replica if replica == leader.key.replica || Some(replica) == confirming => Some(now),
+        replica => leader
+            .heard
+            .get(&replica)
+            .filter(|heard| heard.term == leader.group.term())
+            .and_then(|heard| heard.sent_after),
+    };
+    let membership = leader.group.membership();
+    let is_quorum = |moment: Instant| {
+        membership.is_quorum(|replica, _| sent_after(replica).is_some_and(|at| at >= moment))
+    };
+    if is_quorum(now) {
+        return Some(now);
+    }
+    leader
+        .heard
+        .keys()
+        .filter_map(|replica| sent_after(*replica))
+        .filter(|moment| is_quorum(*moment))
+        .max()
+}
+
+impl Shards {
+    /// When a quorum last confirmed this node as the leader of the control group.
+    pub(crate) fn control_confirmed_at(&self, cx: &Context) -> Option<Instant> {
+        confirmed_at(
+            self.replicas.get(&GroupId::CONTROL).filter(|replica| replica.is_leader())?,
+            cx.now.instant,
+            None,
+        )
+    }
+
+    /// Sends the commit indexes of the groups led here, in the tick of their heartbeats.
+    pub(in crate::shards) fn send_commits(&mut self, cx: &Context, turn: &mut Turn) {
+        if !self.is_heartbeat_tick(cx) {
+            return;
+        }
+        let mut commits: BTreeMap<NodeId, Vec<LeaderCommit>> = BTreeMap::new();
+        for (group, replica) in
+            self.replicas.iter_mut().filter(|(_, replica)| replica.group.serves_reads())
+        {
+            let (term, commit) = (replica.group.term(), replica.group.commit());
+            if let Some(confirmed) = confirmed_at(replica, cx.now.instant, None) {
+                replica.freshness.note_commit(commit, confirmed, replica.applied);
+            }
+            for (follower, node) in
+                replica.group.membership().members().into_iter().filter(|(_, node)| *node != cx.me)
+            {
+                // Even an empty message is sent. With five voters, nothing is confirmed until another follower has answered one.
+                let groups = commits.entry(node).or_default();
+                let Some(confirmed) = confirmed_at(replica, cx.now.instant, Some(follower)) else {
+                    continue;
+                };
+                let unconfirmed_ms = millis_up(cx.now.instant.saturating_since(confirmed))
+                    .min(u64::from(u32::MAX)) as u32;
+                groups.push(LeaderCommit { group: *group, term, commit, unconfirmed_ms });
+            }
+        }
+        for (node, groups) in commits {
+            if let Some(receiver_clock) = cx.peers.monotonic_clock_of(node, cx.now.instant) {
+                turn.send(
+                    node,
+                    PeerMessage::LeaderCommits(LeaderCommits {
+                        sent_at: cx.now.instant,
+                        receiver_clock,
+                        groups,
+                    }),
+                );
+            }
+        }
+    }
+
+    pub(crate) fn handle_commits(
+        &mut self,
+        from: NodeId,
+        commits: &LeaderCommits,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        turn.send(
+            from,
+            PeerMessage::LeaderCommitsSeen { asked: commits.sent_at, clock: cx.now.instant },
+        );
+        if commits.receiver_clock == Instant::ZERO {
+            return;
+        }
+        for LeaderCommit { group, term, commit, unconfirmed_ms } in &commits.groups {
+            let unconfirmed_nanos = u64::from(*unconfirmed_ms) * 1_000_000;
+            if let Some(replica) =
+                self.replicas.get_mut(group).filter(|replica| replica.group.term() == *term)
+                && let Some(at) = commits
+                    .receiver_clock
+                    .min(cx.now.instant)
+                    .as_nanos()
+                    .checked_sub(unconfirmed_nanos)
+            {
+                replica.freshness.note_commit(*commit, Instant::from_nanos(at), replica.applied);
+            }
+        }
+    }
+}
+
+fn millis_up(duration: Duration) -> u64 {
+    duration.as_nanos().div_ceil(1_000_000) as u64
+}

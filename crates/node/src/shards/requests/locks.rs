@@ -1,0 +1,214 @@
+//! The lock table of a replica: the keys of prepared transactions, and of those that its leader is about to prepare.
+//!
+//! The rows of the state machine define the locks. This is a copy for the node's loop.
+
+use crate::protocol::message::PeerMessage;
+use crate::protocol::transaction::{FENCE_LEVEL, Prepare, TransactionId};
+use crate::shards::Shards;
+use crate::state_machine::transaction::open::OpenTransaction;
+use crate::turn::{Context, FollowUp, Turn};
+use flotilla_types::{GroupId, Instant, Key, KeyRange, Slots};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+const PREPARED_MAX: usize = 1_000;
+const PREPARED_BYTES_MAX: usize = 64 << 20;
+/// How often a leader reminds the coordinator of a prepared transaction, and of a committed one.
+const PREPARED_REMINDER: Duration = Duration::from_millis(300);
+const COMMITTED_REMINDER: Duration = Duration::from_secs(10);
+/// After this time, a leader finishes a transaction even if it reaches the coordinator.
+const PREPARED_TIME_MAX: Duration = Duration::from_secs(5);
+/// Requests do not wait for an older transaction if one of its participants has no leader.
+const STUCK_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct Locks {
+    keys: BTreeMap<Key, TransactionId>,
+    holders: BTreeMap<TransactionId, Box<Holder>>,
+    bytes: usize,
+    /// Their participants, and the time of the next reminder.
+    committed: BTreeMap<TransactionId, (Vec<GroupId>, Instant)>,
+}
+
+/// A transaction with locks.
+#[derive(Debug)]
+pub(crate) struct Holder {
+    pub(crate) participants: Vec<GroupId>,
+    /// Whether its prepare is applied. Before that, no client can have seen its effect.
+    pub(crate) is_prepared: bool,
+    /// Its decision has arrived, so it waits for no other transaction.
+    pub(crate) is_decided: bool,
+    /// A participant without a leader.
+    pub(crate) stuck_on: Option<GroupId>,
+    /// The last moment at which its keys are known to have had their latest values here.
+    pub(crate) current_at: Option<Instant>,
+    keys: Vec<Key>,
+    bytes: usize,
+    since: Instant,
+    remind_at: Instant,
+}
+
+impl Locks {
+    pub(crate) fn holder(&self, key: &Key) -> Option<&Holder> {
+        self.keys.get(key).map(|id| &*self.holders[id])
+    }
+
+    pub(crate) fn holder_in(&self, range: &KeyRange) -> Option<&Holder> {
+        // A bound may be empty, or longer than any key.
+        let start = Key::new(range.start.clone()).map_or(Bound::Unbounded, Bound::Included);
+        let (key, id) = self
+            .keys
+            .range((start, Bound::Unbounded))
+            .find(|(key, _)| key.as_bytes() >= &range.start[..])?;
+        range.contains(key.as_bytes()).then(|| &*self.holders[id])
+    }
+
+    /// Prefers one that is stuck, since waiting for the others would be in vain.
+    pub(crate) fn holder_in_slots(&self, slots: Slots) -> Option<&Holder> {
+        let inside = self.keys.iter().filter(|(key, _)| slots.has_key(key));
+        inside.map(|(_, id)| &*self.holders[id]).max_by_key(|holder| holder.stuck_on)
+    }
+
+    pub(crate) fn holder_count(&self) -> usize {
+        self.holders.len()
+    }
+
+    pub(crate) fn committed_count(&self) -> usize {
+        self.committed.len()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.holders.len() >= PREPARED_MAX || self.bytes >= PREPARED_BYTES_MAX
+    }
+
+    pub(crate) fn lock(&mut self, prepare: &Prepare, now: Instant) -> &mut Holder {
+        let Prepare { id, participants, part, .. } = prepare;
+        self.keys.extend(part.transaction.keys().map(|key| (key.clone(), *id)));
+        self.holders.entry(*id).or_insert_with(|| {
+            let bytes = part.transaction.memory_bytes();
+            self.bytes += bytes;
+            Box::new(Holder {
+                participants: participants.clone(),
+                is_prepared: false,
+                is_decided: false,
+                stuck_on: None,
+                current_at: None,
+                keys: part.transaction.keys().cloned().collect(),
+                bytes,
+                since: now,
+                remind_at: now + PREPARED_REMINDER,
+            })
+        })
+    }
+
+    fn unlock(&mut self, id: TransactionId) {
+        let Some(holder) = self.holders.remove(&id) else { return };
+        self.bytes -= holder.bytes;
+        for key in &holder.keys {
+            if self.keys.get(key) == Some(&id) {
+                self.keys.remove(key);
+            }
+        }
+    }
+
+    pub(crate) fn note_decided(&mut self, id: TransactionId) {
+        if let Some(holder) = self.holders.get_mut(&id) {
+            holder.is_decided = true;
+        }
+    }
+
+    /// The state machine has changed a transaction. Before that, the replica was last current at `current_at`.
+    pub(crate) fn update(
+        &mut self,
+        id: TransactionId,
+        open: Option<&OpenTransaction>,
+        current_at: Option<Instant>,
+        now: Instant,
+    ) {
+        match open {
+            Some(OpenTransaction::Prepared { prepare, .. }) => {
+                let holder = self.lock(prepare, now);
+                (holder.is_prepared, holder.current_at) = (true, current_at);
+                return;
+            }
+            Some(OpenTransaction::Committed { participants, .. }) => {
+                _ = self.committed.insert(id, (participants.clone(), now + COMMITTED_REMINDER))
+            }
+            None => _ = self.committed.remove(&id),
+        }
+        self.unlock(id);
+    }
+
+    /// Releases the locks that this replica took in advance, as the leader.
+    pub(crate) fn drop_proposed(&mut self) {
+        let proposed: Vec<TransactionId> = self
+            .holders
+            .iter()
+            .filter(|(_, holder)| !holder.is_prepared)
+            .map(|(id, _)| *id)
+            .collect();
+        proposed.into_iter().for_each(|id| self.unlock(id));
+    }
+
+    fn watch(&mut self, leaderless: &BTreeSet<GroupId>, cx: &Context, turn: &mut Turn) {
+        let now = cx.now.instant;
+        let mut ask = |node, id: TransactionId, participants: &[GroupId]| match node == cx.me {
+            true => turn.follow_ups.push(FollowUp::Finish(id, participants.to_vec())),
+            false => turn.send(node, PeerMessage::Finish(id, participants.to_vec())),
+        };
+        let is_near = |node| node == cx.me || (cx.peers.is_linked(node) && cx.is_reachable(node));
+        for (id, holder) in self.holders.iter_mut().filter(|(_, holder)| holder.is_prepared) {
+            holder.stuck_on = holder
+                .participants
+                .iter()
+                .copied()
+                .find(|group| now - holder.since >= STUCK_AFTER && leaderless.contains(group));
+            if !is_near(id.coordinator) || now - holder.since >= PREPARED_TIME_MAX {
+                ask(cx.me, *id, &holder.participants);
+            } else if holder.remind_at <= now {
+                holder.remind_at = now + PREPARED_REMINDER;
+                ask(id.coordinator, *id, &holder.participants);
+            }
+        }
+        for (id, (participants, remind_at)) in
+            self.committed.iter_mut().filter(|(_, (_, at))| *at <= now)
+        {
+            *remind_at = now + COMMITTED_REMINDER;
+            if cx.is_removed(id.coordinator) && cx.control.format_level >= FENCE_LEVEL {
+                ask(cx.me, *id, participants);
+            } else if is_near(id.coordinator) {
+                ask(id.coordinator, *id, participants);
+            }
+        }
+    }
+}
+
+impl Shards {
+    /// Has the open transactions of the shards led here finished: by their coordinator, or else by this node.
+    pub(in crate::shards) fn watch_transactions(&mut self, cx: &Context, turn: &mut Turn) {
+        let old = self
+            .replicas
+            .values()
+            .flat_map(|replica| replica.locks.holders.values())
+            .filter(|holder| cx.now.instant - holder.since >= STUCK_AFTER);
+        let is_leaderless = |group: &GroupId| match self
+            .replicas
+            .get(group)
+            .filter(|replica| replica.is_initialized())
+        {
+            Some(replica) => replica.leaderless_since.is_some(),
+            None => cx.control.groups.get(group).is_some_and(|record| {
+                2 * record.voters.iter().filter(|voter| cx.is_reachable(voter.node)).count()
+                    <= record.voters.len()
+            }),
+        };
+        let leaderless = old
+            .flat_map(|holder| holder.participants.iter().copied())
+            .filter(is_leaderless)
+            .collect();
+        for replica in self.replicas.values_mut().filter(|replica| replica.is_leader()) {
+            replica.locks.watch(&leaderless, cx, turn);
+        }
+    }
+}

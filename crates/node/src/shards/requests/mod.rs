@@ -1,0 +1,257 @@
+//! Accepts clients' requests for the replicas on this node.
+
+pub(crate) mod cursors;
+pub(crate) mod expiry;
+pub(crate) mod lag;
+pub(crate) mod leader_clock;
+pub(crate) mod lock_queue;
+pub(crate) mod locks;
+pub(crate) mod reads;
+pub(crate) mod rewrites;
+pub(crate) mod scan;
+pub(crate) mod writes;
+
+use super::Shards;
+use super::replica::Load;
+use super::replica::clients::Waiting;
+use crate::protocol::migration::MigrationStep;
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::protocol::transaction::Step;
+use crate::protocol::transaction::{ShardRead, ShardReply};
+use crate::turn::effect::ReadJob;
+use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
+use flotilla_types::{GroupId, Key, PlantedFault, Timestamp};
+use lag::lag_ms;
+
+const DISK_FULL: &str =
+    "the disk of the shard's leader is full: free some space there, or delete keys";
+/// Writes of one group that can wait for the end of a turn.
+const PENDING_BYTES_MAX: usize = 64 << 20;
+
+impl Shards {
+    /// What the replica of a group on this node knows of it.
+    pub(crate) fn local(&self, group: GroupId) -> Option<LocalReplica> {
+        let replica = self.replicas.get(&group)?;
+        Some(LocalReplica {
+            is_initialized: replica.is_initialized(),
+            is_leader: replica.is_leader(),
+            is_transferring: replica.group.is_transferring(),
+            may_serve_stale: replica.may_serve_stale(),
+            may_serve_scans: replica.may_serve_scans(),
+            leader: replica.leader_node(),
+            leaderless_since: replica.leaderless_since,
+            term: replica.group.term(),
+            voter_term: replica.voter_term(),
+        })
+    }
+
+    /// The control group as its replica on this node sees it.
+    pub(crate) fn control_group(&self) -> ControlGroup<'_> {
+        self.replicas.get(&GroupId::CONTROL).map_or_else(ControlGroup::default, |replica| {
+            ControlGroup {
+                leader: replica.leader_node(),
+                leads: replica.is_leader(),
+                is_current: replica.group.serves_reads()
+                    && replica.applied >= replica.group.commit(),
+                term: replica.group.term(),
+                membership: Some(replica.group.membership()),
+            }
+        })
+    }
+
+    /// Why a put of the key would be refused now, if this node leads its shard and has no space on its disk.
+    pub(crate) fn refusal_of_put(&self, key: &Key, cx: &Context) -> Option<Failure> {
+        let leads = self.replicas.get(&cx.group_of(key)).is_some_and(|replica| replica.is_leader());
+        (leads && self.has_full_disk())
+            .then(|| Failure::not_applied(FailureReason::DiskFull, DISK_FULL))
+    }
+
+    /// Serves a read or a write.
+    pub(crate) fn serve(&mut self, request: LocalRequest, cx: &Context, turn: &mut Turn) {
+        let LocalRequest { group, waiter, request, confirmed_by } = request;
+        let refusal = self.refusal_of_write(group, &request, cx);
+        let Some(replica) = self.replicas.get_mut(&group) else {
+            return turn.refuse(
+                waiter.to,
+                FailureReason::NotLeader,
+                "the shard's replica left this node",
+            );
+        };
+        if let Some(key) =
+            request.keys().next().filter(|_| !matches!(request, Request::GetStale { .. }))
+        {
+            let load = if request.is_write() { Load::WRITE } else { 1 };
+            self.transfers.note_served(cx.now.instant);
+            replica.load.add(load);
+            replica.slot_stats.note_request(key, load);
+        }
+        match request {
+            Request::GetStale { .. } if replica.is_restoring() => {
+                turn.answer(waiter.to, Reply::Failed(Failure::restoring()))
+            }
+            Request::GetStale { ref key } if !replica.slots(cx).has_key(key) => {
+                turn.moved(waiter, request, replica.ownership.released)
+            }
+            Request::GetStale { key } if replica.may_serve_stale() => {
+                let (lag_ms, clock) = (Some(lag_ms(replica, &key, cx)), replica.expiry.clock);
+                turn.effects.reads.push(ReadJob {
+                    to: waiter.to,
+                    replica: replica.key,
+                    filing: replica.filing,
+                    key,
+                    clock,
+                    lag_ms,
+                });
+            }
+            Request::GetStale { .. } => {
+                turn.refuse(
+                    waiter.to,
+                    FailureReason::NoQuorum,
+                    "the shard's replica on this node is being replaced: try another node",
+                );
+            }
+            Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(slots, key) = &**read => {
+                let cursor = self.cursors.save(group, (*slots, key.clone()), turn.next_number());
+                turn.answer(waiter.to, Reply::Shard(ShardReply::Cursor(cursor)));
+            }
+            Request::ReadShard(_, ref read) if let ShardRead::LoadCursor(cursor) = **read => {
+                turn.answer(
+                    waiter.to,
+                    Reply::Shard(ShardReply::Position(self.cursors.load(group, cursor))),
+                );
+            }
+            Request::ReadShard(_, ref read) if let ShardRead::Watch(watch) = &**read => {
+                self.watches.add(waiter.to, watch.clone(), turn)
+            }
+            Request::ReadShard(_, ref read)
+                if cx.config.has_fault(PlantedFault::StartNotConfirmed)
+                    && matches!(**read, ShardRead::State(slots) if replica.ownership.covers(slots)) =>
+            {
+                turn.answer(waiter.to, Reply::Shard(ShardReply::State(replica.state())));
+            }
+            Request::Get { .. } | Request::ReadShard(..) => {
+                let read = Waiting::Request(waiter, request);
+                let is_confirmed = confirmed_by.is_some_and(|(node, term)| {
+                    replica.group.term() == term
+                        && replica
+                            .group
+                            .membership()
+                            .is_quorum(|_, voter| voter == node || voter == cx.me)
+                });
+                if (is_confirmed || cx.config.has_fault(PlantedFault::ReadFromFormerLeader))
+                    && replica.may_serve_reads(cx)
+                {
+                    // The forwarding node's voter was in our term after the request began. Together we are a quorum, so no
+                    // leadership check is needed.
+                    return replica.read_at(
+                        replica.group.commit(),
+                        read,
+                        &mut self.scans,
+                        cx,
+                        turn,
+                    );
+                }
+
+                replica.clients.add_read(read);
+                self.reads.note_waiting(group);
+            }
+            Request::Write(_) | Request::Step(..) => match refusal {
+                Some((reason, detail)) => {
+                    turn.stats.refused += u64::from(matches!(
+                        reason,
+                        FailureReason::DiskFull | FailureReason::Overloaded
+                    ));
+                    turn.refuse(waiter.to, reason, detail);
+                }
+                None => {
+                    replica.admit_write(waiter, request, &mut self.scans, cx, turn);
+                    self.dirty.insert(group);
+                }
+            },
+            // No node of this version sends these to a shard.
+            Request::Transaction(_)
+            | Request::Scan(_)
+            | Request::Join(_)
+            | Request::Admin(_)
+            | Request::ClusterStatus
+            | Request::Pause(_) => {
+                turn.refuse(
+                    waiter.to,
+                    FailureReason::NotLeader,
+                    "a shard does not serve such requests",
+                );
+            }
+        }
+    }
+
+    /// Whether this node leads the control group, and has applied the commands of earlier leaders.
+    pub(crate) fn has_latest_control(&self) -> bool {
+        self.replicas.get(&GroupId::CONTROL).is_some_and(|replica| {
+            replica.is_leader() && replica.applied_term == replica.group.term()
+        })
+    }
+
+    /// Why a write cannot be accepted now. Large writes are refused earlier, so that they leave space for small ones.
+    fn refusal_of_write(
+        &self,
+        group: GroupId,
+        request: &Request,
+        cx: &Context,
+    ) -> Option<(FailureReason, &'static str)> {
+        if !request.is_write() {
+            return None;
+        }
+        let replica = self.replicas.get(&group)?;
+        let share = if request.is_large() { 2 } else { 1 };
+        // Otherwise the moving slots of a damaged shard would have no owner.
+        let aborts = request.migration_step().is_some_and(MigrationStep::aborts);
+        let releases_locks = matches!(request, Request::Step(_, step) if matches!(**step, Step::Resolve(..) | Step::Forget(_) | Step::Fence(_)));
+        if !(replica.accepts_writes() || aborts || (releases_locks && !replica.diverged)) {
+            let detail = "the shard's replicas differ or are damaged and no majority agrees, so writes are refused: see `flotilla cluster status`";
+            return Some((FailureReason::Damaged, detail));
+        }
+        // Steps that end transactions release locks and memory.
+        if request.keys().next().is_none() && !request.copies_rows() {
+            return None;
+        }
+        if request.needs_time() && cx.time() == Timestamp(0) {
+            let detail = "this node has just started and does not know the time of a majority yet: try again shortly";
+            return Some((FailureReason::NoQuorum, detail));
+        }
+        if self.is_store_stuck(cx) {
+            return Some((
+                FailureReason::Damaged,
+                "the store of the shard's leader is damaged and accepts no writes: see `flotilla cluster status`",
+            ));
+        }
+        if self.log_is_full || (self.disk_is_low && request.needs_room()) {
+            return Some((FailureReason::DiskFull, DISK_FULL));
+        }
+        if replica.clients.rewrites.is_overloaded_by(request) {
+            return Some((FailureReason::Overloaded, rewrites::OVERLOADED));
+        }
+        let is_behind = self.unapplied_bytes > cx.config.unapplied_bytes_max / share;
+        (is_behind || replica.clients.pending_bytes() > PENDING_BYTES_MAX / share).then_some((
+            FailureReason::Overloaded,
+            "the store is behind with applying writes: try again shortly",
+        ))
+    }
+
+    /// Answers clients whose time ran out.
+    pub(super) fn expire_requests(&mut self, cx: &Context, turn: &mut Turn) {
+        for replica in self.replicas.values_mut() {
+            replica.clients.expire(cx.now.instant, turn);
+            if !replica.clients.has_pending() && !replica.clients.has_proposed() {
+                // Raft may have refused an entry.
+                replica.locks.drop_proposed();
+            }
+            replica.admit_waiting(&mut self.scans, cx, turn);
+            replica.admit_rewrites(&mut self.scans, cx, turn);
+            if replica.clients.has_pending() {
+                self.dirty.insert(replica.key.group);
+            }
+        }
+        self.reads.expire(cx, turn);
+        self.scans.expire(cx.now.instant);
+    }
+}

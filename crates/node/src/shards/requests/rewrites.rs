@@ -1,0 +1,226 @@
+//! Limits the rewrites that a leader has in flight (docs/decisions/0033-work-of-the-store.md).
+//!
+//! A rewrite, such as `EXPIRE` or `APPEND`, has a cost that depends on the stored value. Once it
+//! is committed, all replicas must apply it before any later write. So the surplus waits here,
+//! where other writes pass it, and where it can still be refused as not applied.
+//!
+//! The leader does not know the size of a value, but the apply thread reports the costly keys that
+//! it meets. Their rewrites have a lane of their own, so they do not delay those of small values.
+
+use super::scan::ScanParts;
+use crate::protocol::request::{FailureReason, Request};
+use crate::shards::replica::Replica;
+use crate::shards::replica::clients::Waiting;
+use crate::state_machine::COSTLY_BYTES;
+use crate::turn::effect::Waiter;
+use crate::turn::{Context, Turn};
+use flotilla_types::{Change, Edit, GroupId, Instant, Key, Mutation};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// A lane admits requests while its estimated work in flight is below this.
+const LANE_BYTES_MAX: u64 = 32 << 20;
+/// With more costly keys, a new one replaces another.
+const COSTLY_KEYS_MAX: usize = 1024;
+/// A key counts as costly for this long after its last report.
+const COSTLY_TIME: Duration = Duration::from_secs(30);
+/// The memory of waiting requests, from which on further rewrites are refused at once.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+pub(crate) const OVERLOADED: &str =
+    "too many commands wait to rewrite values of this shard: try again shortly";
+
+/// The estimated work of requests in bytes, for each lane.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Cost {
+    usual: u64,
+    costly: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Rewrites {
+    usual: Lane,
+    costly: Lane,
+    costly_keys: BTreeMap<Key, CostlyKey>,
+    /// The memory of the waiting requests.
+    waiting_bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Lane {
+    /// The cost of the requests that are pending or proposed.
+    in_flight: u64,
+    waiting: VecDeque<Delayed>,
+}
+
+#[derive(Debug)]
+struct Delayed {
+    waiter: Waiter,
+    request: Request,
+    /// Set at the first tick.
+    refuse_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct CostlyKey {
+    bytes: u64,
+    until: Instant,
+}
+
+impl Cost {
+    pub(crate) fn include(&mut self, other: Cost) {
+        self.usual += other.usual;
+        self.costly += other.costly;
+    }
+}
+
+impl Lane {
+    fn has_room(&self) -> bool {
+        self.in_flight < LANE_BYTES_MAX
+    }
+
+    fn take_next(&mut self, cx: &Context) -> Option<Delayed> {
+        // A backup needs a moment without writes and locks, and a prepare has locks elsewhere.
+        let may_run = |delayed: &Delayed| !cx.is_paused() || delayed.request.prepare().is_some();
+        let at = self.waiting.iter().position(may_run)?;
+        self.waiting.remove(at)
+    }
+}
+
+impl Rewrites {
+    /// The whole cost of a request belongs to one lane.
+    pub(crate) fn cost_of(&self, request: &Request) -> Cost {
+        let mut bytes = 0;
+        let mut is_costly = false;
+        let mut add = |mutation: &Mutation| {
+            if is_rewrite(mutation) {
+                let stored = self.costly_keys.get(&mutation.key).map_or(0, |key| key.bytes);
+                let known = stored.max(mutation.data_bytes() as u64);
+                is_costly |= known >= COSTLY_BYTES;
+                bytes += known.max(COSTLY_BYTES);
+            }
+        };
+        if let Request::Write(mutation) = request {
+            add(mutation);
+        } else if let Some(transaction) = request.transaction() {
+            transaction.mutations().for_each(add);
+        }
+        if is_costly { Cost { usual: 0, costly: bytes } } else { Cost { usual: bytes, costly: 0 } }
+    }
+
+    pub(crate) fn has_room(&self, cost: Cost) -> bool {
+        (cost.usual == 0 || self.usual.has_room()) && (cost.costly == 0 || self.costly.has_room())
+    }
+
+    pub(crate) fn begin(&mut self, cost: Cost) {
+        self.usual.in_flight += cost.usual;
+        self.costly.in_flight += cost.costly;
+    }
+
+    pub(crate) fn end(&mut self, cost: Cost) {
+        self.usual.in_flight -= cost.usual;
+        self.costly.in_flight -= cost.costly;
+    }
+
+    pub(crate) fn delay(&mut self, waiter: Waiter, request: Request, cost: Cost) {
+        self.waiting_bytes += request.bytes();
+        let lane = if cost.costly > 0 { &mut self.costly } else { &mut self.usual };
+        lane.waiting.push_back(Delayed { waiter, request, refuse_at: None });
+    }
+
+    pub(crate) fn is_overloaded_by(&self, request: &Request) -> bool {
+        self.waiting_bytes >= WAITING_BYTES_MAX && !self.has_room(self.cost_of(request))
+    }
+
+    /// The oldest request of a lane that has room.
+    fn take_next(&mut self, cx: &Context) -> Option<(Waiter, Request)> {
+        let mut open =
+            [&mut self.costly, &mut self.usual].into_iter().filter(|lane| lane.has_room());
+        let Delayed { waiter, request, .. } = open.find_map(|lane| lane.take_next(cx))?;
+        self.waiting_bytes -= request.bytes();
+        Some((waiter, request))
+    }
+
+    /// Sends the waiting requests to the shard's leader.
+    pub(crate) fn route_all(&mut self, group: GroupId, turn: &mut Turn) {
+        self.waiting_bytes = 0;
+        for delayed in self.usual.waiting.drain(..).chain(self.costly.waiting.drain(..)) {
+            turn.route(group, delayed.waiter, delayed.request);
+        }
+    }
+
+    pub(crate) fn note_costly(&mut self, keys: BTreeMap<Key, u64>, now: Instant) {
+        for (key, bytes) in keys {
+            if self.costly_keys.len() >= COSTLY_KEYS_MAX && !self.costly_keys.contains_key(&key) {
+                self.costly_keys.pop_first();
+            }
+            self.costly_keys.insert(key, CostlyKey { bytes, until: now + COSTLY_TIME });
+        }
+    }
+
+    /// Refuses the requests that have waited for half of their time. A request that began later
+    /// would often end with an unknown outcome.
+    pub(crate) fn expire(&mut self, now: Instant, turn: &mut Turn) {
+        self.costly_keys.retain(|_, key| now < key.until);
+        for lane in [&mut self.usual, &mut self.costly] {
+            lane.waiting.retain_mut(|Delayed { waiter, request, refuse_at }| {
+                let patience = waiter.expires.saturating_since(now) / 2;
+                if now < *refuse_at.get_or_insert(now + patience) {
+                    return true;
+                }
+                self.waiting_bytes -= request.bytes();
+                turn.stats.refused += 1;
+                turn.refuse(waiter.to, FailureReason::Overloaded, OVERLOADED);
+                false
+            });
+        }
+    }
+}
+
+impl Replica {
+    /// Passes a write to the lock table, unless it must wait here first.
+    pub(crate) fn admit_write(
+        &mut self,
+        waiter: Waiter,
+        request: Request,
+        scans: &mut ScanParts,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let cost = self.clients.rewrites.cost_of(&request);
+        if self.clients.rewrites.has_room(cost) {
+            self.admit(Waiting::Request(waiter, request), scans, cx, turn);
+        } else {
+            self.clients.rewrites.delay(waiter, request, cost);
+        }
+    }
+
+    /// Call this when entries were applied, or time has passed.
+    pub(crate) fn admit_rewrites(&mut self, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
+        if !self.is_leader() {
+            return self.clients.rewrites.route_all(self.key.group, turn);
+        }
+        while let Some((waiter, request)) = self.clients.rewrites.take_next(cx) {
+            self.admit_write(waiter, request, scans, cx, turn);
+        }
+    }
+}
+
+fn is_rewrite(mutation: &Mutation) -> bool {
+    let Change::Edit(edit) = &mutation.change else { return false };
+    mutation.rewrites_value() || matches!(**edit, Edit::AddFloat(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn costly_keys_are_limited_in_number_and_time() {
+        let mut rewrites = Rewrites::default();
+        let costly = |number: usize| (Key::new(number.to_string()).expect("short"), COSTLY_BYTES);
+        rewrites.note_costly((0..2 * COSTLY_KEYS_MAX).map(costly).collect(), Instant::ZERO);
+        assert_eq!(rewrites.costly_keys.len(), COSTLY_KEYS_MAX);
+        rewrites.expire(Instant::ZERO + COSTLY_TIME, &mut Turn::default());
+        assert!(rewrites.costly_keys.is_empty());
+    }
+}

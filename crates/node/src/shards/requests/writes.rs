@@ -1,0 +1,194 @@
+//! Writes: from the clients of a shard to an entry of its Raft log, and from the applied entry back to them.
+
+use crate::shards::Shards;
+use crate::shards::replication::log_queue::ENTRY_OVERHEAD;
+use crate::state_machine::{GroupApplied, GroupApply};
+use crate::turn::{Context, ControlApplied, FollowUp, Turn};
+use flotilla_consensus::ProposeError;
+use flotilla_types::{Entry, EntryKind, GroupId, MembershipChange};
+
+impl Shards {
+    /// Proposes the writes that a shard got in this turn, as one entry if the limits allow.
+    pub(in crate::shards) fn propose_pending(
+        &mut self,
+        group: GroupId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        // Shards without a quorum must not fill the memory, nor stop the others. So each has a share.
+        let share = cx.config.unapplied_bytes_max / self.replicas.len().max(1);
+        let is_crowded = self.proposed_bytes > cx.config.unapplied_bytes_max;
+        let Some(replica) =
+            self.replicas.get_mut(&group).filter(|replica| replica.clients.has_pending())
+        else {
+            return;
+        };
+        if !replica.is_leader() {
+            return replica.clients.route_pending(group, turn);
+        }
+        if is_crowded && replica.clients.proposed_bytes() > share {
+            return;
+        }
+        // These writes then share a sync, and often an entry.
+        if self.log.has_unsynced_proposals() || self.awaited_entry.is_some() {
+            self.waiting.insert(group);
+            return;
+        }
+        let clock = replica.time(cx);
+        let mut bytes_here = 0;
+        while replica.clients.has_pending() {
+            if self.log.unsynced_bytes() + bytes_here > cx.config.unsynced_bytes_max {
+                self.waiting.insert(group);
+                return;
+            }
+            let count = replica.clients.fill(&mut self.mutations);
+            let entry = self.mutations.finish(clock);
+            let bytes = entry.len() + ENTRY_OVERHEAD;
+            match replica.group.propose_to(entry, self.fast_followers.preferred()) {
+                Ok((term, index)) => {
+                    bytes_here += bytes;
+                    self.proposed_bytes += bytes;
+                    turn.stats.proposals += 1;
+                    self.log.note_proposal();
+                    self.write_batch.add((group, index), count, bytes);
+                    self.fast_followers.note_writes(count);
+                    turn.stats.mutations += count as u64;
+                    replica.clients.note_proposed(count, index, term, bytes);
+                }
+                // The group becomes dirty again when an entry is committed or the transfer ends.
+                Err(
+                    ProposeError::Transferring
+                    | ProposeError::TooMuchUncommitted
+                    | ProposeError::ChangePending,
+                ) => return,
+                Err(_) => return replica.clients.route_pending(group, turn),
+            }
+        }
+    }
+
+    /// Passes committed entries to the apply thread, each membership change with the configuration that results.
+    pub(in crate::shards) fn queue_apply(
+        &mut self,
+        group: GroupId,
+        entries: Vec<Entry>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        // The leader of a migration notes its clients when they arrive. Its own pages do not count.
+        if !entries.is_empty() && group != GroupId::CONTROL && !self.migrators.contains_key(&group)
+        {
+            self.transfers.note_served(cx.now.instant);
+        }
+        let Some(replica) = self.replicas.get_mut(&group).filter(|_| !entries.is_empty()) else {
+            return;
+        };
+        let answers_wanted = replica.clients.has_proposed() || group == GroupId::CONTROL;
+        let mut memberships = Vec::new();
+        let mut bytes = 0;
+        for entry in &entries {
+            bytes += entry.data.len() + ENTRY_OVERHEAD;
+            if replica.change_at == Some(entry.index) {
+                replica.change_at = None;
+            }
+            if entry.kind == EntryKind::Membership {
+                let change = MembershipChange::decode(entry.data.clone())
+                    .expect("committed entries are our own encoding");
+                memberships.push((entry.index, replica.group.apply_membership(&change)));
+            }
+        }
+        replica.applying.extend(entries.last().map(|last| (last.index, bytes)));
+        let key = replica.key;
+        let is_awaited = answers_wanted || !memberships.is_empty() || replica.is_leader();
+        self.unapplied_bytes += bytes;
+        if !memberships.is_empty() {
+            turn.follow_ups.push(FollowUp::ReportSoon);
+        }
+        // A group can have several Readies in a turn.
+        self.apply.push(
+            GroupApply { replica: key, entries, memberships, answers_wanted },
+            bytes,
+            is_awaited,
+        );
+    }
+
+    pub(in crate::shards) fn handle_applied(
+        &mut self,
+        mut applied: GroupApplied,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let (key, group) = (applied.replica, applied.replica.group);
+        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.key == key)
+        else {
+            return;
+        };
+        let (index, term) = applied.applied;
+        if let Some(reason) = &applied.stopped {
+            return self.stop_replica(key, reason, turn);
+        }
+        assert!(
+            index >= replica.applied,
+            "{key} was applied backwards, from {} to {index}",
+            replica.applied
+        );
+        replica.restore = applied.restore;
+        let has_new_slots = replica.set_ownership(std::mem::take(&mut applied.ownership), turn);
+        self.watches.record(&mut applied, &mut self.replicas, cx);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let has_new_locks = !applied.transactions.is_empty() || replica.applied_term != term;
+        for (id, open) in &applied.transactions {
+            replica.locks.update(
+                *id,
+                open.as_deref(),
+                replica.freshness.current_at(replica.applied),
+                cx.now.instant,
+            );
+        }
+        (replica.applied, replica.applied_term) = (index, term);
+        while let Some((_, bytes)) = replica.applying.pop_front_if(|(last, _)| *last <= index) {
+            self.unapplied_bytes -= bytes;
+            self.applied_bytes += bytes;
+        }
+        let needs = &mut self.checkpoint_needs;
+        needs.effort_bytes += applied.effort.bytes;
+        needs.shrunk_bytes = (needs.shrunk_bytes + replica.bytes).saturating_sub(applied.bytes);
+        let costly_keys = std::mem::take(&mut applied.effort.costly_keys);
+        replica.clients.rewrites.note_costly(costly_keys, cx.now.instant);
+        replica.keys = applied.keys;
+        replica.bytes = applied.bytes;
+        replica.expiry.take_applied(&applied);
+        replica.group.on_applied(index);
+        for (index, term, results) in applied.answers {
+            replica.clients.handle_results(index, term, results, turn);
+        }
+        replica.clients.settle_superseded((term, index.next()), false, turn);
+        if has_new_locks || has_new_slots {
+            replica.admit_waiting(&mut self.scans, cx, turn);
+        }
+        replica.admit_rewrites(&mut self.scans, cx, turn);
+        if replica.has_work() {
+            self.dirty.insert(group);
+        }
+        if self.awaited_entry.is_some_and(|awaited| awaited.0 == group && awaited.1 <= index) {
+            self.release_writes();
+        }
+        if applied.control.is_some() || !applied.control_answers.is_empty() {
+            let applied = ControlApplied {
+                state: applied.control,
+                answers: applied.control_answers,
+                is_recovered: false,
+            };
+            turn.follow_ups.push(FollowUp::ControlApplied(applied));
+        }
+        if let Some((index, hash)) = applied.checkpoint {
+            self.report_checkpoint(group, index, hash, cx, turn);
+        }
+        if let Some(mark) = applied.scrub {
+            self.handle_scrub_mark(key, mark, cx, turn);
+        }
+        if let Some(replica) = self.replicas.get_mut(&group) {
+            replica.run_reads(&mut self.scans, cx, turn);
+        }
+        self.leave_if_removed(group, cx, turn);
+    }
+}

@@ -1,0 +1,518 @@
+//! Sends snapshots to followers that lack purged entries.
+//!
+//! The sender opens a view of its rows, offers Raft the view's index, and sends the rows in chunks. It reads the next chunk while
+//! the receiver stores the last one, so a transfer takes two chunks of memory. Raft's own snapshot message travels with the last
+//! chunk: the receiver's Raft must not get it before all rows are there. Each transfer is reported to Raft exactly once.
+
+use crate::protocol::message::PeerMessage;
+use crate::protocol::report::Sending;
+use crate::shards::Shards;
+use crate::shards::rate_limit::RateLimit;
+use crate::turn::effect::StoreJob;
+use crate::turn::event::SnapshotRead;
+use crate::turn::{Context, Turn};
+use bytes::Bytes;
+use flotilla_consensus::{Message, SnapshotMeta};
+use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A transfer without progress ends after this time, and Raft asks for another one.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a failed read of a group's rows, other groups are sent first.
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
+/// A full or stuck receiver refuses each try, and tries use up the rate limit.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// The rows of an incomplete snapshot are deleted if no chunk arrives for this long. Throttled senders are faster.
+const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
+/// A node serves clients if it did something for one within this time.
+const SERVING_FOR: Duration = Duration::from_millis(200);
+
+/// The snapshots that this node sends.
+#[derive(Debug)]
+pub(crate) struct Transfers {
+    outgoing: BTreeMap<u64, Outgoing>,
+    rate_limit: RateLimit,
+    /// Until when a replica gets no snapshot, because the last one failed. Raft asks again with each heartbeat.
+    paused: BTreeMap<(GroupId, ReplicaId), Instant>,
+    /// The snapshots that arrived recently. Their receivers do not answer while they install them.
+    delivered: Vec<(GroupId, ReplicaId, LogIndex, Instant)>,
+    /// Acknowledgements of received chunks, and when to send them.
+    pub(crate) resting: Vec<(Instant, NodeId, PeerMessage)>,
+    /// When this node last served a client.
+    served_at: Instant,
+}
+
+#[derive(Debug)]
+struct Outgoing {
+    source: ReplicaKey,
+    to: ReplicaId,
+    node: NodeId,
+    /// The view's index and state, once it is open.
+    position: Option<(LogIndex, Bytes)>,
+    /// Raft's message for the last chunk.
+    message: Option<Message>,
+    /// The next chunk, already read.
+    ready: Option<SnapshotRead>,
+    /// The number of the next chunk to send.
+    number: u32,
+    /// The receiver has not acknowledged the last chunk yet.
+    in_flight: bool,
+    last_sent: bool,
+    progress_at: Instant,
+    began: Instant,
+    bytes_done: u64,
+}
+
+impl Transfers {
+    pub(crate) fn new(now: Instant) -> Transfers {
+        Transfers {
+            paused: BTreeMap::new(),
+            outgoing: BTreeMap::new(),
+            delivered: Vec::new(),
+            rate_limit: RateLimit::new(now),
+            resting: Vec::new(),
+            served_at: Instant::ZERO,
+        }
+    }
+
+    /// The transfer of a group that has sent the most.
+    pub(crate) fn sending(&self, group: GroupId, now: Instant) -> Option<Sending> {
+        let of_group = self.outgoing.values().filter(|o| o.source.group == group);
+        let sending = |o: &Outgoing| Sending {
+            to: o.node,
+            bytes_done: o.bytes_done,
+            elapsed: now.saturating_since(o.began),
+        };
+        of_group.max_by_key(|o| o.bytes_done).map(sending)
+    }
+
+    /// The bytes that the transfer to a replica has sent so far.
+    pub(crate) fn bytes_sent(&self, group: GroupId, to: ReplicaId) -> u64 {
+        let found = self.outgoing.values().find(|o| o.source.group == group && o.to == to);
+        found.map_or(0, |outgoing| outgoing.bytes_done)
+    }
+
+    /// Memory for the chunks that wait to be sent.
+    pub(crate) fn bytes(&self) -> usize {
+        self.outgoing
+            .values()
+            .filter_map(|outgoing| outgoing.ready.as_ref())
+            .map(|chunk| chunk.bytes.len())
+            .sum()
+    }
+
+    /// This node serves a client now.
+    pub(crate) fn note_served(&mut self, now: Instant) {
+        self.served_at = now;
+    }
+
+    /// Without clients, copies need no rests.
+    pub(crate) fn has_clients(&self, now: Instant) -> bool {
+        now.saturating_since(self.served_at) < SERVING_FOR
+    }
+
+    /// Migrations share the rate limit of snapshots.
+    pub(crate) fn allowance(&self, cx: &Context) -> u64 {
+        if cx.control.move_bytes_per_second == 0 { u64::MAX } else { self.rate_limit.allowance() }
+    }
+
+    /// Changes of copied rows cannot wait for the limit, and must not use it up forever.
+    pub(crate) fn spend(&mut self, bytes: u64) {
+        if self.rate_limit.allowance() > 0 {
+            self.rate_limit.spend(bytes);
+        }
+    }
+
+    /// The oldest index of a group's snapshots in flight. The receiver needs all later entries of the log.
+    pub(crate) fn oldest_index(&self, group: GroupId) -> Option<LogIndex> {
+        let sent =
+            self.outgoing.values().filter_map(|o| Some((o.source.group, o.position.as_ref()?.0)));
+        let delivered = self.delivered.iter().map(|(group, _, index, _)| (*group, *index));
+        sent.chain(delivered).filter(|(of, _)| *of == group).map(|(_, index)| index).min()
+    }
+}
+
+impl Shards {
+    pub(in crate::shards) fn begin_transfer(
+        &mut self,
+        group: GroupId,
+        to: ReplicaId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        self.transfers.paused.retain(|_, until| cx.now.instant < *until);
+        if self.transfers.outgoing.len() >= cx.config.transfers_max
+            || self.transfers.paused.contains_key(&(group, to))
+            || self.transfers.outgoing.values().any(|o| o.source.group == group && o.to == to)
+        {
+            return;
+        }
+        let Some(replica) = self.replicas.get(&group).filter(|replica| replica.is_initialized())
+        else {
+            return;
+        };
+        let Some(node) = replica.node_of(to).filter(|node| cx.peers.is_linked(*node)) else {
+            return;
+        };
+        let source = replica.key;
+        let transfer = turn.next_number();
+        let outgoing = Outgoing {
+            source,
+            to,
+            node,
+            position: None,
+            message: None,
+            ready: None,
+            number: 0,
+            in_flight: false,
+            last_sent: false,
+            progress_at: cx.now.instant,
+            began: cx.now.instant,
+            bytes_done: 0,
+        };
+        self.transfers.outgoing.insert(transfer, outgoing);
+        self.read_chunk(transfer, source, true, cx, turn);
+    }
+
+    fn read_chunk(
+        &mut self,
+        transfer: u64,
+        replica: ReplicaKey,
+        first: bool,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let bytes_max = cx.config.snapshot_chunk_bytes;
+        turn.effects.store.push(StoreJob::ReadSnapshot { transfer, replica, first, bytes_max });
+    }
+
+    pub(in crate::shards) fn handle_snapshot_read(
+        &mut self,
+        transfer: u64,
+        chunk: Option<SnapshotRead>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
+        let Some(chunk) = chunk else {
+            self.transfers
+                .paused
+                .insert((outgoing.source.group, outgoing.to), cx.now.instant + UNREADABLE_PAUSE);
+            return self.end_transfer(transfer, false, turn);
+        };
+        outgoing.progress_at = cx.now.instant;
+        if outgoing.position.is_none() {
+            let (index, term) = chunk.state.applied;
+            outgoing.position = Some((index, chunk.state.encode()));
+            let meta = SnapshotMeta { index, term, membership: chunk.state.membership.clone() };
+            let (source, to) = (outgoing.source, outgoing.to);
+            let group = source.group;
+            outgoing.ready = Some(chunk);
+            let here = self.replicas.get_mut(&group).filter(|replica| replica.key == source);
+            let offered = here.is_some_and(|replica| replica.group.offer_snapshot(to, &meta));
+            if !offered {
+                return self.end_transfer(transfer, false, turn);
+            }
+            self.dirty.insert(group);
+        } else {
+            outgoing.ready = Some(chunk);
+        }
+        self.send_chunk(transfer, cx, turn);
+    }
+
+    /// Raft's message for an offered snapshot. It goes out with the last chunk.
+    pub(in crate::shards) fn attach_snapshot(
+        &mut self,
+        group: GroupId,
+        message: Message,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let index = message.snapshot_meta().map(|meta| meta.index);
+        let found = self.transfers.outgoing.iter_mut().find(|(_, o)| {
+            o.source.group == group
+                && o.to == message.to()
+                && o.position.as_ref().map(|(at, _)| *at) == index
+        });
+        match found {
+            Some((transfer, outgoing)) => {
+                let transfer = *transfer;
+                outgoing.message = Some(message);
+                self.send_chunk(transfer, cx, turn);
+            }
+            None => {
+                if let Some(replica) = self.replicas.get_mut(&group) {
+                    replica.group.report_snapshot(message.to(), false);
+                }
+            }
+        }
+    }
+
+    /// Sends the next chunk if the receiver is ready for it, and reads another one.
+    fn send_chunk(&mut self, transfer: u64, cx: &Context, turn: &mut Turn) {
+        let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
+        let last = match &outgoing.ready {
+            Some(chunk) if !outgoing.in_flight && (!chunk.last || outgoing.message.is_some()) => {
+                chunk.last
+            }
+            _ => return,
+        };
+        // The control group is small, and everything depends on its replicas.
+        let is_limited =
+            cx.control.move_bytes_per_second > 0 && outgoing.source.group != GroupId::CONTROL;
+        if is_limited && self.transfers.rate_limit.allowance() == 0 {
+            return;
+        }
+        let Some(chunk) = outgoing.ready.take() else { return };
+        outgoing.bytes_done += chunk.bytes.len() as u64;
+        self.transfers.rate_limit.spend(chunk.bytes.len() as u64);
+        let state = outgoing.position.as_ref().map(|(_, state)| state.clone()).unwrap_or_default();
+        let finish = if last {
+            outgoing.message.take().map(|message| (Box::new(message), state))
+        } else {
+            None
+        };
+        let message = PeerMessage::SnapshotChunk {
+            group: outgoing.source.group,
+            from: outgoing.source.replica,
+            to: outgoing.to,
+            transfer,
+            number: outgoing.number,
+            bytes: chunk.bytes,
+            finish,
+        };
+        outgoing.number += 1;
+        outgoing.in_flight = true;
+        outgoing.last_sent = last;
+        let (node, source) = (outgoing.node, outgoing.source);
+        turn.send(node, message);
+        if !last {
+            self.read_chunk(transfer, source, false, cx, turn);
+        }
+    }
+
+    /// Sends the acknowledgements whose rest is over. Waiting for a tick would limit a transfer to one chunk per tick.
+    pub(crate) fn end_rests(&mut self, cx: &Context, turn: &mut Turn) {
+        let rested: Vec<_> = self
+            .transfers
+            .resting
+            .extract_if(.., |(until, _, _)| *until <= cx.now.instant)
+            .collect();
+        for (_, to, taken) in rested {
+            turn.send(to, taken);
+        }
+    }
+
+    /// Sends the chunks that had to wait.
+    pub(in crate::shards) fn pace_transfers(&mut self, cx: &Context, turn: &mut Turn) {
+        self.transfers.rate_limit.refill(cx.control.move_bytes_per_second, cx.now.instant);
+        let waits =
+            |(_, outgoing): &(&u64, &Outgoing)| outgoing.ready.is_some() && !outgoing.in_flight;
+        let waiting: Vec<u64> =
+            self.transfers.outgoing.iter().filter(waits).map(|(transfer, _)| *transfer).collect();
+        for transfer in waiting {
+            if self.transfers.rate_limit.allowance() == 0
+                && let Some(held) = self.transfers.outgoing.get_mut(&transfer)
+            {
+                // The rate limit holds it back, not the receiver.
+                held.progress_at = cx.now.instant;
+            }
+            self.send_chunk(transfer, cx, turn);
+        }
+    }
+
+    pub(crate) fn handle_snapshot_taken(
+        &mut self,
+        from: NodeId,
+        transfer: u64,
+        number: u32,
+        accepted: bool,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
+        if outgoing.node != from
+            || !outgoing.in_flight
+            || number.checked_add(1) != Some(outgoing.number)
+        {
+            return;
+        }
+        outgoing.in_flight = false;
+        outgoing.progress_at = cx.now.instant;
+        if !accepted {
+            self.transfers
+                .paused
+                .insert((outgoing.source.group, outgoing.to), cx.now.instant + REFUSED_PAUSE);
+            self.end_transfer(transfer, false, turn);
+        } else if outgoing.last_sent {
+            turn.stats.snapshots_sent += 1;
+            self.end_transfer(transfer, true, turn);
+        } else {
+            self.send_chunk(transfer, cx, turn);
+        }
+    }
+
+    /// Ends a transfer and reports it to Raft.
+    fn end_transfer(&mut self, transfer: u64, delivered: bool, turn: &mut Turn) {
+        let Some(outgoing) = self.transfers.outgoing.remove(&transfer) else { return };
+        turn.effects.store.push(StoreJob::CloseSnapshot { transfer });
+        if let Some((index, _)) = outgoing.position.filter(|_| delivered) {
+            self.transfers.delivered.push((
+                outgoing.source.group,
+                outgoing.to,
+                index,
+                outgoing.progress_at,
+            ));
+        }
+        if let Some(replica) = self
+            .replicas
+            .get_mut(&outgoing.source.group)
+            .filter(|replica| replica.key == outgoing.source)
+        {
+            replica.group.report_snapshot(outgoing.to, delivered);
+            self.dirty.insert(outgoing.source.group);
+        }
+    }
+
+    fn end_transfers_where(&mut self, ends: impl Fn(&Outgoing) -> bool, turn: &mut Turn) {
+        let outgoing = self.transfers.outgoing.iter();
+        let ending: Vec<u64> = outgoing
+            .filter(|(_, outgoing)| ends(outgoing))
+            .map(|(transfer, _)| *transfer)
+            .collect();
+        for transfer in ending {
+            self.end_transfer(transfer, false, turn);
+        }
+    }
+
+    pub(in crate::shards) fn drop_transfers_of(&mut self, group: GroupId, turn: &mut Turn) {
+        self.end_transfers_where(|outgoing| outgoing.source.group == group, turn);
+    }
+
+    pub(in crate::shards) fn drop_transfers_to(&mut self, node: NodeId, turn: &mut Turn) {
+        self.end_transfers_where(|outgoing| outgoing.node == node, turn);
+    }
+
+    /// Ends transfers without progress, in both directions.
+    pub(in crate::shards) fn expire_transfers(&mut self, cx: &Context, turn: &mut Turn) {
+        self.end_transfers_where(
+            |outgoing| cx.now.instant.saturating_since(outgoing.progress_at) > TRANSFER_TIMEOUT,
+            turn,
+        );
+        self.transfers.delivered.retain(|(group, to, index, at)| {
+            let progress = self.replicas.get(group).and_then(|replica| replica.group.progress(*to));
+            progress.is_none_or(|progress| progress.matched < *index)
+                && cx.now.instant.saturating_since(*at) <= TRANSFER_TIMEOUT
+        });
+        for replica in self.replicas.values_mut() {
+            if let Some(stale) = replica.incoming.take_if(|incoming| {
+                cx.now.instant.saturating_since(incoming.chunk_at) > INCOMING_TIMEOUT
+            }) {
+                turn.effects.store.push(StoreJob::AbortInstall {
+                    replica: replica.key,
+                    generation: stale.generation,
+                });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{SHARD, at, context};
+    use crate::shards::tests::{TestShards, accepted};
+    use crate::state_machine::ReplicaState;
+    use flotilla_storage::log::Recovered;
+    use flotilla_types::{Membership, Rng};
+
+    fn outgoing(group: GroupId) -> Outgoing {
+        let state = ReplicaState::new(Membership::default());
+        Outgoing {
+            source: ReplicaKey { group, ..SHARD },
+            to: ReplicaId(2),
+            node: NodeId(2),
+            position: Some((LogIndex(7), Bytes::new())),
+            message: None,
+            ready: Some(SnapshotRead {
+                group,
+                state,
+                bytes: Bytes::from_static(b"rows"),
+                last: false,
+            }),
+            number: 0,
+            in_flight: false,
+            last_sent: false,
+            progress_at: at(0).instant,
+            began: at(0).instant,
+            bytes_done: 0,
+        }
+    }
+
+    /// A leader that waits for the answer to the last chunk of a snapshot at index 3.
+    fn awaiting_answer() -> TestShards {
+        let mut test = TestShards::leading(1, 1 << 20);
+        test.propose(1);
+        let position = Some((LogIndex(3), Bytes::new()));
+        test.shards.transfers.outgoing.insert(
+            1,
+            Outgoing {
+                position,
+                number: 1,
+                in_flight: true,
+                last_sent: true,
+                ..outgoing(SHARD.group)
+            },
+        );
+        test
+    }
+
+    #[test]
+    fn entries_are_kept_while_the_receiver_installs() {
+        let oldest = |seconds, matched| {
+            let mut test = awaiting_answer();
+            test.shards.handle_snapshot_taken(NodeId(2), 1, 0, true, &test.cx, &mut test.turn);
+            test.at(seconds).handle_raft(SHARD.group, accepted(2, matched));
+            test.shards.expire_transfers(&test.cx, &mut test.turn);
+            test.shards.transfers.oldest_index(SHARD.group)
+        };
+        assert_eq!([oldest(9, 2), oldest(9, 3), oldest(11, 2)], [Some(LogIndex(3)), None, None]);
+    }
+
+    #[test]
+    fn refusal_pauses_snapshots_to_that_replica() {
+        let begins = |seconds, to| {
+            let mut test = awaiting_answer();
+            test.shards.handle_snapshot_taken(NodeId(2), 1, 0, false, &test.cx, &mut test.turn);
+            test.at(seconds);
+            test.shards.begin_transfer(SHARD.group, ReplicaId(to), &test.cx, &mut test.turn);
+            !test.shards.transfers.outgoing.is_empty()
+        };
+        assert_eq!([begins(0, 2), begins(0, 3), begins(1, 2)], [false, true, true]);
+    }
+
+    #[test]
+    fn move_rate_does_not_apply_to_control_group() {
+        let (mut cx, mut turn) = (context(), Turn::default());
+        cx.control.move_bytes_per_second = 1;
+        let mut shards =
+            Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn)
+                .expect("it starts");
+        for (transfer, group) in [(1, GroupId::CONTROL), (2, SHARD.group)] {
+            shards.transfers.outgoing.insert(transfer, outgoing(group));
+            shards.send_chunk(transfer, &cx, &mut turn);
+        }
+        let sent = |message: &PeerMessage| {
+            if let PeerMessage::SnapshotChunk { group, .. } = message { Some(*group) } else { None }
+        };
+        assert_eq!(
+            turn.effects
+                .messages
+                .iter()
+                .filter_map(|(_, message)| sent(message))
+                .collect::<Vec<_>>(),
+            [GroupId::CONTROL]
+        );
+    }
+}

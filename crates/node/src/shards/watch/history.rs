@@ -1,0 +1,136 @@
+//! The recent changes of one replica, in memory.
+
+use crate::protocol::migration::Departure;
+use crate::protocol::watch::{Filter, Mark, Position, Watched};
+use crate::state_machine::apply::changes::ChangeRun;
+use flotilla_types::{Slot, Slots, Timestamp};
+use std::collections::VecDeque;
+
+const MARKS_MAX: usize = 32;
+
+/// Invariant: `runs` has all changes after `start`, up to `end`.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) start: Position,
+    pub(crate) end: Position,
+    /// The shard's clock at the end.
+    pub(crate) clock: Timestamp,
+    pub(crate) marks: Vec<Mark>,
+    runs: VecDeque<ChangeRun>,
+    departures: VecDeque<Departure>,
+}
+
+/// What a request may still use.
+pub(crate) struct Budget {
+    pub(crate) bytes: usize,
+    /// Changes to look at, matching or not.
+    pub(crate) changes: usize,
+}
+
+impl History {
+    pub(crate) fn starting_at(start: Position, clock: Timestamp) -> History {
+        // Earlier marks are gone, so no earlier time can be trusted.
+        History {
+            start,
+            end: start,
+            clock,
+            marks: vec![Mark { since: Timestamp(0), clock, position: start }],
+            ..History::default()
+        }
+    }
+
+    pub(crate) fn advance_clock(&mut self, clock: Timestamp, marks: &[Mark]) {
+        self.clock = clock;
+        self.marks.extend(marks);
+        if self.marks.len() > MARKS_MAX {
+            self.marks.drain(..self.marks.len() - MARKS_MAX);
+            // Earlier positions can no longer be checked for a rollback.
+            self.start = self.start.max(self.marks[0].position);
+        }
+    }
+
+    pub(crate) fn extend(
+        &mut self,
+        runs: Vec<ChangeRun>,
+        departures: Vec<Departure>,
+        end: Position,
+    ) {
+        self.departures.extend(departures);
+        self.runs.extend(runs);
+        self.end = end;
+    }
+
+    pub(crate) fn drop_through(&mut self, position: Position) {
+        while let Some(run) = self.runs.pop_front_if(|run| run.last <= position) {
+            self.start = self.start.max(run.last);
+        }
+        self.departures.retain(|departure| departure.position > self.start);
+        if self.runs.capacity() > 4 * self.runs.len() + 64 {
+            self.runs.shrink_to_fit();
+        }
+    }
+
+    pub(crate) fn read(
+        &self,
+        slots: Slots,
+        after: Position,
+        filter: &Filter,
+        leads: bool,
+        budget: &mut Budget,
+    ) -> Watched {
+        if !(self.start..=self.end).contains(&after) {
+            return if leads && after < self.start { Watched::Expired } else { Watched::Behind };
+        }
+        let (mut changes, mut end, clock) = (Vec::new(), after, self.clock);
+        let departure = self.departures.iter().copied().find(|departure| {
+            departure.position > after && departure.slots.intersection(slots).is_some()
+        });
+        'runs: for run in self.runs.range(self.runs.partition_point(|run| run.last <= after)..) {
+            for recorded in run.changes().filter(|recorded| recorded.position > after) {
+                if departure.is_some_and(|departure| departure.position < recorded.position) {
+                    break 'runs;
+                }
+                if budget.bytes == 0 || budget.changes == 0 {
+                    return Watched::Changes {
+                        changes,
+                        end,
+                        clock,
+                        has_more: true,
+                        leads,
+                        departure: None,
+                    };
+                }
+                (end, budget.changes) = (recorded.position, budget.changes - 1);
+                if filter.matches(recorded.key) && slots.contains(Slot::of(recorded.key)) {
+                    let change = run.expand(&recorded, filter.keys_only);
+                    budget.bytes = budget.bytes.saturating_sub(change.bytes());
+                    changes.push((end, change));
+                }
+            }
+        }
+        Watched::Changes {
+            changes,
+            end: departure.map_or(self.end, |departure| departure.position),
+            clock,
+            has_more: false,
+            leads,
+            departure,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_begins_at_its_oldest_mark() {
+        let mut history = History::default();
+        for number in 0..=MARKS_MAX as u64 {
+            let clock = Timestamp(number);
+            history
+                .advance_clock(clock, &[Mark { since: clock, clock, position: Position(number) }]);
+        }
+        assert_eq!(history.start, Position(1));
+    }
+}

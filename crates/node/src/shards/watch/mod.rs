@@ -1,0 +1,217 @@
+//! Answers watch requests from the histories, and keeps those that wait. Fast and slow clients take the same path.
+//!
+//! While a request waits, this node leads all its shards, and none of their changes has matched. So when it wakes, its positions can
+//! move to the ends of the histories. It must wake before either stops being true.
+
+pub(crate) mod history;
+
+use super::Replicas;
+use crate::protocol::request::{FailureReason, Reply};
+use crate::protocol::transaction::ShardReply;
+use crate::protocol::watch::{Position, WatchRequest, Watched};
+use crate::state_machine::GroupApplied;
+use crate::state_machine::apply::changes::ChangeRun;
+use crate::turn::effect::ReplyTo;
+use crate::turn::{Context, Turn};
+use bytes::Bytes;
+use flotilla_types::{GroupId, Instant, PlantedFault, Slots};
+use history::{Budget, History};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+const REQUESTS_MAX: usize = 200_000;
+/// The work of one turn. The rest waits for the next one, so that other clients are served in between.
+const TURN_ANSWERS_MAX: u32 = 25;
+const TURN_BYTES_MAX: usize = 1 << 20;
+const TURN_CHANGES_MAX: usize = 10_000;
+/// A request itself costs as much as looking at this many changes.
+const REQUEST_CHANGES: usize = 40;
+/// Each answer costs some node a write to a socket. At this pace, thousands of them do not queue up before other requests.
+const ANSWER_INTERVAL: Duration = Duration::from_micros(60);
+/// Memory of a run besides its bytes.
+const RUN_OVERHEAD: usize = 128;
+
+#[derive(Debug, Default)]
+pub(crate) struct Watches {
+    /// Requests to answer now, unless they may wait.
+    due: VecDeque<(ReplyTo, WatchRequest)>,
+    /// By the length of the prefix, then by the prefix.
+    waiting: BTreeMap<usize, BTreeMap<Bytes, Vec<Waiting>>>,
+    waiting_count: usize,
+    /// The runs of all histories with their sizes, oldest first.
+    runs: VecDeque<(GroupId, Position, usize)>,
+    pub(crate) history_bytes: usize,
+    /// Added to the histories since all requests last woke.
+    new_bytes: usize,
+    /// The answers so far have used the time until then.
+    paced_until: Instant,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    to: ReplyTo,
+    request: WatchRequest,
+    until: Instant,
+}
+
+impl Watches {
+    pub(crate) fn len(&self) -> usize {
+        self.due.len() + self.waiting_count
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, to: ReplyTo, request: WatchRequest, turn: &mut Turn) {
+        if request.wait_ms > 0 && self.len() >= REQUESTS_MAX {
+            return turn.refuse(
+                to,
+                FailureReason::Overloaded,
+                "the shard's leader has too many watches",
+            );
+        }
+        self.due.push_back((to, request));
+    }
+
+    /// Adds applied changes to the history of a replica.
+    pub(crate) fn record(
+        &mut self,
+        applied: &mut GroupApplied,
+        replicas: &mut Replicas,
+        cx: &Context,
+    ) {
+        let (group, runs, end) = (applied.replica.group, applied.changes.take(), applied.position);
+        match &runs {
+            _ if self.waiting.is_empty() || replicas[&group].leader_seen != Some(cx.me) => {}
+            Some(runs) if applied.departures.is_empty() => runs
+                .iter()
+                .flat_map(ChangeRun::changes)
+                .for_each(|change| self.wake_key(group, change.key, replicas)),
+            _ => self.wake_shard(group, replicas),
+        }
+        let Some(replica) = replicas.get_mut(&group) else { return };
+        let Some(runs) = runs else {
+            return replica.history = History::starting_at(end, applied.clock);
+        };
+        replica.history.advance_clock(applied.clock, &applied.marks);
+        for run in &runs {
+            let bytes = run.bytes() + RUN_OVERHEAD;
+            self.runs.push_back((group, run.last, bytes));
+            self.history_bytes += bytes;
+            self.new_bytes += bytes;
+        }
+        replica.history.extend(runs, std::mem::take(&mut applied.departures), end);
+    }
+
+    fn wake_key(&mut self, group: GroupId, key: &[u8], replicas: &Replicas) {
+        let matches = |one: &mut Waiting| one.has_shard(group) && one.request.filter.matches(key);
+        let before = self.due.len();
+        for list in self
+            .waiting
+            .range_mut(..=key.len())
+            .filter_map(|(length, lists)| lists.get_mut(&key[..*length]))
+        {
+            self.due.extend(list.extract_if(.., matches).map(|one| one.wake(replicas)));
+        }
+        self.waiting_count -= self.due.len() - before;
+    }
+
+    /// Call this when the replica stops leading, and before it leaves.
+    pub(crate) fn wake_shard(&mut self, group: GroupId, replicas: &Replicas) {
+        self.wake_if(|one| one.has_shard(group), replicas);
+    }
+
+    /// Ends waits after their time, or before the ids of their clients expire.
+    pub(crate) fn tick(&mut self, replicas: &Replicas, cx: &Context) {
+        let wakes_all = self.new_bytes > cx.config.watch_history_bytes / 4 || cx.is_shutting_down;
+        if wakes_all {
+            self.new_bytes = 0;
+        }
+        self.wake_if(|one| wakes_all || one.until <= cx.now.instant, replicas);
+    }
+
+    /// Also drops empty lists.
+    fn wake_if(&mut self, wakes: impl Fn(&mut Waiting) -> bool, replicas: &Replicas) {
+        let before = self.due.len();
+        self.waiting.retain(|_, lists| {
+            lists.retain(|_, list| {
+                self.due.extend(list.extract_if(.., &wakes).map(|one| one.wake(replicas)));
+                !list.is_empty()
+            });
+            !lists.is_empty()
+        });
+        self.waiting_count -= self.due.len() - before;
+    }
+
+    /// Handles some due requests, then drops the oldest changes.
+    pub(crate) fn answer(&mut self, replicas: &mut Replicas, cx: &Context, turn: &mut Turn) {
+        let (now, mut bytes, mut changes) = (cx.now.instant, 0, 0);
+        while let Some((to, request)) = self.due.pop_front_if(|_| {
+            self.paced_until < now + TURN_ANSWERS_MAX * ANSWER_INTERVAL
+                && bytes < TURN_BYTES_MAX
+                && changes < TURN_CHANGES_MAX
+        }) {
+            let mut budget =
+                Budget { bytes: request.bytes_max as usize, changes: TURN_CHANGES_MAX };
+            let read = |(group, slots, after): &(GroupId, Slots, Position)| {
+                let Some(replica) = replicas.get(group).filter(|replica| !replica.diverged) else {
+                    return Watched::Behind;
+                };
+                let is_planted = cx.config.has_fault(PlantedFault::HistoryClaimsMore);
+                let after = if is_planted { replica.history.start.max(*after) } else { *after };
+                replica.history.read(
+                    *slots,
+                    after,
+                    &request.filter,
+                    replica.leader_seen == Some(cx.me),
+                    &mut budget,
+                )
+            };
+            let shards: Vec<Watched> = request.positions.iter().map(read).collect();
+            changes += TURN_CHANGES_MAX - budget.changes + REQUEST_CHANGES;
+            let is_quiet = |shard: &Watched| {
+                matches!(shard, Watched::Changes { changes, has_more: false, leads: true, departure: None, .. }
+                    if changes.is_empty() || cx.config.has_fault(PlantedFault::WaitWithoutCheck))
+            };
+            if request.wait_ms > 0 && shards.iter().all(is_quiet) {
+                let (prefix, until) = (
+                    request.filter.prefix.clone(),
+                    now + Duration::from_millis(request.wait_ms.into()),
+                );
+                self.waiting
+                    .entry(prefix.len())
+                    .or_default()
+                    .entry(prefix)
+                    .or_default()
+                    .push(Waiting { to, request, until });
+                self.waiting_count += 1;
+            } else {
+                self.paced_until = self.paced_until.max(now) + ANSWER_INTERVAL;
+                bytes += shards.iter().map(Watched::bytes).sum::<usize>();
+                turn.answer(to, Reply::Shard(ShardReply::Watched(shards)));
+            }
+        }
+        while let Some((group, last, bytes)) =
+            self.runs.pop_front_if(|_| self.history_bytes > cx.config.watch_history_bytes)
+        {
+            self.history_bytes -= bytes;
+            if let Some(replica) = replicas.get_mut(&group) {
+                replica.history.drop_through(last);
+            }
+        }
+    }
+}
+
+impl Waiting {
+    fn has_shard(&self, group: GroupId) -> bool {
+        self.request.positions.iter().any(|(own, ..)| *own == group)
+    }
+
+    fn wake(mut self, replicas: &Replicas) -> (ReplyTo, WatchRequest) {
+        for (group, _, position) in &mut self.request.positions {
+            *position = replicas.get(group).map_or(*position, |replica| replica.history.end);
+        }
+        (self.to, WatchRequest { wait_ms: 0, ..self.request })
+    }
+}

@@ -1,0 +1,477 @@
+//! Creates, installs and deletes all rows of a replica.
+//!
+//! A generation is in the list of dead generations from before its first row until the store switches to it. So after a
+//! crash at any point, one generation is current and the other one is dead. No other state has to be restored.
+
+use crate::control::{ControlState, RowKey};
+use crate::state_machine::apply::idempotency::IdempotencyTable;
+use crate::state_machine::apply::{Applier, ApplyError, Live};
+use crate::state_machine::format::rows::RowWriter;
+use crate::state_machine::format::snapshot::{ChunkError, Incoming};
+use crate::state_machine::format::state::ReplicaState;
+use crate::state_machine::transaction::open::OpenTransactions;
+use bytes::Bytes;
+use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::{StateStore, StoreError, StoreView, WriteBatch};
+use flotilla_types::wire::DecodeError;
+use flotilla_types::{GroupId, PlantedFault, ReplicaKey};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// Rows deleted per batch before a generation is reused.
+const CLEAR_ROWS: usize = 1000;
+/// Reading more at once would delay the writes of all shards.
+pub const SWEEP_BYTES: usize = 1 << 20;
+
+/// Why a snapshot was not installed.
+#[derive(Debug, thiserror::Error)]
+pub enum InstallError {
+    /// The chunk is damaged, out of order or has an unknown format. The transfer must start again.
+    #[error("invalid snapshot of {replica}")]
+    Refused {
+        replica: ReplicaKey,
+        #[source]
+        source: ChunkError,
+    },
+    #[error("no snapshot is being installed as generation {generation} of {replica}")]
+    NotUnderWay { replica: ReplicaKey, generation: u32 },
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+}
+
+impl From<StoreError> for InstallError {
+    fn from(error: StoreError) -> InstallError {
+        InstallError::Apply(error.into())
+    }
+}
+
+/// The content of a store when it is opened.
+pub(crate) struct Found {
+    pub(crate) replicas: BTreeMap<ReplicaKey, ReplicaState>,
+    pub(crate) idempotency: BTreeMap<ReplicaKey, IdempotencyTable>,
+    pub(crate) dead: BTreeSet<(ReplicaKey, u32)>,
+    pub(crate) damaged: Vec<(ReplicaKey, String)>,
+}
+
+/// The states that a start would find, without their transactions and idempotent results.
+pub fn preview_states(
+    view: &impl StoreView,
+) -> Result<BTreeMap<ReplicaKey, Result<ReplicaState, String>>, StoreError> {
+    let found = read_state_rows(view)?;
+    let mut states: BTreeMap<_, _> =
+        found.damaged.into_iter().map(|(replica, detail)| (replica, Err(detail))).collect();
+    for (replica, state) in found.replicas {
+        let Filing { under, generation } = state.filing(replica);
+        let is_control = replica.group == GroupId::CONTROL;
+        let control = if is_control { read_control(view, under, generation) } else { Ok(None) };
+        let state = match control {
+            Ok(control) => Ok(ReplicaState { control, ..state }),
+            Err(StoreError::Damaged(detail)) => Err(detail),
+            Err(error) => return Err(error),
+        };
+        states.insert(replica, state);
+    }
+    Ok(states)
+}
+
+fn read_state_rows(view: &impl StoreView) -> Result<Found, StoreError> {
+    let mut found = Found {
+        replicas: BTreeMap::new(),
+        idempotency: BTreeMap::new(),
+        dead: BTreeSet::new(),
+        damaged: Vec::new(),
+    };
+    let mut unknown = None;
+    view.try_scan(&[layout::TABLE_STATE], &[layout::TABLE_STATE + 1], &mut |key, value| {
+        let Some(replica) = layout::parse_replica(key) else {
+            unknown = Some(key.to_vec());
+            return Ok(ControlFlow::Break(()));
+        };
+        match decode_state(key, value) {
+            Ok(state) => drop(found.replicas.insert(replica, state)),
+            // The row is intact, so another release wrote it. A repair would destroy the replica.
+            Err(detail) if layout::verify(key, value).is_ok() => {
+                return Err(StoreError::Format(format!("{replica}: {detail}")));
+            }
+            Err(detail) => found.damaged.push((replica, detail)),
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    view.scan(&[layout::TABLE_DEAD], &[layout::TABLE_DEAD + 1], &mut |key, _| {
+        match layout::parse_generation(key) {
+            Some(generation) => {
+                found.dead.insert(generation);
+                ControlFlow::Continue(())
+            }
+            None => {
+                unknown = Some(key.to_vec());
+                ControlFlow::Break(())
+            }
+        }
+    })?;
+    if let Some(key) = unknown {
+        return Err(StoreError::Damaged(format!("unknown row \"{}\"", key.escape_ascii())));
+    }
+    for (replica, state) in &found.replicas {
+        let Filing { under, generation } = state.filing(*replica);
+        if found.dead.contains(&(under, generation)) {
+            return Err(StoreError::Damaged(format!(
+                "generation {} of {replica} is both current and dead",
+                state.generation
+            )));
+        }
+    }
+    Ok(found)
+}
+
+pub(crate) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError> {
+    let view = store.view()?;
+    let mut found = read_state_rows(&view)?;
+    for (replica, mut state) in std::mem::take(&mut found.replicas) {
+        match read_tables(&view, replica, &mut state) {
+            Ok(idempotency) => {
+                found.idempotency.insert(replica, idempotency);
+                found.replicas.insert(replica, state);
+            }
+            Err(StoreError::Damaged(detail)) => found.damaged.push((replica, detail)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(found)
+}
+
+/// Loads one replica from its rows.
+pub(crate) fn read_replica<S: StateStore>(
+    store: &S,
+    replica: ReplicaKey,
+) -> Result<Live, StoreError> {
+    let view = store.view()?;
+    let key = layout::state_key(replica);
+    let value = view
+        .get(&key)?
+        .ok_or_else(|| StoreError::Damaged(format!("{replica} has no state row")))?;
+    let mut state = decode_state(&key, &value).map_err(StoreError::Damaged)?;
+    let idempotency = read_tables(&view, replica, &mut state)?;
+    Ok(Live::new(replica, state, idempotency))
+}
+
+/// Reads the rows that a replica keeps in memory.
+fn read_tables<V: StoreView>(
+    view: &V,
+    replica: ReplicaKey,
+    state: &mut ReplicaState,
+) -> Result<IdempotencyTable, StoreError> {
+    let Filing { under, generation } = state.filing(replica);
+    match replica.group {
+        GroupId::CONTROL => state.control = read_control(view, under, generation)?,
+        _ => state.transactions = OpenTransactions::read(view, under, generation)?,
+    }
+    IdempotencyTable::read(view, under, generation)
+}
+
+pub(crate) fn decode_state(key: &[u8], value: &[u8]) -> Result<ReplicaState, String> {
+    let body = layout::verify(key, value).map_err(|error| error.to_string())?;
+    ReplicaState::decode(Bytes::copy_from_slice(body))
+        .map_err(|error| format!("invalid state row: {error}"))
+}
+
+/// `None` if the generation has no control rows.
+fn read_control<V: StoreView>(
+    view: &V,
+    replica: ReplicaKey,
+    generation: u32,
+) -> Result<Option<Arc<ControlState>>, StoreError> {
+    let prefix = layout::data_row(replica, generation, RowKind::Control, &[]);
+    let mut rows = Vec::new();
+    view.try_scan(&prefix, &layout::prefix_end(&prefix), &mut |key, value| {
+        let body = layout::verify(&key[GENERATION_PREFIX_BYTES..], value)?;
+        let name = RowKey::decode(&key[prefix.len()..])
+            .map_err(|error| StoreError::Damaged(format!("control row: {error}")))?;
+        rows.push((name, Bytes::copy_from_slice(body)));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    if rows.is_empty() {
+        return Ok(None);
+    }
+    let control = ControlState::from_rows(rows).map_err(|error| {
+        let detail = format!("control rows of {replica}: {error}");
+        match error {
+            DecodeError::Format(..) => StoreError::Format(detail),
+            _ => StoreError::Damaged(detail),
+        }
+    })?;
+    Ok(Some(Arc::new(control)))
+}
+
+fn put_dead(writer: &mut RowWriter, replica: ReplicaKey, generation: u32) {
+    writer.put_own(&layout::dead_key(replica, generation), |_| {});
+}
+
+impl<S: StateStore> Applier<S> {
+    /// Creates a replica with its first state.
+    pub fn create(&mut self, replica: ReplicaKey, state: ReplicaState) -> Result<(), ApplyError> {
+        self.check()?;
+        assert!(!self.replicas.contains_key(&replica), "{replica} already exists");
+        assert!(
+            state.generation <= state.generation_highest,
+            "{replica}: generation above the highest"
+        );
+        let mut writer = RowWriter::default();
+        let live = Live::new(replica, state, IdempotencyTable::default());
+        let generation = (replica, live.state.generation);
+        if self.dead.contains(&generation) {
+            // Before a crash, the store created the replica but the log did not, so it was destroyed at the restart.
+            self.clear(generation.0, generation.1)?;
+            writer
+                .batch
+                .delete(Bytes::copy_from_slice(&layout::dead_key(generation.0, generation.1)));
+        } else if !self.rows_of(generation, None, 1)?.0.is_empty() {
+            return Err(StoreError::Damaged(format!(
+                "{replica} cannot be created: the store already has rows of it"
+            ))
+            .into());
+        }
+        if let Some(control) = &live.state.control {
+            for key in control.row_keys() {
+                let value = control.encode_row(key).expect("row_keys lists rows that exist");
+                writer.put_control(&live.prefix, &key.encode(), &value, 0);
+            }
+        }
+        writer.put_own(&layout::state_key(replica), |out| live.state.encode_into(out));
+        self.write(writer.batch)?;
+        self.dead.remove(&generation);
+        self.replicas.insert(replica, live);
+        Ok(())
+    }
+
+    /// Deletes the state of a replica. Its data rows are deleted later. Does nothing if the replica does not exist.
+    pub fn destroy(&mut self, replica: ReplicaKey) -> Result<(), ApplyError> {
+        self.check()?;
+        let generations = match self.replicas.get(&replica) {
+            Some(live) => vec![live.state.filing(replica)],
+            // The state is damaged, so the generations are unknown. A recovered replica may use one of them.
+            None => {
+                let is_used = |filing: &Filing| {
+                    self.replicas.iter().any(|(key, live)| live.state.filing(*key) == *filing)
+                };
+                let found = self
+                    .generations_of(replica)?
+                    .into_iter()
+                    .map(|generation| Filing { under: replica, generation });
+                found.filter(|filing| !is_used(filing)).collect()
+            }
+        };
+        let mut writer = RowWriter::default();
+        for Filing { under, generation } in &generations {
+            put_dead(&mut writer, *under, *generation);
+        }
+        writer.batch.delete(Bytes::copy_from_slice(&layout::state_key(replica)));
+        self.write(writer.batch)?;
+        self.replicas.remove(&replica);
+        self.scrubs.remove(&replica);
+        // Generations being installed are already in the list of dead ones.
+        self.installing.retain(|(r, _), _| *r != replica);
+        self.dead.extend(generations.into_iter().map(|filing| (filing.under, filing.generation)));
+        Ok(())
+    }
+
+    fn generations_of(&self, replica: ReplicaKey) -> Result<Vec<u32>, ApplyError> {
+        let (mut from, end) = (
+            layout::data_prefix(replica, 0).to_vec(),
+            layout::prefix_end(&layout::data_prefix(replica, u32::MAX)),
+        );
+        let mut generations = Vec::new();
+        loop {
+            let mut found = None;
+            self.store.view()?.scan(&from, &end, &mut |key, _| {
+                found = layout::parse_generation(key);
+                ControlFlow::Break(())
+            })?;
+            let Some((_, generation)) = found else { return Ok(generations) };
+            generations.push(generation);
+            from = layout::prefix_end(&layout::data_prefix(replica, generation));
+        }
+    }
+
+    /// Starts to install a snapshot as a new generation. First deletes rows of an earlier attempt, which can take long.
+    pub fn begin_install(
+        &mut self,
+        replica: ReplicaKey,
+        generation: u32,
+    ) -> Result<(), InstallError> {
+        self.check()?;
+        let Some(live) = self.replicas.get(&replica) else {
+            return Err(InstallError::NotUnderWay { replica, generation });
+        };
+        assert!(
+            live.state.generation != generation,
+            "{replica}: generation {generation} is already current"
+        );
+        let mut state = live.state.clone();
+        self.clear(replica, generation)?;
+        state.generation_highest = state.generation_highest.max(generation);
+        let mut writer = RowWriter::default();
+        put_dead(&mut writer, replica, generation);
+        writer.put_own(&layout::state_key(replica), |out| state.encode_into(out));
+        self.write(writer.batch)?;
+        self.replicas.get_mut(&replica).expect("just found").state = state;
+        self.dead.insert((replica, generation));
+        self.installing
+            .insert((replica, generation), Incoming::new(layout::data_prefix(replica, generation)));
+        Ok(())
+    }
+
+    /// Writes the rows of the next chunk. An invalid chunk or a full disk aborts the installation: once Raft has the whole snapshot,
+    /// only a restart could undo it.
+    pub fn install_rows(
+        &mut self,
+        replica: ReplicaKey,
+        generation: u32,
+        chunk: Bytes,
+    ) -> Result<(), InstallError> {
+        self.check()?;
+        let incoming = self
+            .installing
+            .get_mut(&(replica, generation))
+            .ok_or(InstallError::NotUnderWay { replica, generation })?;
+        let has_room = self.store.has_room(chunk.len());
+        match if has_room { incoming.take(chunk) } else { Err(ChunkError::DiskFull) } {
+            Ok(batch) => Ok(self.write(batch)?),
+            Err(source) => {
+                self.installing.remove(&(replica, generation));
+                Err(InstallError::Refused { replica, source })
+            }
+        }
+    }
+
+    /// Switches to the new generation and to the state of the snapshot, durably and in one batch. Returns the new state. An
+    /// incomplete snapshot aborts the installation.
+    pub fn finish_install(
+        &mut self,
+        replica: ReplicaKey,
+        generation: u32,
+        state: ReplicaState,
+    ) -> Result<ReplicaState, InstallError> {
+        self.check()?;
+        let incoming = self
+            .installing
+            .remove(&(replica, generation))
+            .ok_or(InstallError::NotUnderWay { replica, generation })?;
+        let refused = |source| InstallError::Refused { replica, source };
+        incoming.check_complete(&state).map_err(refused)?;
+        let live =
+            self.replicas.get(&replica).ok_or(InstallError::NotUnderWay { replica, generation })?;
+        let old = live.state.filing(replica);
+        // The replica has applied newer entries during the transfer. The snapshot would undo them.
+        if state.applied.0 < live.state.applied.0 {
+            return Err(refused(ChunkError::Stale {
+                snapshot: state.applied.0,
+                applied: live.state.applied.0,
+            }));
+        }
+        if !self.store.has_room(0) {
+            return Err(refused(ChunkError::DiskFull));
+        }
+        let generation_highest = live.state.generation_highest;
+        let mut state = ReplicaState { generation, generation_highest, filed_under: None, ..state };
+        let idempotency = read_tables(&self.store.view()?, replica, &mut state)?;
+        let mut writer = RowWriter::default();
+        writer.put_own(&layout::state_key(replica), |out| state.encode_into(out));
+        writer.batch.delete(Bytes::copy_from_slice(&layout::dead_key(replica, generation)));
+        put_dead(&mut writer, old.under, old.generation);
+        self.write(writer.batch)?;
+        if !self.faults.has(PlantedFault::SnapshotSwitchedBeforeDurable) {
+            self.store.persist().inspect_err(|_| self.failed = true)?;
+        }
+        self.dead.remove(&(replica, generation));
+        self.dead.insert((old.under, old.generation));
+        // The scrub reads rows of the old generation.
+        self.scrubs.remove(&replica);
+        self.replicas.insert(replica, Live::new(replica, state.clone(), idempotency));
+        Ok(state)
+    }
+
+    /// The rows written so far are deleted later.
+    pub fn abort_install(&mut self, replica: ReplicaKey, generation: u32) {
+        self.installing.remove(&(replica, generation));
+    }
+
+    /// Deletes up to `rows_max` rows of dead generations and returns whether there are more. Skips generations with damaged
+    /// rows.
+    pub fn sweep(&mut self, rows_max: usize) -> Result<bool, ApplyError> {
+        self.check()?;
+        let Some(generation) = self.next_to_sweep() else { return Ok(false) };
+        if self.store.is_persist_due() {
+            // On a full disk, the deleted rows would otherwise fill the memory.
+            return Ok(true);
+        }
+        let resumed =
+            self.sweep_from.take().filter(|(swept, _)| *swept == generation).map(|(_, from)| from);
+        let (rows, done) = match self.rows_of(generation, resumed.as_deref(), rows_max) {
+            // Nothing reads these rows. They stay until the store is replaced.
+            Err(StoreError::Damaged(_)) => {
+                self.unsweepable.insert(generation);
+                return Ok(self.next_to_sweep().is_some());
+            }
+            rows => rows?,
+        };
+        let mut batch = WriteBatch::with_capacity(rows.len() + 1);
+        let last = rows.last().cloned();
+
+        rows.into_iter().for_each(|key| batch.delete(key));
+        if done {
+            batch.delete(Bytes::copy_from_slice(&layout::dead_key(generation.0, generation.1)));
+            self.dead.remove(&generation);
+        } else {
+            self.sweep_from = last.map(|key| (generation, key));
+        }
+        self.write(batch)?;
+        Ok(self.next_to_sweep().is_some())
+    }
+
+    fn next_to_sweep(&self) -> Option<(ReplicaKey, u32)> {
+        self.dead
+            .iter()
+            .find(|g| !self.installing.contains_key(g) && !self.unsweepable.contains(g))
+            .copied()
+    }
+
+    /// Up to `count` row keys of a generation, and whether they are the last ones.
+    fn rows_of(
+        &self,
+        generation: (ReplicaKey, u32),
+        from: Option<&[u8]>,
+        count: usize,
+    ) -> Result<(Vec<Bytes>, bool), StoreError> {
+        let prefix = layout::data_prefix(generation.0, generation.1);
+        let (mut rows, mut bytes, mut has_room) = (Vec::new(), 0, true);
+        self.store.view()?.scan(
+            from.unwrap_or(&prefix),
+            &layout::prefix_end(&prefix),
+            &mut |key, value| {
+                rows.push(Bytes::copy_from_slice(key));
+                bytes += value.len();
+                has_room = rows.len() < count && bytes < SWEEP_BYTES;
+                if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            },
+        )?;
+        Ok((rows, has_room))
+    }
+
+    fn clear(&mut self, replica: ReplicaKey, generation: u32) -> Result<(), ApplyError> {
+        loop {
+            let (rows, _) = self.rows_of((replica, generation), None, CLEAR_ROWS)?;
+            if rows.is_empty() {
+                return Ok(());
+            }
+            let mut batch = WriteBatch::with_capacity(rows.len());
+            rows.into_iter().for_each(|key| batch.delete(key));
+            self.write(batch)?;
+        }
+    }
+
+    fn write(&mut self, batch: WriteBatch) -> Result<(), ApplyError> {
+        Ok(self.store.write(batch).inspect_err(|_| self.failed = true)?)
+    }
+}

@@ -1,0 +1,6 @@
+//! Works on all rows of a replica: installs, verifies, recovers and deletes them.
+
+pub mod check;
+pub mod generation;
+pub(crate) mod recovery;
+pub mod scrub;

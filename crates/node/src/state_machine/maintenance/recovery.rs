@@ -1,0 +1,236 @@
+//! Restarts a group that lost its quorum (decision 17): its last replica, or an empty one, becomes the only voter.
+//!
+//! This is one store batch. The rows stay where they are, and the state of the new replica refers to them. So the size of
+//! the shard does not matter, and after a crash either the old or the new replica exists.
+
+use super::generation;
+use crate::control::{ControlAnswer, ControlCommand, ControlState};
+use crate::protocol::ownership::Assignment;
+use crate::protocol::watch::Position;
+use crate::state_machine::apply::converted;
+use crate::state_machine::apply::{Applier, ApplyError, GroupApply, Limits, Live, StopReason};
+use crate::state_machine::format::state::{GENESIS_START, ReplicaState};
+use bytes::Bytes;
+use flotilla_storage::store::{StateStore, layout};
+use flotilla_types::{
+    Entry, Member, Membership, NodeId, ReplicaId, ReplicaKey, Timestamp, Version,
+};
+use std::sync::Arc;
+
+/// Added to the version counter of a recovered shard, because the lost nodes may have used higher versions. At a million
+/// writes per second, this is enough for twelve days. 2^53 versions are enough for thousands of recoveries.
+pub const VERSION_MARGIN: u64 = 1 << 40;
+
+/// Each recovery raises the next replica id by at least 2^20. So the higher bits count the recoveries.
+pub(crate) const REPLICA_MARGIN_BITS: u32 = 20;
+
+#[derive(Debug)]
+pub struct RecoveryJob {
+    /// The new replica, with an unused id.
+    pub to: ReplicaKey,
+    pub node: NodeId,
+    /// The replica on the same node whose rows it takes over; `None`: it starts empty.
+    pub from: Option<ReplicaKey>,
+    /// The rest of the old replica's log, without membership changes. Part of it may be applied already.
+    pub entries: Vec<Entry>,
+    pub now: Timestamp,
+    /// `None` if no shard was ever split.
+    pub assignment: Option<Assignment>,
+    /// Only for the control group.
+    pub control: Option<NextControlState>,
+}
+
+/// The next control state.
+#[derive(Debug)]
+pub struct NextControlState {
+    /// The latest control state of any node. Used if the replica has an older one.
+    pub copy: Option<Arc<ControlState>>,
+    /// The recovery command.
+    pub command: ControlCommand,
+}
+
+impl<S: StateStore> Applier<S> {
+    /// Creates the new replica and removes the old one, durably. An inner error is the reason why that is impossible. Then
+    /// nothing was written, and the applier must not be used again.
+    pub fn recover(
+        &mut self,
+        job: RecoveryJob,
+    ) -> Result<Result<ReplicaState, String>, ApplyError> {
+        self.check()?;
+        if let Some(state) = self.state(job.to) {
+            return Ok(Ok(state.clone()));
+        }
+        let created = match job.from {
+            Some(from) => self.recover_replica(from, job),
+            None => self.recover_empty(job),
+        };
+        self.failed |= !matches!(created, Ok(Ok(_)));
+        created
+    }
+
+    fn recover_replica(
+        &mut self,
+        from: ReplicaKey,
+        job: RecoveryJob,
+    ) -> Result<Result<ReplicaState, String>, ApplyError> {
+        let RecoveryJob { to, node, mut entries, control, now, assignment, .. } = job;
+        let control = loop {
+            // If the replica stopped, its memory may be ahead of its rows.
+            self.writer.batch.truncate(0);
+            self.replicas.insert(from, generation::read_replica(&self.store, from)?);
+            let mut tail = GroupApply {
+                replica: from,
+                entries: entries.clone(),
+                memberships: Vec::new(),
+                answers_wanted: false,
+            };
+            let applied = self.apply_group(&mut tail, Limits::NONE, &mut false)?;
+            match applied.stopped {
+                None => {
+                    let was = &self.replicas[&from].state.control;
+                    match control
+                        .as_ref()
+                        .map(|control| after_recovery(was.clone(), control))
+                        .transpose()
+                    {
+                        Ok(control) => break control,
+                        Err(why) => {
+                            match entries.iter_mut().rfind(|entry| may_block_recovery(entry)) {
+                                Some(entry) => entry.data = Bytes::new(),
+                                None => return Ok(Err(why)),
+                            }
+                        }
+                    }
+                }
+                // No better replica is left. Continue without the entry that needs a damaged row, and without later ones.
+                Some(StopReason::Damaged(_)) => {
+                    entries.retain(|entry| entry.index <= applied.applied.0)
+                }
+                Some(reason) => {
+                    return Ok(Err(format!("{from} cannot apply the rest of its log: {reason}")));
+                }
+            }
+        };
+        let Live { state, prefix, idempotency, .. } =
+            self.replicas.remove(&from).expect("its entries were just applied");
+        let mut state = ReplicaState {
+            filed_under: Some(state.filing(from).under.replica),
+            ..first_state(state, to, node)
+        };
+        assign(&mut state, to, assignment, now);
+        // A later control state may lack some groups.
+        for key in state.control.iter().flat_map(|control| control.row_keys()) {
+            state.hash = self.writer.delete_row(
+                &prefix,
+                layout::RowKind::Control,
+                &key.encode(),
+                state.hash,
+            );
+        }
+        state.control = control.or(state.control);
+        if let Some(control) = &state.control {
+            for key in control.row_keys() {
+                let value = control.encode_row(key).expect("row_keys lists rows that exist");
+                state.hash = self.writer.put_control(&prefix, &key.encode(), &value, state.hash);
+            }
+        }
+        self.writer.batch.delete(Bytes::copy_from_slice(&layout::state_key(from)));
+        self.writer.put_own(&layout::state_key(to), |out| state.encode_into(out));
+        // A key, or a row of the control state, may have been written twice.
+        self.writer.batch.keep_last_of_each_key();
+        self.store.write(std::mem::take(&mut self.writer.batch))?;
+        self.store.persist()?;
+        self.scrubs.remove(&from);
+        // Generations being installed are already in the list of dead ones.
+        self.installing.retain(|(replica, _), _| *replica != from);
+        self.replicas.insert(to, Live::new(to, state.clone(), idempotency));
+        Ok(Ok(state))
+    }
+
+    fn recover_empty(
+        &mut self,
+        job: RecoveryJob,
+    ) -> Result<Result<ReplicaState, String>, ApplyError> {
+        let RecoveryJob { to, node, control, now, assignment, .. } = job;
+        let blank =
+            ReplicaState { applied: GENESIS_START, ..ReplicaState::new(Membership::default()) };
+        let mut state = first_state(blank, to, node);
+        assign(&mut state, to, assignment, now);
+        // The target of a migration may have the only copy of the moving slots. It must not start over.
+        state.ownership.last_change = Position(0);
+        match control.map(|control| after_recovery(None, &control)).transpose() {
+            Ok(control) => state.control = control,
+            Err(why) => return Ok(Err(why)),
+        }
+        self.create(to, state.clone())?;
+        self.store.persist()?;
+        Ok(Ok(state))
+    }
+}
+
+/// The plan does not know entries that no node has applied. These can take its replica ids or remove its voters.
+fn may_block_recovery(entry: &Entry) -> bool {
+    matches!(
+        ControlCommand::decode(converted::content(&entry.data)),
+        Ok(ControlCommand::Recover(_) | ControlCommand::RemoveNode { .. })
+    )
+}
+
+/// An empty replica does not know the highest version of its shard, but its id counts the recoveries.
+fn version_floor(replica: ReplicaId) -> u64 {
+    (replica.0 >> REPLICA_MARGIN_BITS).saturating_mul(VERSION_MARGIN).min(VERSION_FLOOR_MAX)
+}
+
+/// The versions of a restored shard begin at the time in microseconds.
+fn versions_until(now: Timestamp) -> u64 {
+    now.0.saturating_mul(1_000).min(VERSION_FLOOR_MAX / 4 * 3)
+}
+
+/// Above the versions of all shards, also of lost ones. `replica` is an id from after the last recovery.
+pub(crate) fn unused_version(replica: ReplicaId, now: Timestamp) -> Version {
+    Version(version_floor(replica) + versions_until(now))
+}
+
+fn assign(
+    state: &mut ReplicaState,
+    to: ReplicaKey,
+    assignment: Option<Assignment>,
+    now: Timestamp,
+) {
+    // The replica may be from before a restore or a migration raised the versions.
+    state.version = state.version.max(unused_version(to.replica, now));
+    let Some(assignment) = assignment else { return };
+    state.ownership = std::mem::take(&mut state.ownership)
+        .after_recovery(assignment, Position::of(state.version));
+}
+
+fn first_state(state: ReplicaState, to: ReplicaKey, node: NodeId) -> ReplicaState {
+    ReplicaState {
+        membership: Membership::of_voters([Member { replica: to.replica, node }]),
+        version: Version((state.version.0 + VERSION_MARGIN).max(version_floor(to.replica))),
+        ..state
+    }
+}
+
+/// Half of all versions, so that many recoveries cannot use up the versions.
+const VERSION_FLOOR_MAX: u64 = 1 << 52;
+
+fn after_recovery(
+    was: Option<Arc<ControlState>>,
+    control: &NextControlState,
+) -> Result<Arc<ControlState>, String> {
+    let NextControlState { copy, command } = control;
+    let latest = match (was, copy.clone()) {
+        (Some(was), Some(copy)) if copy.epoch > was.epoch => copy,
+        (Some(was), _) => was,
+        (None, Some(copy)) => copy,
+        (None, None) => return Err("no node has a control state".to_owned()),
+    };
+    let mut control = Arc::unwrap_or_clone(latest);
+    match control.apply(command).answer {
+        ControlAnswer::Refused(refusal) => {
+            Err(format!("the control state refuses the recovery: {refusal}"))
+        }
+        _ => Ok(Arc::new(control)),
+    }
+}

@@ -1,0 +1,113 @@
+//! Reads single keys, on any thread.
+//!
+//! Reads of several rows use a view of the store. So they never mix the chunks of two values, and never see part of a batch.
+//!
+//! The caller passes the current generation. During the read, a snapshot may replace that generation, the replica may be removed,
+//! or the key may move. Then rows are missing. So a caller that finds no key must check [`is_in_force`].
+
+use crate::state_machine::format::rows::{KeyHead, chunk_rest};
+use crate::state_machine::format::state::ReplicaState;
+use crate::state_machine::maintenance::generation::decode_state;
+use bytes::{Bytes, BytesMut};
+use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::{StateStore, StoreError, StoreView};
+use flotilla_types::{Key, ReplicaKey, Timestamp, Version};
+
+/// `None` if the key does not exist at the stored clock of the shard.
+pub fn get<S: StateStore>(
+    store: &S,
+    replica: ReplicaKey,
+    filing: Filing,
+    key: &Key,
+) -> Result<Option<(Version, Bytes)>, StoreError> {
+    let clock = state_of(|key| store.get(key), replica, filing.generation)?
+        .map_or(Timestamp(0), |state| state.clock);
+    Ok(get_at(store, filing, key, clock)?.map(|(head, value)| (head.version, value)))
+}
+
+/// `None` if the key does not exist, or has expired at `clock`.
+pub fn get_at<S: StateStore>(
+    store: &S,
+    filing: Filing,
+    key: &Key,
+    clock: Timestamp,
+) -> Result<Option<(KeyHead, Bytes)>, StoreError> {
+    let row_key = layout::key_row(filing.under, filing.generation, key.as_bytes());
+    let unexpired =
+        |row| decode(&row_key, row).map(|found| found.filter(|(head, _)| !head.is_expired(clock)));
+    let found = unexpired(store.get(&row_key)?)?;
+    if found.as_ref().is_none_or(|(head, _)| head.chunks == 0) {
+        return Ok(found);
+    }
+    let view = store.view()?;
+    match unexpired(view.get(&row_key)?)? {
+        Some((head, _)) if head.chunks > 0 => {
+            Ok(Some((head, read_chunks(&view, filing, key, head)?)))
+        }
+        found => Ok(found),
+    }
+}
+
+/// Whether a read that ended before this call can have missed no row of the key.
+pub fn is_in_force<S: StateStore>(
+    store: &S,
+    replica: ReplicaKey,
+    generation: u32,
+    key: &Key,
+) -> Result<bool, StoreError> {
+    Ok(state_of(|key| store.get(key), replica, generation)?
+        .is_some_and(|state| state.ownership.keeps(key)))
+}
+
+/// The shard's clock if the generation is current in this view. Then the view contains all of its rows.
+pub(crate) fn clock_in_force(
+    view: &dyn StoreView,
+    replica: ReplicaKey,
+    generation: u32,
+) -> Result<Option<Timestamp>, StoreError> {
+    Ok(state_of(|key| view.get(key), replica, generation)?.map(|state| state.clock))
+}
+
+fn state_of(
+    get: impl FnOnce(&[u8]) -> Result<Option<Bytes>, StoreError>,
+    replica: ReplicaKey,
+    generation: u32,
+) -> Result<Option<ReplicaState>, StoreError> {
+    let key = layout::state_key(replica);
+    let Some(row) = get(&key)? else { return Ok(None) };
+    let state = decode_state(&key, &row).map_err(StoreError::Damaged)?;
+    Ok((state.generation == generation).then_some(state))
+}
+
+fn decode(row_key: &[u8], row: Option<Bytes>) -> Result<Option<(KeyHead, Bytes)>, StoreError> {
+    row.map(|row| KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], row)).transpose()
+}
+
+pub(crate) fn read_chunks(
+    view: &dyn StoreView,
+    Filing { under, generation }: Filing,
+    key: &Key,
+    head: KeyHead,
+) -> Result<Bytes, StoreError> {
+    let damaged =
+        |what: String| StoreError::Damaged(format!("the value of key \"{key}\" of {under} {what}"));
+    let mut value = BytesMut::with_capacity(head.value_bytes as usize);
+    for number in 0..head.chunks {
+        let row_key = layout::data_row(under, generation, RowKind::Chunk, &chunk_rest(key, number));
+        let row = view
+            .get(&row_key)?
+            .ok_or_else(|| damaged(format!("lacks chunk {number} of {}", head.chunks)))?;
+        let body = layout::verify(&row_key[GENERATION_PREFIX_BYTES..], &row)?;
+        let Some((version, piece)) = body.split_first_chunk::<8>() else {
+            return Err(damaged(format!("has no version in chunk {number}")));
+        };
+        if u64::from_le_bytes(*version) != head.version.0 {
+            return Err(damaged(format!("has chunk {number} of another version")));
+        }
+        value.extend_from_slice(piece);
+    }
+    if value.len() != head.value_bytes as usize {
+        return Err(damaged(format!("has {} bytes, not {}", value.len(), head.value_bytes)));
+    }
+    Ok(value.freeze())
+}

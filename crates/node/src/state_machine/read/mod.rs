@@ -1,0 +1,5 @@
+//! Reads rows without changing them.
+
+pub mod key;
+pub(crate) mod pages;
+pub mod scan;

@@ -1,0 +1,301 @@
+//! Reads a key range of several shards in order, each through its view of the store.
+//!
+//! It reads a few rows ahead in each shard and merges them. Values in chunks are read only when their key is returned.
+
+use super::key::{clock_in_force, read_chunks};
+use crate::protocol::request::{Failure, FailureReason};
+use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
+use crate::protocol::watch::{ChangeKind, KeyChange, ListRequest, Listed};
+use crate::state_machine::format::rows::KeyHead;
+use bytes::Bytes;
+use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::{StoreError, StoreView};
+use flotilla_types::{GroupId, Key, KeyRange, ReplicaKey, Slot, Slots, Timestamp};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// The fewest rows to read ahead in a shard.
+const READ_AHEAD_ROWS_MIN: usize = 8;
+/// The most bytes to read ahead in a shard, except for a single longer row.
+const READ_AHEAD_BYTES: usize = 256 << 10;
+/// Looking at a row costs as much as reading this many bytes.
+const ROW_BYTES: usize = 64;
+/// The offset of the key in the store's key of a key row.
+const KEY_AT: usize = GENERATION_PREFIX_BYTES + 1;
+
+/// The rows of a store at one moment.
+#[derive(Clone)]
+pub struct SharedView(pub Arc<dyn StoreView>);
+
+impl fmt::Debug for SharedView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SharedView")
+    }
+}
+
+/// A scan of some shards on this node. All entries that were committed before the request are applied.
+#[derive(Clone, Debug)]
+pub struct ScanJob {
+    /// Returned with the result.
+    pub part: u64,
+    /// The replicas, and their rows at a moment without locks in the range.
+    pub shards: Vec<(ReplicaKey, Filing, Slots, SharedView)>,
+    pub request: ScanRequest,
+    /// The shards that leave out damaged keys.
+    pub skipping: BTreeSet<GroupId>,
+}
+
+/// The result of a [`ScanJob`]: the items, and the groups whose replica was replaced meanwhile.
+pub type Scanned = Result<(ScanChunk, Vec<GroupId>), (Failure, Option<ReplicaKey>)>;
+
+/// If it fails, earlier results of the same scan must not be used either.
+pub fn run_scan(job: &ScanJob) -> Scanned {
+    let mut at = None;
+    scan(job, &mut at).map_err(|error| {
+        let detail = match at {
+            Some(replica) => format!("cannot scan shard {}: {error}", replica.group),
+            None => format!("cannot scan: {error}"),
+        };
+        let failure = Failure::not_applied(FailureReason::Damaged, detail);
+        (failure, at.filter(|_| matches!(error, StoreError::Damaged(_))))
+    })
+}
+
+/// Sets `at` to the replica that is being read.
+fn scan(
+    job: &ScanJob,
+    at: &mut Option<ReplicaKey>,
+) -> Result<(ScanChunk, Vec<GroupId>), StoreError> {
+    let request = &job.request;
+    let rows_ahead =
+        (request.items_max as usize / job.shards.len().max(1)).max(READ_AHEAD_ROWS_MIN) + 1;
+    let bytes_ahead = (request.bytes_max as usize / job.shards.len().max(1)).min(READ_AHEAD_BYTES);
+    let mut gone = Vec::new();
+    let mut sources: Vec<Source> = Vec::new();
+    for (replica, filing, slots, SharedView(view)) in &job.shards {
+        *at = Some(*replica);
+        let skips_damage = job.skipping.contains(&replica.group);
+        // Check in the same view: rows of an old generation may be partly deleted.
+        match clock_in_force(&**view, *replica, filing.generation)? {
+            Some(clock) => sources.push(Source {
+                clock,
+                slots: *slots,
+                skips_damage,
+                ..Source::new(&**view, *replica, *filing, &request.range)
+            }),
+            None => gone.push(replica.group),
+        }
+    }
+    // No key belongs to two shards.
+    let mut next: BTreeMap<Key, usize> = BTreeMap::new();
+    for (number, source) in sources.iter_mut().enumerate() {
+        *at = Some(source.replica);
+        source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
+        next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
+    }
+    let mut chunk = ScanChunk::default();
+    let mut bytes = 0;
+    while let Some((_, number)) = if request.reverse { next.pop_last() } else { next.pop_first() } {
+        let source = &mut sources[number];
+        let Some(row) = source.ahead.front() else { continue };
+        let row_bytes = row.bytes(request);
+        let is_full = chunk.items.len() >= request.items_max as usize
+            || bytes + row_bytes > request.bytes_max as usize;
+        if is_full && !chunk.items.is_empty() {
+            chunk.more = true;
+            break;
+        }
+        let Some(row) = source.ahead.pop_front() else { continue };
+        *at = Some(source.replica);
+        let Row { key, head, inline } = row;
+        let value = match (request.keys_only, head.chunks) {
+            (true, _) => Ok(None),
+            (false, 0) => Ok(Some(inline)),
+            (false, _) => read_chunks(source.view, source.filing, &key, head).map(Some),
+        };
+        if !(source.skips_damage && matches!(value, Err(StoreError::Damaged(_)))) {
+            bytes += row_bytes;
+            chunk.items.push(ScanItem {
+                key,
+                version: head.version,
+                value: value?,
+                expires_at: head.deadline,
+            });
+        }
+        if source.ahead.is_empty() {
+            source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
+        }
+        next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
+    }
+    Ok((chunk, gone))
+}
+
+pub(crate) fn range_after(range: KeyRange, after: Option<&Key>) -> KeyRange {
+    after.map(|key| range.intersection(&range.behind(key.as_bytes()))).unwrap_or(range)
+}
+
+pub(crate) struct Row {
+    pub(crate) key: Key,
+    pub(crate) head: KeyHead,
+    inline: Bytes,
+}
+
+/// The unread rows of one shard.
+pub(crate) struct Source<'a> {
+    view: &'a dyn StoreView,
+    replica: ReplicaKey,
+    filing: Filing,
+    /// The shard's clock. Keys that have expired by then are skipped.
+    clock: Timestamp,
+    /// Rows of other slots are skipped.
+    slots: Slots,
+    skips_damage: bool,
+    /// The unread range, as keys of the store.
+    from: Vec<u8>,
+    to: Vec<u8>,
+    ahead: VecDeque<Row>,
+}
+
+impl Row {
+    fn bytes(&self, request: &ScanRequest) -> usize {
+        ITEM_BYTES
+            + self.key.as_bytes().len()
+            + if request.keys_only { 0 } else { self.head.value_bytes as usize }
+    }
+}
+
+impl<'a> Source<'a> {
+    pub(crate) fn new(
+        view: &'a dyn StoreView,
+        replica: ReplicaKey,
+        filing: Filing,
+        range: &KeyRange,
+    ) -> Source<'a> {
+        let row =
+            |rest: &[u8]| layout::data_row(filing.under, filing.generation, RowKind::Key, rest);
+        let to = range.end.as_ref().map_or_else(|| layout::prefix_end(&row(&[])), |end| row(end));
+        Source {
+            view,
+            replica,
+            filing,
+            clock: Timestamp(0),
+            slots: Slots::ALL,
+            skips_damage: false,
+            from: row(&range.start),
+            to,
+            ahead: VecDeque::new(),
+        }
+    }
+
+    /// The keys of one page, and how far the list has come.
+    pub(crate) fn list(
+        &self,
+        request: &ListRequest,
+    ) -> Result<(Vec<KeyChange>, Listed), StoreError> {
+        let mut keys = Vec::new();
+        let add = |Row { key, head, inline }| {
+            let value = match (request.filter.keys_only, head.chunks) {
+                (true, _) => Bytes::new(),
+                (false, 0) => inline,
+                (false, _) => read_chunks(self.view, self.filing, &key, head)?,
+            };
+            let bytes = if head.chunks > 0 { value.len() } else { 0 };
+            keys.push(KeyChange {
+                kind: ChangeKind::Create,
+                key,
+                version: head.version,
+                deadline: head.deadline,
+                value,
+            });
+            Ok(bytes)
+        };
+        let listed =
+            self.walk(request.bytes_max as usize, |slot| request.slots.contains(slot), add)?;
+        Ok((keys, listed))
+    }
+
+    /// Visits the rows of some slots until the budget is used. Skipped rows count too. `visit` returns the cost beyond the row itself.
+    pub(crate) fn walk(
+        &self,
+        mut budget: usize,
+        wants: impl Fn(Slot) -> bool,
+        mut visit: impl FnMut(Row) -> Result<usize, StoreError>,
+    ) -> Result<Listed, StoreError> {
+        let mut listed = Listed::All;
+        if self.from < self.to {
+            self.view.try_scan(&self.from, &self.to, &mut |row_key, row| {
+                let cost = if wants(Slot::of(&row_key[KEY_AT..])) {
+                    visit(read_row(row_key, row)?)?
+                } else {
+                    0
+                };
+                budget = budget.saturating_sub(ROW_BYTES + row_key.len() + row.len() + cost);
+                if budget > 0 {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                listed = Listed::Through(read_key(row_key)?);
+                Ok(ControlFlow::Break(()))
+            })?;
+        }
+        Ok(listed)
+    }
+
+    /// Reads up to `rows_max` rows and `bytes_max` bytes ahead.
+    fn read_ahead(
+        &mut self,
+        reverse: bool,
+        (rows_max, bytes_max): (usize, usize),
+    ) -> Result<(), StoreError> {
+        let (view, ahead, clock, slots) = (self.view, &mut self.ahead, self.clock, self.slots);
+        let (mut failed, mut bytes, mut last) = (None, 0, None);
+        let is_own = |row_key: &[u8]| slots.contains(Slot::of(&row_key[KEY_AT..]));
+        let mut visit = |row_key: &[u8], row: &[u8]| match is_own(row_key)
+            .then(|| read_row(row_key, row))
+            .transpose()
+        {
+            Ok(None) => ControlFlow::Continue(()),
+            Ok(Some(found)) if found.head.is_expired(clock) => ControlFlow::Continue(()),
+            Ok(Some(found)) => {
+                bytes += row_key.len() + row.len();
+                ahead.push_back(found);
+                if ahead.len() < rows_max && bytes < bytes_max {
+                    return ControlFlow::Continue(());
+                }
+                last = Some(row_key.to_vec());
+                ControlFlow::Break(())
+            }
+            Err(StoreError::Damaged(_)) if self.skips_damage => ControlFlow::Continue(()),
+            Err(error) => {
+                failed = Some(error);
+                ControlFlow::Break(())
+            }
+        };
+        if reverse {
+            view.scan_back(&self.from, &self.to, &mut visit)?
+        } else {
+            view.scan(&self.from, &self.to, &mut visit)?
+        }
+        if let Some(error) = failed {
+            return Err(error);
+        }
+        match (last, reverse) {
+            (Some(last), true) => self.to = last,
+            (Some(last), false) => self.from = [&last[..], &[0]].concat(),
+            (None, _) => self.from = self.to.clone(),
+        }
+        Ok(())
+    }
+}
+
+fn read_row(row_key: &[u8], row: &[u8]) -> Result<Row, StoreError> {
+    let (head, inline) =
+        KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], Bytes::copy_from_slice(row))?;
+    Ok(Row { key: read_key(row_key)?, head, inline })
+}
+
+fn read_key(row_key: &[u8]) -> Result<Key, StoreError> {
+    Key::new(Bytes::copy_from_slice(&row_key[KEY_AT..]))
+        .map_err(|error| StoreError::Damaged(format!("key row: {error}")))
+}

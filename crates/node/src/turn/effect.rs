@@ -1,0 +1,230 @@
+//! What a node requests in a turn, as values. The server or the simulation does it, and reports the results as events.
+
+use crate::protocol::message::PeerMessage;
+use crate::protocol::request::{LinkSecurity, Reply};
+use crate::protocol::transaction::ShardRead;
+use crate::state_machine::{GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob};
+use crate::turn::event::Ticket;
+use bytes::Bytes;
+use flotilla_storage::log::LogBatch;
+use flotilla_storage::store::layout::Filing;
+use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, Timestamp};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The effects of one turn. Each list is in order. The lists do not wait for each other: the node itself holds back what must wait for a
+/// sync.
+#[derive(Debug, Default)]
+pub struct Effects {
+    pub replies: Vec<(Ticket, Reply)>,
+    pub messages: Vec<(NodeId, PeerMessage)>,
+    pub log: Option<LogJob>,
+    /// Work for the apply thread, in order.
+    pub store: Vec<StoreJob>,
+    /// Reads of single keys. They can run now, in any order, on any thread.
+    pub reads: Vec<ReadJob>,
+    /// For [`crate::run_range`]. They can run now, in any order, on any thread except the loop's.
+    pub scans: Vec<RangeJob>,
+    /// The nodes to connect to, when they change.
+    pub peers: Option<PeerList>,
+    /// Lines for the log of the process.
+    pub notices: Vec<Notice>,
+    /// The process must end, for this reason.
+    pub fatal: Option<String>,
+}
+
+/// A read of many rows in views of the store.
+#[derive(Debug)]
+pub enum RangeJob {
+    Scan(ScanJob),
+    Page(ReplyTo, Box<PageRead>),
+}
+
+/// The nodes to connect to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerList {
+    /// The other members.
+    pub linked: Vec<(NodeId, PeerAddress)>,
+    /// Nodes that were removed. If one of them connects, it is notified.
+    pub removed: BTreeSet<NodeId>,
+}
+
+/// Where a node listens for others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerAddress {
+    /// HOST:PORT.
+    pub address: String,
+    pub security: LinkSecurity,
+}
+
+/// One batch for the log thread. The result is [`crate::turn::event::Event::LogSynced`].
+#[derive(Debug)]
+pub struct LogJob {
+    /// Rises by one with each job.
+    pub number: u64,
+    pub batch: LogBatch,
+    /// Whether the batch must be synced.
+    pub must_sync: bool,
+}
+
+/// One job for the apply thread.
+#[derive(Debug)]
+pub enum StoreJob {
+    /// Apply entries, of several groups at once.
+    Apply(Vec<GroupApply>),
+    /// Sync everything that was applied, and return the indexes.
+    Persist,
+    /// Create the state of a new replica.
+    Create { replica: ReplicaKey, state: Box<ReplicaState> },
+    /// Make a group's last replica its only voter, in one durable write.
+    Recover(Box<RecoveryJob>),
+    /// Delete a replica and its rows.
+    Destroy { replica: ReplicaKey },
+    /// Read the next chunk of an outgoing snapshot.
+    ReadSnapshot {
+        /// The sender's number for the transfer.
+        transfer: u64,
+        replica: ReplicaKey,
+        /// Open the view first.
+        first: bool,
+        bytes_max: usize,
+    },
+    /// Close the view of a transfer that has ended.
+    CloseSnapshot {
+        /// The sender's number for the transfer.
+        transfer: u64,
+    },
+    /// Write rows of an incoming snapshot into a generation that no read uses. `first` deletes the rows of an earlier attempt.
+    InstallRows { replica: ReplicaKey, generation: u32, first: bool, chunk: Bytes },
+    /// Switch to the complete generation, durably.
+    FinishInstall {
+        replica: ReplicaKey,
+        generation: u32,
+        /// The state of the snapshot.
+        state: Box<ReplicaState>,
+    },
+    /// Drop an incomplete generation.
+    AbortInstall { replica: ReplicaKey, generation: u32 },
+    /// Delete some rows of dropped generations.
+    Sweep,
+    /// Hash the next rows of a scrub.
+    Scrub {
+        replica: ReplicaKey,
+        /// The index of the scrub's mark.
+        index: LogIndex,
+        bytes_max: u64,
+    },
+    /// Close the view of a scrub.
+    CloseScrub { replica: ReplicaKey },
+    /// Find keys whose deadline has passed by this clock or by the shard's own.
+    FindExpired { replica: ReplicaKey, clock: Timestamp, is_read_only: bool },
+    /// Take a view for some shards of a scan, before later entries lock their keys.
+    View { part: u64, shards: Vec<(ReplicaKey, Filing)>, skips_damage: bool },
+    /// Read several keys, before later entries lock them.
+    ReadPart { to: ReplyTo, replica: ReplicaKey, read: Arc<ShardRead>, now: Timestamp },
+    /// Begin to read a page of a watch or a migration.
+    ReadPage { to: ReplyTo, replica: ReplicaKey, job: Box<PageJob> },
+}
+
+impl StoreJob {
+    /// Adds entries to an apply job, which has each replica once.
+    pub fn add_run(runs: &mut Vec<GroupApply>, run: GroupApply) {
+        match runs.iter_mut().find(|earlier| earlier.replica == run.replica) {
+            Some(earlier) => earlier.extend(run),
+            None => runs.push(run),
+        }
+    }
+}
+
+/// A client or node that waits for an answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Waiter {
+    pub(crate) to: ReplyTo,
+    pub(crate) expires: Instant,
+}
+
+/// Where an answer goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyTo {
+    /// To a client of this node.
+    Local(Ticket),
+    /// To a transaction or a migration that this node drives. They send no [`ReadJob`]s.
+    Task { task: u64, participant: usize },
+    /// To the node that forwarded the request.
+    Peer {
+        node: NodeId,
+        /// The number of the request on that node.
+        id: u64,
+    },
+}
+
+/// A read of a key that can run at once: all writes that were committed before the request are applied, or the answer has the lag.
+#[derive(Debug)]
+pub struct ReadJob {
+    pub to: ReplyTo,
+    pub replica: ReplicaKey,
+    /// Where its current rows are.
+    pub filing: Filing,
+    pub key: Key,
+    /// The shard's clock when the key was not locked. By a later one, it could expire while a transaction extends its life.
+    pub clock: Timestamp,
+    /// An upper bound of the age of the data, for a stale read.
+    pub lag_ms: Option<u64>,
+}
+
+/// A line for the log of the process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Notice {
+    pub level: NoticeLevel,
+    pub line: String,
+    pub group: Option<GroupId>,
+    pub replica: Option<ReplicaKey>,
+    /// The name of the other node that it is about.
+    pub peer: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NoticeLevel {
+    /// For the search for a cause.
+    Debug,
+    /// A change that can interest an operator.
+    Info,
+    /// An operator should look at it.
+    Warning,
+    /// An operator must act.
+    Error,
+}
+
+impl Notice {
+    fn new(level: NoticeLevel, line: impl Into<String>) -> Notice {
+        Notice { level, line: line.into(), group: None, replica: None, peer: None }
+    }
+
+    pub fn debug(line: impl Into<String>) -> Notice {
+        Notice::new(NoticeLevel::Debug, line)
+    }
+
+    pub fn info(line: impl Into<String>) -> Notice {
+        Notice::new(NoticeLevel::Info, line)
+    }
+
+    pub fn warning(line: impl Into<String>) -> Notice {
+        Notice::new(NoticeLevel::Warning, line)
+    }
+
+    pub fn error(line: impl Into<String>) -> Notice {
+        Notice::new(NoticeLevel::Error, line)
+    }
+
+    pub fn of_group(self, group: GroupId) -> Notice {
+        Notice { group: Some(group), ..self }
+    }
+
+    pub fn of_replica(self, replica: ReplicaKey) -> Notice {
+        Notice { group: Some(replica.group), replica: Some(replica), ..self }
+    }
+
+    pub fn of_peer(self, name: impl Into<String>) -> Notice {
+        Notice { peer: Some(name.into()), ..self }
+    }
+}

@@ -1,0 +1,139 @@
+//! What can happen to a node, as values.
+
+use crate::protocol::message::PeerMessage;
+use crate::protocol::request::{Reply, Request};
+use crate::state_machine::{GroupApplied, SharedView};
+use crate::turn::effect::ReplyTo;
+use bytes::Bytes;
+use flotilla_storage::store::CheckpointAdvice;
+use flotilla_storage::store::layout::Filing;
+use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaId, ReplicaKey, Timestamp};
+use std::collections::BTreeMap;
+
+/// The time of an event, by the node's two clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// The monotonic clock, for deadlines and ticks.
+    pub instant: Instant,
+    /// The wall clock. Only the replicated clocks of the shards use it.
+    pub wall: Timestamp,
+}
+
+/// The number of a client's request. The reply has the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ticket(pub u64);
+
+#[derive(Debug)]
+pub enum Event {
+    /// A client's request.
+    Request { ticket: Ticket, request: Request, expires: Instant },
+    /// Messages of another node, in order.
+    Messages { from: NodeId, messages: Vec<PeerMessage> },
+    /// A connection to another node is established.
+    LinkUp { peer: NodeId },
+    /// A connection broke. The last messages may have arrived. No more messages come from it.
+    LinkDown {
+        peer: NodeId,
+        /// The other process has ended: its address refuses connections.
+        refused: bool,
+    },
+    /// Another node reports a new address.
+    PeerAt {
+        peer: NodeId,
+        /// HOST:PORT.
+        address: String,
+    },
+    /// The links have refused a second process with this node id.
+    Duplicate { peer: NodeId },
+    /// Another node reports that this one was removed from the cluster.
+    Removed { by: NodeId },
+    /// This log job and all earlier ones are on disk.
+    LogSynced {
+        /// The number of the [`crate::turn::effect::LogJob`].
+        job: u64,
+    },
+    /// An append was dropped, because the connection was full or broken.
+    AppendUnsent { group: GroupId, to: ReplicaId },
+    /// The disk is full. The log thread repeats the job until there is space, then reports [`Event::LogSynced`].
+    LogDiskFull,
+    /// Space on the disk has become low, or is sufficient again.
+    DiskRoom { is_low: bool },
+    /// The result of a [`crate::turn::effect::StoreJob`].
+    Store(StoreEvent),
+    /// The result of a [`crate::state_machine::ScanJob`].
+    Scanned { part: u64, scanned: crate::state_machine::Scanned },
+    /// The time of [`crate::Node::next_timer`] has come.
+    Timer,
+    /// The process will end: hand over all leaderships, and refuse requests.
+    ShutDown,
+}
+
+/// The result of a [`crate::turn::effect::StoreJob`].
+#[derive(Debug)]
+pub enum StoreEvent {
+    /// Dead generations have more rows.
+    SweepUnfinished,
+    /// Entries were applied.
+    Applied(Vec<GroupApplied>),
+    /// These indexes, and all before them, are durable.
+    Persisted(BTreeMap<ReplicaKey, LogIndex>),
+    /// The next chunk of an outgoing snapshot.
+    SnapshotChunk {
+        transfer: u64,
+        /// `None`: the replica has no readable state.
+        chunk: Option<Box<SnapshotRead>>,
+    },
+    /// The rows of a chunk of an incoming snapshot were written.
+    SnapshotRows {
+        replica: ReplicaKey,
+        generation: u32,
+        /// Whether the chunk was complete and followed the last one.
+        accepted: bool,
+    },
+    /// The replica has switched to the new generation, durably.
+    SnapshotInstalled {
+        replica: ReplicaKey,
+        generation: u32,
+        /// `None`: the snapshot was not complete.
+        state: Option<Box<crate::state_machine::ReplicaState>>,
+    },
+    /// The result of a [`crate::StoreJob::Recover`]. After an error, nothing was written.
+    Recovered {
+        replica: ReplicaKey,
+        state: Result<Box<crate::state_machine::ReplicaState>, String>,
+    },
+    /// The result of a [`crate::StoreJob::FindExpired`], or the damage that it found.
+    ExpiredFound { replica: ReplicaKey, found: Result<crate::state_machine::ExpiredKeys, String> },
+    /// The result of a [`crate::StoreJob::View`].
+    Viewed { part: u64, shards: Vec<(ReplicaKey, Filing)>, view: SharedView },
+    /// The result of a [`crate::StoreJob::ReadPage`] whose rows are not read yet.
+    PageViewed { to: ReplyTo, read: Box<crate::state_machine::PageRead> },
+    /// The reply to a [`crate::StoreJob::ReadPart`] or a [`crate::StoreJob::ReadPage`].
+    PartRead { to: ReplyTo, reply: Reply },
+    /// A read, a scan or an outgoing snapshot found damaged rows.
+    Damaged { replica: ReplicaKey, detail: String },
+    /// The advice of the store has changed.
+    Advice(CheckpointAdvice),
+    /// A table cannot be merged. Only a restart gets rid of it.
+    TableDamaged,
+    /// The result of a [`crate::StoreJob::Scrub`].
+    Scrubbed {
+        replica: ReplicaKey,
+        /// The index of the scrub's mark.
+        index: LogIndex,
+        step: crate::state_machine::ScrubStep,
+    },
+    /// The store is damaged, or an I/O operation failed.
+    Failed { detail: String, disk_full: bool },
+}
+
+/// One chunk of an outgoing snapshot.
+#[derive(Clone, Debug)]
+pub struct SnapshotRead {
+    pub group: GroupId,
+    /// The state at the snapshot's index.
+    pub state: crate::state_machine::ReplicaState,
+    /// Rows in the format of snapshot chunks.
+    pub bytes: Bytes,
+    pub last: bool,
+}

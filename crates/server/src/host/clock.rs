@@ -1,0 +1,37 @@
+//! Reads the clocks for the node.
+
+use flotilla_node::turn::event::Now;
+use flotilla_types::{Instant, Timestamp};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The monotonic clock, which starts with the process, and the wall clock.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock {
+    start: std::time::Instant,
+}
+
+impl Default for Clock {
+    fn default() -> Clock {
+        Clock { start: std::time::Instant::now() }
+    }
+}
+
+impl Clock {
+    pub fn now(&self) -> Now {
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+        Now {
+            instant: self.instant(),
+            wall: Timestamp(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)),
+        }
+    }
+
+    pub fn instant(&self) -> Instant {
+        Instant::ZERO + self.start.elapsed()
+    }
+
+    /// Converts `instant` for a timer, at most a day ahead.
+    pub(crate) fn deadline(&self, instant: Instant) -> tokio::time::Instant {
+        let ahead = instant.saturating_since(self.instant()).min(Duration::from_hours(24));
+        tokio::time::Instant::now() + ahead
+    }
+}

@@ -1,0 +1,12 @@
+//! What a node needs from its machine: clocks, files, limits and signals.
+
+pub mod clock;
+pub mod data_dir;
+pub(crate) mod disk_space;
+pub(crate) mod file_limit;
+pub mod output;
+pub mod process;
+pub(crate) mod route;
+pub mod signals;
+pub(crate) mod superseded;
+pub(crate) mod systemd;

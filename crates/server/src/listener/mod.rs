@@ -1,0 +1,7 @@
+//! What the HTTP and Redis listeners share.
+
+pub(crate) mod audit;
+pub mod bind;
+pub(crate) mod node;
+pub(crate) mod options;
+pub(crate) mod socket_options;

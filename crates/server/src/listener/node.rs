@@ -1,0 +1,140 @@
+//! What the HTTP server needs of the node. Tests implement it with a fake node.
+//!
+//! Everything runs on one thread (a tokio `LocalSet`), so nothing is `Send`.
+
+use crate::metrics::Exposition;
+use crate::runtime::admission::Permit;
+use bytes::Bytes;
+use flotilla_api::{Problem, Token};
+use flotilla_feed::Gateway;
+use flotilla_node::Location;
+use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
+use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
+use flotilla_node::protocol::status::Figures;
+use flotilla_types::{GroupId, Key, NodeId};
+use std::future::Future;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+pub trait Backend: 'static {
+    /// The current step of a starting node; `None` once it has started. Until then, the server answers only probes and calls
+    /// only this method and `write_metrics`.
+    fn starting(&self) -> Option<String> {
+        None
+    }
+
+    /// Executes a request. A reply always arrives within `timeout`, so the server needs no timer. Dropping the future does not
+    /// cancel the request, which keeps its permit.
+    fn request(
+        &self,
+        request: Request,
+        permit: Permit,
+        timeout: Duration,
+    ) -> impl Future<Output = Reply>;
+
+    /// The group that stores a key, from this node's own data.
+    fn group_of(&self, key: &Key) -> GroupId;
+
+    /// Whether memory for the changes that watches have fetched is short.
+    fn is_crowded(&self) -> bool {
+        false
+    }
+
+    /// For watches, backups and restores.
+    fn gateway(&self) -> Option<Rc<dyn Gateway>> {
+        None
+    }
+
+    /// The name and the rights of the user with this token; `None` if no user has it.
+    fn user_of(&self, _token: TokenHash) -> Option<(String, Rights)> {
+        None
+    }
+
+    /// Whether unknown credentials may be valid.
+    fn may_lack_users(&self) -> bool {
+        false
+    }
+
+    /// Changes whenever users, tokens or members may have changed.
+    fn epoch(&self) -> u64 {
+        0
+    }
+
+    /// The member whose public key has this hash.
+    fn member_of(&self, _key: TokenHash) -> Option<NodeId> {
+        None
+    }
+
+    /// Whether nodes may join with this token.
+    ///
+    /// # Errors
+    /// If it has expired, or the time is not known yet.
+    fn is_join_token(&self, _token: TokenHash) -> Result<bool, Problem> {
+        Ok(false)
+    }
+
+    /// A join token that the cluster does not accept yet. A new cluster needs a moment for it.
+    ///
+    /// # Errors
+    /// If there are no random numbers.
+    fn new_join_token(&self) -> impl Future<Output = io::Result<Token>> {
+        std::future::pending()
+    }
+
+    /// The join tokens, as JSON.
+    fn join_tokens(&self) -> Bytes {
+        Bytes::from_static(b"[]")
+    }
+
+    /// The certificates of the cluster's authorities, as PEM; `None` if there are none yet.
+    fn authorities(&self) -> Option<String> {
+        None
+    }
+
+    /// A certificate authority that the cluster does not have yet.
+    ///
+    /// # Errors
+    /// If there are no random numbers.
+    fn new_authority(&self) -> Result<Authority, String> {
+        Err("this node has no TLS".to_owned())
+    }
+
+    /// The users and their rights, as JSON.
+    fn users(&self) -> Bytes {
+        Bytes::from_static(b"[]")
+    }
+
+    /// Why a put of the key would fail now, if this is known without its value. Clients with `Expect: 100-continue` then do
+    /// not send the value.
+    fn refusal_of_put(&self, _key: &Key) -> Option<Failure> {
+        None
+    }
+
+    /// Connects to the addresses of a joining node. Members may have new addresses, which are not checked.
+    ///
+    /// # Errors
+    /// With the reason if a connection fails.
+    fn reach(&self, join: &JoinRequest) -> impl Future<Output = Result<(), String>>;
+
+    /// The node's name.
+    fn name(&self) -> String;
+
+    /// The status document from this node's own data.
+    fn cluster_view(&self) -> Bytes;
+
+    /// The replicas of a key, from this node's own data.
+    fn locate(&self, key: &Key) -> Location;
+
+    /// Whether the node can serve requests (`/readyz`).
+    ///
+    /// # Errors
+    /// With the reason if it cannot.
+    fn ready(&self) -> Result<(), String>;
+
+    /// Sets what the cluster's status says about the requests to this node.
+    fn set_figures(&self, _figures: Figures) {}
+
+    /// Writes the metrics of the node. The server writes its own.
+    fn write_metrics(&self, exposition: &mut Exposition);
+}

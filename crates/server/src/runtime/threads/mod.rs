@@ -1,0 +1,132 @@
+//! Threads for work that can block: syncs of the log, writes to the store, slow reads. Each takes jobs from a queue and posts
+//! the results to the loop's mailbox.
+//!
+//! With a [`Watch`], the loop sees how long the current job of a thread takes. If a disk hangs, the process must end.
+
+mod files;
+mod log;
+mod read;
+mod store;
+
+pub(crate) use files::FilesThread;
+pub(crate) use log::{LogNumbers, LogThread};
+pub(crate) use read::Readers;
+pub(crate) use store::{StoreNumbers, StoreThread};
+
+use crate::host::clock::Clock;
+use crate::runtime::job_queue::JobQueue;
+use crate::runtime::mailbox::{Mailbox, Report};
+use flotilla_types::Instant;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+/// On a busy core, a background thread gets a third as much time as the others.
+const NICENESS: libc::c_int = 5;
+
+/// The start of a thread's current job.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Watch(Arc<AtomicU64>);
+
+impl Watch {
+    pub(crate) fn begin(&self, clock: &Clock) -> Instant {
+        let now = clock.instant();
+        self.0.store(now.as_nanos().max(1), Ordering::Relaxed);
+        now
+    }
+
+    pub(crate) fn end(&self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+
+    /// The current job, if there is one, counts as begun now.
+    pub(crate) fn restart(&self, now: Instant) {
+        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |since| {
+            (since != 0).then_some(now.as_nanos().max(1))
+        });
+    }
+
+    /// The duration of the current job; zero without one.
+    pub(crate) fn busy(&self, now: Instant) -> Duration {
+        match self.0.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            since => now.saturating_since(Instant::from_nanos(since)),
+        }
+    }
+}
+
+/// A thread that takes all waiting jobs at once, as the loop uses it.
+pub(crate) struct Worker<J, N> {
+    jobs: JobQueue<J>,
+    watch: Watch,
+    numbers: Arc<N>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl<J: Send + 'static, N: Send + Sync + 'static> Worker<J, N> {
+    fn spawn(
+        name: &'static str,
+        mailbox: Arc<Mailbox>,
+        numbers: N,
+        run: impl FnOnce(&JobQueue<J>, &Watch, &Mailbox, &Arc<N>) + Send + 'static,
+    ) -> Worker<J, N> {
+        let (jobs, watch, numbers) = (JobQueue::default(), Watch::default(), Arc::new(numbers));
+        let (queue, busy, counted) = (jobs.clone(), watch.clone(), Arc::clone(&numbers));
+        let thread = spawn(name, mailbox, move |mailbox| run(&queue, &busy, mailbox, &counted));
+        Worker { jobs, watch, numbers, thread: Some(thread) }
+    }
+
+    pub(crate) fn push_all(&self, jobs: impl IntoIterator<Item = J>) {
+        self.jobs.push_all(jobs);
+    }
+
+    pub(crate) fn watch(&self) -> &Watch {
+        &self.watch
+    }
+
+    pub(crate) fn numbers(&self) -> Arc<N> {
+        Arc::clone(&self.numbers)
+    }
+
+    /// Waits until all jobs are done.
+    pub(crate) fn finish(&mut self) {
+        self.jobs.close();
+        if let Some(thread) = self.thread.take() {
+            // The thread has already reported a panic.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl<J, N> Drop for Worker<J, N> {
+    fn drop(&mut self) {
+        self.jobs.close();
+    }
+}
+
+/// Lowers the priority of the calling thread.
+#[expect(unsafe_code, reason = "std cannot set the priority of a thread")]
+pub(crate) fn lower_priority() {
+    // SAFETY: the call uses no memory. On Linux, it affects only this thread.
+    unsafe { libc::nice(NICENESS) };
+}
+
+/// Starts a thread. If it panics, the node stops, because the thread's state is unknown. `flotilla serve` has already ended in its
+/// panic hook then, but tests run nodes without that hook.
+pub(crate) fn spawn(
+    name: &'static str,
+    mailbox: Arc<Mailbox>,
+    body: impl FnOnce(&Mailbox) + Send + 'static,
+) -> JoinHandle<()> {
+    let guarded = move || {
+        if catch_unwind(AssertUnwindSafe(|| body(&mailbox))).is_err() {
+            mailbox.post(Report::Fatal(format!("the {name} thread panicked: this is a bug")));
+        }
+    };
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(guarded)
+        .expect("threads can be started while the process starts")
+}

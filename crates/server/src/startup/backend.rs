@@ -1,0 +1,211 @@
+//! Connects the HTTP server with the node, also while the node starts.
+
+use crate::http::Backend;
+use crate::http::{join_tokens_json, users_json};
+use crate::metrics::{Exposition, resident_bytes, write_node_metrics};
+use crate::runtime::admission::Permit;
+use crate::runtime::handle::NodeHandle;
+use crate::startup::first_access::new_join_token;
+use crate::startup::loopback::LoopbackConflict;
+use crate::startup::progress::StartProgress;
+use crate::tls;
+use bytes::Bytes;
+use flotilla_api::{ErrorCode, Problem, Token};
+use flotilla_feed::Gateway;
+use flotilla_node::Location;
+use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
+use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
+use flotilla_node::protocol::status::Figures;
+use flotilla_types::{GroupId, Key, NodeId, Timestamp};
+use std::cell::OnceCell;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+const STARTING: &str = "the node is starting";
+
+/// Answers only probes until the node has started.
+pub(crate) struct NodeBackend {
+    node: OnceCell<NodeHandle>,
+    progress: StartProgress,
+}
+
+impl NodeBackend {
+    pub(crate) fn new(progress: StartProgress) -> NodeBackend {
+        NodeBackend { node: OnceCell::new(), progress }
+    }
+
+    /// Serves requests from now on.
+    pub(crate) fn set_started(&self, node: NodeHandle) {
+        assert!(self.node.set(node).is_ok(), "a node starts once");
+    }
+
+    fn node(&self) -> &NodeHandle {
+        self.node.get().expect("the HTTP server calls `starting` first")
+    }
+}
+
+impl Backend for NodeBackend {
+    fn starting(&self) -> Option<String> {
+        if self.node.get().is_some() {
+            return None;
+        }
+        // An error of another node may quote this text.
+        let step = self.progress.step();
+        let step = step
+            .split_once(STARTING)
+            .map_or(step.as_str(), |(first, _)| first.trim_end_matches(": "));
+        Some(format!("{STARTING}: {step}"))
+    }
+
+    fn request(
+        &self,
+        request: Request,
+        permit: Permit,
+        timeout: Duration,
+    ) -> impl Future<Output = Reply> {
+        self.node().request(request, Some(permit), timeout)
+    }
+
+    fn group_of(&self, key: &Key) -> GroupId {
+        self.node().with_node(|node| node.slots().shard_of(key).group())
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.node.get().is_some_and(|node| node.0.unread.watches.is_crowded())
+    }
+
+    fn gateway(&self) -> Option<Rc<dyn Gateway>> {
+        Some(Rc::new(self.node.get()?.clone()))
+    }
+
+    fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
+        // Metrics are also served while the node starts.
+        self.node.get()?.with_node(|node| node.view().user_of(token))
+    }
+
+    fn may_lack_users(&self) -> bool {
+        self.node.get().is_none_or(|node| node.with_node(|node| node.view().may_lack_users()))
+    }
+
+    fn epoch(&self) -> u64 {
+        self.node.get().map_or(0, |node| node.with_node(|node| node.control().epoch))
+    }
+
+    fn member_of(&self, key: TokenHash) -> Option<NodeId> {
+        self.node.get()?.with_node(|node| {
+            let mut members = node.control().members();
+            members
+                .find(|(_, record)| {
+                    tls::hash_of_node_key(&record.profile.security.public_key) == Some(key)
+                })
+                .map(|(id, _)| id)
+        })
+    }
+
+    fn is_join_token(&self, token: TokenHash) -> Result<bool, Problem> {
+        let Some(node) = self.node.get() else { return Ok(false) };
+        match node.with_node(|node| (node.view().accepts_join_token(token), node.view().time())) {
+            (Some(false), Timestamp(0)) => Err(Problem::new(
+                ErrorCode::NotReady,
+                "this node does not know the time yet: try again shortly",
+            )),
+            (Some(false), _) => Err(Problem::new(
+                ErrorCode::Unauthorized,
+                "the join token has expired: create one with `flotilla cluster join-token`",
+            )),
+            (accepts, _) => Ok(accepts.is_some()),
+        }
+    }
+
+    async fn new_join_token(&self) -> io::Result<Token> {
+        new_join_token(self.node()).await
+    }
+
+    fn join_tokens(&self) -> Bytes {
+        self.node().with_node(|node| join_tokens_json(&node.control().join_tokens))
+    }
+
+    fn authorities(&self) -> Option<String> {
+        let authorities = self.node.get()?.with_node(|node| node.control().authorities.clone());
+        (!authorities.is_empty()).then(|| tls::to_pem(&authorities))
+    }
+
+    fn new_authority(&self) -> Result<Authority, String> {
+        tls::new_authority(self.node().with_node(|node| node.control().cluster))
+            .map_err(|error| error.to_string())
+    }
+
+    fn users(&self) -> Bytes {
+        self.node().with_node(|node| users_json(&node.control().users))
+    }
+
+    fn refusal_of_put(&self, key: &Key) -> Option<Failure> {
+        self.node().with_node(|node| node.view().refusal_of_put(key))
+    }
+
+    async fn reach(&self, join: &JoinRequest) -> Result<(), String> {
+        let is_member = self.node().with_node(|node| node.control().nodes.contains_key(&join.id));
+        // All nodes may have new addresses at once. Without TLS, there is nothing to verify.
+        if is_member && join.profile.security.accepts_plain {
+            return Ok(());
+        }
+        let joiner = &join.profile;
+        let conflict = self.node().with_node(|node| {
+            let others = node
+                .control()
+                .members()
+                .map(|(_, record)| &record.profile)
+                .filter(|other| other.name != joiner.name);
+            LoopbackConflict::find(joiner, others).map(|conflict| conflict.to_string())
+        });
+        if let Some(conflict) = conflict {
+            return Err(conflict);
+        }
+        let found = self.node().0.links.reach(join.id, joiner).await;
+        found.map_err(|found| {
+            format!(
+                "{} cannot reach {} at {found}; use an address that all other nodes can reach",
+                Backend::name(self),
+                joiner.name
+            )
+        })
+    }
+
+    fn name(&self) -> String {
+        self.node().with_node(|node| node.view().name_of(node.id()))
+    }
+
+    fn cluster_view(&self) -> Bytes {
+        self.node().with_node(|node| node.view().cluster_status().to_json())
+    }
+
+    fn locate(&self, key: &Key) -> Location {
+        self.node().with_node(|node| node.view().locate(key))
+    }
+
+    fn ready(&self) -> Result<(), String> {
+        if self.node().with_node(|node| node.view().is_ready()) {
+            return Ok(());
+        }
+        Err("this node does not know the leaders of its shards, or its replicas are catching up: it has just started, is shutting down, or is cut off"
+            .to_owned())
+    }
+
+    fn set_figures(&self, figures: Figures) {
+        let Some(node) = self.node.get() else { return };
+        let memory_bytes = resident_bytes().unwrap_or_default();
+        let figures =
+            Figures { version: env!("CARGO_PKG_VERSION").to_owned(), memory_bytes, ..figures };
+        node.with_node(|node| {
+            *node.figures_mut() =
+                Figures { disk_free_bytes: node.figures_mut().disk_free_bytes, ..figures }
+        });
+    }
+
+    fn write_metrics(&self, exposition: &mut Exposition) {
+        if let Some(node) = self.node.get() {
+            write_node_metrics(node, exposition);
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Answers probes while the settings are checked. That can take long: the addresses of a node may
+//! depend on names, and the resolver may not answer.
+
+use crate::config::{ConfigError, HTTP_PORT, ServerConfig, Settings};
+use crate::http::{self, HttpOptions};
+use crate::peer;
+use crate::runtime::admission::{Admission, AdmissionLimits};
+use crate::startup::backend::NodeBackend;
+use crate::startup::progress::StartProgress;
+use crate::tls::Certificate;
+use std::convert::Infallible;
+use std::future::pending;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Most checks end earlier, and need no temporary listener.
+const LISTEN_AFTER: Duration = Duration::from_millis(250);
+
+pub(crate) async fn check(settings: Settings) -> Result<ServerConfig, ConfigError> {
+    let unchecked = settings.clone();
+    let checking = tokio::task::spawn_blocking(move || unchecked.check());
+    tokio::select! {
+        checked = checking => checked.expect("it neither panics nor is aborted"),
+        never = report_progress(settings) => match never {},
+    }
+}
+
+async fn report_progress(settings: Settings) -> Infallible {
+    tokio::time::sleep(LISTEN_AFTER).await;
+    let progress = StartProgress::default();
+    progress.set("looking up the names in the settings");
+    tokio::select! {
+        never = progress.log() => never,
+        Some(()) = answer_probes(settings, progress.clone()) => pending().await,
+    }
+}
+
+/// `None` if it cannot listen. The start reports the reason later.
+async fn answer_probes(settings: Settings, progress: StartProgress) -> Option<()> {
+    let address: SocketAddr = match &settings.http_addr {
+        Some(text) => text.parse().ok()?,
+        None => (Ipv4Addr::LOCALHOST, HTTP_PORT).into(),
+    };
+    let options = HttpOptions {
+        host_names: settings.host_names.unwrap_or_default(),
+        require_credentials: true,
+        tls: Certificate::new().and_then(|certificate| certificate.acceptor()).ok(),
+        ..HttpOptions::default()
+    };
+    let admission = Admission::new(AdmissionLimits { requests_max: 64, bytes_max: 1 << 20 });
+    let backend = Rc::new(NodeBackend::new(progress));
+    http::serve(peer::bind(address).ok()?, backend, admission, options, pending()).await;
+    Some(())
+}

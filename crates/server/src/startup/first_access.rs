@@ -1,0 +1,79 @@
+//! Gives the user who creates a cluster the first token, and a token for the next nodes.
+
+use crate::host::data_dir::random_bytes;
+use crate::runtime::handle::NodeHandle;
+use flotilla_api::Token;
+use flotilla_node::protocol::access::{Rights, TokenHash};
+use flotilla_node::protocol::admin::{
+    AdminAction, AdminReply, AdminRequest, AdminStatus, Credentials,
+};
+use flotilla_node::protocol::request::{Reply, Request};
+use std::io;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// How long a join token works by default.
+pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
+const TIME_MAX: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Debug)]
+pub struct FirstAccess {
+    /// Of the user `admin`.
+    pub admin: Token,
+    pub join: Token,
+}
+
+impl FirstAccess {
+    /// `None` if the cluster does not accept the tokens in time. An operator can create them later.
+    pub(crate) async fn create(handle: &NodeHandle) -> Option<FirstAccess> {
+        let deadline = Instant::now() + TIME_MAX;
+        let admin = random_bytes().map(Token::new).ok()?;
+        let action = AdminAction::CreateUser {
+            name: "admin".to_owned(),
+            rights: Rights::ADMIN,
+            credentials: Credentials::Token(TokenHash(admin.sha256())),
+        };
+        repeat(handle, deadline, action).await?;
+        let join = timeout_at(deadline, new_join_token(handle)).await.ok()?.ok()?;
+        let lifetime_ms = Some(JOIN_TOKEN_LIFETIME.as_millis() as u64);
+        let action = AdminAction::CreateJoinToken {
+            token: TokenHash(join.sha256()),
+            lifetime_ms,
+            revokes_earlier: false,
+        };
+        repeat(handle, deadline, action).await?;
+        Some(FirstAccess { admin, join })
+    }
+}
+
+/// A join token that the cluster does not accept yet. A new cluster needs a moment to create its authority.
+pub(crate) async fn new_join_token(handle: &NodeHandle) -> io::Result<Token> {
+    loop {
+        if let Some(authority) =
+            handle.with_node(|node| node.control().authorities.first().cloned())
+        {
+            return Ok(Token::for_join(
+                &authority.certificate,
+                handle.with_node(|node| node.control().epoch),
+                random_bytes()?,
+            ));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Repeats a request until it is done.
+async fn repeat(handle: &NodeHandle, deadline: Instant, action: AdminAction) -> Option<()> {
+    while Instant::now() < deadline {
+        let request =
+            Request::Admin(AdminRequest { action: action.clone(), dry_run: false, token: None });
+        if let Reply::Admin(AdminReply { status: AdminStatus::Done, .. }) =
+            handle.request(request, None, TIME_MAX).await
+        {
+            return Some(());
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    None
+}

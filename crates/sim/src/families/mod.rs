@@ -1,0 +1,6 @@
+//! Runs that concentrate on one feature.
+
+pub(crate) mod keys;
+pub mod move_kill;
+pub mod moves;
+pub(crate) mod splits;

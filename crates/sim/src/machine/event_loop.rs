@@ -1,0 +1,316 @@
+//! The event loop of a simulated node, and the messages that it sends. `server::driver` does the same for a real node.
+
+use crate::clients::history::Moment;
+use crate::coverage::Capability;
+use crate::machine::network::{HostNumber, Pipe, Stream};
+use crate::world::{SimEvent, World};
+use bytes::{Bytes, BytesMut};
+use flotilla_node::node::REMOVED;
+use flotilla_node::protocol::message::Channel;
+use flotilla_node::{Event, PeerMessage, Reply};
+use flotilla_storage::disk::DiskError;
+use flotilla_storage::log::LogError;
+use flotilla_types::{GroupId, NodeId, PlantedFault};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Number of Raft messages per direction that may arrive again after a reconnect.
+const REPEATS_MAX: usize = 8;
+/// Part of a node's log line about a replica that lost entries of its log.
+const LOST_ENTRIES: &str = "has lost entries that it acknowledged";
+/// A request to remove a node can take effect for this time after it was sent.
+const REMOVAL_LATE_MAX: Duration = Duration::from_secs(10);
+
+impl World {
+    pub(crate) fn timer(&mut self, number: HostNumber) {
+        let now = self.now;
+        let host = &mut self.hosts[number];
+        let clock = host.clock;
+        let Some(running) = host.running() else { return };
+        if running.timer_scheduled > now {
+            return;
+        }
+        running.timer_scheduled = Moment(0);
+        if running.node.next_timer() > clock.now(now).instant {
+            return self.schedule_timer(number);
+        }
+        if !running.turn_scheduled {
+            running.turn_scheduled = true;
+            self.turn(number);
+        }
+    }
+
+    fn schedule_timer(&mut self, number: HostNumber) {
+        let now = self.now;
+        let host = &mut self.hosts[number];
+        let (clock, incarnation) = (host.clock, host.incarnation);
+        let Some(running) = host.running() else { return };
+        // An event that wakes an idle node makes the timer earlier.
+        let at = clock.when(running.node.next_timer()).max(Moment(now.0 + 1));
+        if now < running.timer_scheduled && running.timer_scheduled <= at {
+            return;
+        }
+        running.timer_scheduled = at;
+        self.queue.push(at, SimEvent::Timer(number, incarnation));
+    }
+
+    /// One turn of a node's loop: the node handles all waiting events, then its effects are carried out.
+    pub(crate) fn turn(&mut self, number: HostNumber) {
+        let host = &mut self.hosts[number];
+        let incarnation = host.incarnation;
+        if host.paused_until > self.now {
+            return self.queue.push(host.paused_until, SimEvent::Turn(number, incarnation));
+        }
+        let now = host.clock.now(self.now);
+        let Some(running) = host.running() else { return };
+        running.turn_scheduled = false;
+        let count = running.inbox.len();
+        for event in running.inbox.drain(..) {
+            running.node.handle(event, now);
+        }
+        // As in the server, waiting events come first: after a pause, a heartbeat may be among them.
+        if running.node.next_timer() <= now.instant {
+            running.node.handle(Event::Timer, now);
+        }
+        let effects = running.node.flush(now);
+        let led: Vec<_> = running.node.leaderships().collect();
+        let stats = *running.node.stats();
+        let was = std::mem::replace(&mut running.elections_won, stats.elections_won);
+        let scrubs_were = std::mem::replace(&mut running.scrubs_whole, stats.scrubs_whole);
+        self.trace.note(self.now, "turn", &[number as u64, count as u64], || {
+            format!("n{}: {count} events", number + 1)
+        });
+        self.trace_groups(number);
+        self.watch_turn(number);
+        for (key, term) in led {
+            if let Err(violation) = self.leaders.observe(key.group, term, key.replica) {
+                self.note_violation(violation);
+            }
+        }
+        for _ in was..stats.elections_won {
+            self.coverage.capability(Capability::Election, self.now);
+        }
+        for _ in scrubs_were..stats.scrubs_whole {
+            self.coverage.capability(Capability::Scrub, self.now);
+        }
+        let is_planted = self.scenario.plant.is_some_and(PlantedFault::is_to_be_healed);
+        let is_damaged = self.hosts.iter().any(|host| !host.flipped_rows.is_empty());
+        if !is_planted && !is_damaged && stats.scrub_differing + stats.scrub_damage > 0 {
+            self.fail("scrub", format!("n{} found that rows differ, or are damaged", number + 1));
+        }
+        if let Some(peers) = effects.peers {
+            let numbered = peers
+                .linked
+                .into_iter()
+                .filter_map(|(node, peer)| Some((node, self.host_at(&peer.address)?)))
+                .collect();
+            let is_removed = |other: &HostNumber| {
+                self.network
+                    .peer_of(number, *other)
+                    .is_some_and(|node| peers.removed.contains(&node))
+            };
+            let ending: Vec<HostNumber> = (0..self.hosts.len()).filter(is_removed).collect();
+            if let Some(running) = self.hosts[number].running() {
+                (running.peers, running.removed) = (numbered, peers.removed);
+            }
+            for other in ending {
+                self.close_end(number, other, false);
+            }
+        }
+        for notice in effects.notices {
+            // The node replaces such a replica. That must not hide the loss.
+            if notice.line.contains(LOST_ENTRIES) {
+                self.fail("log", format!("n{}: {}", number + 1, notice.line));
+            }
+            self.trace.note(self.now, "notice", &[number as u64], || {
+                format!("n{}: {notice:?}", number + 1)
+            });
+        }
+        self.send_all(number, effects.messages);
+        for (ticket, reply) in effects.replies {
+            let after = Duration::from_micros(self.rng.clients.between(20, 400));
+            self.schedule(after, SimEvent::Replied(ticket.0, Box::new(reply)));
+        }
+        for job in effects.reads {
+            // Some reads run immediately, others on another thread.
+            let after = Duration::from_micros(if self.rng.machines.chance(1, 2) {
+                0
+            } else {
+                self.rng.machines.below(1_000)
+            });
+            self.schedule(after, SimEvent::Read(number, incarnation, Box::new(job)));
+        }
+        for job in effects.scans {
+            let after = Duration::from_micros(self.rng.machines.below(2_000));
+            self.schedule(after, SimEvent::Scan(number, incarnation, Box::new(job)));
+        }
+        if let Some(running) = self.hosts[number].running() {
+            running.log_queue.extend(effects.log);
+            running.store_queue.extend(effects.store);
+        }
+        self.check_log_queue(number);
+        self.begin_log_job(number);
+        self.begin_store_job(number);
+        if let Some(reason) = effects.fatal {
+            self.stopped(number, &reason);
+        } else {
+            self.schedule_timer(number);
+        }
+    }
+
+    /// Adds changes of a node's groups to the trace, if it is kept.
+    fn trace_groups(&mut self, number: HostNumber) {
+        if !self.trace.has_lines() {
+            return;
+        }
+        let Some(running) = self.hosts[number].running() else { return };
+        let views: Vec<_> = running.node.inspect().collect();
+        for view in views {
+            let (voters, outgoing) = (
+                view.membership.voters.keys().collect::<Vec<_>>(),
+                view.membership.outgoing.keys().collect::<Vec<_>>(),
+            );
+            let learners = view.membership.learners.keys().collect::<Vec<_>>();
+            let text = format!(
+                "n{} {}/{} {:?} in {} of {:?}, voters {voters:?} out {outgoing:?} learners {learners:?}",
+                number + 1,
+                view.group,
+                view.replica,
+                view.role,
+                view.term,
+                view.leader
+            );
+            if self.shown.get(&(number, view.group)) != Some(&text) {
+                self.trace.add_line(
+                    self.now,
+                    &format!("group {text} (applied {}, commit {})", view.applied, view.commit),
+                );
+                self.shown.insert((number, view.group), text);
+            }
+        }
+    }
+
+    /// A node has stopped itself.
+    fn stopped(&mut self, number: HostNumber, reason: &str) {
+        self.trace
+            .note(self.now, "stopped", &[number as u64], || format!("n{}: {reason}", number + 1));
+        if reason.starts_with(REMOVED)
+            && let Some(asked) = self.hosts[number].removal_requested
+        {
+            // The machine becomes a new node with the same name. A late request can still remove it.
+            self.hosts[number].removal_requested =
+                Some(asked).filter(|asked| self.now.since(*asked) < REMOVAL_LATE_MAX);
+            self.coverage.capability(Capability::Removal, self.now);
+            self.kill(number, false);
+            self.empty_data_dir(number);
+            let after = Duration::from_millis(self.rng.machines.between(100, 3_000));
+            return self.schedule(after, SimEvent::Start(number, self.hosts[number].incarnation));
+        }
+        self.fail("stop", format!("n{} stopped: {reason}", number + 1));
+    }
+
+    /// The log failed. The simulation injects only failures of directory syncs.
+    pub(crate) fn log_failed(&mut self, number: HostNumber, error: &LogError) {
+        match error {
+            LogError::Disk(DiskError::Io { attempted: "sync directory", .. }) => {
+                self.die_before_sync_dir(number)
+            }
+            error => self.stopped(number, &format!("the log failed: {error}")),
+        }
+    }
+
+    pub(crate) fn host_at(&self, address: &str) -> Option<HostNumber> {
+        let name = address.split(':').next()?;
+        self.hosts.iter().position(|host| host.name == name)
+    }
+
+    pub(crate) fn send_all(&mut self, number: HostNumber, messages: Vec<(NodeId, PeerMessage)>) {
+        let mut frames: BTreeMap<(HostNumber, Stream), BytesMut> = BTreeMap::new();
+        let mut larges: Vec<(Pipe, Option<GroupId>, Bytes)> = Vec::new();
+        for (node, message) in messages {
+            self.watch_message(&message);
+            let Some(to) = (0..self.hosts.len())
+                .find(|to| *to != number && self.network.peer_of(number, *to) == Some(node))
+            else {
+                continue;
+            };
+            let carries_data = match &message {
+                PeerMessage::Raft { group, message } => {
+                    (message.entry_count() > 0).then_some(*group)
+                }
+                PeerMessage::SnapshotChunk { group, .. } => Some(*group),
+                PeerMessage::ControlCopy(_) => Some(GroupId::CONTROL),
+                _ => None,
+            };
+            match &mut self.last_messages {
+                Some((host, 0)) if *host == number => break,
+                Some((host, left)) if *host == number => {
+                    *left -= usize::from(
+                        carries_data.is_some()
+                            || matches!(
+                                message,
+                                PeerMessage::Forward(_) | PeerMessage::Reply { .. }
+                            ),
+                    );
+                }
+                _ => {}
+            }
+            if carries_data.is_some_and(|group| self.isolated == Some((group, to))) {
+                continue;
+            }
+            let raft = if let PeerMessage::Raft { group, message } = &message {
+                Some((*group, message))
+            } else {
+                None
+            };
+            if let Some((group, raft)) = raft
+                && self.loss.0 > self.now
+                && self.rng.network.below(1_000) < self.loss.1
+            {
+                // It is lost on the way, or the link is full. In that case the link reports it.
+                if raft.entry_count() > 0 && self.rng.network.chance(1, 2) {
+                    self.deliver(number, Event::AppendUnsent { group, to: raft.to() });
+                }
+                continue;
+            }
+            let is_raft = raft.is_some();
+            if let PeerMessage::Reply { reply, .. } = &message
+                && !matches!(reply, Reply::Failed(_))
+            {
+                self.coverage.capability(Capability::Forward, self.now);
+            }
+            let ordered_by = message.ordered_by();
+            let large = Pipe { from: number, to, stream: Stream::Large };
+            let is_large = message.encoded_bytes_about() > self.scenario.small_bytes_max
+                || ordered_by.is_some_and(|group| {
+                    self.network.holds(large, group)
+                        || larges.iter().any(|(pipe, of, _)| (*pipe, *of) == (large, ordered_by))
+                });
+            let mut apart = BytesMut::new();
+            let frame = match message.channel() {
+                Channel::Bulk => frames.entry((to, Stream::Bulk)).or_default(),
+                Channel::Main if is_large => &mut apart,
+                Channel::Main => frames.entry((to, Stream::Main)).or_default(),
+            };
+            let start = frame.len();
+            frame.reserve(message.encoded_bytes_about());
+            message.encode(frame);
+            if is_raft && self.rng.network.chance(1, 64) {
+                let repeats = self.repeats.entry((number, to)).or_default();
+                repeats.push_back(Bytes::copy_from_slice(&frame[start..]));
+                if repeats.len() > REPEATS_MAX {
+                    repeats.pop_front();
+                }
+            }
+            if !apart.is_empty() {
+                larges.push((large, ordered_by, apart.freeze()));
+            }
+        }
+        for ((to, stream), frame) in frames {
+            self.send(Pipe { from: number, to, stream }, None, frame.freeze());
+        }
+        for (pipe, group, frame) in larges {
+            self.send(pipe, group, frame);
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Simulated machines, and the network between them.
+
+pub mod clock;
+pub(crate) mod event_loop;
+pub mod host;
+pub(crate) mod links;
+pub mod network;
+pub(crate) mod startup;
+pub(crate) mod threads;

@@ -1,0 +1,329 @@
+//! The log thread, the apply thread and the reads of a simulated node. Each job takes simulated time, and its result returns as an
+//! event.
+
+use crate::checkers::Violation;
+use crate::coverage::Capability;
+use crate::machine::network::HostNumber;
+use crate::scenario::Family;
+use crate::scenario::Scenario;
+use crate::verdict;
+use crate::world::{SimEvent, World};
+use flotilla_node::state_machine::ReplicaState;
+use flotilla_node::turn::effect::RangeJob;
+use flotilla_node::{
+    Event, PeerMessage, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read,
+};
+use flotilla_storage::log::LogRecord;
+use flotilla_storage::store::simulated::InjectedFault;
+use flotilla_storage::store::{StateStore, layout};
+use flotilla_types::{EntryKind, PlantedFault, ReplicaKey};
+use std::time::Duration;
+
+impl World {
+    /// A slow disk must not make the log queue grow without limit. An append or a leader's entry may exceed it.
+    pub(crate) fn check_log_queue(&mut self, number: HostNumber) {
+        let Scenario { node, workload, tellers, .. } = &self.scenario;
+        let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000)
+            + *tellers as usize * 8_000;
+        // A restore writes whole blocks, and a migration whole pages.
+        let entry_bytes_max = entry_bytes_max
+            + if matches!(self.scenario.family, Family::Feeds | Family::Split) {
+                256 << 10
+            } else {
+                0
+            };
+        let limit =
+            node.unsynced_bytes_max + entry_bytes_max.max(node.group.message_bytes_max as usize);
+        let Some(running) = self.hosts[number].running() else { return };
+        let entry_bytes = |record: &LogRecord| match record {
+            LogRecord::Entries { entries, .. } => {
+                entries.iter().map(|entry| entry.data.len()).sum()
+            }
+            _ => 0,
+        };
+        let queued: usize =
+            running.log_queue.iter().flat_map(|job| &job.batch.records).map(entry_bytes).sum();
+        if queued > limit {
+            self.fail(
+                "log queue",
+                format!(
+                    "n{} has {queued} bytes queued for the log, the limit is {limit}",
+                    number + 1
+                ),
+            );
+        }
+    }
+
+    /// Writes all waiting batches together. [`World::log_done`] syncs them.
+    pub(crate) fn begin_log_job(&mut self, number: HostNumber) {
+        let now = self.now;
+        let host = &mut self.hosts[number];
+        let (incarnation, slow) = (host.incarnation, host.slow_disk);
+        let Some(running) = host.running() else { return };
+        if running.log_busy.is_some() || running.log_queue.is_empty() {
+            return;
+        }
+        let mut busy = (0, false);
+        let mut failed = None;
+        let mut seen = Vec::new();
+        let mut written = Vec::new();
+        while let Some(job) = running.log_queue.pop_front() {
+            if self.move_kill.is_some() {
+                written.extend(job.batch.records.iter().cloned());
+            }
+            for record in &job.batch.records {
+                match record {
+                    LogRecord::Purge { .. } => seen.push(Capability::Purge),
+                    LogRecord::Entries { entries, .. }
+                        if entries.iter().any(|e| e.kind == EntryKind::Membership) =>
+                    {
+                        seen.push(Capability::Membership)
+                    }
+                    _ => {}
+                }
+            }
+            if let Err(error) = running.log.append(&job.batch) {
+                failed = Some(error);
+                break;
+            }
+            busy = (job.number, busy.1 | job.must_sync);
+        }
+        running.log_busy = Some(busy);
+        seen.into_iter().for_each(|capability| self.coverage.capability(capability, now));
+        written.iter().for_each(|record| self.watch_record(record));
+        if let Some(error) = failed {
+            return self.log_failed(number, &error);
+        }
+        let mut latency = if busy.1 {
+            Self::draw(&mut self.rng.machines, self.scenario.disk)
+        } else {
+            Duration::from_micros(5)
+        };
+        if slow.0 > now {
+            latency = (latency * slow.1 as u32).min(slow.0.since(now) + latency);
+        }
+        self.schedule(latency, SimEvent::LogDone(number, incarnation));
+    }
+
+    pub(crate) fn log_done(&mut self, number: HostNumber) {
+        let host = &mut self.hosts[number];
+        let incarnation = host.incarnation;
+        if host.paused_until > self.now {
+            return self.queue.push(host.paused_until, SimEvent::LogDone(number, incarnation));
+        }
+        let Some(running) = host.running() else { return };
+        let Some((job, must_sync)) = running.log_busy.take() else { return };
+        // With the planted bug, a node acknowledges most writes before a later sync makes them durable.
+        let skips_sync = self.scenario.plant == Some(PlantedFault::AcknowledgeBeforeSync)
+            && self.rng.machines.chance(3, 4);
+        let mut result = if must_sync && !skips_sync { running.log.sync() } else { Ok(()) };
+        if running.log_queue.is_empty() && result.is_ok() {
+            result = running.log.seal();
+        }
+        if let Err(error) = result {
+            return self.log_failed(number, &error);
+        }
+        self.deliver(number, Event::LogSynced { job });
+        self.begin_log_job(number);
+    }
+
+    pub(crate) fn begin_store_job(&mut self, number: HostNumber) {
+        let now = self.now;
+        let host = &mut self.hosts[number];
+        let (incarnation, slow) = (host.incarnation, host.slow_store);
+        let Some(running) = host.running() else { return };
+        if running.store_busy.is_some() {
+            return;
+        }
+        running.store_busy = running.store_queue.pop_front();
+        if running.store_busy.is_none() {
+            return;
+        }
+        let mut latency = Self::draw(&mut self.rng.machines, self.scenario.store);
+        if slow.0 > now {
+            latency = (latency * slow.1 as u32).min(slow.0.since(now) + latency);
+        }
+        self.schedule(latency, SimEvent::StoreDone(number, incarnation));
+    }
+
+    pub(crate) fn store_done(&mut self, number: HostNumber) {
+        let host = &mut self.hosts[number];
+        let incarnation = host.incarnation;
+        if host.paused_until > self.now {
+            return self.queue.push(host.paused_until, SimEvent::StoreDone(number, incarnation));
+        }
+        let store = host.store.clone();
+        let Some(running) = host.running() else { return };
+        let applies = matches!(running.store_busy, Some(StoreJob::Apply(_)));
+        if matches!(running.store_busy, Some(StoreJob::Persist)) {
+            running.store_busy = None;
+            self.begin_checkpoint(number);
+            return self.begin_store_job(number);
+        }
+        if matches!(running.store_busy, Some(StoreJob::FinishInstall { .. } | StoreJob::Recover(_)))
+        {
+            // They write a checkpoint themselves, after the running one.
+            self.finish_checkpoint(number);
+        }
+        let Some(running) = self.hosts[number].running() else { return };
+        // The ratio of the server. Most scenarios have small limits, which interrupt many jobs.
+        let effort_bytes_max = self.scenario.node.persist_bytes as u64 / 2;
+        for event in running.finish_store_job(effort_bytes_max) {
+            if let (true, StoreEvent::Applied(groups)) = (applies, &event) {
+                groups.iter().for_each(|group| self.observe_changes(group));
+                let replicas: Vec<ReplicaKey> = groups.iter().map(|group| group.replica).collect();
+                replicas.into_iter().for_each(|replica| self.observe_hash(&store, replica));
+            }
+            self.watch_store(&event);
+            if let StoreEvent::SnapshotInstalled { state: Some(_), .. } = &event {
+                self.coverage.capability(Capability::Snapshot, self.now);
+            }
+            self.deliver(number, Event::Store(event));
+        }
+        self.begin_store_job(number);
+    }
+
+    fn begin_checkpoint(&mut self, number: HostNumber) {
+        let host = &mut self.hosts[number];
+        let incarnation = host.incarnation;
+        let Some(running) = host.running().filter(|running| running.checkpoint.is_none()) else {
+            return;
+        };
+        if self.scenario.plant == Some(PlantedFault::AcknowledgeBeforeSync) {
+            // If the store were newer than the log, the node would not start, and the check for lost writes would not run.
+            drop(running.log.sync());
+        }
+        let applied =
+            running.checkpoint.insert(running.worker.begin_checkpoint()).applied().clone();
+        if self.scenario.plant == Some(PlantedFault::PurgeBeforeCheckpoint) {
+            self.deliver(number, Event::Store(StoreEvent::Persisted(applied)));
+        }
+        let after = Duration::from_micros(self.rng.machines.between(100, 300_000));
+        self.schedule(after, SimEvent::CheckpointDone(number, incarnation));
+    }
+
+    /// Finishes the running checkpoint. Sometimes the disk is full, and then it is repeated.
+    pub(crate) fn finish_checkpoint(&mut self, number: HostNumber) {
+        let host = &mut self.hosts[number];
+        let (incarnation, engine) = (host.incarnation, host.store.engine().clone());
+        if host.paused_until > self.now {
+            return self
+                .queue
+                .push(host.paused_until, SimEvent::CheckpointDone(number, incarnation));
+        }
+        let Some(mut checkpoint) = host.running().and_then(|running| running.checkpoint.take())
+        else {
+            return;
+        };
+        let is_full = self.rng.machines.chance(1, 8);
+        engine.fail_writes(is_full.then_some(InjectedFault::DiskFull));
+        let mut result = checkpoint.run();
+        engine.fail_writes(None);
+        if result.is_none() {
+            self.coverage.capability(Capability::CheckpointFull, self.now);
+            result = checkpoint.run();
+        }
+        if let Some(event) = result {
+            self.watch_store(&event);
+            self.deliver(number, Event::Store(event));
+        }
+    }
+
+    /// Writes all rows of a node to its simulated disk.
+    pub(crate) fn persist_store(&mut self, number: HostNumber) {
+        if let Some(mut checkpoint) =
+            self.hosts[number].running().and_then(|running| running.checkpoint.take())
+            && let Some(event) = checkpoint.run()
+        {
+            self.deliver(number, Event::Store(event));
+        }
+        self.hosts[number].store.persist().expect("no fault of the store is planned");
+    }
+
+    /// The process ends during a checkpoint, which is written completely or not at all.
+    pub(crate) fn interrupt_checkpoint(&mut self, number: HostNumber) {
+        let host = &mut self.hosts[number];
+        let Some(mut checkpoint) = host.running().and_then(|running| running.checkpoint.take())
+        else {
+            return;
+        };
+        self.coverage.capability(Capability::CheckpointCrash, self.now);
+        if self.scenario.plant == Some(PlantedFault::TornCheckpoint) {
+            host.store.engine().fail_writes(Some(InjectedFault::Torn));
+        }
+        if self.rng.machines.chance(1, 2) {
+            checkpoint.run();
+        }
+    }
+
+    /// Compares a replica's hash with the hashes of the others at the same index.
+    fn observe_hash(&mut self, store: &impl StateStore, replica: ReplicaKey) {
+        match read_state(store, replica) {
+            Ok(Some(state)) => {
+                if self.trace.has_lines() {
+                    let (applied, version, keys, hash) =
+                        (state.applied.0, state.version, state.keys, state.hash);
+                    self.trace
+                        .add_line(self.now, &format!("applied {replica} {applied}: version {version}, {keys} keys, hash {hash:016x}"));
+                }
+                if let Err(violation) =
+                    self.hashes.observe(replica.group, replica.replica, state.applied.0, state.hash)
+                    && self.ends_run(&violation)
+                {
+                    let rows = verdict::differing_rows(self, replica.group);
+                    self.note_violation(Violation {
+                        detail: format!("{}{rows}", violation.detail),
+                        ..violation
+                    });
+                }
+            }
+            Ok(None) => {}
+            Err(error) => self.fail("stores", error),
+        }
+    }
+
+    pub(crate) fn run_read(&mut self, number: HostNumber, job: Box<ReadJob>) {
+        let host = &mut self.hosts[number];
+        if host.paused_until > self.now {
+            let (at, incarnation) = (host.paused_until, host.incarnation);
+            return self.queue.push(at, SimEvent::Read(number, incarnation, job));
+        }
+        let (reply, damage) = run_read(&host.store, &job);
+        if let Some(damage) = damage {
+            self.deliver(number, Event::Store(damage));
+        }
+        match job.to {
+            ReplyTo::Local(ticket) => {
+                let after = Duration::from_micros(self.rng.clients.between(20, 400));
+                self.schedule(after, SimEvent::Replied(ticket.0, Box::new(reply)));
+            }
+            ReplyTo::Task { .. } => unreachable!("it sends no gets"),
+            ReplyTo::Peer { node, id } => {
+                self.send_all(number, vec![(node, PeerMessage::Reply { id, reply, leader: None })])
+            }
+        }
+    }
+
+    pub(crate) fn run_scan(&mut self, number: HostNumber, job: Box<RangeJob>) {
+        let host = &mut self.hosts[number];
+        if host.paused_until > self.now {
+            let (at, incarnation) = (host.paused_until, host.incarnation);
+            return self.queue.push(at, SimEvent::Scan(number, incarnation, job));
+        }
+        run_range(*job).into_iter().for_each(|event| self.deliver(number, event));
+    }
+}
+
+/// Reads a replica's state row.
+///
+/// # Errors
+/// If the row cannot be read.
+pub(crate) fn read_state(
+    store: &impl StateStore,
+    replica: ReplicaKey,
+) -> Result<Option<ReplicaState>, String> {
+    let key = layout::state_key(replica);
+    let Some(row) = store.get(&key).map_err(|error| error.to_string())? else { return Ok(None) };
+    let body = layout::verify_shared(&key, row).map_err(|error| error.to_string())?;
+    ReplicaState::decode(body).map(Some).map_err(|error| error.to_string())
+}
