@@ -104,10 +104,10 @@ fn licenses(root: &Path, target: &str) -> Result<String> {
 }
 
 fn archive(root: &Path, binary: &Path, files: &Path, name: &str) -> Result<String> {
-    let folder = files.join(name);
-    fs::create_dir_all(folder.join("man"))?;
-    strip(binary, &folder.join("flotilla"))?;
-    fs::copy(files.join(LICENSES), folder.join(LICENSES))?;
+    let directory = files.join(name);
+    fs::create_dir_all(directory.join("man"))?;
+    strip(binary, &directory.join("flotilla"))?;
+    fs::copy(files.join(LICENSES), directory.join(LICENSES))?;
     // With everything that the README links to.
     let texts = [
         "LICENSE",
@@ -119,22 +119,22 @@ fn archive(root: &Path, binary: &Path, files: &Path, name: &str) -> Result<Strin
         "deploy",
         "docs",
     ];
-    run_in(root, Command::new("cp").arg("-r").args(texts).arg(&folder))?;
-    run_in(root, Command::new(binary).args(["help", "--man-dir"]).arg(folder.join("man")))?;
+    run_in(root, Command::new("cp").arg("-r").args(texts).arg(&directory))?;
+    run_in(root, Command::new(binary).args(["help", "--man-dir"]).arg(directory.join("man")))?;
     let archive = format!("{name}.tar.gz");
     run_in(
         files,
         Command::new("tar").args(["--owner=0", "--group=0", "--sort=name", "-czf", &archive, name]),
     )?;
-    fs::remove_dir_all(folder)?;
+    fs::remove_dir_all(directory)?;
     Ok(archive)
 }
 
 fn package(root: &Path, binary: &Path, files: &Path, version: &str) -> Result<String> {
     let sources = root.join("deploy/debian");
-    let folder = files.join("package");
+    let directory = files.join("package");
     let place = |file: &str| -> Result<PathBuf> {
-        let path = folder.join(file);
+        let path = directory.join(file);
         fs::create_dir_all(path.parent().context("a directory")?)?;
         Ok(path)
     };
@@ -173,7 +173,7 @@ fn package(root: &Path, binary: &Path, files: &Path, version: &str) -> Result<St
         files,
         Command::new("dpkg-deb").args(["--build", "--root-owner-group", "package", &package]),
     )?;
-    fs::remove_dir_all(folder)?;
+    fs::remove_dir_all(directory)?;
     Ok(package)
 }
 
@@ -188,8 +188,8 @@ fn maintainer() -> String {
 
 /// An image with nothing but the binary, as an OCI archive for `podman load` and `docker load`.
 fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
-    let (folder, root) = (files.join("image"), files.join("image-root"));
-    let blobs = folder.join("blobs/sha256");
+    let (directory, root) = (files.join("image"), files.join("image-root"));
+    let blobs = directory.join("blobs/sha256");
     fs::create_dir_all(&blobs)?;
     for directory in ["tmp", "run/flotilla", "var/lib/flotilla"] {
         fs::create_dir_all(root.join(directory))?;
@@ -234,11 +234,11 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
     let index = format!(
         r#"{{"schemaVersion":2,"manifests":[{{"mediaType":"{oci}.manifest.v1+json","digest":"sha256:{manifest}","size":{manifest_bytes},"annotations":{{"org.opencontainers.image.ref.name":"flotilla:{version}","io.containerd.image.name":"docker.io/library/flotilla:{version}"}}}}]}}"#
     );
-    fs::write(folder.join("index.json"), index)?;
-    fs::write(folder.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+    fs::write(directory.join("index.json"), index)?;
+    fs::write(directory.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
     let image = format!("flotilla-{version}-image.tar");
     run_in(files, Command::new("tar").args(["--sort=name", "-cf", &image, "-C", "image", "."]))?;
-    fs::remove_dir_all(folder)?;
+    fs::remove_dir_all(directory)?;
     fs::remove_dir_all(root)?;
     Ok(image)
 }
@@ -248,9 +248,9 @@ fn strip(binary: &Path, to: &Path) -> Result<()> {
     run_in(Path::new("."), Command::new("strip").arg("-o").arg(to).arg(binary))
 }
 
-fn run_in(folder: &Path, command: &mut Command) -> Result<()> {
+fn run_in(directory: &Path, command: &mut Command) -> Result<()> {
     let status =
-        command.current_dir(folder).status().with_context(|| format!("running {command:?}"))?;
+        command.current_dir(directory).status().with_context(|| format!("running {command:?}"))?;
     if status.success() { Ok(()) } else { bail!("{command:?} failed") }
 }
 

@@ -26,9 +26,9 @@ const LOAD: [&str; 12] = [
 ];
 const TLS_LOAD: [&str; 1] = ["bench mixed -c 64 --duration 5s --keys 10000 --ca ca.pem"];
 
-/// `compile` builds the binary with more flags for the compiler. `folder` is for temporary files.
+/// `compile` builds the binary with more flags for the compiler. `directory` is for temporary files.
 pub(crate) fn build(
-    folder: &Path,
+    directory: &Path,
     compile: impl Fn(&[String]) -> Result<PathBuf>,
 ) -> Result<PathBuf> {
     let Some(profdata) = find_profdata()? else {
@@ -37,15 +37,15 @@ pub(crate) fn build(
         );
         return compile(&[]);
     };
-    let _ = fs::remove_dir_all(folder);
-    fs::create_dir_all(folder)?;
-    let binary = compile(&[format!("-Cprofile-generate={}", folder.join("raw").display())])?;
-    train(&binary, folder, "http", &LOAD)?;
+    let _ = fs::remove_dir_all(directory);
+    fs::create_dir_all(directory)?;
+    let binary = compile(&[format!("-Cprofile-generate={}", directory.join("raw").display())])?;
+    train(&binary, directory, "http", &LOAD)?;
     // This also restarts the nodes.
-    train(&binary, folder, "https", &TLS_LOAD)?;
-    fs::remove_dir_all(folder.join("data"))?;
-    output(Command::new(profdata).args(["merge", "-o", "profile", "raw"]).current_dir(folder))?;
-    compile(&[format!("-Cprofile-use={}", folder.join("profile").display())])
+    train(&binary, directory, "https", &TLS_LOAD)?;
+    fs::remove_dir_all(directory.join("data"))?;
+    output(Command::new(profdata).args(["merge", "-o", "profile", "raw"]).current_dir(directory))?;
+    compile(&[format!("-Cprofile-use={}", directory.join("profile").display())])
 }
 
 /// The one of rustup, or one on the path with the compiler's version of LLVM.
@@ -70,10 +70,10 @@ fn find_profdata() -> Result<Option<PathBuf>> {
     .find(matches))
 }
 
-fn train(binary: &Path, folder: &Path, scheme: &str, load: &[&str]) -> Result<()> {
+fn train(binary: &Path, directory: &Path, scheme: &str, load: &[&str]) -> Result<()> {
     let mut demo = Command::new(binary)
         .args(["demo", "--dir", "data"])
-        .current_dir(folder)
+        .current_dir(directory)
         .stdout(Stdio::piped())
         .spawn()?;
     let mut lines =
@@ -96,11 +96,11 @@ fn train(binary: &Path, folder: &Path, scheme: &str, load: &[&str]) -> Result<()
             Command::new(binary)
                 .args(arguments.split(' '))
                 .args(["--endpoint", urls, "--timeout", "60s"])
-                .current_dir(folder),
+                .current_dir(directory),
         )
     };
     let trained = run("cluster ca", &urls).and_then(|authority| {
-        fs::write(folder.join("ca.pem"), authority)?;
+        fs::write(directory.join("ca.pem"), authority)?;
         load.iter()
             .try_for_each(|arguments| run(arguments, &urls.replace("http", scheme)).map(drop))
     });

@@ -361,7 +361,7 @@ impl Group {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Whether [`Group::take_ready`] or [`Group::snapshots_wanted`] has something.
+    /// Whether [`Group::take_ready`] or [`Group::snapshots_needed`] has something.
     pub fn has_work(&self) -> bool {
         self.raw.has_ready() || self.raw.raft.store().has_waiting()
     }
@@ -512,7 +512,7 @@ impl Group {
 
     /// Followers that need a snapshot. Each is returned once, and again if it answers and still
     /// needs one.
-    pub fn snapshots_wanted(&mut self) -> Vec<ReplicaId> {
+    pub fn snapshots_needed(&mut self) -> Vec<ReplicaId> {
         let waiting = self.raw.raft.mut_store().take_waiting();
         if self.role() == RaftRole::Leader { waiting } else { Vec::new() }
     }

@@ -35,7 +35,7 @@ pub use config::GroupConfig;
 pub use error::{ConsensusError, ProposeError, StepError};
 pub use group::{Group, Restored};
 pub use message::{Message, MessageKind};
-pub use read::{ReadConfirm, ReadConfirmed, ReadRounds, ReadToConfirm, ResolvedRead};
+pub use read::{LeadershipChecks, ReadConfirm, ReadConfirmed, ReadToConfirm, ResolvedRead};
 pub use ready::Ready;
 pub use snapshot::SnapshotMeta;
 pub use status::{Progress, RaftRole};

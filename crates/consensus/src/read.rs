@@ -60,7 +60,7 @@ pub struct ReadConfirmed {
 }
 
 /// The open rounds of one node. Answers may arrive in any order or get lost.
-pub struct ReadRounds {
+pub struct LeadershipChecks {
     node: NodeId,
     /// The round at position `i` has the id `first_round + i`.
     rounds: VecDeque<Round>,
@@ -101,22 +101,22 @@ const VOTERS_MAX: usize = 64;
 /// Most rounds are answered within this time.
 const RECENT: Duration = Duration::from_millis(20);
 
-impl ReadRounds {
-    pub fn new(node: NodeId) -> ReadRounds {
-        ReadRounds { node, rounds: VecDeque::new(), first_round: 1, spare: Vec::new() }
+impl LeadershipChecks {
+    pub fn new(node: NodeId) -> LeadershipChecks {
+        LeadershipChecks { node, rounds: VecDeque::new(), first_round: 1, spare: Vec::new() }
     }
 
     /// Sets the id of the first round. A restarted process must not reuse ids, because answers to
     /// the earlier process may still be in flight.
     #[must_use]
-    pub fn starting_at(mut self, first_round: u64) -> ReadRounds {
+    pub fn starting_at(mut self, first_round: u64) -> LeadershipChecks {
         assert!(self.rounds.is_empty(), "a round has already begun");
         self.first_round = first_round;
         self
     }
 
     /// Begins a round for `reads` and returns its id. Groups whose quorum is this node alone are
-    /// resolved immediately. For the others, the caller sends the [`ReadRounds::questions`].
+    /// resolved immediately. For the others, the caller sends the [`LeadershipChecks::questions`].
     pub fn begin<'a>(
         &mut self,
         now: Instant,

@@ -4,4 +4,4 @@ mod cluster;
 mod faults;
 mod flow;
 mod golden;
-mod read_rounds;
+mod leadership_checks;

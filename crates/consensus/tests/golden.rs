@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, Disk, member};
 use bytes::Bytes;
-use flotilla_consensus::{ReadConfirm, ReadRounds, ReadToConfirm, ResolvedRead};
+use flotilla_consensus::{LeadershipChecks, ReadConfirm, ReadToConfirm, ResolvedRead};
 use flotilla_types::{GroupId, Instant, LogIndex, MemberStep, MembershipChange, NodeId, ReplicaId};
 use goldenscript::{Command, Context};
 use std::error::Error;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// Runs the commands of one script.
 struct Runner {
     cluster: Cluster,
-    rounds: ReadRounds,
+    rounds: LeadershipChecks,
     /// The requests of the last round.
     requests: Vec<(NodeId, ReadConfirm)>,
 }
@@ -33,7 +33,7 @@ fn scripts() {
     for script in scripts {
         let mut runner = Runner {
             cluster: Cluster::default(),
-            rounds: ReadRounds::new(NodeId(101)),
+            rounds: LeadershipChecks::new(NodeId(101)),
             requests: Vec::new(),
         };
         goldenscript::run(&mut runner, &script)

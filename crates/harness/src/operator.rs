@@ -104,9 +104,9 @@ impl Operator {
         let is_balanced = |view: &ClusterStatus| {
             let is_even =
                 |count| spread(view, count).is_some_and(|(fewest, most)| most - fewest <= 1);
-            let has_damage = view
-                .members()
-                .any(|node| matches!(node.unfit.as_deref(), Some("damaged-store" | "stuck-store")));
+            let has_damage = view.members().any(|node| {
+                matches!(node.degraded.as_deref(), Some("damaged-store" | "stuck-store"))
+            });
             view.members().count() == nodes
                 && view.is_settled()
                 && is_even(|node| node.replicas)

@@ -13,9 +13,9 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 #[tokio::test]
 #[ignore = "needs root and e2fsprogs"]
 async fn reads_and_deletes_of_a_pipeline_do_not_fail_with_its_puts() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let mount_point = folder.path().join("disk");
-    let _disk = LoopDisk::create(&folder.path().join("image"), &mount_point, 256 << 20)
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mount_point = directory.path().join("disk");
+    let _disk = LoopDisk::create(&directory.path().join("image"), &mount_point, 256 << 20)
         .expect("a file system");
     let addresses = free_addresses(3, None).expect("free ports");
     let spec = NodeSpec {

@@ -2,7 +2,7 @@
 //!
 //! Jobs of 1, 8 and 64 mutations of one replica (values of 100 bytes, keys drawn from 100,000), then
 //! 64 replicas with one mutation each. CPU time of this thread and of the whole process (the engine's
-//! own threads included), from /proc; the store lies in a temporary folder.
+//! own threads included), from /proc; the store lies in a temporary directory.
 #![expect(clippy::disallowed_methods, reason = "a bench measures")]
 #![expect(clippy::unwrap_used, reason = "a measurement ends when it cannot go on")]
 
@@ -40,8 +40,8 @@ fn key(number: u64) -> Key {
 }
 
 fn run(name: &str, replicas: usize, mutations_each: usize) {
-    let folder = tempfile::tempdir().unwrap();
-    let store = EngineStore::open(folder.path(), EngineOptions::default()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let store = EngineStore::open(directory.path(), EngineOptions::default()).unwrap();
     let (mut applier, _) = Applier::open(store, StateMachineFaults::default()).unwrap();
     let members = (1..4).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) });
     let membership = Membership::of_voters(members);
@@ -65,7 +65,7 @@ fn run(name: &str, replicas: usize, mutations_each: usize) {
                     replica: replica(number),
                     entries: vec![entry],
                     memberships: vec![],
-                    answers_wanted: true,
+                    needs_answers: true,
                 }
             })
             .collect()

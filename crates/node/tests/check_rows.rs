@@ -62,7 +62,7 @@ fn rows() -> Rows {
         replica,
         entries,
         memberships: vec![],
-        answers_wanted: false,
+        needs_answers: false,
     };
     applier.apply(vec![group(REPLICA, vec![fill(1), after]), group(gone, vec![fill(1)])]).unwrap();
     applier.destroy(gone).unwrap();

@@ -51,14 +51,14 @@ impl Group {
     }
 
     /// Returns the step, if there was one.
-    fn step(&mut self, wanted: &GroupRecord, is_up: &dyn Fn(NodeId) -> bool) -> Option<Step> {
+    fn step(&mut self, desired: &GroupRecord, is_up: &dyn Fn(NodeId) -> bool) -> Option<Step> {
         if !self.settle_down(is_up) {
             return None;
         }
         let (membership, with_data) = (&self.membership, &self.with_data);
         let caught_up =
             |r: ReplicaId| with_data.contains(&r) && membership.node_of(r).is_some_and(is_up);
-        let step = next_step(wanted, membership, self.leader, caught_up, |_| true, false)?;
+        let step = next_step(desired, membership, self.leader, caught_up, |_| true, false)?;
         match &step {
             Step::TransferLeadership(to) => {
                 assert!(
@@ -68,18 +68,18 @@ impl Group {
                 self.leader = *to;
                 self.term = Term(self.term.0 + 1);
             }
-            Step::LeaveJoint => self.change(&MembershipChange::leave_joint(), wanted),
-            Step::Propose(change) => self.change(change, wanted),
+            Step::LeaveJoint => self.change(&MembershipChange::leave_joint(), desired),
+            Step::Propose(change) => self.change(change, desired),
         }
         Some(step)
     }
 
-    fn change(&mut self, change: &MembershipChange, wanted: &GroupRecord) {
+    fn change(&mut self, change: &MembershipChange, desired: &GroupRecord) {
         let before = self.membership.clone();
         self.membership = before.after(change);
         let now = &self.membership;
         assert!(
-            now.voters.len() >= before.voters.len().min(wanted.voters.len()),
+            now.voters.len() >= before.voters.len().min(desired.voters.len()),
             "{before:?} to {now:?}: too few voters"
         );
         assert!(
@@ -502,8 +502,8 @@ impl goldenscript::Runner for Script {
 
 #[test]
 fn scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/testscripts/placement");
-    let mut paths: Vec<_> = std::fs::read_dir(folder)
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/testscripts/placement");
+    let mut paths: Vec<_> = std::fs::read_dir(directory)
         .expect("the scripts are there")
         .map(|e| e.expect("readable").path())
         .collect();

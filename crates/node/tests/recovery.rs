@@ -77,12 +77,7 @@ fn applied(of: ReplicaKey, count: u64) -> Applier<SimulatedStore> {
     applier.create(of, ReplicaState::new(three)).unwrap();
     let entries = (1..=count).map(put).collect();
     applier
-        .apply(vec![GroupApply {
-            replica: of,
-            entries,
-            memberships: vec![],
-            answers_wanted: false,
-        }])
+        .apply(vec![GroupApply { replica: of, entries, memberships: vec![], needs_answers: false }])
         .unwrap();
     applier
 }
@@ -148,7 +143,7 @@ fn last_replica_becomes_only_voter_with_its_whole_log() {
             replica: new,
             entries,
             memberships: vec![],
-            answers_wanted: false,
+            needs_answers: false,
         }])
         .unwrap();
     let newer = replica(1, 2 << 20);
@@ -192,7 +187,7 @@ fn replica_with_damaged_row_continues_without_later_writes() {
         replica: old,
         entries: vec![put(7), again(8)],
         memberships: vec![],
-        answers_wanted: false,
+        needs_answers: false,
     };
     let applied = applier.apply(vec![write]).unwrap();
     assert!(applied[0].stopped.is_some(), "the write needs the row");
@@ -265,7 +260,7 @@ fn source_takes_released_slots_back_with_unused_versions() {
             replica: new,
             entries,
             memberships: vec![],
-            answers_wanted: false,
+            needs_answers: false,
         }])
         .unwrap();
     assert!(undone[0].ownership.owns(&key(1)) && undone[0].changes.is_none(), "watches start over");

@@ -46,7 +46,7 @@ fn fill<S: StateStore>(store: S, keys: &BTreeMap<Vec<u8>, usize>) -> Applier<S> 
             replica: shard(number),
             entries,
             memberships: vec![],
-            answers_wanted: false,
+            needs_answers: false,
         };
         applier.apply(vec![group]).unwrap();
     }
@@ -140,12 +140,13 @@ proptest! {
 
 #[test]
 fn real_store_behaves_like_simulated_store() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let mut rng = Rng::new(7);
     let keys: BTreeMap<Vec<u8>, usize> = (0..2_000)
         .map(|_| (format!("key{}", rng.below(9_999)).into_bytes(), rng.below(3) as usize))
         .collect();
-    let applier = fill(EngineStore::open(folder.path(), EngineOptions::default()).unwrap(), &keys);
+    let applier =
+        fill(EngineStore::open(directory.path(), EngineOptions::default()).unwrap(), &keys);
     for (prefix, reverse) in [(&b""[..], false), (b"key1", true), (b"key", true)] {
         let ask = ask(KeyRange::of_prefix(prefix), (101, 50_000), reverse);
         assert_eq!(pages(applier.store(), ask.clone()), expected(&keys, &ask));
@@ -219,7 +220,7 @@ fn expired_keys_are_skipped() {
             data: batch.finish(Timestamp(clock)),
         }];
         let group =
-            GroupApply { replica: shard(0), entries, memberships: vec![], answers_wanted: false };
+            GroupApply { replica: shard(0), entries, memberships: vec![], needs_answers: false };
         applier.apply(vec![group]).unwrap();
         let ask = ask(KeyRange::default(), (9, 1 << 20), false);
         let (chunk, _) = run_scan(&job(applier.store(), &ask, 0..SHARDS)).unwrap();

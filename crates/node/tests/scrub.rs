@@ -63,7 +63,7 @@ fn apply<S: StateStore>(
         replica,
         entries,
         memberships: vec![],
-        answers_wanted: true,
+        needs_answers: true,
     };
     applier.apply(groups.into_iter().map(group).collect()).unwrap()
 }
@@ -114,8 +114,8 @@ fn view_is_at_the_mark_in_any_job() {
     apply(&mut among_others, vec![(before, others()), (key, entries()), (behind, others())]);
     assert_eq!(read(&mut among_others, key, 1 << 20), (alone.clone(), 1));
 
-    let folder = tempfile::tempdir().unwrap();
-    let engine = EngineStore::open(folder.path(), EngineOptions::default()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let engine = EngineStore::open(directory.path(), EngineOptions::default()).unwrap();
     assert_eq!((hash_on(SimulatedStore::new()), hash_on(engine)), (alone.clone(), alone));
 }
 

@@ -9,7 +9,7 @@ use flotilla_node::protocol::request::NodeProfile;
 use flotilla_node::protocol::transaction::{Part, Step};
 use flotilla_node::state_machine::read::key;
 use flotilla_node::state_machine::{
-    Applier, ApplyError, CHECKPOINT_EVERY, ChunkError, ENTRY_KEYS_MAX, GroupApplied, GroupApply,
+    Applier, ApplyError, ChunkError, DIGEST_EVERY, ENTRY_KEYS_MAX, GroupApplied, GroupApply,
     InstallError, MutationBatch, RETENTION_MS, ReplicaState, SnapshotReader, StateMachineFaults,
     StopReason,
 };
@@ -102,7 +102,7 @@ fn job(replica: ReplicaKey, entries: &[Entry]) -> Vec<GroupApply> {
         replica,
         entries: entries.to_vec(),
         memberships: vec![],
-        answers_wanted: true,
+        needs_answers: true,
     }]
 }
 
@@ -397,7 +397,7 @@ fn comparable(state: &ReplicaState) -> ReplicaState {
 
 #[test]
 fn real_store_behaves_like_simulated_store() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let (a, b, mut rng) = (replica(3, 1), replica(4, 2), Rng::new(7));
     let ops: Vec<Vec<Op>> = (0..60)
         .map(|_| {
@@ -413,7 +413,7 @@ fn real_store_behaves_like_simulated_store() {
             (0..rng.below(4)).map(|_| op(&mut rng)).collect()
         })
         .collect();
-    let open = || EngineStore::open(folder.path(), EngineOptions::default()).unwrap();
+    let open = || EngineStore::open(directory.path(), EngineOptions::default()).unwrap();
     let mut applier = fresh(open(), a);
     apply_in_jobs(&mut applier, a, &ops[..30], &mut rng);
     persist(&applier);
@@ -868,17 +868,17 @@ fn transaction_does_not_depend_on_which_values_are_in_memory() {
 #[test]
 fn checkpoint_has_digest_of_its_index() {
     let entries: Vec<Entry> =
-        (1..=2 * CHECKPOINT_EVERY + 9).map(|i| put(i, (i % 5) as u8, 1)).collect();
+        (1..=2 * DIGEST_EVERY + 9).map(|i| put(i, (i % 5) as u8, 1)).collect();
     let a = replica(1, 1);
     let (mut at_once, mut one_by_one) =
         (fresh(SimulatedStore::new(), a), fresh(SimulatedStore::new(), a));
-    let last = apply_one(&mut at_once, a, &entries).checkpoint.unwrap();
+    let last = apply_one(&mut at_once, a, &entries).marked_digest.unwrap();
     let seen: Vec<_> = entries
         .iter()
-        .filter_map(|e| apply_one(&mut one_by_one, a, std::slice::from_ref(e)).checkpoint)
+        .filter_map(|e| apply_one(&mut one_by_one, a, std::slice::from_ref(e)).marked_digest)
         .collect();
     assert_eq!((seen.len(), seen[1]), (2, last));
-    assert_eq!(last.0, LogIndex(2 * CHECKPOINT_EVERY));
+    assert_eq!(last.0, LogIndex(2 * DIGEST_EVERY));
     assert_eq!(at_once.state(a), one_by_one.state(a));
 }
 

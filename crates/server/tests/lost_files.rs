@@ -24,8 +24,9 @@ fn expect_exit(choose: impl FnOnce(&Path) -> PathBuf, harm: fn(&Path)) {
     });
 }
 
-fn last_file(folder: &Path, suffix: &str) -> PathBuf {
-    let paths = fs::read_dir(folder).expect("a directory").map(|file| file.expect("a file").path());
+fn last_file(directory: &Path, suffix: &str) -> PathBuf {
+    let paths =
+        fs::read_dir(directory).expect("a directory").map(|file| file.expect("a file").path());
     paths.filter(|path| path.to_string_lossy().ends_with(suffix)).max().expect("such a file")
 }
 

@@ -12,7 +12,7 @@
 
 pub mod campaign;
 pub mod checkers;
-mod clients;
+pub mod clients;
 pub mod coverage;
 pub mod families;
 mod feeds;

@@ -440,7 +440,7 @@ fn member_problems(world: &World, control: &ControlState) -> Vec<String> {
         let mut counts: BTreeMap<NodeId, usize> = members.iter().map(|node| (*node, 0)).collect();
         let shards = control.groups.iter().filter(|(group, _)| **group != GroupId::CONTROL);
         shards
-            .flat_map(|(_, record)| record.wanted())
+            .flat_map(|(_, record)| record.desired())
             .for_each(|member| *counts.entry(member.node).or_default() += 1);
         let (least, most) = (
             counts.values().min().copied().unwrap_or(0),

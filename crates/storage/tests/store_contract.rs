@@ -93,8 +93,8 @@ fn simulated_store_fulfils_the_contract() {
 
 #[test]
 fn engine_fulfils_the_contract_and_can_be_reopened() {
-    let folder = tempfile::tempdir().unwrap();
-    let open = || EngineStore::open(folder.path(), EngineOptions::default());
+    let directory = tempfile::tempdir().unwrap();
+    let open = || EngineStore::open(directory.path(), EngineOptions::default());
     let store = open().unwrap();
     check_contract(&store);
     assert!(matches!(open(), Err(StoreError::Locked(_))), "only one process can open the store");
@@ -129,12 +129,12 @@ fn crash_keeps_a_prefix_that_includes_all_persisted_batches() {
 /// Each checkpoint adds a run of tables to level 0. The engine cannot store more than 255.
 #[test]
 fn many_checkpoints_are_merged() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let row = |key: &str, value: u32| RowWrite {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: Some(value.to_string().into()),
     };
-    let store = EngineStore::open(folder.path(), EngineOptions::default()).unwrap();
+    let store = EngineStore::open(directory.path(), EngineOptions::default()).unwrap();
     for number in 0..300 {
         store
             .write_sorted(
@@ -144,7 +144,7 @@ fn many_checkpoints_are_merged() {
             .unwrap();
     }
     drop(store);
-    let store = EngineStore::open(folder.path(), EngineOptions::default()).unwrap();
+    let store = EngineStore::open(directory.path(), EngineOptions::default()).unwrap();
     assert_eq!(store.get(b"c").unwrap().as_deref(), Some(&b"299"[..]));
     let mut count = 0;
     let mut visit = |_: &[u8], _: &[u8]| {

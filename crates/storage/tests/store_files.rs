@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-fn open(folder: &Path) -> Result<EngineStore, StoreError> {
-    EngineStore::open(folder, EngineOptions::default())
+fn open(directory: &Path) -> Result<EngineStore, StoreError> {
+    EngineStore::open(directory, EngineOptions::default())
 }
 
 fn write(store: &EngineStore, rows: impl IntoIterator<Item = (String, Option<Vec<u8>>)>) {
@@ -38,16 +38,16 @@ fn rows(view: &impl StoreView) -> BTreeMap<Vec<u8>, Vec<u8>> {
     rows
 }
 
-/// Some files are in `folder` itself, the tables in a directory.
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let list = |folder: &Path| {
-        std::fs::read_dir(folder)
+/// Some files are in `directory` itself, the tables in a directory.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let list = |directory: &Path| {
+        std::fs::read_dir(directory)
             .expect("a directory")
             .map(|entry| entry.expect("an entry").path())
             .collect::<Vec<_>>()
     };
-    let mut files = list(folder);
-    files.extend(list(&folder.join("tables")));
+    let mut files = list(directory);
+    files.extend(list(&directory.join("tables")));
     files.retain(|file| {
         file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
     });
@@ -56,19 +56,19 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn flipped_bits_are_found_in_all_files() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = open(folder.path()).expect("a new store");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let store = open(directory.path()).expect("a new store");
     for round in 0..3 {
         write(&store, (0..500).map(|at| (format!("{at:03}"), Some(vec![round; 100]))));
     }
     drop(store);
     // This removes old lists of tables.
-    drop(open(folder.path()).expect("a store"));
-    let is_damaged = || match open(folder.path()) {
+    drop(open(directory.path()).expect("a store"));
+    let is_damaged = || match open(directory.path()) {
         Ok(store) => store.verify(&mut Silent).is_err(),
         Err(error) => matches!(error, StoreError::Damaged(_) | StoreError::Format(_)),
     };
-    let (mut rng, files) = (Rng::new(11), files(folder.path()));
+    let (mut rng, files) = (Rng::new(11), files(directory.path()));
     assert!(files.len() >= 5, "{files:?}");
     for file in files {
         let content = std::fs::read(&file).expect("a readable file");
@@ -91,30 +91,30 @@ fn flipped_bits_are_found_in_all_files() {
 
 #[test]
 fn missing_files_are_damage() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    write(&open(folder.path()).expect("a new store"), [("key".to_owned(), Some(vec![1]))]);
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    write(&open(directory.path()).expect("a new store"), [("key".to_owned(), Some(vec![1]))]);
     // This removes old lists of tables.
-    drop(open(folder.path()).expect("a store"));
-    for file in files(folder.path()) {
-        let moved = folder.path().with_extension("moved");
+    drop(open(directory.path()).expect("a store"));
+    for file in files(directory.path()) {
+        let moved = directory.path().with_extension("moved");
         std::fs::rename(&file, &moved).expect("a writable directory");
         assert!(
-            matches!(open(folder.path()).map(drop), Err(StoreError::Damaged(_))),
+            matches!(open(directory.path()).map(drop), Err(StoreError::Damaged(_))),
             "{}",
             file.display()
         );
         std::fs::rename(&moved, &file).expect("a writable directory");
     }
-    assert_eq!(rows(&open(folder.path()).expect("a store").view().expect("a view")).len(), 1);
+    assert_eq!(rows(&open(directory.path()).expect("a store").view().expect("a view")).len(), 1);
 }
 
 /// Writes after a restart must be newer than those before it, also for merges. A view keeps its rows meanwhile.
 #[test]
 fn newest_rows_survive_restarts_and_merges() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let (mut expected, mut rng) = (BTreeMap::new(), Rng::new(3));
     for round in 0..12u8 {
-        let store = open(folder.path()).expect("a store");
+        let store = open(directory.path()).expect("a store");
         let view = store.view().expect("a view");
         assert_eq!(rows(&view), expected, "round {round}");
         let before = expected.clone();
@@ -141,12 +141,12 @@ fn newest_rows_survive_restarts_and_merges() {
 /// With the only replica of a shard, a node cannot replace its damaged data. It must continue with the rest.
 #[test]
 fn damaged_table_does_not_end_writes() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = open(folder.path()).expect("a new store");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let store = open(directory.path()).expect("a new store");
     let mut rng = Rng::new(1);
     let mut noise = || (0..125).flat_map(|_| rng.next_u64().to_le_bytes()).collect::<Vec<u8>>();
     write(&store, (0..4_000).map(|at| (format!("{at:04}"), Some(noise()))));
-    let table = files(folder.path())
+    let table = files(directory.path())
         .into_iter()
         .max_by_key(|file| file.metadata().expect("a file").len())
         .expect("a table");
@@ -167,7 +167,7 @@ fn damaged_table_does_not_end_writes() {
     assert!(refused < 20, "{refused}");
     assert!(matches!(store.merge(), Err(StoreError::Damaged(_))));
     assert!(store.get(b"key").expect("a valid table").is_some());
-    let tables = files(folder.path())
+    let tables = files(directory.path())
         .into_iter()
         .filter(|file| file.parent().is_some_and(|parent| parent.ends_with("tables")));
     let found: u64 = tables.map(|file| file.metadata().expect("a file").len()).sum();
@@ -180,9 +180,9 @@ fn damaged_table_does_not_end_writes() {
 
 #[test]
 fn scan_that_skips_damage_returns_exactly_the_readable_rows() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let key = |number: u32| format!("key{number:05}");
-    let store = open(folder.path()).expect("a new store");
+    let store = open(directory.path()).expect("a new store");
     write(&store, (0..5_000).map(|number| (key(number), Some(vec![1; 100]))));
     // Each block of the newer table covers many rows of the older one.
     write(
@@ -192,12 +192,12 @@ fn scan_that_skips_damage_returns_exactly_the_readable_rows() {
             .map(|number| (key(number), (number % 20 == 0).then(|| vec![2; 200]))),
     );
     drop(store);
-    let table = folder.path().join("tables/1");
+    let table = directory.path().join("tables/1");
     let mut bytes = std::fs::read(&table).expect("the newer table");
     bytes[20_000] ^= 1;
     std::fs::write(table, bytes).expect("a writable file");
 
-    let mut view = RecentStore::new(open(folder.path()).expect("only a block is damaged"))
+    let mut view = RecentStore::new(open(directory.path()).expect("only a block is damaged"))
         .view()
         .expect("a view");
     assert!(view.scan(&[0], &[0xFF], &mut |_, _| ControlFlow::Continue(())).is_err());
@@ -215,18 +215,18 @@ fn scan_that_skips_damage_returns_exactly_the_readable_rows() {
 /// Some bits are in the filter, which only gets read.
 #[test]
 fn scan_that_skips_damage_returns_all_rows_of_a_scan_that_succeeds() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     write(
-        &open(folder.path()).expect("a new store"),
+        &open(directory.path()).expect("a new store"),
         (0..500).map(|number| (format!("key{number}"), Some(Vec::new()))),
     );
-    let table = folder.path().join("tables/0");
+    let table = directory.path().join("tables/0");
     let (intact, mut failed_gets) = (std::fs::read(&table).expect("a table"), 0);
     for at in (0..intact.len()).step_by(200) {
         let mut bytes = intact.clone();
         bytes[at] ^= 1;
         std::fs::write(&table, bytes).expect("a writable file");
-        let Ok(mut view) = open(folder.path()).and_then(|store| store.view()) else { continue };
+        let Ok(mut view) = open(directory.path()).and_then(|store| store.view()) else { continue };
         if view.get(b"key1").is_err()
             && view.scan(&[0], &[0xFF], &mut |_, _| ControlFlow::Continue(())).is_ok()
         {
@@ -240,9 +240,9 @@ fn scan_that_skips_damage_returns_all_rows_of_a_scan_that_succeeds() {
 
 #[test]
 fn get_reads_few_bytes_if_the_index_exceeds_the_cache() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let store = EngineStore::open(
-        folder.path(),
+        directory.path(),
         EngineOptions { cache_bytes: ByteSize(64 << 10), ..EngineOptions::default() },
     )
     .expect("a new store");
@@ -269,18 +269,18 @@ fn get_reads_few_bytes_if_the_index_exceeds_the_cache() {
 /// A symlink loop also works for root, unlike missing permissions.
 #[test]
 fn unreadable_store_is_not_damaged() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    write(&open(folder.path()).expect("a new store"), [("key".to_owned(), Some(vec![1]))]);
-    let current = folder.path().join("current");
-    std::fs::rename(&current, folder.path().join("moved")).expect("a writable directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    write(&open(directory.path()).expect("a new store"), [("key".to_owned(), Some(vec![1]))]);
+    let current = directory.path().join("current");
+    std::fs::rename(&current, directory.path().join("moved")).expect("a writable directory");
     std::os::unix::fs::symlink(&current, &current).expect("a new link");
-    let opened = open(folder.path()).map(drop);
+    let opened = open(directory.path()).map(drop);
     assert!(matches!(opened, Err(StoreError::Io { .. })), "{opened:?}");
 }
 
-fn open_small(folder: &Path) -> EngineStore {
+fn open_small(directory: &Path) -> EngineStore {
     EngineStore::open(
-        folder,
+        directory,
         EngineOptions { table_bytes: ByteSize(32 << 10), ..EngineOptions::default() },
     )
     .expect("a store")
@@ -296,8 +296,8 @@ fn fill(store: &EngineStore, value: u8) {
     (0..8).for_each(|part| change(store, (part..1000).step_by(8), Some(value)));
 }
 
-fn file_bytes(folder: &Path) -> u64 {
-    files(folder).iter().map(|file| file.metadata().expect("a file").len()).sum()
+fn file_bytes(directory: &Path) -> u64 {
+    files(directory).iter().map(|file| file.metadata().expect("a file").len()).sum()
 }
 
 #[test]
@@ -305,13 +305,13 @@ fn deleted_rows_free_their_space() {
     let moved_shard: fn(&u64) -> bool = |key| (200..400).contains(key);
     let split_shard: fn(&u64) -> bool = |key| key % 5 > 0;
     for is_deleted in [moved_shard, split_shard] {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let store = open_small(folder.path());
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let store = open_small(directory.path());
         fill(&store, 1);
         change(&store, (0..1000).filter(is_deleted), None);
         let remaining = rows(&store.view().expect("a view")).len() as u64;
         assert_eq!(remaining, (0..1000).filter(|key| !is_deleted(key)).count() as u64);
-        let bytes = file_bytes(folder.path());
+        let bytes = file_bytes(directory.path());
         assert!(bytes < remaining * 4800, "{bytes} bytes for {remaining} rows");
     }
 }
@@ -319,8 +319,8 @@ fn deleted_rows_free_their_space() {
 #[test]
 fn freeing_space_neither_loses_nor_revives_rows() {
     let mut rng = Rng::new(5);
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (store, mut expected) = (open_small(folder.path()), BTreeMap::new());
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (store, mut expected) = (open_small(directory.path()), BTreeMap::new());
     for round in 0..250 {
         let first = rng.below(120);
         let keys = (first..first + 1 + rng.below(40)).step_by(1 + rng.below(4) as usize / 3);
@@ -343,8 +343,8 @@ fn freeing_space_neither_loses_nor_revives_rows() {
 
 #[test]
 fn view_keeps_only_the_files_that_it_reads() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = open_small(folder.path());
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let store = open_small(directory.path());
     fill(&store, 1);
     let mut view = RecentStore::new(store.clone()).view().expect("a view");
     view.keep_only(b"01");
@@ -353,10 +353,10 @@ fn view_keeps_only_the_files_that_it_reads() {
         rows(&view).iter().filter(|(key, value)| key.starts_with(b"01") && value[0] == 1).count(),
         100
     );
-    let kept = file_bytes(folder.path()) - store.disk_bytes();
+    let kept = file_bytes(directory.path()) - store.disk_bytes();
     assert!(kept < 3 << 20, "{kept} bytes");
     drop(view);
     while store.merge().expect("valid tables") {}
-    let left = file_bytes(folder.path()) - store.disk_bytes();
+    let left = file_bytes(directory.path()) - store.disk_bytes();
     assert!(left < 400 << 10, "{left} bytes: more than the indexes of the tables");
 }

@@ -119,7 +119,7 @@ impl Cluster {
     }
 
     fn work_of(&mut self, id: u64) {
-        for to in self.group(id).snapshots_wanted() {
+        for to in self.group(id).snapshots_needed() {
             let Replica { group, disk, .. } = &self.replicas[&id];
             let term = group.term_at(disk.applied).expect("the term of an applied entry is known");
             let meta =

@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, items, send};
 use crate::current_binary;
 use flotilla_node::state_machine::apply::converted::DIGEST_PAUSED;
-use flotilla_node::state_machine::{CHECKPOINT_EVERY, preview_states};
+use flotilla_node::state_machine::{DIGEST_EVERY, preview_states};
 use flotilla_storage::store::{ClosedStore, layout};
 use flotilla_types::{GroupId, Version};
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ pub(crate) fn verify(cluster: &mut Cluster) {
 
 /// Adds so many entries to each group that its leader compares digests, and logs any difference.
 fn pass_checkpoints(cluster: &Cluster) {
-    for number in 0..=CHECKPOINT_EVERY {
+    for number in 0..=DIGEST_EVERY {
         let rate = 64 + number;
         cluster.ask(&format!("POST /v1/cluster/rebalance?bytes_per_second={rate}MiB"), "", b"");
     }
@@ -46,7 +46,7 @@ fn pass_checkpoints(cluster: &Cluster) {
         .collect();
     assert_eq!(keys.len(), items(&cluster.json("/v1/cluster")["shards"]).len());
     for key in keys.values() {
-        for _ in 0..CHECKPOINT_EVERY {
+        for _ in 0..DIGEST_EVERY {
             cluster.ask(&format!("PUT /v1/kv/{key}"), "", b"");
         }
         let last = cluster.ask(&format!("PUT /v1/kv/{key}"), "", b"").version();

@@ -181,7 +181,7 @@ pub(super) fn node_state_seeds() -> Vec<Vec<u8>> {
     membership.voters.insert(ReplicaId(1), NodeId(7));
     membership.learners.insert(ReplicaId(2), NodeId(8));
     let mut state = ReplicaState::new(membership.clone());
-    state.checkpoint = Some((LogIndex(5), 6));
+    state.marked_digest = Some((LogIndex(5), 6));
     let mut out = BytesMut::new();
     membership.encode(&mut out);
     vec![
@@ -263,7 +263,7 @@ pub(super) fn messages() -> Vec<PeerMessage> {
             finish: None,
         },
         PeerMessage::ControlAsk { epoch: 3, orphan: Some((group, ReplicaId(3))) },
-        PeerMessage::Checkpoint { group, replica: ReplicaId(3), index: LogIndex(9), hash: 1 },
+        PeerMessage::Digest { group, replica: ReplicaId(3), index: LogIndex(9), hash: 1 },
         PeerMessage::Clock { wall: Timestamp(1) },
         PeerMessage::LeaderCommits(LeaderCommits {
             sent_at: Instant::from_nanos(5),

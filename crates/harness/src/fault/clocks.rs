@@ -88,7 +88,7 @@ async fn wait_for_wrong_clock(run: &mut FaultRun, node: usize) -> anyhow::Result
     let is_reported = async || {
         let view = run.operator.view().await;
         view.is_ok_and(|view| {
-            view.node(name).is_some_and(|node| node.unfit.as_deref() == Some("wrong-clock"))
+            view.node(name).is_some_and(|node| node.degraded.as_deref() == Some("wrong-clock"))
         })
     };
     wait_for("a report of the wrong clock", START_TIME_MAX, is_reported).await

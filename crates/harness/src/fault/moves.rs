@@ -133,7 +133,7 @@ impl Step {
         }
         let is_complete = |shard: &ShardStatus| {
             shard.leader.is_some()
-                && shard.replicas.len() == view.replicas_wanted as usize
+                && shard.replicas.len() == view.replicas_desired as usize
                 && shard.replicas.iter().all(|r| r.role == "voter")
         };
         view.moves.is_empty()

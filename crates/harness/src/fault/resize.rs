@@ -189,7 +189,7 @@ fn report_moves(report: &mut Report, name: &str, before: &ClusterStatus, after: 
         format!("{name}: {moved} replicas moved, but {minimum} must"),
     );
     let is_exact = after.shards_total == before.shards_total
-        || old_members.len() <= before.replicas_wanted as usize;
+        || old_members.len() <= before.replicas_desired as usize;
     let factor_max = if is_exact { MOVED_FACTOR_MAX } else { MOVED_FACTOR_MAX_WITH_SPLITS };
     report.require(
         moved as f64 <= minimum as f64 * factor_max,

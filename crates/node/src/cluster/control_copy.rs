@@ -5,7 +5,7 @@
 //! recovered alone (decision 17).
 
 use super::recovery::plan::EPOCH_MARGIN;
-use crate::control::{ControlState, Standing};
+use crate::control::{ControlState, PlacementStatus};
 use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, ControlGroup, FollowUp, Turn};
@@ -112,7 +112,7 @@ impl ControlCopy {
     ) -> Option<ControlState> {
         match ControlState::decode(bytes) {
             Ok(copy) if copy.cluster == cx.control.cluster => {
-                if is_after_recovery(copy.epoch, cx) && !self.believes(from, control, cx) {
+                if is_after_recovery(copy.epoch, cx) && !self.trusts_removal(from, control, cx) {
                     return None;
                 }
                 self.claims.retain(|_, claim| claim.is_refuted);
@@ -127,7 +127,12 @@ impl ControlCopy {
     }
 
     /// Whether to follow a node that reports a recovery without this node or without its control group.
-    pub(crate) fn believes(&mut self, node: NodeId, control: &ControlGroup, cx: &Context) -> bool {
+    pub(crate) fn trusts_removal(
+        &mut self,
+        node: NodeId,
+        control: &ControlGroup,
+        cx: &Context,
+    ) -> bool {
         let claim =
             *self.claims.entry(node).or_insert(Claim { since: cx.now.instant, is_refuted: false });
         !claim.is_refuted && self.misses_leader(control, cx)
@@ -177,7 +182,7 @@ pub(crate) fn handle_ask(
         turn.send(from, PeerMessage::ControlCopy(cx.control.encode()));
     }
     if let Some((group, replica)) = orphan
-        && cx.control.standing(ReplicaKey { group, replica }) == Standing::Removed
+        && cx.control.placement_status(ReplicaKey { group, replica }) == PlacementStatus::Removed
     {
         turn.send(from, PeerMessage::Gone { group, replica });
     }

@@ -72,7 +72,7 @@ impl TestCluster {
 
     /// Node 3 reports that this node was removed. Returns whether this node believes it.
     fn is_removed(&mut self) -> bool {
-        self.cluster.control_copy.believes(NodeId(3), &FOLLOWER, &self.cx)
+        self.cluster.control_copy.trusts_removal(NodeId(3), &FOLLOWER, &self.cx)
     }
 
     /// The control state after a recovery on another node.
@@ -213,7 +213,7 @@ fn node_that_had_no_time_to_report_is_not_removed_by_force() {
 #[test]
 fn removals_are_decided_one_at_a_time() {
     let mut test = TestCluster::new();
-    test.cx.control.replicas_wanted = 3;
+    test.cx.control.replicas_desired = 3;
     test.cx.control.groups.values_mut().for_each(|record| record.voters = members());
     let hear_all = |test: &mut TestCluster| {
         let groups = test.cx.control.groups.iter().map(|(group, record)| {

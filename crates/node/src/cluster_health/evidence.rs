@@ -26,7 +26,7 @@ pub struct NodeEvidence {
     /// `None`: it answers.
     pub unreachable_for: Option<Duration>,
     /// Why it should not lead.
-    pub unfit: Option<DegradedReason>,
+    pub degraded: Option<DegradedReason>,
     /// Whether a second process with its id tries to connect.
     pub runs_twice: bool,
     /// Whether it gets a share of the replicas.
@@ -83,12 +83,12 @@ impl Evidence {
 impl NodeEvidence {
     pub(super) fn is_available(&self) -> bool {
         use DegradedReason::{ShuttingDown, StuckStore};
-        self.unreachable_for.is_none() && !matches!(self.unfit, Some(ShuttingDown | StuckStore))
+        self.unreachable_for.is_none() && !matches!(self.degraded, Some(ShuttingDown | StuckStore))
     }
 
     /// Such a node still votes, and serves reads and deletes.
     pub(super) fn has_full_disk(&self) -> bool {
-        self.unfit == Some(DegradedReason::DiskFull)
+        self.degraded == Some(DegradedReason::DiskFull)
     }
 
     /// Whether it is a new member that gets its first replicas.

@@ -102,7 +102,7 @@ pub fn assess(evidence: &Evidence) -> Health {
     let unreliable: BTreeSet<&NodeId> = evidence
         .nodes
         .iter()
-        .filter(|(_, node)| node.unfit == Some(DegradedReason::SlowDisk) || node.has_full_disk())
+        .filter(|(_, node)| node.degraded == Some(DegradedReason::SlowDisk) || node.has_full_disk())
         .map(|(id, _)| id)
         .collect();
     for (group, state) in &evidence.groups {
@@ -281,7 +281,7 @@ impl Shards {
     }
 }
 
-/// Nodes that are unreachable or unfit. A lost node can only be removed if all shards continue without it.
+/// Nodes that are unreachable or degraded. A lost node can only be removed if all shards continue without it.
 fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
     let mut problems = Vec::new();
     let mut nodes: Vec<(&NodeId, &NodeEvidence)> = evidence.nodes.iter().collect();
@@ -320,7 +320,7 @@ fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
             }
             None if let Some(
                 damage @ (DegradedReason::DamagedStore | DegradedReason::StuckStore),
-            ) = node.unfit =>
+            ) = node.degraded =>
             {
                 let next = match evidence.nodes.len() {
                     1 => "restore a backup into a new cluster",
@@ -330,8 +330,8 @@ fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
                 };
                 problems.push(format!("{name} {}: {next}", damage.in_words()));
             }
-            None => problems.extend(node.unfit.map(|unfit| {
-                format!("{name} {}: other nodes lead its shards if they can", unfit.in_words())
+            None => problems.extend(node.degraded.map(|degraded| {
+                format!("{name} {}: other nodes lead its shards if they can", degraded.in_words())
             })),
         }
     }

@@ -28,7 +28,7 @@ fn cluster(count: u64, groups: &[&[u64]]) -> Evidence {
         let node = NodeEvidence {
             name: format!("n{id}"),
             unreachable_for: None,
-            unfit: None,
+            degraded: None,
             runs_twice: false,
             takes_replicas: true,
             has_replicas: groups.iter().any(|group| group.contains(&id)),
@@ -251,7 +251,7 @@ fn unknown_counts_as_failed() {
 fn shards_on_full_disks_still_serve() {
     for mut evidence in [cluster(1, &[&[1], &[1]]), cluster(3, THREE)] {
         for node in evidence.nodes.values_mut() {
-            node.unfit = Some(DegradedReason::DiskFull);
+            node.degraded = Some(DegradedReason::DiskFull);
         }
         expect(
             &evidence,
@@ -266,15 +266,15 @@ fn shards_on_full_disks_still_serve() {
 
 #[test]
 fn node_that_leaves_or_cannot_write_does_not_count() {
-    for unfit in [
+    for degraded in [
         DegradedReason::ShuttingDown,
         DegradedReason::DiskFull,
         DegradedReason::SlowDisk,
         DegradedReason::StuckStore,
     ] {
         let mut evidence = cluster(3, THREE);
-        node(&mut evidence, 2).unfit = Some(unfit);
-        expect(&evidence, HealthLevel::Degraded, 0, &[&format!("n2 {}", unfit.in_words())]);
+        node(&mut evidence, 2).degraded = Some(degraded);
+        expect(&evidence, HealthLevel::Degraded, 0, &[&format!("n2 {}", degraded.in_words())]);
     }
     assert_eq!(names(&[ShardId(0).group(), ShardId(7).group()]), "s0, s7");
 }

@@ -33,9 +33,9 @@ pub struct GroupRecovery {
 
 /// The desired state of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum PlacementStatus {
     /// It should exist, in this role.
-    Wanted(Role),
+    Desired(Role),
     /// It will be removed, but may still be needed for a quorum. It keeps running and keeps its data.
     Leaving,
     /// It must never vote again, and its rows may be deleted.
@@ -46,7 +46,7 @@ pub enum Standing {
 
 impl GroupRecord {
     /// The desired member on a node.
-    pub fn wanted_on(&self, node: NodeId) -> Option<(Member, Role)> {
+    pub fn desired_on(&self, node: NodeId) -> Option<(Member, Role)> {
         let voter = self.voters.iter().find(|m| m.node == node).map(|m| (*m, Role::Voter));
         voter.or_else(|| self.learners.iter().find(|m| m.node == node).map(|m| (*m, Role::Learner)))
     }
@@ -63,7 +63,7 @@ impl GroupRecord {
     }
 
     /// The desired members: voters, then learners.
-    pub fn wanted(&self) -> impl Iterator<Item = &Member> {
+    pub fn desired(&self) -> impl Iterator<Item = &Member> {
         self.voters.iter().chain(&self.learners)
     }
 
@@ -77,6 +77,6 @@ impl GroupRecord {
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Member> {
-        self.wanted().chain(self.going())
+        self.desired().chain(self.going())
     }
 }

@@ -23,7 +23,7 @@ mod upgrade;
 mod user;
 
 pub use command::{ControlAnswer, ControlCommand, Refusal};
-pub use group::{GroupRecord, GroupRecovery, Standing};
+pub use group::{GroupRecord, GroupRecovery, PlacementStatus};
 pub use inventory::{HeldReplica, Inventory};
 pub use layout::{Layout, MigrationPlan, MigrationRecord, Rule, Stage, Target};
 pub use moves::{Move, Phase, moves};

@@ -56,7 +56,7 @@ pub fn moves(state: &ControlState, observed: &Observed) -> Vec<Move> {
         let going: BTreeSet<NodeId> = record
             .going()
             .map(|m| m.node)
-            .filter(|node| record.wanted_on(*node).is_none())
+            .filter(|node| record.desired_on(*node).is_none())
             .collect();
         let mut to = coming.into_iter();
         let mut from = going.into_iter();
@@ -84,7 +84,7 @@ fn phase(
     } else if actual.is_joint() {
         Phase::Switching
     } else if let Some(target) = to {
-        let replica = record.wanted_on(target).map(|(m, _)| m.replica);
+        let replica = record.desired_on(target).map(|(m, _)| m.replica);
         if replica.is_some_and(|r| actual.contains(r)) { Phase::CatchingUp } else { Phase::Adding }
     } else {
         Phase::Removing

@@ -133,9 +133,9 @@ pub fn preview(state: &ControlState, observed: &Observed, limits: &PlanLimits) -
         let record = &state.groups[&group];
         let (voters, _) = choose_roles(record, &nodes);
         let gains: Vec<NodeId> =
-            nodes.iter().copied().filter(|node| record.wanted_on(*node).is_none()).collect();
+            nodes.iter().copied().filter(|node| record.desired_on(*node).is_none()).collect();
         let loses: Vec<NodeId> =
-            record.wanted().map(|m| m.node).filter(|node| !nodes.contains(node)).collect();
+            record.desired().map(|m| m.node).filter(|node| !nodes.contains(node)).collect();
         let weakens = planner.weakens(record, voters.len());
         (!gains.is_empty() || !loses.is_empty()).then_some(Change { group, gains, loses, weakens })
     };
@@ -343,7 +343,7 @@ impl<'a> Planner<'a> {
     /// The nodes that should have the replicas of each group.
     fn desired(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
         let has_replicas = |node: NodeId| {
-            self.state.groups.values().any(|record| record.wanted_on(node).is_some())
+            self.state.groups.values().any(|record| record.desired_on(node).is_some())
         };
         // A node that went down before it got replicas does not count, so that the others are balanced.
         let takes_part = |node: NodeId| {
@@ -357,7 +357,7 @@ impl<'a> Planner<'a> {
             .collect();
         let usable = nodes.values().filter(|n| n.weight > 0).count();
         let present = |group: &GroupId| {
-            (*group, self.state.groups[group].wanted().map(|m| m.node).collect::<Vec<_>>())
+            (*group, self.state.groups[group].desired().map(|m| m.node).collect::<Vec<_>>())
         };
         // Shards without slots must not take the place of others.
         let in_use = self.state.layout.groups_in_use();
@@ -368,9 +368,9 @@ impl<'a> Planner<'a> {
             .filter(|g| **g != GroupId::CONTROL)
             .map(present)
             .partition(|(group, _)| in_use.contains(group));
-        let mut desired = assign(&nodes, shards, self.state.replicas_wanted as usize);
+        let mut desired = assign(&nodes, shards, self.state.replicas_desired as usize);
         if !unused.is_empty() {
-            desired.extend(assign(&nodes, unused, self.state.replicas_wanted as usize));
+            desired.extend(assign(&nodes, unused, self.state.replicas_desired as usize));
         }
         if !self.observed.full.is_empty() {
             self.avoid_full_nodes(&nodes, &mut desired);
@@ -398,7 +398,7 @@ impl<'a> Planner<'a> {
             let is_urgent = self.is_urgent(record, members.len()) || !joiners.is_empty();
             let lacks_space = |node: &NodeId| {
                 joiners.contains(node)
-                    || (self.observed.full.contains(node) && record.wanted_on(*node).is_none())
+                    || (self.observed.full.contains(node) && record.desired_on(*node).is_none())
             };
             while let Some(at) = members.iter().position(|node| is_urgent && lacks_space(node)) {
                 let rank = |(node, NodeWeight { zone, weight }): &(&NodeId, &NodeWeight)| {
@@ -446,12 +446,12 @@ impl<'a> Planner<'a> {
         let removed = |node: NodeId| {
             self.state.nodes.get(&node).is_none_or(|r| r.state == NodeState::Removed)
         };
-        record.wanted().any(|m| removed(m.node) || self.is_abandoned(m.node))
+        record.desired().any(|m| removed(m.node) || self.is_abandoned(m.node))
     }
 
     /// Whether replicas are missing or must leave their node. Other changes only improve the balance.
     fn is_urgent(&self, record: &GroupRecord, replicas: usize) -> bool {
-        record.wanted().count() < replicas || record.wanted().any(|m| !self.is_active(m.node))
+        record.desired().count() < replicas || record.desired().any(|m| !self.is_active(m.node))
     }
 
     fn may_start(
@@ -465,10 +465,10 @@ impl<'a> Planner<'a> {
         let joining_up = voters
             .iter()
             .chain(learners)
-            .all(|n| record.wanted_on(*n).is_some() || self.observed.can_join(group, *n));
+            .all(|n| record.desired_on(*n).is_some() || self.observed.can_join(group, *n));
         // An active node that is down keeps its replicas.
         let members_up = record
-            .wanted()
+            .desired()
             .all(|m| self.observed.is_up(m.node) || !self.is_active(m.node) && !stays(m.node));
         joining_up && members_up && (!self.weakens(record, voters.len()) || self.may_weaken(record))
     }
@@ -486,7 +486,7 @@ impl<'a> Planner<'a> {
         let accepts = |node: NodeId| {
             self.state.nodes.get(&node).is_some_and(|r| r.state == NodeState::LeavingDegraded)
         };
-        record.wanted().any(|m| accepts(m.node))
+        record.desired().any(|m| accepts(m.node))
     }
 
     /// The load of each shard; `None` if a leader has not moved yet, a load is unknown, or the total is low.
@@ -581,7 +581,7 @@ pub(super) fn choose_roles(record: &GroupRecord, nodes: &[NodeId]) -> (Vec<NodeI
     let mut order = nodes.to_vec();
     let rank = |node: NodeId| {
         let voter = record.voters.iter().any(|m| m.node == node);
-        (!voter, record.wanted_on(node).is_none(), Some(node) != record.preferred_leader, node)
+        (!voter, record.desired_on(node).is_none(), Some(node) != record.preferred_leader, node)
     };
     order.sort_by_key(|n| rank(*n));
     let mut learners =
@@ -599,8 +599,8 @@ fn same_nodes(record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> b
 /// The nodes that gain or lose a replica or a vote.
 fn affected(record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> BTreeSet<NodeId> {
     let gains = voters.iter().filter(|n| !record.voters.iter().any(|m| m.node == **n));
-    let new_learners = learners.iter().filter(|n| record.wanted_on(**n).is_none());
+    let new_learners = learners.iter().filter(|n| record.desired_on(**n).is_none());
     let loses =
-        record.wanted().map(|m| m.node).filter(|n| !voters.contains(n) && !learners.contains(n));
+        record.desired().map(|m| m.node).filter(|n| !voters.contains(n) && !learners.contains(n));
     gains.chain(new_learners).copied().chain(loses).collect()
 }

@@ -27,7 +27,7 @@ pub enum Step {
 /// - `can_lead`: whether a node is healthy enough to lead;
 /// - `change_pending`: whether a membership change is proposed but not yet applied.
 pub fn next_step(
-    wanted: &GroupRecord,
+    desired: &GroupRecord,
     actual: &Membership,
     leader: ReplicaId,
     caught_up: impl Fn(ReplicaId) -> bool,
@@ -39,34 +39,34 @@ pub fn next_step(
     }
     let keeps_up = |replica: ReplicaId| replica == leader || caught_up(replica);
     if actual.is_joint() {
-        return leave_joint(wanted, actual, leader, caught_up, can_lead);
+        return leave_joint(desired, actual, leader, caught_up, can_lead);
     }
-    if let Some(replica) = actual.learners.keys().find(|r| wanted.role_of(**r).is_none()) {
+    if let Some(replica) = actual.learners.keys().find(|r| desired.role_of(**r).is_none()) {
         return Some(propose([MemberStep::Remove(*replica)]));
     }
-    if let Some(member) = wanted.wanted().find(|m| !actual.contains(m.replica)) {
+    if let Some(member) = desired.desired().find(|m| !actual.contains(m.replica)) {
         return Some(propose([MemberStep::AddLearner(*member)]));
     }
-    let steps = steps_to(wanted, actual);
+    let steps = steps_to(desired, actual);
     if steps.is_empty() {
         let preferred =
-            wanted.voters.iter().find(|m| Some(m.node) == wanted.preferred_leader)?.replica;
+            desired.voters.iter().find(|m| Some(m.node) == desired.preferred_leader)?.replica;
         return (preferred != leader && caught_up(preferred))
             .then_some(Step::TransferLeadership(preferred));
     }
-    let new_voters_wait = wanted
+    let new_voters_wait = desired
         .voters
         .iter()
         .any(|m| !actual.voters.contains_key(&m.replica) && !keeps_up(m.replica));
     let majority_keeps_up =
-        wanted.voters.iter().filter(|m| keeps_up(m.replica)).count() > wanted.voters.len() / 2;
+        desired.voters.iter().filter(|m| keeps_up(m.replica)).count() > desired.voters.len() / 2;
     if new_voters_wait || !majority_keeps_up {
         return None;
     }
-    if wanted.role_of(leader) != Some(Role::Voter) {
+    if desired.role_of(leader) != Some(Role::Voter) {
         // In a joint configuration, a healthy new voter can take over instead of a degraded one.
         let has_healthy_heir = steps.len() > 1
-            && wanted
+            && desired
                 .voters
                 .iter()
                 .any(|m| !actual.voters.contains_key(&m.replica) && can_lead(m.node));
@@ -76,8 +76,8 @@ pub fn next_step(
                 && (can_lead(m.node) || !has_healthy_heir)
         };
         if let Some(successor) = successor(
-            wanted,
-            wanted.voters.iter().filter(stays).map(|m| (m.replica, m.node)),
+            desired,
+            desired.voters.iter().filter(stays).map(|m| (m.replica, m.node)),
             &can_lead,
         ) {
             return Some(Step::TransferLeadership(successor));
@@ -92,7 +92,7 @@ pub fn next_step(
 
 /// The incoming voters decide after the joint configuration ends, so one of them must lead before.
 fn leave_joint(
-    wanted: &GroupRecord,
+    desired: &GroupRecord,
     actual: &Membership,
     leader: ReplicaId,
     caught_up: impl Fn(ReplicaId) -> bool,
@@ -102,33 +102,33 @@ fn leave_joint(
         return Some(Step::LeaveJoint);
     }
     let candidates = actual.voters.iter().filter(|(r, _)| caught_up(**r)).map(|(r, n)| (*r, *n));
-    successor(wanted, candidates, can_lead).map(Step::TransferLeadership)
+    successor(desired, candidates, can_lead).map(Step::TransferLeadership)
 }
 
 /// Prefers nodes that can lead, then the preferred leader, then desired voters, then the lowest id.
 fn successor(
-    wanted: &GroupRecord,
+    desired: &GroupRecord,
     candidates: impl Iterator<Item = (ReplicaId, NodeId)>,
     can_lead: impl Fn(NodeId) -> bool,
 ) -> Option<ReplicaId> {
     let rank = |(replica, node): &(ReplicaId, NodeId)| {
         (
             !can_lead(*node),
-            Some(*node) != wanted.preferred_leader,
-            wanted.role_of(*replica) != Some(Role::Voter),
+            Some(*node) != desired.preferred_leader,
+            desired.role_of(*replica) != Some(Role::Voter),
             *replica,
         )
     };
     candidates.min_by_key(rank).map(|(replica, _)| replica)
 }
 
-fn steps_to(wanted: &GroupRecord, actual: &Membership) -> Vec<MemberStep> {
-    let promoted = wanted
+fn steps_to(desired: &GroupRecord, actual: &Membership) -> Vec<MemberStep> {
+    let promoted = desired
         .voters
         .iter()
         .filter(|m| !actual.voters.contains_key(&m.replica))
         .map(|m| MemberStep::AddVoter(*m));
-    let demoted = wanted
+    let demoted = desired
         .learners
         .iter()
         .filter(|m| !actual.learners.contains_key(&m.replica))
@@ -136,7 +136,7 @@ fn steps_to(wanted: &GroupRecord, actual: &Membership) -> Vec<MemberStep> {
     let removed = actual
         .voters
         .keys()
-        .filter(|r| wanted.role_of(**r).is_none())
+        .filter(|r| desired.role_of(**r).is_none())
         .map(|r| MemberStep::Remove(*r));
     promoted.chain(demoted).chain(removed).collect()
 }
@@ -146,11 +146,11 @@ fn propose(steps: impl IntoIterator<Item = MemberStep>) -> Step {
 }
 
 /// Whether the applied configuration has exactly the desired members.
-pub fn is_settled(wanted: &GroupRecord, actual: &Membership) -> bool {
-    let same = |wanted: &[Member], actual: &BTreeMap<ReplicaId, NodeId>| {
-        wanted.len() == actual.len() && wanted.iter().all(|m| actual.contains_key(&m.replica))
+pub fn is_settled(desired: &GroupRecord, actual: &Membership) -> bool {
+    let same = |desired: &[Member], actual: &BTreeMap<ReplicaId, NodeId>| {
+        desired.len() == actual.len() && desired.iter().all(|m| actual.contains_key(&m.replica))
     };
     !actual.is_joint()
-        && same(&wanted.voters, &actual.voters)
-        && same(&wanted.learners, &actual.learners)
+        && same(&desired.voters, &actual.voters)
+        && same(&desired.learners, &actual.learners)
 }

@@ -6,7 +6,7 @@ use flotilla_types::{Membership, ReplicaKey, Role};
 /// The commands that replace reported damaged replicas, if their groups continue without them.
 pub fn replace_damaged(control: &ControlState, observed: &Observed) -> Vec<ControlCommand> {
     let is_due =
-        |key: &&ReplicaKey| control.is_wanted(**key) && is_replaceable(**key, control, observed);
+        |key: &&ReplicaKey| control.is_desired(**key) && is_replaceable(**key, control, observed);
     observed
         .damaged
         .iter()

@@ -147,7 +147,7 @@ impl<'a> Resharding<'a> {
         let senders = sources.clone().map(|(_, report)| report.leader).collect();
         let space = |node: &NodeId| {
             let copies = sources.clone().filter(|(record, _)| {
-                state.groups[&record.migration.target.group()].wanted_on(*node).is_some()
+                state.groups[&record.migration.target.group()].desired_on(*node).is_some()
             });
             let usable =
                 observed.free_bytes.get(node)?.saturating_sub(RESERVE_BYTES) / SPACE_FACTOR;
@@ -258,7 +258,7 @@ impl<'a> Resharding<'a> {
     fn shards_needed(&self) -> u32 {
         // While each node has each shard, more shards would only make the batches smaller.
         let nodes = Some(self.nodes.len() as u32)
-            .filter(|nodes| *nodes > self.state.replicas_wanted)
+            .filter(|nodes| *nodes > self.state.replicas_desired)
             .unwrap_or(0);
         (SHARDS_PER_NODE_MIN * nodes)
             .max(self.state.shards_min)
@@ -434,9 +434,9 @@ impl<'a> Resharding<'a> {
             &self.state.groups[&shard.group()],
             self.report(shard).ok_or_else(|| wait("has no leader that reports"))?,
         );
-        let has_all = record.wanted().count()
-            == self.nodes.len().min(self.state.replicas_wanted as usize)
-            && record.wanted().all(|member| self.nodes.contains_key(&member.node));
+        let has_all = record.desired().count()
+            == self.nodes.len().min(self.state.replicas_desired as usize)
+            && record.desired().all(|member| self.nodes.contains_key(&member.node));
         if !has_all || !is_settled(record, &report.membership) {
             return Err(wait("has replicas that are down or moving"));
         }
@@ -475,12 +475,12 @@ impl<'a> Resharding<'a> {
             self.slots.iter().map(|(shard, _)| (shard.group(), &self.state.groups[&shard.group()]));
         let present = records
             .clone()
-            .map(|(group, record)| (group, record.wanted().map(|member| member.node).collect()));
+            .map(|(group, record)| (group, record.desired().map(|member| member.node).collect()));
         let new: GroupId = ShardId(self.state.layout.next_shard).group();
         let placed = assign(
             &self.nodes,
             present.chain([(new, Vec::new())]),
-            self.state.replicas_wanted as usize,
+            self.state.replicas_desired as usize,
         );
         self.check_space(source, placed[&new].iter().copied())?;
         // With two nodes, one has all voters, so that the other one may fail.
@@ -536,7 +536,7 @@ impl<'a> Resharding<'a> {
             if (report_a.bytes, b) < (report_b.bytes, a) { (a, of_a, b) } else { (b, of_b, a) };
         self.check_space(
             source,
-            self.state.groups[&target.group()].wanted().map(|member| member.node),
+            self.state.groups[&target.group()].desired().map(|member| member.node),
         )?;
         Ok(MigrationPlan { source, slots, target: Target::Neighbor(target), rule })
     }

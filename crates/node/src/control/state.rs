@@ -1,14 +1,14 @@
 //! The state machine of the control group.
 //!
 //! It stores the desired members of each group. A replica that is no longer desired is listed as `leaving` until the
-//! leader of its group reports a configuration without it. Only then is it [`Standing::Removed`], and its node may delete
+//! leader of its group reports a configuration without it. Only then is it [`PlacementStatus::Removed`], and its node may delete
 //! the rows. If a leaving replica becomes desired again, it keeps its id.
 //!
 //! Nodes report their health, leaders and progress to the control leader (`protocol/report.rs`). These facts change too
 //! often to be replicated.
 
 use super::command::{ControlAnswer, ControlCommand, Refusal};
-use super::group::{GroupRecord, GroupRecovery, Standing};
+use super::group::{GroupRecord, GroupRecovery, PlacementStatus};
 use super::layout::Layout;
 use super::row::RowKey;
 use super::upgrade::Upgrade;
@@ -34,7 +34,7 @@ pub struct ControlState {
     /// The number of shards at the start, and the minimum.
     pub shards_min: u32,
     /// The desired replicas of each shard if there are enough nodes.
-    pub replicas_wanted: u32,
+    pub replicas_desired: u32,
     /// The highest format that nodes may propose and send. Every member supports it.
     pub format_level: u32,
     pub upgrade: Option<Upgrade>,
@@ -145,7 +145,7 @@ impl ControlState {
             cluster,
             shards_min: shards,
             layout: Layout::even(shards),
-            replicas_wanted: replicas,
+            replicas_desired: replicas,
             format_level,
             upgrade: None,
             epoch,
@@ -402,14 +402,14 @@ impl ControlState {
         for node in &nodes {
             // A removed node may keep a desired replica until that replica is replaced.
             let state = self.nodes.get(node).ok_or(Refusal::UnknownNode { node: *node })?.state;
-            if state == NodeState::Removed && record.wanted_on(*node).is_none() {
+            if state == NodeState::Removed && record.desired_on(*node).is_none() {
                 return Err(Refusal::NodeRemoved { node: *node });
             }
         }
         let mut next_replica = self.next_replica;
         let mut member_on = |node: NodeId| {
             let kept = record
-                .wanted_on(node)
+                .desired_on(node)
                 .map(|(m, _)| m)
                 .or_else(|| record.leaving.iter().find(|m| m.node == node).copied());
             kept.unwrap_or_else(|| {
@@ -417,14 +417,14 @@ impl ControlState {
                 Member { replica: ReplicaId(next_replica - 1), node }
             })
         };
-        let mut wanted = |list: &[NodeId]| -> Vec<Member> {
+        let mut desired = |list: &[NodeId]| -> Vec<Member> {
             let sorted: BTreeSet<NodeId> = list.iter().copied().collect();
             sorted.into_iter().map(&mut member_on).collect()
         };
-        let (voters, learners) = (wanted(voters), wanted(learners));
+        let (voters, learners) = (desired(voters), desired(learners));
         let kept: BTreeSet<ReplicaId> = voters.iter().chain(&learners).map(|m| m.replica).collect();
         let leaving = record
-            .wanted()
+            .desired()
             .chain(&record.leaving)
             .filter(|m| !kept.contains(&m.replica))
             .copied()
@@ -551,29 +551,30 @@ impl ControlState {
             .unwrap_or_default()
     }
 
-    pub fn standing(&self, key: ReplicaKey) -> Standing {
+    pub fn placement_status(&self, key: ReplicaKey) -> PlacementStatus {
         let record = self.groups.get(&key.group);
         match record.and_then(|record| record.role_of(key.replica)) {
-            Some(role) => Standing::Wanted(role),
+            Some(role) => PlacementStatus::Desired(role),
             None if record
                 .is_some_and(|record| record.going().any(|m| m.replica == key.replica)) =>
             {
-                Standing::Leaving
+                PlacementStatus::Leaving
             }
-            None if key.replica.0 < self.next_replica => Standing::Removed,
-            None => Standing::Unknown,
+            None if key.replica.0 < self.next_replica => PlacementStatus::Removed,
+            None => PlacementStatus::Unknown,
         }
     }
 
-    pub fn is_wanted(&self, key: ReplicaKey) -> bool {
-        matches!(self.standing(key), Standing::Wanted(_))
+    pub fn is_desired(&self, key: ReplicaKey) -> bool {
+        matches!(self.placement_status(key), PlacementStatus::Desired(_))
     }
 
     /// Whether the group has another replica in place of this one, or runs without it.
     pub fn is_replaced(&self, key: ReplicaKey) -> bool {
         let is_lost =
             |record: &GroupRecord| record.lost.iter().any(|member| member.replica == key.replica);
-        self.standing(key) == Standing::Removed || self.groups.get(&key.group).is_some_and(is_lost)
+        self.placement_status(key) == PlacementStatus::Removed
+            || self.groups.get(&key.group).is_some_and(is_lost)
     }
 
     /// Whether a recovery creates this replica from the rows of an earlier one.
@@ -587,13 +588,14 @@ impl ControlState {
     }
 
     /// The desired and leaving replicas of a node, in the order of their groups. Iterates over all groups.
-    pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = (ReplicaKey, Standing)> {
+    pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = (ReplicaKey, PlacementStatus)> {
         self.groups.iter().flat_map(move |(group, record)| {
             let here = record.all().filter(move |m| m.node == node);
             here.map(|m| {
-                let standing =
-                    record.role_of(m.replica).map_or(Standing::Leaving, Standing::Wanted);
-                (ReplicaKey { group: *group, replica: m.replica }, standing)
+                let placement_status = record
+                    .role_of(m.replica)
+                    .map_or(PlacementStatus::Leaving, PlacementStatus::Desired);
+                (ReplicaKey { group: *group, replica: m.replica }, placement_status)
             })
         })
     }

@@ -264,7 +264,7 @@ fn leaving_leader_transfers_leadership_to_healthy_voter() {
     state.apply(&set(&state.clone(), 1, &[2, 3, 4], &[]));
     let record = &state.groups[&GroupId(1)];
     let replica_on = |node: u64| {
-        record.wanted_on(NodeId(node)).map(|(member, _)| member.replica).expect("it is desired")
+        record.desired_on(NodeId(node)).map(|(member, _)| member.replica).expect("it is desired")
     };
     let learners = [(replica_on(4), NodeId(4))].into();
     let present = Membership { learners, ..present };
@@ -329,13 +329,13 @@ fn replica_keeps_id_until_removal_is_confirmed() {
     let mut state = new_cluster();
     state.apply(&add(2, "b", None));
     state.apply(&set(&state.clone(), 1, &[1, 2], &[]));
-    assert_eq!(state.standing(key(1, 6)), Standing::Wanted(Role::Voter));
-    assert_eq!(state.standing(key(1, 7)), Standing::Unknown);
+    assert_eq!(state.placement_status(key(1, 6)), PlacementStatus::Desired(Role::Voter));
+    assert_eq!(state.placement_status(key(1, 7)), PlacementStatus::Unknown);
     state.apply(&set(&state.clone(), 1, &[1], &[]));
-    assert_eq!(state.standing(key(1, 6)), Standing::Leaving);
+    assert_eq!(state.placement_status(key(1, 6)), PlacementStatus::Leaving);
     // The removal was not confirmed, so the replica may still exist and keeps its id.
     state.apply(&set(&state.clone(), 1, &[1], &[2]));
-    assert_eq!(state.standing(key(1, 6)), Standing::Wanted(Role::Learner));
+    assert_eq!(state.placement_status(key(1, 6)), PlacementStatus::Desired(Role::Learner));
     state.apply(&set(&state.clone(), 1, &[1], &[]));
     let expected_epoch = state.groups[&GroupId(1)].epoch;
     state.apply(&ControlCommand::ConfirmLeft {
@@ -343,10 +343,10 @@ fn replica_keeps_id_until_removal_is_confirmed() {
         expected_epoch,
         replicas: vec![ReplicaId(6)],
     });
-    assert_eq!(state.standing(key(1, 6)), Standing::Removed);
+    assert_eq!(state.placement_status(key(1, 6)), PlacementStatus::Removed);
     state.apply(&set(&state.clone(), 1, &[1, 2], &[]));
     assert_eq!(
-        state.groups[&GroupId(1)].wanted_on(NodeId(2)).map(|(m, _)| m.replica),
+        state.groups[&GroupId(1)].desired_on(NodeId(2)).map(|(m, _)| m.replica),
         Some(ReplicaId(7))
     );
 }
@@ -358,8 +358,8 @@ fn damaged_replica_gets_new_id_on_same_node() {
     state.apply(&set(&state.clone(), 1, &[1, 2], &[]));
     state.apply(&ControlCommand::ReseedReplica { group: GroupId(1), replica: ReplicaId(6) });
     assert_eq!(
-        (state.standing(key(1, 6)), state.standing(key(1, 7))),
-        (Standing::Leaving, Standing::Wanted(Role::Voter))
+        (state.placement_status(key(1, 6)), state.placement_status(key(1, 7))),
+        (PlacementStatus::Leaving, PlacementStatus::Desired(Role::Voter))
     );
     state.apply(&set(&state.clone(), 1, &[1], &[]));
     let expected_epoch = state.groups[&GroupId(1)].epoch;
@@ -369,8 +369,8 @@ fn damaged_replica_gets_new_id_on_same_node() {
         replicas: vec![ReplicaId(7)],
     });
     state.apply(&set(&state.clone(), 1, &[1, 2], &[]));
-    assert_eq!(state.standing(key(1, 6)), Standing::Leaving);
-    assert_eq!(state.standing(key(1, 8)), Standing::Wanted(Role::Voter));
+    assert_eq!(state.placement_status(key(1, 6)), PlacementStatus::Leaving);
+    assert_eq!(state.placement_status(key(1, 8)), PlacementStatus::Desired(Role::Voter));
 }
 
 #[test]
@@ -494,8 +494,8 @@ proptest! {
             }
             prop_assert_eq!(&ControlState::from_rows(store.clone()).expect("valid rows"), &state);
             for (group, record) in &state.groups {
-                let wanted: BTreeSet<NodeId> = record.wanted().map(|m| m.node).collect();
-                prop_assert_eq!(wanted.len(), record.wanted().count());
+                let desired: BTreeSet<NodeId> = record.desired().map(|m| m.node).collect();
+                prop_assert_eq!(desired.len(), record.desired().count());
                 for member in record.all() {
                     let place = *assigned.entry(member.replica).or_insert((*group, member.node));
                     prop_assert_eq!(place, (*group, member.node));
@@ -503,11 +503,11 @@ proptest! {
             }
             for (replica, (group, _)) in &assigned {
                 let key = ReplicaKey { group: *group, replica: *replica };
-                if state.standing(key) == Standing::Removed {
+                if state.placement_status(key) == PlacementStatus::Removed {
                     removed.insert(key);
                 }
             }
-            prop_assert!(removed.iter().all(|key| state.standing(*key) == Standing::Removed));
+            prop_assert!(removed.iter().all(|key| state.placement_status(*key) == PlacementStatus::Removed));
         }
         prop_assert_eq!(ControlState::decode(state.encode()).expect("valid bytes"), state);
     }

@@ -194,7 +194,7 @@ impl Node {
             }
             Event::Duplicate { peer } => cx.peers.duplicates.note(peer, cx.now.instant),
             Event::Removed { by } => {
-                if cluster.control_copy.believes(by, &shards.control_group(), cx) {
+                if cluster.control_copy.trusts_removal(by, &shards.control_group(), cx) {
                     turn.effects.fatal =
                         Some(format!("{REMOVED} (reported by {})", cx.control.name_of(by)));
                 }
@@ -229,7 +229,7 @@ impl Node {
                 shards.handle_snapshot_taken(from, transfer, number, accepted, cx, turn);
             }
             PeerMessage::LeaderCommits(commits) => shards.handle_commits(from, &commits, cx, turn),
-            PeerMessage::Checkpoint { group, replica, index, hash } => {
+            PeerMessage::Digest { group, replica, index, hash } => {
                 shards.handle_checkpoint(group, replica, index, hash, turn)
             }
             PeerMessage::Scrubbed { group, replica, index, term, hash } => {
@@ -241,7 +241,7 @@ impl Node {
             PeerMessage::InventoryRequest { number } => {
                 turn.send(
                     from,
-                    PeerMessage::Inventory { number, holdings: shards.inventory(cx).encode() },
+                    PeerMessage::Inventory { number, inventory: shards.inventory(cx).encode() },
                 );
             }
             // Requests of clients.
@@ -302,8 +302,15 @@ impl Node {
                     turn,
                 );
             }
-            PeerMessage::Inventory { number, holdings } => {
-                cluster.handle_inventory(from, number, holdings, &shards.control_group(), cx, turn);
+            PeerMessage::Inventory { number, inventory } => {
+                cluster.handle_inventory(
+                    from,
+                    number,
+                    inventory,
+                    &shards.control_group(),
+                    cx,
+                    turn,
+                );
             }
             PeerMessage::RecoveryOrder(order) => recovery::handle_order(order, cx, turn),
             // The other nodes.
@@ -496,7 +503,7 @@ impl Node {
     /// Ends the turn, and returns its effects.
     pub fn flush(&mut self, now: Now) -> Effects {
         self.set_time(now);
-        self.shards.end_rests(&self.cx, &mut self.turn);
+        self.shards.resume_transfers(&self.cx, &mut self.turn);
         self.shards.advance_migrations(&self.cx, &mut self.turn);
         self.deliver();
         while self.shards.advance_group(&self.cx, &mut self.turn) {

@@ -144,7 +144,7 @@ impl View<'_> {
             None => control
                 .groups
                 .get(&group)
-                .map(|record| record.wanted().map(|member| member.node).collect())
+                .map(|record| record.desired().map(|member| member.node).collect())
                 .unwrap_or_default(),
         };
         let mut replicas: Vec<String> =
@@ -178,7 +178,7 @@ impl View<'_> {
                     .peers
                     .unreachable_since(id, now)
                     .map(|since| now.saturating_since(since)),
-                unfit: cx.peers.degraded(id, now),
+                degraded: cx.peers.degraded(id, now),
                 runs_twice: cx.peers.duplicates.contains(id, now),
                 takes_replicas: record.state == NodeState::Active && record.profile.weight > 0,
                 has_replicas: with_replicas.contains(&id),
@@ -220,7 +220,7 @@ impl View<'_> {
             control_has_leader: control_leader.is_some_and(|node| {
                 nodes.get(&node).is_some_and(|node| node.unreachable_for.is_none())
             }),
-            replicas_desired: cx.control.replicas_wanted as usize,
+            replicas_desired: cx.control.replicas_desired as usize,
             has_shrunk: cx.control.nodes.values().any(|record| record.state == NodeState::Removed),
             groups: groups.collect(),
             nodes,
@@ -297,7 +297,7 @@ impl View<'_> {
         };
         ClusterStatus {
             cluster_id: control.cluster,
-            replicas_wanted: control.replicas_wanted,
+            replicas_desired: control.replicas_desired,
             shards_total: control.layout.slots.shard_count(),
             shards_planned: if rules.is_some() && control.rebalancing == Rebalancing::On {
                 resharding.shards_planned()
@@ -368,7 +368,7 @@ impl View<'_> {
         let cx = self.cx;
         let has_replica = |group: &&GroupId| match observed.groups.get(group) {
             Some(report) => report.membership.replica_on(id).is_some(),
-            None => cx.control.groups[group].wanted().any(|member| member.node == id),
+            None => cx.control.groups[group].desired().any(|member| member.node == id),
         };
         let known = evidence.nodes.get(&id);
         let state = match record.state {
@@ -380,7 +380,7 @@ impl View<'_> {
         let down_for =
             known.and_then(|node| node.unreachable_for).filter(|time| *time >= SUSPECT_TIME);
         let last = self.cluster.reports().last(id).map(|(_, report)| report);
-        let unfit = known.and_then(|node| node.unfit).filter(|_| cx.is_reachable(id));
+        let degraded = known.and_then(|node| node.degraded).filter(|_| cx.is_reachable(id));
         NodeStatus {
             name: record.profile.name.clone(),
             id,
@@ -391,7 +391,7 @@ impl View<'_> {
             plain_links: record.profile.security.accepts_plain,
             state: state.into(),
             down_for_ms: down_for.map(|time| time.as_millis() as u64),
-            unfit: unfit.map(|reason| reason.as_str().into()),
+            degraded: degraded.map(|reason| reason.as_str().into()),
             replicas: shards.iter().filter(has_replica).count() as u64,
             leaders: shards
                 .iter()
@@ -418,7 +418,7 @@ impl View<'_> {
             None => control
                 .groups
                 .get(&group)?
-                .wanted()
+                .desired()
                 .map(|member| ReplicaStatus {
                     node: control.name_of(member.node),
                     role: "voter".into(),

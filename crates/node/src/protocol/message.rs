@@ -68,7 +68,7 @@ pub enum PeerMessage {
         replica: ReplicaId,
     },
     /// The digest of a follower at one log index. The leader compares it with its own.
-    Checkpoint {
+    Digest {
         group: GroupId,
         replica: ReplicaId,
         index: LogIndex,
@@ -125,7 +125,7 @@ pub enum PeerMessage {
     Inventory {
         number: u64,
         /// An encoded [`crate::control::Inventory`].
-        holdings: Bytes,
+        inventory: Bytes,
     },
     /// An encoded recovery order, for the node that can carry it out.
     RecoveryOrder(Bytes),
@@ -269,7 +269,7 @@ impl PeerMessage {
                 PeerMessage::SnapshotChunk { bytes, .. }
                 | PeerMessage::Report(bytes)
                 | PeerMessage::ControlCopy(bytes)
-                | PeerMessage::Inventory { holdings: bytes, .. }
+                | PeerMessage::Inventory { inventory: bytes, .. }
                 | PeerMessage::RecoveryOrder(bytes) => bytes.len(),
                 PeerMessage::LeaderCommits(commits) => {
                     commits.groups.len() * size_of::<LeaderCommit>()
@@ -350,7 +350,7 @@ impl PeerMessage {
                 out.write_value(&(12u8, asked, clock))
             }
             PeerMessage::Gone { group, replica } => out.write_value(&(13u8, group, replica)),
-            PeerMessage::Checkpoint { group, replica, index, hash } => {
+            PeerMessage::Digest { group, replica, index, hash } => {
                 out.write_value(&(14u8, group, replica, index, hash))
             }
             PeerMessage::Scrubbed { group, replica, index, term, hash } => {
@@ -370,8 +370,8 @@ impl PeerMessage {
             PeerMessage::Degraded { reason } => out.write_value(&(23u8, reason)),
             PeerMessage::Clock { wall } => out.write_value(&(24u8, wall)),
             PeerMessage::InventoryRequest { number } => out.write_value(&(25u8, number)),
-            PeerMessage::Inventory { number, holdings } => {
-                out.write_value(&(26u8, number, holdings))
+            PeerMessage::Inventory { number, inventory } => {
+                out.write_value(&(26u8, number, inventory))
             }
             PeerMessage::RecoveryOrder(order) => out.write_value(&(27u8, order)),
             PeerMessage::Finish(id, participants) => out.write_value(&(28u8, id, participants)),
@@ -437,7 +437,7 @@ impl PeerMessage {
                 clock: r.value("clock")?,
             },
             13 => PeerMessage::Gone { group: r.value("group")?, replica: r.value("replica")? },
-            14 => PeerMessage::Checkpoint {
+            14 => PeerMessage::Digest {
                 group: r.value("group")?,
                 replica: r.value("replica")?,
                 index: r.value("index")?,
@@ -468,7 +468,7 @@ impl PeerMessage {
             25 => PeerMessage::InventoryRequest { number: r.u64("inventory number")? },
             26 => PeerMessage::Inventory {
                 number: r.u64("inventory number")?,
-                holdings: r.bytes("inventory")?,
+                inventory: r.bytes("inventory")?,
             },
             27 => PeerMessage::RecoveryOrder(r.bytes("recovery order")?),
             28 => PeerMessage::Finish(r.value("transaction")?, r.value("participants")?),

@@ -14,7 +14,7 @@ pub struct NodeStats {
     /// Mutations in the proposed entries.
     pub mutations: u64,
     /// Leadership checks for reads.
-    pub read_rounds: u64,
+    pub leadership_checks: u64,
     /// Linearizable reads.
     pub reads: u64,
     /// Pages of scans that this node's clients requested.

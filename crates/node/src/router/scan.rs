@@ -128,12 +128,12 @@ impl Router {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let wanted = if let PageFill::Slots(slots) = request.fill { slots } else { Slots::ALL };
-        let wanted = wanted
+        let desired = if let PageFill::Slots(slots) = request.fill { slots } else { Slots::ALL };
+        let desired = desired
             .intersection(request.range.slot().map_or(Slots::ALL, Slots::only))
             .unwrap_or_default();
         let slots: BTreeMap<GroupId, Slots> =
-            cx.slots.parts_of(wanted).map(|(shard, slots)| (shard.group(), slots)).collect();
+            cx.slots.parts_of(desired).map(|(shard, slots)| (shard.group(), slots)).collect();
         let open = slots.keys().map(|group| (*group, Instant::ZERO)).collect();
         let number = turn.next_number();
         let scan = Scan { waiter, request, slots, open, parts: 0, chunks: Vec::new() };

@@ -40,7 +40,7 @@ mod tests;
 mod watch;
 
 use crate::boot;
-use crate::control::{ControlCommand, Standing};
+use crate::control::{ControlCommand, PlacementStatus};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::ownership::Ownership;
 use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState, SWEEP_BYTES, Scanned};
@@ -142,7 +142,7 @@ impl Shards {
         let Some(group) = self.dirty.pop_first() else { return false };
         self.propose_pending(group, cx, turn);
         self.take_readies(group, cx, turn);
-        self.watch_leader(group, cx, turn);
+        self.handle_leader_change(group, cx, turn);
         true
     }
 
@@ -195,7 +195,7 @@ impl Shards {
     /// state here is the latest, if that still counts.
     pub(crate) fn reconcile(&mut self, confirmed: Option<Instant>, cx: &Context, turn: &mut Turn) {
         self.expire_transfers(cx, turn);
-        self.watch_outages(cx, turn);
+        self.report_outages(cx, turn);
         self.watch_transactions(cx, turn);
         self.hand_over_if_degraded(cx);
         self.reconcile_members(confirmed, cx);
@@ -350,14 +350,14 @@ impl Shards {
         if is_stopped || self.recoveries.is_source(key) {
             return false;
         }
-        match self.standing(key, cx) {
-            Standing::Removed => {
+        match self.placement_status(key, cx) {
+            PlacementStatus::Removed => {
                 turn.send(from, PeerMessage::Gone { group: key.group, replica: key.replica });
                 false
             }
             // A recovery creates it from the data on this node, not from messages.
-            Standing::Wanted(_) if cx.control.is_to_be_recovered(key) => false,
-            Standing::Wanted(_)
+            PlacementStatus::Desired(_) if cx.control.is_to_be_recovered(key) => false,
+            PlacementStatus::Desired(_)
                 if !self.replicas.contains_key(&key.group) && self.is_desired_here(key, cx) =>
             {
                 // Otherwise, the sender repeats its message until this node knows the latest control state.
@@ -366,7 +366,7 @@ impl Shards {
                 }
                 !self.may_hide_replicas
             }
-            Standing::Unknown => {
+            PlacementStatus::Unknown => {
                 turn.send(from, PeerMessage::ControlAsk { epoch: cx.control.epoch, orphan: None });
                 false
             }
@@ -407,14 +407,18 @@ impl Shards {
     }
 
     /// Whether a replica with this id may exist on this node.
-    fn standing(&self, key: ReplicaKey, cx: &Context) -> Standing {
-        if self.tombstones.contains(&key) { Standing::Removed } else { cx.control.standing(key) }
+    fn placement_status(&self, key: ReplicaKey, cx: &Context) -> PlacementStatus {
+        if self.tombstones.contains(&key) {
+            PlacementStatus::Removed
+        } else {
+            cx.control.placement_status(key)
+        }
     }
 
     fn is_desired_here(&self, key: ReplicaKey, cx: &Context) -> bool {
-        cx.control
-            .replicas_on(cx.me)
-            .any(|(desired, standing)| desired == key && matches!(standing, Standing::Wanted(_)))
+        cx.control.replicas_on(cx.me).any(|(desired, placement_status)| {
+            desired == key && matches!(placement_status, PlacementStatus::Desired(_))
+        })
     }
 
     /// Proposes a command to the control group, if this node leads it.
@@ -440,7 +444,7 @@ impl Shards {
             .replicas
             .values()
             .map(|replica| replica.key)
-            .filter(|key| cx.control.standing(*key) == Standing::Removed)
+            .filter(|key| cx.control.placement_status(*key) == PlacementStatus::Removed)
             .collect();
         for key in removed {
             self.remove_replica(key, cx, turn);
@@ -465,7 +469,7 @@ impl Shards {
         let Some(here) = self.replicas.get_mut(&group) else { return };
         here.group.report_unreachable(replica);
         let key = here.key;
-        if key.replica == replica && cx.control.standing(key) == Standing::Removed {
+        if key.replica == replica && cx.control.placement_status(key) == PlacementStatus::Removed {
             self.remove_replica(key, cx, turn);
         }
     }
@@ -487,7 +491,7 @@ impl Shards {
         let orphans: Vec<ReplicaKey> = orphans.map(|replica| replica.key).collect();
         let asked = cx.control.planners();
         for key in orphans {
-            if cx.control.standing(key) == Standing::Removed {
+            if cx.control.placement_status(key) == PlacementStatus::Removed {
                 self.remove_replica(key, cx, turn);
                 continue;
             }
@@ -508,7 +512,7 @@ impl Shards {
         let Some(replica) = self.replicas.get(&group) else { return };
         if replica.is_initialized()
             && !replica.group.membership().contains(replica.key.replica)
-            && cx.control.standing(replica.key) == Standing::Removed
+            && cx.control.placement_status(replica.key) == PlacementStatus::Removed
         {
             self.remove_replica(replica.key, cx, turn);
         }

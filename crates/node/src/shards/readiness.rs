@@ -71,7 +71,7 @@ fn groups_that_need_vote(cx: &Context) -> impl Iterator<Item = GroupId> {
     let is_removed = |member: &Member| {
         control.nodes.get(&member.node).is_some_and(|node| node.state == NodeState::Removed)
     };
-    let needs_vote = move |record: &GroupRecord| match record.wanted_on(cx.me) {
+    let needs_vote = move |record: &GroupRecord| match record.desired_on(cx.me) {
         Some((_, Role::Voter)) => {
             has_predecessor
                 || record.going().any(is_removed)

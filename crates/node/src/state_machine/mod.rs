@@ -17,7 +17,7 @@ pub use apply::idempotency::{RECORDS_MAX, RETENTION_MS};
 pub use apply::{Applier, ApplyError, GroupApplied, GroupApply, StateMachineFaults, StopReason};
 pub use format::entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
 pub use format::snapshot::{ChunkError, SnapshotReader};
-pub use format::state::{CHECKPOINT_EVERY, GENESIS_START, ReplicaState};
+pub use format::state::{DIGEST_EVERY, GENESIS_START, ReplicaState};
 pub use maintenance::generation::{InstallError, SWEEP_BYTES, preview_states};
 pub(crate) use maintenance::recovery::REPLICA_MARGIN_BITS;
 pub(crate) use maintenance::recovery::unused_version;

@@ -128,13 +128,13 @@ fn decode_all<T>(
 fn decode_header(reader: &mut Reader) -> Result<ControlState, DecodeError> {
     let cluster = ClusterId(reader.u128("cluster")?);
     let shards = decode_count(reader, "shards")?;
-    let replicas_wanted = decode_count(reader, "replicas")?;
+    let replicas_desired = decode_count(reader, "replicas")?;
     reader.u32("format level")?;
     Ok(ControlState {
         cluster,
         shards_min: shards,
         layout: Layout::even(shards),
-        replicas_wanted,
+        replicas_desired,
         format_level: FORMAT_LEVEL,
         epoch: reader.u64("epoch")?,
         next_replica: reader.u64("next replica")?,

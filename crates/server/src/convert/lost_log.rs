@@ -28,7 +28,7 @@ pub(super) fn rebuild(
     let mut rebuilt = Recovered { identity: Some(identity.encode()), ..Recovered::default() };
     for (key, state) in &states {
         let Ok(state) = state else { continue };
-        if control.is_wanted(*key) {
+        if control.is_desired(*key) {
             let (commit, term) = state.applied;
             let hard_state = HardState { term, vote: None, commit };
             let replica =

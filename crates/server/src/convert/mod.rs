@@ -147,8 +147,8 @@ impl Conversion {
         Ok(())
     }
 
-    fn write_store(&self, folder: &Path, progress: &dyn Fn(String)) -> Result<(), ConvertError> {
-        let store = EngineStore::open(folder, EngineOptions::default())?;
+    fn write_store(&self, directory: &Path, progress: &dyn Fn(String)) -> Result<(), ConvertError> {
+        let store = EngineStore::open(directory, EngineOptions::default())?;
         let mut count = self.counter("copying rows", progress);
         let mut failure = None;
         let rows =
@@ -166,9 +166,13 @@ impl Conversion {
     }
 
     /// Makes the checks of `flotilla check`. Each row still has the checksum that 0.1 gave it.
-    fn verify_store(&self, folder: &Path, progress: &dyn Fn(String)) -> Result<(), ConvertError> {
+    fn verify_store(
+        &self,
+        directory: &Path,
+        progress: &dyn Fn(String),
+    ) -> Result<(), ConvertError> {
         progress("verifying tables".to_owned());
-        let store = ClosedStore::read(folder)?;
+        let store = ClosedStore::read(directory)?;
         store.verify(&mut Silent)?;
         let mut count = self.counter("verifying rows", progress);
         let mut first_problem = None;

@@ -197,16 +197,17 @@ mod tests {
 
     #[test]
     fn old_files_are_kept_up_to_a_number() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = folder.path().join("audit.log");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("audit.log");
         for number in 0..9 {
             append(&path, format!("{number}\n").as_bytes(), 2).expect("there is space");
         }
-        let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect("a file");
+        let read =
+            |name: &str| std::fs::read_to_string(directory.path().join(name)).expect("a file");
         assert_eq!(
             [read("audit.log"), read("audit.log.1"), read("audit.log.3")],
             ["8\n", "7\n", "5\n"]
         );
-        assert_eq!(std::fs::read_dir(folder.path()).expect("a directory").count(), 4);
+        assert_eq!(std::fs::read_dir(directory.path()).expect("a directory").count(), 4);
     }
 }

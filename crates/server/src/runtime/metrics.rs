@@ -187,7 +187,7 @@ fn write_requests(
         Sample::counter(
             "flotilla_read_rounds_total",
             "Leadership confirmations started for reads.",
-            node.read_rounds,
+            node.leadership_checks,
         ),
         Sample::counter(
             "flotilla_reads_total",

@@ -51,8 +51,8 @@ impl LocalAccess {
         listener: SocketAddr,
         config: &ServerConfig,
     ) -> Result<LocalAccess, LocalAccessError> {
-        let folder = folders().swap_remove(0);
-        let file = folder.join(file_name(listener));
+        let directory = directories().swap_remove(0);
+        let file = directory.join(file_name(listener));
         let create = || {
             let token = Token::new(random_bytes()?);
             let url = format!(
@@ -60,7 +60,7 @@ impl LocalAccess {
                 if config.requires_tls { "https" } else { "http" },
                 reachable(listener)
             );
-            DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
             let key_file = std::path::absolute(DataDir::key_file(&config.data_dir))?;
             let node =
                 LocalNode { url, key_file, token: token.as_str().to_owned(), authorities: None };
@@ -111,9 +111,9 @@ impl Drop for LocalAccess {
 impl LocalNode {
     /// The running nodes on this machine whose files this user may read, the user's own first.
     pub fn all() -> Vec<LocalNode> {
-        let entries = folders()
+        let entries = directories()
             .into_iter()
-            .filter_map(|folder| std::fs::read_dir(folder).ok())
+            .filter_map(|directory| std::fs::read_dir(directory).ok())
             .flatten()
             .flatten();
         entries.filter_map(|entry| LocalNode::read(&entry.path())).collect()
@@ -164,10 +164,10 @@ fn reachable(listener: SocketAddr) -> SocketAddr {
 }
 
 /// Where the files of this user's nodes are, then where those of the system are.
-fn folders() -> Vec<PathBuf> {
+fn directories() -> Vec<PathBuf> {
     let own = std::env::var_os("XDG_RUNTIME_DIR")
-        .filter(|folder| !folder.is_empty())
-        .map(|folder| Path::new(&folder).join("flotilla"));
+        .filter(|directory| !directory.is_empty())
+        .map(|directory| Path::new(&directory).join("flotilla"));
     own.into_iter().chain([PathBuf::from("/run/flotilla")]).collect()
 }
 

@@ -257,7 +257,7 @@ pub async fn run(
     let control = node.control();
     for (flag, given, actual) in [
         ("--shards", config.shards, control.shards_min),
-        ("--replicas", config.replicas, control.replicas_wanted),
+        ("--replicas", config.replicas, control.replicas_desired),
     ] {
         if let Some(given) = given.filter(|given| *given != actual) {
             tracing::warn!(

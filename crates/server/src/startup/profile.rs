@@ -53,7 +53,10 @@ pub(crate) async fn report(
             let epoch = handle.with_node(|node| node.control().epoch);
             let is_genuine = |state: &&ControlState| {
                 !seeds.use_tls()
-                    || config.join_token.as_ref().is_some_and(|token| proves(token, state, epoch))
+                    || config
+                        .join_token
+                        .as_ref()
+                        .is_some_and(|token| is_trusted_state(token, state, epoch))
             };
             let is_unknown =
                 |(member, _)| handle.with_node(|node| !node.control().nodes.contains_key(&member));
@@ -101,7 +104,7 @@ pub(crate) async fn report(
 
 /// Whether the control state of a seed may replace that of `epoch`. The seed's certificate proves too little: the disk of a removed node
 /// has the authority's key. But it lacks the hash of a join token that was created later.
-fn proves(token: &Token, state: &ControlState, epoch: u64) -> bool {
+fn is_trusted_state(token: &Token, state: &ControlState, epoch: u64) -> bool {
     token.is_newer_than(epoch)
         && state.join_tokens.iter().any(|listed| listed.hash.0 == token.sha256())
 }

@@ -301,8 +301,8 @@ mod tests {
 
     #[test]
     fn key_survives_damage_to_one_copy() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let file = folder.path().join("node-key");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let file = directory.path().join("node-key");
         let load = || {
             NodeKey::load(&file, |bytes| std::fs::write(&file, bytes))
                 .expect("a key")

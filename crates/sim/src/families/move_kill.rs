@@ -145,7 +145,7 @@ impl MoveKill {
             && let Some(record) = record
         {
             let goes = record.going().any(|member| member.node == self.source);
-            let newest = record.wanted().max_by_key(|member| member.replica).filter(|_| goes);
+            let newest = record.desired().max_by_key(|member| member.replica).filter(|_| goes);
             if let (None, Some(newest)) = (self.target, newest) {
                 self.target = Some((newest.node, newest.replica));
                 self.phase_started(Phase::Desired);

@@ -263,9 +263,9 @@ impl Fleet {
         let mut apart: Vec<NodeId> = Vec::new();
         for node in self.pick_nodes(u64::MAX) {
             let meets = |(group, record): (&GroupId, &flotilla_node::control::GroupRecord)| {
-                let others = record.wanted().filter(|member| apart.contains(&member.node)).count();
+                let others = record.desired().filter(|member| apart.contains(&member.node)).count();
                 let limit = if *group == GroupId::CONTROL { 2 } else { 1 };
-                others >= limit && record.wanted_on(node).is_some()
+                others >= limit && record.desired_on(node).is_some()
             };
             if (apart.len() as u64) < count && !self.state.groups.iter().any(meets) {
                 apart.push(node);

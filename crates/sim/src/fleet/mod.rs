@@ -368,7 +368,7 @@ impl Fleet {
         for record in
             self.state.layout.slots.iter().map(|(shard, _)| &self.state.groups[&shard.group()])
         {
-            for member in record.wanted() {
+            for member in record.desired() {
                 loads.entry(member.node).or_default().0 += 1;
             }
             if let Some(leader) = record.preferred_leader {
@@ -402,7 +402,7 @@ impl Fleet {
             } else {
                 holders.len().min(3)
             };
-            let nodes: BTreeSet<NodeId> = record.wanted().map(|member| member.node).collect();
+            let nodes: BTreeSet<NodeId> = record.desired().map(|member| member.node).collect();
             let spread: BTreeSet<String> = nodes.iter().map(|node| zone(*node)).collect();
             let shard = &self.shards[group];
             if nodes.len() != replicas || spread.len() < replicas.min(zones.len()) {

@@ -58,8 +58,8 @@ mod tests {
     #[test]
     fn segments_are_found_in_a_path_that_is_not_utf8() {
         let parent = tempfile::tempdir().expect("a temporary directory");
-        let folder = parent.path().join(OsStr::from_bytes(b"Z\xfcrich"));
-        let disk = FileDisk::open(folder).expect("a new directory");
+        let directory = parent.path().join(OsStr::from_bytes(b"Z\xfcrich"));
+        let disk = FileDisk::open(directory).expect("a new directory");
         let (log, _) = RaftLog::open(disk, LogOptions::default()).expect("a new log");
         assert_eq!(log.check_files(&mut KnownSegments::default()), Ok(()));
     }

@@ -240,7 +240,7 @@ impl<'a> Review<'a> {
         } else {
             format!("{} nodes are up", up.len())
         };
-        let replicas = self.cx.control.replicas_wanted;
+        let replicas = self.cx.control.replicas_desired;
         // A node that has just joined has not reported yet.
         let names: Vec<&str> =
             down.iter().map(|(_, record)| record.profile.name.as_str()).collect();

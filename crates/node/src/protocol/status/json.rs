@@ -46,7 +46,7 @@ impl ClusterStatus {
     /// Completes the list of problems of 0.1 from the nodes and shards.
     fn derive_health(&mut self) {
         let members = self.members().count();
-        let desired = members.min(self.replicas_wanted as usize);
+        let desired = members.min(self.replicas_desired as usize);
         let mut incomplete = 0;
         let mut can_lose_nodes = members;
         for shard in &self.shards {

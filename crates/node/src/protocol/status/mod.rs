@@ -18,7 +18,8 @@ use std::borrow::Cow;
 pub struct ClusterStatus {
     pub cluster_id: ClusterId,
     /// The desired replicas of each shard.
-    pub replicas_wanted: u32,
+    #[serde(rename = "replicas_wanted")]
+    pub replicas_desired: u32,
     pub shards_total: u32,
     /// The number of shards after the splits and merges that are in progress or due.
     #[serde(default)]
@@ -89,7 +90,8 @@ pub struct NodeStatus {
     /// Null if it is not down.
     pub down_for_ms: Option<u64>,
     /// Why it should not lead: slow-disk, stands-still, disk-full, shutting-down, wrong-clock, damaged-store or stuck-store; null if it may.
-    pub unfit: Option<Cow<'static, str>>,
+    #[serde(rename = "unfit")]
+    pub degraded: Option<Cow<'static, str>>,
     /// Replicas on it, without the control group's.
     pub replicas: u64,
     /// Shards that it leads.

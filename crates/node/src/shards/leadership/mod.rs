@@ -36,7 +36,7 @@ impl Replica {
 
 impl Shards {
     /// Starts or ends the leader's work on this node if the group's leader has changed.
-    pub(super) fn watch_leader(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
+    pub(super) fn handle_leader_change(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
         let me = cx.me;
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let leader = if replica.is_leader() { Some(me) } else { replica.leader_node() };
@@ -273,11 +273,11 @@ impl Shards {
     /// Logs one line, however many groups lose their leader at once, and another one when all have a leader again.
     ///
     /// Every node logs what it sees itself, so the log of any running node has it, also without a quorum.
-    pub(super) fn watch_outages(&mut self, cx: &Context, turn: &mut Turn) {
+    pub(super) fn report_outages(&mut self, cx: &Context, turn: &mut Turn) {
         let desired = self
             .replicas
             .values()
-            .filter(|replica| replica.is_initialized() && cx.control.is_wanted(replica.key));
+            .filter(|replica| replica.is_initialized() && cx.control.is_desired(replica.key));
         let leaderless: BTreeMap<GroupId, Instant> = desired
             .filter_map(|replica| Some((replica.key.group, replica.leaderless_since?)))
             .collect();

@@ -162,7 +162,7 @@ impl Shards {
                 continue;
             };
             let key = ReplicaKey { group, replica };
-            if cx.control.is_wanted(key) && !self.tombstones.contains(&key) {
+            if cx.control.is_desired(key) && !self.tombstones.contains(&key) {
                 self.ensure_replica(key, cx.me, cx, turn);
             }
         }
@@ -175,7 +175,7 @@ impl Shards {
         }
     }
 
-    /// When [`Shards::advance_migrations`] or [`Shards::end_rests`] is due.
+    /// When [`Shards::advance_migrations`] or [`Shards::resume_transfers`] is due.
     pub(crate) fn next_copy_step(&self) -> Option<Instant> {
         self.migrators
             .values()

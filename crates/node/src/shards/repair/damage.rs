@@ -7,7 +7,7 @@
 //! 3. The node retires the old replica: a tombstone in the log ensures that it never votes again.
 //! 4. When the group runs without the old replica, the new one has the data. Only then the old rows are deleted.
 
-use crate::control::{HeldReplica, Standing};
+use crate::control::{HeldReplica, PlacementStatus};
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
 use crate::state_machine::{ReplicaState, StopReason};
@@ -133,10 +133,9 @@ impl Shards {
                 .get(&key.group)
                 .is_some_and(|replica| replica.key == *key && replica.is_initialized())
         };
-        let mut desired = cx
-            .control
-            .replicas_on(cx.me)
-            .filter(|(_, standing)| matches!(standing, Standing::Wanted(_)));
+        let mut desired = cx.control.replicas_on(cx.me).filter(|(_, placement_status)| {
+            matches!(placement_status, PlacementStatus::Desired(_))
+        });
         !self.damaged.replicas.is_empty()
             || !self.damaged.retired.is_empty()
             || !desired.all(|(key, _)| runs(&key))
@@ -277,7 +276,8 @@ impl Shards {
     /// Retires the damaged replicas that the control group has replaced, including those that look intact after a restart.
     pub(in crate::shards) fn retire_replaced(&mut self, cx: &Context, turn: &mut Turn) {
         let running = self.replicas.values().map(|replica| replica.key);
-        let running = running.filter(|key| cx.control.standing(*key) != Standing::Removed);
+        let running =
+            running.filter(|key| cx.control.placement_status(*key) != PlacementStatus::Removed);
         let replaced: BTreeSet<ReplicaKey> =
             self.damaged.keys().chain(running).filter(|key| cx.control.is_replaced(*key)).collect();
         for key in replaced {
@@ -299,7 +299,7 @@ impl Shards {
         };
         let is_due = |key: &ReplicaKey, retired: &mut Retired| {
             retired.job <= synced
-                && cx.control.standing(*key) == Standing::Removed
+                && cx.control.placement_status(*key) == PlacementStatus::Removed
                 && !is_source(key)
         };
         let due: Vec<ReplicaKey> =
@@ -309,7 +309,7 @@ impl Shards {
 
     /// The damaged replicas, also those of which only the tombstone is left since a restart.
     pub(in crate::shards) fn reported_damage(&self, cx: &Context) -> Vec<ReplicaKey> {
-        let retired = self.tombstones.iter().copied().filter(|key| cx.control.is_wanted(*key));
+        let retired = self.tombstones.iter().copied().filter(|key| cx.control.is_desired(*key));
         self.damaged.keys().chain(retired).collect::<BTreeSet<_>>().into_iter().collect()
     }
 }

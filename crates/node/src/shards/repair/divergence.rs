@@ -10,7 +10,7 @@ use crate::turn::{Context, Turn};
 use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId, ReplicaKey};
 use std::collections::BTreeMap;
 
-const CHECKPOINTS_KEPT: usize = 8;
+const DIGESTS_KEPT: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Comparison {
@@ -61,7 +61,7 @@ impl Shards {
         if replica.is_leader() {
             self.handle_checkpoint(group, own, index, hash, turn);
         } else if let Some(node) = replica.leader_node().filter(|node| cx.peers.is_linked(*node)) {
-            turn.send(node, PeerMessage::Checkpoint { group, replica: own, index, hash });
+            turn.send(node, PeerMessage::Digest { group, replica: own, index, hash });
         }
     }
 
@@ -84,7 +84,7 @@ impl Shards {
         let at = replica.checkpoints.entry(index).or_default();
         at.insert(from, hash);
         let comparison = compare(at, replica.group.membership());
-        while replica.checkpoints.len() > CHECKPOINTS_KEPT {
+        while replica.checkpoints.len() > DIGESTS_KEPT {
             replica.checkpoints.pop_first();
         }
         self.handle_comparison(group, index, &comparison, turn);

@@ -28,12 +28,12 @@ impl Shards {
         {
             self.take_ready(group, ready, cx, turn);
         }
-        let wanted = self
+        let desired = self
             .replicas
             .get_mut(&group)
-            .map(|replica| replica.group.snapshots_wanted())
+            .map(|replica| replica.group.snapshots_needed())
             .unwrap_or_default();
-        for follower in wanted {
+        for follower in desired {
             self.begin_transfer(group, follower, cx, turn);
         }
     }

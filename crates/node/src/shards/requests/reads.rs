@@ -1,7 +1,7 @@
 //! Linearizable reads. The leader of a shard may have been replaced without notice, so it first confirms with a quorum that it
 //! still leads. One round of messages does this for all groups of this node with waiting reads. There are no leases.
 //!
-//! A round covers only reads that arrived before it began. `flotilla_consensus::ReadRounds` counts the answers.
+//! A round covers only reads that arrived before it began. `flotilla_consensus::LeadershipChecks` counts the answers.
 
 use super::scan::ScanParts;
 use crate::protocol::message::PeerMessage;
@@ -9,7 +9,7 @@ use crate::protocol::request::FailureReason;
 use crate::shards::Replicas;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::turn::{Context, Turn};
-use flotilla_consensus::{ReadConfirmed, ReadRounds, ReadToConfirm, ResolvedRead};
+use flotilla_consensus::{LeadershipChecks, ReadConfirmed, ReadToConfirm, ResolvedRead};
 use flotilla_types::{GroupId, NodeId, PlantedFault};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,7 +21,7 @@ const ROUND_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The reads of all groups led here that wait for a leadership check.
 pub(crate) struct Reads {
-    rounds: ReadRounds,
+    rounds: LeadershipChecks,
     /// Groups with reads that no round covers yet.
     waiting: BTreeSet<GroupId>,
     /// Reads with the number of their round, in order.
@@ -32,7 +32,7 @@ pub(crate) struct Reads {
 impl Reads {
     pub(crate) fn new(node: NodeId, first_round: u64) -> Reads {
         Reads {
-            rounds: ReadRounds::new(node).starting_at(first_round),
+            rounds: LeadershipChecks::new(node).starting_at(first_round),
             waiting: BTreeSet::new(),
             asked: BTreeMap::new(),
             resolved: Vec::new(),
@@ -67,7 +67,7 @@ impl Reads {
         if groups.is_empty() {
             return;
         }
-        turn.stats.read_rounds += 1;
+        turn.stats.leadership_checks += 1;
         let reads = groups.iter().map(|group| {
             let raft = &replicas[group].group;
             ReadToConfirm {

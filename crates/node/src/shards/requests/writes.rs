@@ -82,7 +82,7 @@ impl Shards {
         let Some(replica) = self.replicas.get_mut(&group).filter(|_| !entries.is_empty()) else {
             return;
         };
-        let answers_wanted = replica.clients.has_proposed() || group == GroupId::CONTROL;
+        let needs_answers = replica.clients.has_proposed() || group == GroupId::CONTROL;
         let mut memberships = Vec::new();
         let mut bytes = 0;
         for entry in &entries {
@@ -98,14 +98,14 @@ impl Shards {
         }
         replica.applying.extend(entries.last().map(|last| (last.index, bytes)));
         let key = replica.key;
-        let is_awaited = answers_wanted || !memberships.is_empty() || replica.is_leader();
+        let is_awaited = needs_answers || !memberships.is_empty() || replica.is_leader();
         self.unapplied_bytes += bytes;
         if !memberships.is_empty() {
             turn.follow_ups.push(FollowUp::ReportSoon);
         }
         // A group can have several Readies in a turn.
         self.apply.push(
-            GroupApply { replica: key, entries, memberships, answers_wanted },
+            GroupApply { replica: key, entries, memberships, needs_answers },
             bytes,
             is_awaited,
         );
@@ -180,7 +180,7 @@ impl Shards {
             };
             turn.follow_ups.push(FollowUp::ControlApplied(applied));
         }
-        if let Some((index, hash)) = applied.checkpoint {
+        if let Some((index, hash)) = applied.marked_digest {
             self.report_checkpoint(group, index, hash, cx, turn);
         }
         if let Some(mark) = applied.scrub {

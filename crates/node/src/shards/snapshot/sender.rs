@@ -293,7 +293,7 @@ impl Shards {
     }
 
     /// Sends the acknowledgements whose rest is over. Waiting for a tick would limit a transfer to one chunk per tick.
-    pub(crate) fn end_rests(&mut self, cx: &Context, turn: &mut Turn) {
+    pub(crate) fn resume_transfers(&mut self, cx: &Context, turn: &mut Turn) {
         let rested: Vec<_> = self
             .transfers
             .resting

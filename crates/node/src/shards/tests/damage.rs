@@ -310,7 +310,7 @@ fn rows_of_recovered_replica_are_not_deleted_with_its_source() {
         replica: SHARD,
         entries: vec![entry],
         memberships: vec![],
-        answers_wanted: false,
+        needs_answers: false,
     }]));
     let recovery = RecoveryJob {
         assignment: None,

@@ -102,7 +102,7 @@ fn run_of(replica: ReplicaKey, earlier: u64, mutations: &[Mutation]) -> GroupApp
         Entry { index: LogIndex(index), term: START.1, kind: EntryKind::Normal, data }
     };
     let entries = (START.0.0 + earlier + 1..).zip(mutations).map(entry).collect();
-    GroupApply { replica, entries, memberships: Vec::new(), answers_wanted: true }
+    GroupApply { replica, entries, memberships: Vec::new(), needs_answers: true }
 }
 
 fn put(key: &'static str, bytes: usize) -> Mutation {

@@ -3,9 +3,9 @@
 //! When a cluster is converted, its replicas have applied different parts of their logs. Each must
 //! get the same rows from the rest as those that applied it before the conversion.
 
-use super::entry_applier::Work;
+use super::entry_applier::EntryApplier;
 use super::idempotency::fingerprint;
-use super::{EntryError, Live, StopReason};
+use super::{EntryError, LoadedReplica, StopReason};
 use crate::control::{ControlCommand, ControlState, Removal};
 use crate::state_machine::format::entry::{Item, Mutations};
 use crate::state_machine::maintenance::scrub;
@@ -57,11 +57,11 @@ pub(crate) fn equivalent(command: ControlCommand, control: &ControlState) -> Con
     }
 }
 
-impl<S: StateStore> Work<'_, S> {
+impl<S: StateStore> EntryApplier<'_, S> {
     /// No client waits for the results: all nodes were stopped for the conversion.
     pub(crate) fn apply_converted_mutations(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         index: LogIndex,
         data: &Bytes,
     ) -> Result<(), EntryError> {
@@ -117,7 +117,7 @@ mod tests {
             data,
         };
         let entries = (1..).zip(contents).map(entry).collect();
-        let job = GroupApply { replica, entries, memberships: Vec::new(), answers_wanted: false };
+        let job = GroupApply { replica, entries, memberships: Vec::new(), needs_answers: false };
         assert_eq!(applier.apply(vec![job]).expect("no fault")[0].stopped, None);
         applier.state(replica).expect("it was created").clone()
     }

@@ -4,7 +4,7 @@ use super::converted;
 use super::effort::Effort;
 use super::evaluate::Stored;
 use super::idempotency::{Recorded, fingerprint};
-use super::{EntryError, Live, StateMachineFaults, StopReason};
+use super::{EntryError, LoadedReplica, StateMachineFaults, StopReason};
 use crate::control::{ControlAnswer, ControlCommand};
 use crate::protocol::migration::Departure;
 use crate::protocol::request::Reply;
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The parts of the applier that apply the entries of one group.
-pub(crate) struct Work<'a, S> {
+pub(crate) struct EntryApplier<'a, S> {
     pub(crate) store: &'a S,
     pub(crate) writer: &'a mut RowWriter,
     pub(crate) overlay: BTreeMap<Key, Option<Stored>>,
@@ -39,7 +39,7 @@ pub(crate) struct Work<'a, S> {
     pub(crate) has_swept: bool,
 }
 
-impl<'a, S: StateStore> Work<'a, S> {
+impl<'a, S: StateStore> EntryApplier<'a, S> {
     pub(crate) fn new(
         store: &'a S,
         writer: &'a mut RowWriter,
@@ -48,7 +48,7 @@ impl<'a, S: StateStore> Work<'a, S> {
         faults: StateMachineFaults,
     ) -> Self {
         let (overlay, transactions, departures) = Default::default();
-        Work {
+        EntryApplier {
             store,
             writer,
             overlay,
@@ -66,7 +66,7 @@ impl<'a, S: StateStore> Work<'a, S> {
 
     pub(crate) fn apply_command(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         index: LogIndex,
         data: Bytes,
     ) -> Result<ControlAnswer, EntryError> {
@@ -100,10 +100,10 @@ impl<'a, S: StateStore> Work<'a, S> {
     /// Also returns the leader's clock.
     pub(crate) fn apply_mutations(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         index: LogIndex,
         data: Bytes,
-        answers_wanted: bool,
+        needs_answers: bool,
     ) -> Result<(Timestamp, Vec<Reply>), EntryError> {
         let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
         let mut mutations = Mutations::decode(data).map_err(stop)?;
@@ -113,9 +113,9 @@ impl<'a, S: StateStore> Work<'a, S> {
         while let Some(item) = mutations.next_item().map_err(stop)? {
             let answer = match item {
                 Item::Mutation(mutation) => self.apply_mutation(live, mutation)?,
-                Item::Step(step) => self.apply_step(live, *step, answers_wanted)?,
+                Item::Step(step) => self.apply_step(live, *step, needs_answers)?,
             };
-            if answers_wanted {
+            if needs_answers {
                 answers.push(answer);
             }
         }
@@ -125,7 +125,7 @@ impl<'a, S: StateStore> Work<'a, S> {
     /// Applies a mutation with a request id only once.
     fn apply_mutation(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         mut mutation: Mutation,
     ) -> Result<Reply, EntryError> {
         if !self.owns(live, &mutation.key) {

@@ -7,8 +7,8 @@
 //! [`Applier::find_expired`] continues where the last call stopped. Otherwise it would scan the tombstones of deleted index
 //! rows again. This position is not stored: after a restart, the search starts at the beginning.
 
-use super::entry_applier::Work;
-use super::{Applier, ApplyError, Live};
+use super::entry_applier::EntryApplier;
+use super::{Applier, ApplyError, LoadedReplica};
 use crate::state_machine::format::rows::KeyHead;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
@@ -64,11 +64,11 @@ fn index_rest(deadline: Timestamp, key: &Key) -> Vec<u8> {
     rest
 }
 
-impl<S: StateStore> Work<'_, S> {
+impl<S: StateStore> EntryApplier<'_, S> {
     /// Updates the index after a change of the key.
     pub(crate) fn index_deadline(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         key: &Key,
         before: Option<KeyHead>,
         after: Option<KeyHead>,
@@ -160,7 +160,7 @@ impl<S: StateStore> Applier<S> {
     }
 }
 
-impl Live {
+impl LoadedReplica {
     /// Searches for more keys if all found ones are deleted or locked. Returns the earliest deadline after them.
     fn go_through_index<S: StateStore>(
         &mut self,

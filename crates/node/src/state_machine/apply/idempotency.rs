@@ -7,8 +7,8 @@
 //! A result is kept for at least [`RETENTION_MS`] of the shard's clock. Each later entry deletes a limited number of old
 //! results. A full table refuses new ids: if it dropped a result early, a repeated request would be applied twice.
 
-use super::entry_applier::Work;
-use super::{EntryError, Live, StopReason};
+use super::entry_applier::EntryApplier;
+use super::{EntryError, LoadedReplica, StopReason};
 use crate::protocol::request::Reply;
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -121,7 +121,7 @@ impl Recorded {
     }
 }
 
-impl Live {
+impl LoadedReplica {
     /// The first reply to the same request, or a refusal; `None` if the request may run.
     pub(crate) fn first_reply(
         &self,
@@ -246,10 +246,10 @@ pub(crate) fn fingerprint(mutation: &Mutation) -> u128 {
     xxh3_128(&bytes)
 }
 
-impl<S: StateStore> Work<'_, S> {
+impl<S: StateStore> EntryApplier<'_, S> {
     pub(crate) fn record(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         id: RequestId,
         fingerprint: u128,
         answer: Recorded,
@@ -263,7 +263,7 @@ impl<S: StateStore> Work<'_, S> {
     /// Stores a result as release 0.1 did: without its slot, and without advancing the clock.
     pub(crate) fn record_converted(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         id: RequestId,
         fingerprint: u128,
         result: MutationResult,
@@ -275,7 +275,7 @@ impl<S: StateStore> Work<'_, S> {
     /// Adds a row from [`IdempotencyTable::export`].
     pub(crate) fn import_record(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         id: RequestId,
         row: Bytes,
     ) -> Result<(), EntryError> {
@@ -291,7 +291,7 @@ impl<S: StateStore> Work<'_, S> {
         Ok(())
     }
 
-    pub(crate) fn drop_foreign_records(&mut self, live: &mut Live) {
+    pub(crate) fn drop_foreign_records(&mut self, live: &mut LoadedReplica) {
         let owned = live.state.ownership.slots.unwrap_or(Slots::ALL);
         let foreign: Vec<RequestId> = live
             .idempotency
@@ -312,7 +312,7 @@ impl<S: StateStore> Work<'_, S> {
         }
     }
 
-    fn put_record(&mut self, live: &mut Live, id: RequestId, mut record: Record) {
+    fn put_record(&mut self, live: &mut LoadedReplica, id: RequestId, mut record: Record) {
         if let Some(known) = live.idempotency.remove(id) {
             self.seen_twice = true;
             match (&known.answer, &record.answer) {
@@ -342,7 +342,7 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// Deletes the oldest results.
-    pub(crate) fn sweep_records(&mut self, live: &mut Live) {
+    pub(crate) fn sweep_records(&mut self, live: &mut LoadedReplica) {
         for _ in 0..SWEPT_PER_ENTRY {
             let Some(id) = live.idempotency.pop_expired(live.state.clock) else { return };
             let rest = id.0.to_be_bytes();

@@ -3,8 +3,8 @@
 #[cfg(test)]
 mod model;
 
-use super::entry_applier::Work;
-use super::{EntryError, Live};
+use super::entry_applier::EntryApplier;
+use super::{EntryError, LoadedReplica};
 use crate::protocol::migration::{
     Copied, Departure, Migration, MigrationStep, Page, PageEnd, Phase,
 };
@@ -16,7 +16,7 @@ use crate::state_machine::transaction::draft::Creations;
 use flotilla_storage::store::StateStore;
 use flotilla_types::{Key, PlantedFault, Slots, Version};
 
-impl Live {
+impl LoadedReplica {
     pub(crate) fn moved(&self) -> Reply {
         Reply::Failed(Failure::moved(self.state.ownership.released))
     }
@@ -32,14 +32,14 @@ impl Live {
     }
 }
 
-impl<S: StateStore> Work<'_, S> {
-    pub(crate) fn owns(&self, live: &Live, key: &Key) -> bool {
+impl<S: StateStore> EntryApplier<'_, S> {
+    pub(crate) fn owns(&self, live: &LoadedReplica, key: &Key) -> bool {
         live.state.ownership.owns(key) || self.faults.has(PlantedFault::SlotsNotChecked)
     }
 
     pub(crate) fn apply_migration(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         step: MigrationStep,
     ) -> Result<(), EntryError> {
         let (is_restoring, own) =
@@ -133,7 +133,7 @@ impl<S: StateStore> Work<'_, S> {
     /// Returns the next phase.
     fn load_page(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         page: Page,
         phase: Phase,
     ) -> Result<Phase, EntryError> {

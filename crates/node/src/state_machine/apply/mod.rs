@@ -23,7 +23,7 @@ pub(crate) mod write;
 
 use super::format::rows::RowWriter;
 use super::format::snapshot::Incoming;
-use super::format::state::{CHECKPOINT_EVERY, ReplicaState};
+use super::format::state::{DIGEST_EVERY, ReplicaState};
 use super::maintenance::scrub::{self, Scrub, ScrubMark};
 use super::transaction::draft::Creations;
 use super::transaction::open::TransactionChange;
@@ -37,7 +37,7 @@ use crate::protocol::watch::{Mark, Position};
 use bytes::Bytes;
 use changes::ChangeRun;
 use effort::Effort;
-use entry_applier::Work;
+use entry_applier::EntryApplier;
 use expiry::ExpirySweep;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -76,7 +76,7 @@ pub struct GroupApply {
     /// The resulting configuration of each membership entry.
     pub memberships: Vec<(LogIndex, Membership)>,
     /// Whether clients wait for the results. True on the leader.
-    pub answers_wanted: bool,
+    pub needs_answers: bool,
 }
 
 impl GroupApply {
@@ -84,7 +84,7 @@ impl GroupApply {
     pub fn extend(&mut self, next: GroupApply) {
         self.entries.extend(next.entries);
         self.memberships.extend(next.memberships);
-        self.answers_wanted |= next.answers_wanted;
+        self.needs_answers |= next.needs_answers;
     }
 }
 
@@ -110,7 +110,7 @@ pub struct GroupApplied {
     /// The results of control commands, if they were requested.
     pub control_answers: Vec<(LogIndex, Term, ControlAnswer)>,
     /// The last checkpoint in this job, with the digest there.
-    pub checkpoint: Option<(LogIndex, u64)>,
+    pub marked_digest: Option<(LogIndex, u64)>,
     /// The last scrub mark in this job.
     pub scrub: Option<ScrubMark>,
     /// The number of keys.
@@ -171,7 +171,7 @@ impl StateMachineFaults {
 #[derive(Debug)]
 pub struct Applier<S: StateStore> {
     pub(crate) store: S,
-    pub(crate) replicas: BTreeMap<ReplicaKey, Live>,
+    pub(crate) replicas: BTreeMap<ReplicaKey, LoadedReplica>,
     /// Generations whose rows will be deleted. Includes those being installed: a crash ends the installation.
     pub(crate) dead: BTreeSet<(ReplicaKey, u32)>,
     pub(crate) installing: BTreeMap<(ReplicaKey, u32), Incoming>,
@@ -191,7 +191,7 @@ pub struct Applier<S: StateStore> {
 
 /// A replica whose state is loaded.
 #[derive(Debug)]
-pub(crate) struct Live {
+pub(crate) struct LoadedReplica {
     pub(crate) state: ReplicaState,
     pub(crate) prefix: [u8; GENERATION_PREFIX_BYTES],
     pub(crate) stopped: Option<StopReason>,
@@ -228,14 +228,14 @@ impl From<StoreError> for EntryError {
     }
 }
 
-impl Live {
+impl LoadedReplica {
     pub(crate) fn new(
         replica: ReplicaKey,
         state: ReplicaState,
         idempotency: IdempotencyTable,
-    ) -> Live {
+    ) -> LoadedReplica {
         let Filing { under, generation } = state.filing(replica);
-        Live {
+        LoadedReplica {
             prefix: layout::data_prefix(under, generation),
             creations: Creations::new(state.applied.0),
             state,
@@ -262,7 +262,7 @@ impl<S: StateStore> Applier<S> {
         }
         let mut live = |(replica, state): (&ReplicaKey, &ReplicaState)| {
             let table = idempotency.remove(replica).unwrap_or_default();
-            (*replica, Live::new(*replica, state.clone(), table))
+            (*replica, LoadedReplica::new(*replica, state.clone(), table))
         };
         let applier = Applier {
             store,
@@ -354,9 +354,14 @@ impl<S: StateStore> Applier<S> {
         let live =
             self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
         let ShardRead::Part { part, known } = read else { return None };
-        let reply =
-            Work::new(&self.store, &mut self.writer, &mut self.row_key, &mut 0, self.faults)
-                .read_part(live, part, *known, now);
+        let reply = EntryApplier::new(
+            &self.store,
+            &mut self.writer,
+            &mut self.row_key,
+            &mut 0,
+            self.faults,
+        )
+        .read_part(live, part, *known, now);
         Some(reply.map(Reply::Shard))
     }
 
@@ -398,7 +403,7 @@ impl<S: StateStore> Applier<S> {
             marks: Vec::new(),
             control: None,
             control_answers: Vec::new(),
-            checkpoint: None,
+            marked_digest: None,
             scrub: None,
             keys: 0,
             bytes: 0,
@@ -413,7 +418,7 @@ impl<S: StateStore> Applier<S> {
         };
 
         let mut memberships = std::mem::take(&mut group.memberships).into_iter();
-        let mut work = Work::new(
+        let mut work = EntryApplier::new(
             &self.store,
             &mut self.writer,
             &mut self.row_key,
@@ -457,7 +462,7 @@ impl<S: StateStore> Applier<S> {
                 EntryKind::Normal if replica.group == GroupId::CONTROL => {
                     work.apply_command(live, index, entry.data).map(|answer| {
                         result.control = live.state.control.clone();
-                        if group.answers_wanted {
+                        if group.needs_answers {
                             result.control_answers.push((index, term, answer));
                         }
                     })
@@ -466,7 +471,7 @@ impl<S: StateStore> Applier<S> {
                     work.apply_converted_mutations(live, index, &entry.data)
                 }
                 EntryKind::Normal => work
-                    .apply_mutations(live, index, entry.data, group.answers_wanted)
+                    .apply_mutations(live, index, entry.data, group.needs_answers)
                     .map(|(leader_clock, answers)| {
                         // A new leader may not know the time yet.
                         if leader_clock > before.1.clock
@@ -478,7 +483,7 @@ impl<S: StateStore> Applier<S> {
                                 position: Position::of(before.1.version),
                             });
                         }
-                        if group.answers_wanted {
+                        if group.needs_answers {
                             result.answers.push((index, term, answers));
                         }
                     }),
@@ -498,9 +503,9 @@ impl<S: StateStore> Applier<S> {
             }
             live.state.applied = (index, term);
             work.effort.entries += 1;
-            if index.0 % CHECKPOINT_EVERY == 0 {
-                live.state.checkpoint = Some((index, live.state.hash));
-                result.checkpoint = live.state.checkpoint;
+            if index.0 % DIGEST_EVERY == 0 {
+                live.state.marked_digest = Some((index, live.state.hash));
+                result.marked_digest = live.state.marked_digest;
             }
             if is_mark || *work.written_bytes > limits.batch_bytes {
                 // Write everything up to this entry and nothing after it, so that the view of a scrub is at this index.
@@ -541,7 +546,7 @@ fn chain_entry(hash: u64, index: LogIndex, term: Term) -> u64 {
     xxh3_64_with_seed(&place, hash)
 }
 
-impl Live {
+impl LoadedReplica {
     fn counters(&self) -> Counters {
         let ReplicaState { version, clock, hash, keys, bytes, restore, .. } = self.state;
         Counters {

@@ -1,7 +1,7 @@
 //! Applies the steps of a restore, and keeps clients out meanwhile.
 
-use super::entry_applier::Work;
-use super::{EntryError, Live};
+use super::entry_applier::EntryApplier;
+use super::{EntryError, LoadedReplica};
 use crate::protocol::migration::Phase;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::restore::{RestoreState, RestoreStep};
@@ -12,10 +12,10 @@ use flotilla_types::{PlantedFault, RequestId};
 /// A backup has no results of idempotent requests. Until they would be forgotten, a retry could take effect twice.
 const RETRY_WINDOW_MS: u64 = 15 * 60 * 1_000;
 
-impl<S: StateStore> Work<'_, S> {
+impl<S: StateStore> EntryApplier<'_, S> {
     pub(crate) fn apply_restore(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         step: RestoreStep,
     ) -> Result<(), EntryError> {
         let closed = live.state.restore.filter(|state| state.is_closed());
@@ -51,7 +51,11 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// The reply to a write that a restore forbids.
-    pub(crate) fn refusal_by_restore(&self, live: &Live, id: Option<RequestId>) -> Option<Reply> {
+    pub(crate) fn refusal_by_restore(
+        &self,
+        live: &LoadedReplica,
+        id: Option<RequestId>,
+    ) -> Option<Reply> {
         let Some(point) = live
             .state
             .restore

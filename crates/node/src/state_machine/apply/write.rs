@@ -2,9 +2,9 @@
 //!
 //! An earlier mutation of the same job may have changed the key. Such changes are in the overlay, all others in the store.
 
-use super::entry_applier::Work;
+use super::entry_applier::EntryApplier;
 use super::evaluate::{Effect, Stored, evaluate};
-use super::{EntryError, Live, StopReason};
+use super::{EntryError, LoadedReplica, StopReason};
 use crate::protocol::migration::Size;
 use crate::protocol::watch::{KeyChange, Position};
 use crate::state_machine::format::rows::KeyHead;
@@ -38,10 +38,10 @@ fn count_down(count: u64, by: u64) -> Result<u64, EntryError> {
     count.checked_sub(by).ok_or_else(damaged)
 }
 
-impl<S: StateStore> Work<'_, S> {
+impl<S: StateStore> EntryApplier<'_, S> {
     pub(crate) fn apply_change(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         mutation: Mutation,
     ) -> Result<MutationResult, EntryError> {
         let mut before = self.find(live, &mutation.key)?;
@@ -85,7 +85,11 @@ impl<S: StateStore> Work<'_, S> {
         Ok(result)
     }
 
-    pub(crate) fn write(&mut self, live: &mut Live, write: Write) -> Result<(), EntryError> {
+    pub(crate) fn write(
+        &mut self,
+        live: &mut LoadedReplica,
+        write: Write,
+    ) -> Result<(), EntryError> {
         // Each change has its own position, even if a transaction has reserved its version earlier.
         live.reserve_versions(1);
         self.writer.changes.note_write(&write, Position::of(live.state.version));
@@ -95,7 +99,7 @@ impl<S: StateStore> Work<'_, S> {
     /// Writes a key with its own version. Watches do not see it.
     pub(crate) fn write_copy(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         change: KeyChange,
     ) -> Result<(), EntryError> {
         let KeyChange { kind, key, version, deadline, value } = change;
@@ -107,7 +111,7 @@ impl<S: StateStore> Work<'_, S> {
 
     pub(crate) fn write_rows(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         key: Key,
         before: Option<KeyHead>,
         after: Option<Stored>,
@@ -142,7 +146,11 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// The current state of the key, even if it has expired.
-    pub(crate) fn find(&mut self, live: &Live, key: &Key) -> Result<Option<Stored>, StoreError> {
+    pub(crate) fn find(
+        &mut self,
+        live: &LoadedReplica,
+        key: &Key,
+    ) -> Result<Option<Stored>, StoreError> {
         if let Some(overlaid) = self.overlay.get(key) {
             return Ok(overlaid.clone());
         }
@@ -158,7 +166,7 @@ impl<S: StateStore> Work<'_, S> {
     /// Reads the chunks of a value, unless it is complete.
     pub(crate) fn load(
         &self,
-        live: &Live,
+        live: &LoadedReplica,
         key: &Key,
         stored: &mut Stored,
     ) -> Result<(), StoreError> {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// snapshot.
 pub const GENESIS_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 /// Replicas compare their digests at multiples of this index.
-pub const CHECKPOINT_EVERY: u64 = 256;
+pub const DIGEST_EVERY: u64 = 256;
 
 const FORMAT: u8 = 3;
 /// Of a shard that has taken part in a migration.
@@ -43,8 +43,8 @@ pub struct ReplicaState {
     pub clock: Timestamp,
     /// The digest of all applied entries.
     pub hash: u64,
-    /// The last multiple of [`CHECKPOINT_EVERY`], with the digest there.
-    pub checkpoint: Option<(LogIndex, u64)>,
+    /// The last multiple of [`DIGEST_EVERY`], with the digest there.
+    pub marked_digest: Option<(LogIndex, u64)>,
     /// The number of keys, including foreign ones.
     pub keys: u64,
     /// The bytes in keys and values.
@@ -69,7 +69,7 @@ impl ReplicaState {
             version: Version(0),
             clock: Timestamp(0),
             hash: 0,
-            checkpoint: None,
+            marked_digest: None,
             keys: 0,
             bytes: 0,
             restore: None,
@@ -97,7 +97,7 @@ impl ReplicaState {
         out.put_u8(if has_slots { FORMAT_WITH_SLOTS } else { FORMAT });
         out.put_u32_le(self.generation);
         out.put_u32_le(self.generation_highest);
-        let (index, hash) = self.checkpoint.unwrap_or_default();
+        let (index, hash) = self.marked_digest.unwrap_or_default();
         let (applied, term) = self.applied;
         let under = self.filed_under.map_or(0, |replica| replica.0);
         for number in [
@@ -155,7 +155,7 @@ impl ReplicaState {
             version: Version(r.u64("version")?),
             clock: Timestamp(r.u64("clock")?),
             hash: r.u64("hash")?,
-            checkpoint: Some((LogIndex(r.u64("checkpoint index")?), r.u64("checkpoint hash")?))
+            marked_digest: Some((LogIndex(r.u64("checkpoint index")?), r.u64("checkpoint hash")?))
                 .filter(|(index, _)| index.0 > 0),
             keys: r.u64("keys")?,
             bytes: r.u64("bytes")?,

@@ -5,7 +5,7 @@
 
 use crate::control::{ControlState, RowKey};
 use crate::state_machine::apply::idempotency::IdempotencyTable;
-use crate::state_machine::apply::{Applier, ApplyError, Live};
+use crate::state_machine::apply::{Applier, ApplyError, LoadedReplica};
 use crate::state_machine::format::rows::RowWriter;
 use crate::state_machine::format::snapshot::{ChunkError, Incoming};
 use crate::state_machine::format::state::ReplicaState;
@@ -145,7 +145,7 @@ pub(crate) fn read_states<S: StateStore>(store: &S) -> Result<Found, StoreError>
 pub(crate) fn read_replica<S: StateStore>(
     store: &S,
     replica: ReplicaKey,
-) -> Result<Live, StoreError> {
+) -> Result<LoadedReplica, StoreError> {
     let view = store.view()?;
     let key = layout::state_key(replica);
     let value = view
@@ -153,7 +153,7 @@ pub(crate) fn read_replica<S: StateStore>(
         .ok_or_else(|| StoreError::Damaged(format!("{replica} has no state row")))?;
     let mut state = decode_state(&key, &value).map_err(StoreError::Damaged)?;
     let idempotency = read_tables(&view, replica, &mut state)?;
-    Ok(Live::new(replica, state, idempotency))
+    Ok(LoadedReplica::new(replica, state, idempotency))
 }
 
 /// Reads the rows that a replica keeps in memory.
@@ -218,7 +218,7 @@ impl<S: StateStore> Applier<S> {
             "{replica}: generation above the highest"
         );
         let mut writer = RowWriter::default();
-        let live = Live::new(replica, state, IdempotencyTable::default());
+        let live = LoadedReplica::new(replica, state, IdempotencyTable::default());
         let generation = (replica, live.state.generation);
         if self.dead.contains(&generation) {
             // Before a crash, the store created the replica but the log did not, so it was destroyed at the restart.
@@ -388,7 +388,7 @@ impl<S: StateStore> Applier<S> {
         self.dead.insert((old.under, old.generation));
         // The scrub reads rows of the old generation.
         self.scrubs.remove(&replica);
-        self.replicas.insert(replica, Live::new(replica, state.clone(), idempotency));
+        self.replicas.insert(replica, LoadedReplica::new(replica, state.clone(), idempotency));
         Ok(state)
     }
 

@@ -8,7 +8,9 @@ use crate::control::{ControlAnswer, ControlCommand, ControlState};
 use crate::protocol::ownership::Assignment;
 use crate::protocol::watch::Position;
 use crate::state_machine::apply::converted;
-use crate::state_machine::apply::{Applier, ApplyError, GroupApply, Limits, Live, StopReason};
+use crate::state_machine::apply::{
+    Applier, ApplyError, GroupApply, Limits, LoadedReplica, StopReason,
+};
 use crate::state_machine::format::state::{GENESIS_START, ReplicaState};
 use bytes::Bytes;
 use flotilla_storage::store::{StateStore, layout};
@@ -82,7 +84,7 @@ impl<S: StateStore> Applier<S> {
                 replica: from,
                 entries: entries.clone(),
                 memberships: Vec::new(),
-                answers_wanted: false,
+                needs_answers: false,
             };
             let applied = self.apply_group(&mut tail, Limits::NONE, &mut false)?;
             match applied.stopped {
@@ -111,7 +113,7 @@ impl<S: StateStore> Applier<S> {
                 }
             }
         };
-        let Live { state, prefix, idempotency, .. } =
+        let LoadedReplica { state, prefix, idempotency, .. } =
             self.replicas.remove(&from).expect("its entries were just applied");
         let mut state = ReplicaState {
             filed_under: Some(state.filing(from).under.replica),
@@ -143,7 +145,7 @@ impl<S: StateStore> Applier<S> {
         self.scrubs.remove(&from);
         // Generations being installed are already in the list of dead ones.
         self.installing.retain(|(replica, _), _| *replica != from);
-        self.replicas.insert(to, Live::new(to, state.clone(), idempotency));
+        self.replicas.insert(to, LoadedReplica::new(to, state.clone(), idempotency));
         Ok(Ok(state))
     }
 

@@ -7,7 +7,7 @@ use crate::protocol::migration::{Copied, Pace, Page, PageEnd};
 use crate::protocol::request::Reply;
 use crate::protocol::transaction::ShardReply;
 use crate::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Listed, Position};
-use crate::state_machine::apply::{Applier, Live};
+use crate::state_machine::apply::{Applier, LoadedReplica};
 use flotilla_storage::store::layout::Filing;
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{Key, KeyRange, PlantedFault, ReplicaKey, Slots, Timestamp};
@@ -82,7 +82,7 @@ impl<S: StateStore> Applier<S> {
         replica: ReplicaKey,
         job: PageJob,
     ) -> Option<Result<PageStart, StoreError>> {
-        let live @ Live { state, .. } =
+        let live @ LoadedReplica { state, .. } =
             self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
         let position = Position::of(state.version);
         let kind = match job {

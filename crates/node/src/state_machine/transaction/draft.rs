@@ -1,11 +1,11 @@
 //! Runs the checks and operations of a transaction without writing. Reads, votes and commits all use this, so they agree.
 
 use crate::protocol::transaction::{Part, ShardReply, Vote};
-use crate::state_machine::apply::entry_applier::Work;
+use crate::state_machine::apply::entry_applier::EntryApplier;
 use crate::state_machine::apply::evaluate::{Effect, Stored, evaluate};
 use crate::state_machine::apply::float;
 use crate::state_machine::apply::write::Write;
-use crate::state_machine::apply::{EntryError, Live};
+use crate::state_machine::apply::{EntryError, LoadedReplica};
 use crate::state_machine::format::rows::KeyHead;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -82,18 +82,26 @@ impl Creations {
     }
 }
 
-impl Live {
+impl LoadedReplica {
     pub(crate) fn start(&self) -> Start {
         Start { clock: self.state.clock, version: self.state.version }
     }
 }
 
-impl<S: StateStore> Work<'_, S> {
-    fn find_unexpired(&mut self, live: &Live, key: &Key) -> Result<Option<Stored>, StoreError> {
+impl<S: StateStore> EntryApplier<'_, S> {
+    fn find_unexpired(
+        &mut self,
+        live: &LoadedReplica,
+        key: &Key,
+    ) -> Result<Option<Stored>, StoreError> {
         Ok(self.find(live, key)?.filter(|stored| !stored.head.is_expired(live.state.clock)))
     }
 
-    pub(crate) fn checks_hold(&mut self, live: &Live, part: &Part) -> Result<bool, StoreError> {
+    pub(crate) fn checks_hold(
+        &mut self,
+        live: &LoadedReplica,
+        part: &Part,
+    ) -> Result<bool, StoreError> {
         for Check { key, expected } in &part.transaction.checks {
             let holds = match (expected, self.find_unexpired(live, key)?) {
                 (Expected::Exists(exists), present) => present.is_some() == *exists,
@@ -116,7 +124,7 @@ impl<S: StateStore> Work<'_, S> {
     /// If the values exceed `space`, the results are incomplete. The changes do not depend on it.
     pub(crate) fn draft(
         &mut self,
-        live: &Live,
+        live: &LoadedReplica,
         operations: &[Operation],
         start: Start,
         space: u32,
@@ -192,7 +200,7 @@ impl<S: StateStore> Work<'_, S> {
     /// Writes the changes of a draft, and returns its results.
     pub(crate) fn write_draft(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         draft: Draft,
     ) -> Result<Vec<OperationResult>, EntryError> {
         for write in draft.writes {
@@ -206,7 +214,7 @@ impl<S: StateStore> Work<'_, S> {
 
     pub(crate) fn vote(
         &mut self,
-        live: &Live,
+        live: &LoadedReplica,
         part: &Part,
         start: Start,
         holds: bool,
@@ -226,7 +234,7 @@ impl<S: StateStore> Work<'_, S> {
     /// `now` is the leader's time. The clock of a shard without writes is older.
     pub(crate) fn read_part(
         &mut self,
-        live: &Live,
+        live: &LoadedReplica,
         part: &Part,
         known: Option<u128>,
         now: Timestamp,

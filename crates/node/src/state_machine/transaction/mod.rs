@@ -6,9 +6,9 @@
 pub(crate) mod draft;
 pub mod open;
 
-use super::apply::entry_applier::Work;
+use super::apply::entry_applier::EntryApplier;
 use super::apply::idempotency::{RESULT_BYTES_MAX, Recorded};
-use super::apply::{EntryError, Live};
+use super::apply::{EntryError, LoadedReplica};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::transaction::{
     Decision, Part, Prepare, ShardReply, Step, TransactionId, Vote,
@@ -34,19 +34,19 @@ fn refusal_of_results(part: &Part, results: &[OperationResult]) -> Option<Reply>
     (!fits).then(|| Reply::Failed(Failure::not_applied(FailureReason::TooLarge, detail)))
 }
 
-impl<S: StateStore> Work<'_, S> {
-    /// Without `answers_wanted`, the reply may lack results.
+impl<S: StateStore> EntryApplier<'_, S> {
+    /// Without `needs_answers`, the reply may lack results.
     pub(crate) fn apply_step(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         step: Step,
-        answers_wanted: bool,
+        needs_answers: bool,
     ) -> Result<Reply, EntryError> {
         match step {
-            Step::Run(part) => self.run(live, &part, answers_wanted),
+            Step::Run(part) => self.run(live, &part, needs_answers),
             Step::Prepare(prepare) => {
                 let id = prepare.id;
-                let reply = self.prepare(live, prepare, answers_wanted)?;
+                let reply = self.prepare(live, prepare, needs_answers)?;
                 if !matches!(reply, Reply::Shard(ShardReply::Prepared(_))) {
                     // The leader has locked its keys in advance.
                     self.transactions.push((id, live.state.transactions.get(id)));
@@ -74,7 +74,7 @@ impl<S: StateStore> Work<'_, S> {
         }
     }
 
-    fn forget(&mut self, live: &mut Live, id: TransactionId) {
+    fn forget(&mut self, live: &mut LoadedReplica, id: TransactionId) {
         if let Some(OpenTransaction::Committed { .. }) = live.state.transactions.get(id).as_deref()
         {
             self.set_transaction(live, id, None);
@@ -82,7 +82,7 @@ impl<S: StateStore> Work<'_, S> {
     }
 
     /// The reply to a part that must not run: a refusal, or the result of its first run.
-    fn early_reply(&self, live: &Live, part: &Part) -> Option<Reply> {
+    fn early_reply(&self, live: &LoadedReplica, part: &Part) -> Option<Reply> {
         if !part.transaction.keys().all(|key| self.owns(live, key)) {
             return Some(live.moved());
         }
@@ -103,15 +103,15 @@ impl<S: StateStore> Work<'_, S> {
 
     fn run(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         part: &Part,
-        answers_wanted: bool,
+        needs_answers: bool,
     ) -> Result<Reply, EntryError> {
         if let Some(reply) = self.early_reply(live, part) {
             return Ok(reply);
         }
         let succeeded = self.checks_hold(live, part)?;
-        let space = if answers_wanted || part.transaction.request_id.is_some() {
+        let space = if needs_answers || part.transaction.request_id.is_some() {
             part.value_bytes_max
         } else {
             0
@@ -132,9 +132,9 @@ impl<S: StateStore> Work<'_, S> {
 
     fn prepare(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         prepare: Prepare,
-        answers_wanted: bool,
+        needs_answers: bool,
     ) -> Result<Reply, EntryError> {
         let (id, part) = (prepare.id, &prepare.part);
         if live.state.transactions.is_fenced(id.coordinator) {
@@ -150,7 +150,7 @@ impl<S: StateStore> Work<'_, S> {
         let (start, holds) = (live.start(), self.checks_hold(live, part)?);
         // All replicas must refuse the same parts.
         let needs_results =
-            answers_wanted || part.transaction.request_id.is_some() || part.transaction.has_gets();
+            needs_answers || part.transaction.request_id.is_some() || part.transaction.has_gets();
         let vote =
             if needs_results { self.vote(live, part, start, holds)? } else { Ok(Vote::default()) };
         let vote = match vote {
@@ -174,7 +174,7 @@ impl<S: StateStore> Work<'_, S> {
     /// A forgotten transaction looks like an aborted one, so late decisions may contradict earlier ones. They change nothing.
     fn resolve(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         id: TransactionId,
         decision: Option<Decision>,
     ) -> Result<ShardReply, EntryError> {
@@ -217,7 +217,7 @@ impl<S: StateStore> Work<'_, S> {
 
     fn commit(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         part: &Part,
         succeeded: bool,
         draft: Draft,

@@ -2,8 +2,8 @@
 
 use super::draft::Start;
 use crate::protocol::transaction::{Prepare, TransactionId};
-use crate::state_machine::apply::Live;
-use crate::state_machine::apply::entry_applier::Work;
+use crate::state_machine::apply::LoadedReplica;
+use crate::state_machine::apply::entry_applier::EntryApplier;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_storage::store::layout::{self, CHUNK_BYTES, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
@@ -147,14 +147,14 @@ fn row_rest(id: TransactionId, piece: usize) -> Vec<u8> {
     .concat()
 }
 
-impl<S: StateStore> Work<'_, S> {
+impl<S: StateStore> EntryApplier<'_, S> {
     pub(crate) fn set_transaction(
         &mut self,
-        live: &mut Live,
+        live: &mut LoadedReplica,
         id: TransactionId,
         open: Option<OpenTransaction>,
     ) {
-        let Live { state, prefix, .. } = live;
+        let LoadedReplica { state, prefix, .. } = live;
         let bytes = open
             .as_ref()
             .map(|open| borsh::to_vec(open).expect("lengths are below 4 GiB"))
@@ -185,8 +185,8 @@ impl<S: StateStore> Work<'_, S> {
         self.transactions.push((id, open));
     }
 
-    pub(crate) fn fence(&mut self, live: &mut Live, coordinator: NodeId) {
-        let Live { state, prefix, .. } = live;
+    pub(crate) fn fence(&mut self, live: &mut LoadedReplica, coordinator: NodeId) {
+        let LoadedReplica { state, prefix, .. } = live;
         if state.transactions.fenced.insert(coordinator) {
             let rest = [coordinator.0, FENCE_ROW].map(u64::to_be_bytes).concat();
             state.hash =
@@ -194,8 +194,8 @@ impl<S: StateStore> Work<'_, S> {
         }
     }
 
-    pub(crate) fn raise_floor(&mut self, live: &mut Live, id: TransactionId) {
-        let Live { state, prefix, .. } = live;
+    pub(crate) fn raise_floor(&mut self, live: &mut LoadedReplica, id: TransactionId) {
+        let LoadedReplica { state, prefix, .. } = live;
         if id.number > state.transactions.floor(id.coordinator) {
             state.transactions.floors.insert(id.coordinator, id.number);
             let (rest, value) = (id.coordinator.0.to_be_bytes(), id.number.to_le_bytes());
@@ -225,7 +225,7 @@ mod tests {
         let index = applier.state(SHARD).expect("it exists").applied.0.next();
         let entries = vec![Entry { index, term: Term(1), kind: EntryKind::Normal, data }];
         let job =
-            GroupApply { replica: SHARD, entries, memberships: Vec::new(), answers_wanted: true };
+            GroupApply { replica: SHARD, entries, memberships: Vec::new(), needs_answers: true };
         let mut applied = applier.apply(vec![job]).expect("the store works").remove(0);
         applied.answers.remove(0).2.remove(0)
     }

@@ -409,8 +409,8 @@ mod tests {
 
     #[test]
     fn empty_note_is_a_failure_with_a_reason() {
-        let folder = directory();
-        let failure = open(folder.path()).expect("an empty directory").store_failure();
+        let directory = directory();
+        let failure = open(directory.path()).expect("an empty directory").store_failure();
         assert_eq!(failure.reason(), None);
         failure.note("");
         assert!(failure.reason().is_some_and(|reason| !reason.is_empty()));
@@ -418,10 +418,10 @@ mod tests {
 
     #[test]
     fn format_rises_only_after_the_marker_is_synced() {
-        let folder = directory();
-        let mut data_dir = open(folder.path()).expect("an empty directory");
+        let directory = directory();
+        let mut data_dir = open(directory.path()).expect("an empty directory");
         // This device accepts writes, but no sync.
-        std::os::unix::fs::symlink("/dev/null", temporary(&DataDir::marker(folder.path())))
+        std::os::unix::fs::symlink("/dev/null", temporary(&DataDir::marker(directory.path())))
             .expect("a writable directory");
         assert!(data_dir.raise_format(2).is_err() && data_dir.format() == 1);
     }

@@ -299,11 +299,11 @@ async fn open_log(
 ) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
     progress.set("opening the Raft log");
     let options = log_options(limits)?;
-    let folder = data_dir.log();
+    let directory = data_dir.log();
     let opened = off_loop(move || {
         let (closed, recovered) = match read {
             Some(read) => read,
-            None => ClosedLog::read(FileDisk::open(folder).map_err(LogError::Disk)?, options)?,
+            None => ClosedLog::read(FileDisk::open(directory).map_err(LogError::Disk)?, options)?,
         };
         let mut log = closed.open()?;
         log.trim_spares(log.free_bytes());

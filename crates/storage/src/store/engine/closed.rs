@@ -22,7 +22,7 @@ const OPEN_FILES_MAX: usize = 256;
 #[derive(Default)]
 pub struct ClosedStore {
     /// `None` if the store was never completely created.
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     runs: Vec<Vec<Arc<Table>>>,
     /// Writes that are in no table yet. Only a store of release 0.1 has any.
     pub(super) journaled: BTreeMap<UserKey, InternalValue>,
@@ -38,13 +38,13 @@ struct ListedTable {
 
 impl ClosedStore {
     /// A store that does not exist has no rows.
-    pub fn read(folder: &Path) -> Result<ClosedStore, StoreError> {
-        let list = if folder.exists() { find_list(folder)? } else { None };
+    pub fn read(directory: &Path) -> Result<ClosedStore, StoreError> {
+        let list = if directory.exists() { find_list(directory)? } else { None };
         let Some(list) = list else { return Ok(ClosedStore::default()) };
         let cache = Arc::new(Cache::with_capacity_bytes(CACHE_BYTES));
         let files = Arc::new(DescriptorTable::new(OPEN_FILES_MAX));
         let open = |ListedTable { id, checksum, number_base }| {
-            let path = folder.join(TABLES).join(id.to_string());
+            let path = directory.join(TABLES).join(id.to_string());
             let attempted = format!("opening {}", path.display());
             let files = Some(Arc::clone(&files));
             Table::recover(path, checksum, number_base, 0, Arc::clone(&cache), files, false, false)
@@ -52,15 +52,17 @@ impl ClosedStore {
                 .map_err(|error| store_error(&attempted, error))
         };
         let mut runs = Vec::new();
-        for run in read_list(folder, &list)? {
+        for run in read_list(directory, &list)? {
             runs.push(run.into_iter().map(open).collect::<Result<_, _>>()?);
         }
-        Ok(ClosedStore { folder: Some(folder.to_owned()), runs, journaled: BTreeMap::new() })
+        Ok(ClosedStore { directory: Some(directory.to_owned()), runs, journaled: BTreeMap::new() })
     }
 
     /// Compares all tables with their checksums. Fails if one is damaged.
     pub fn verify(&self, audience: &mut dyn Audience) -> Result<(), StoreError> {
-        self.folder.as_ref().map_or(Ok(()), |folder| verify_tree(folder, self.tables(), audience))
+        self.directory
+            .as_ref()
+            .map_or(Ok(()), |directory| verify_tree(directory, self.tables(), audience))
     }
 
     /// The approximate size of all rows, including replaced ones.
@@ -131,10 +133,10 @@ fn visit_rows(
 }
 
 /// The tables of each run. The list matches its checksum, so any other layout is another format.
-fn read_list(folder: &Path, name: &str) -> Result<Vec<Vec<ListedTable>>, StoreError> {
-    let disk = FileDisk::read_only(folder);
+fn read_list(directory: &Path, name: &str) -> Result<Vec<Vec<ListedTable>>, StoreError> {
+    let disk = FileDisk::read_only(directory);
     let unknown = || StoreError::Format(format!("the list of tables {}", disk.path(name)));
-    let archive = sfa::Reader::new(folder.join(name)).map_err(|_| unknown())?;
+    let archive = sfa::Reader::new(directory.join(name)).map_err(|_| unknown())?;
     let section = archive.toc().section(b"tables").ok_or_else(unknown)?;
     let mut bytes = vec![0; section.len() as usize];
     disk.read_at(&disk.open(name)?, section.pos(), &mut bytes)?;

@@ -18,9 +18,9 @@ impl Engine {
 
     /// Checks that the list of tables with this number exists and is the current one.
     fn check_list(&self, number: u64) -> Result<(), LostFile> {
-        let folder = &self.tree.tree_config().path;
-        let current = folder.join(CURRENT);
-        for path in [&current, &folder.join(format!("v{number}"))] {
+        let directory = &self.tree.tree_config().path;
+        let current = directory.join(CURRENT);
+        for path in [&current, &directory.join(format!("v{number}"))] {
             LostFile::detect(path, path.metadata())?;
         }
         match self.version_on_disk() {

@@ -38,16 +38,16 @@ struct Item<'a> {
 }
 
 impl ClosedStore {
-    pub fn is_of_release_01(folder: &Path) -> bool {
-        folder.join(TREES).is_dir()
+    pub fn is_of_release_01(directory: &Path) -> bool {
+        directory.join(TREES).is_dir()
     }
 
     /// Reads the rows that release 0.1 would find at its next start.
-    pub fn read_release_01(folder: &Path) -> Result<ClosedStore, StoreError> {
-        let Some(tree) = find_rows_tree(folder)? else { return Ok(ClosedStore::default()) };
-        let mut store = ClosedStore::read(&folder.join(TREES).join(tree.to_string()))?;
+    pub fn read_release_01(directory: &Path) -> Result<ClosedStore, StoreError> {
+        let Some(tree) = find_rows_tree(directory)? else { return Ok(ClosedStore::default()) };
+        let mut store = ClosedStore::read(&directory.join(TREES).join(tree.to_string()))?;
         let in_tables = store.tables().map(Table::get_highest_seqno).max();
-        let disk = FileDisk::read_only(folder);
+        let disk = FileDisk::read_only(directory);
         let journals = list_journals(&disk)?;
         let mut last = None;
         for name in &journals {
@@ -84,8 +84,8 @@ impl ClosedStore {
 }
 
 /// `None` if the node was killed while it created its store.
-fn find_rows_tree(folder: &Path) -> Result<Option<u64>, StoreError> {
-    let names = ClosedStore::read(&folder.join(TREES).join("0"))?;
+fn find_rows_tree(directory: &Path) -> Result<Option<u64>, StoreError> {
+    let names = ClosedStore::read(&directory.join(TREES).join("0"))?;
     let names: Vec<(Bytes, Bytes)> = names.rows(b"n", b"o").collect::<Result<_, _>>()?;
     let found = names.iter().rfind(|(_, name)| name == "rows");
     Ok(found.and_then(|(key, _)| key[1..].try_into().ok()).map(u64::from_be_bytes))

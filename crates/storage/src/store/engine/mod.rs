@@ -125,27 +125,27 @@ impl Default for EngineOptions {
 }
 
 impl EngineStore {
-    /// Opens the store in `folder`, or creates it. Removes files that a crash left over.
-    pub fn open(folder: &Path, options: EngineOptions) -> Result<EngineStore, StoreError> {
-        let disk = FileDisk::open(folder)?;
+    /// Opens the store in `directory`, or creates it. Removes files that a crash left over.
+    pub fn open(directory: &Path, options: EngineOptions) -> Result<EngineStore, StoreError> {
+        let disk = FileDisk::open(directory)?;
         let lock = disk.lock().map_err(|error| match error {
-            DiskError::Locked { .. } => StoreError::Locked(folder.display().to_string()),
+            DiskError::Locked { .. } => StoreError::Locked(directory.display().to_string()),
             error => error.into(),
         })?;
-        verify::find_list(folder)?;
+        verify::find_list(directory)?;
         // The engine deletes the files that are not listed. First, the list must be durable.
         disk.sync_dir()?;
         let merges = Arc::<Merges>::default();
         let (next_write, next_number) =
             (SequenceNumberCounter::new(1), SequenceNumberCounter::new(1));
-        let tree = Config::new(folder, next_write.clone(), next_number.clone())
+        let tree = Config::new(directory, next_write.clone(), next_number.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes.0 / 8 * 5)))
             // The cache refuses large blocks, the more cores the sooner. Each read would load a whole index again.
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true))
             .with_compaction_filter_factory(Some(Arc::new(MergeWatch {
                 merges: merges.clone(),
-                writeback: Writeback::new(folder),
+                writeback: Writeback::new(directory),
             })))
             .open()
             .map_err(|error| store_error("opening", error))?;
@@ -154,7 +154,7 @@ impl EngineStore {
         next_write.fetch_max(next);
         next_number.fetch_max(next);
         // A killed process may have left names that are not durable.
-        FileDisk::open(folder.join(TABLES))?.sync_dir()?;
+        FileDisk::open(directory.join(TABLES))?.sync_dir()?;
         disk.sync_dir()?;
         let mut held = BTreeMap::new();
         Ok(EngineStore(Arc::new(Engine {
@@ -286,9 +286,9 @@ impl Engine {
     }
 
     fn version_on_disk(&self) -> Result<u64, DiskError> {
-        let folder = FileDisk::read_only(&self.tree.tree_config().path);
+        let directory = FileDisk::read_only(&self.tree.tree_config().path);
         let mut number = [0; 8];
-        folder.read_at(&folder.open(CURRENT)?, 0, &mut number)?;
+        directory.read_at(&directory.open(CURRENT)?, 0, &mut number)?;
         Ok(u64::from_le_bytes(number))
     }
 }
@@ -414,8 +414,8 @@ impl Merges {
 }
 
 impl Writeback {
-    fn new(folder: &Path) -> Writeback {
-        Writeback { tables: folder.join(TABLES), unwritten_bytes: 0 }
+    fn new(directory: &Path) -> Writeback {
+        Writeback { tables: directory.join(TABLES), unwritten_bytes: 0 }
     }
 
     /// Returns whether a part was passed to the disk.
@@ -431,9 +431,9 @@ impl Writeback {
     }
 
     fn write_newest(&self) -> Result<(), DiskError> {
-        let folder = FileDisk::read_only(&self.tables);
-        let newest = folder.list()?.iter().filter_map(|name| name.parse::<u64>().ok()).max();
-        newest.map_or(Ok(()), |table| folder.start_writing(&folder.open(&table.to_string())?))
+        let directory = FileDisk::read_only(&self.tables);
+        let newest = directory.list()?.iter().filter_map(|name| name.parse::<u64>().ok()).max();
+        newest.map_or(Ok(()), |table| directory.start_writing(&directory.open(&table.to_string())?))
     }
 }
 

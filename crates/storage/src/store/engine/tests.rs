@@ -7,9 +7,9 @@ use flotilla_types::Rng;
 use std::ops::ControlFlow;
 
 fn open(options: EngineOptions) -> (tempfile::TempDir, EngineStore) {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(folder.path(), options).expect("a new store");
-    (folder, store)
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let store = EngineStore::open(directory.path(), options).expect("a new store");
+    (directory, store)
 }
 
 /// Writes one run. Without a value, it deletes the keys.
@@ -28,8 +28,8 @@ fn read_bytes() -> u64 {
 
 #[test]
 fn get_does_not_wait_for_the_lock_of_the_engine() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     store
         .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
         .expect("there is space");
@@ -40,8 +40,8 @@ fn get_does_not_wait_for_the_lock_of_the_engine() {
 
 #[test]
 fn writes_slow_down_during_a_long_merge_but_do_not_wait_for_its_end() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     let _merging = lock(&store.0.merging);
     let write = || {
         store
@@ -57,15 +57,15 @@ fn writes_slow_down_during_a_long_merge_but_do_not_wait_for_its_end() {
 
 #[test]
 fn tables_of_a_closed_view_are_freed_without_a_merge() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     for _ in 0..8 {
         store
             .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
             .expect("there is space");
     }
     let (view, files) =
-        (store.view(), || folder.path().join(TABLES).read_dir().expect("a folder").count());
+        (store.view(), || directory.path().join(TABLES).read_dir().expect("a folder").count());
     while store.merge().expect("no fault") {}
     let before = files();
     drop(view);
@@ -75,20 +75,20 @@ fn tables_of_a_closed_view_are_freed_without_a_merge() {
 
 #[test]
 fn full_disk_is_an_error_if_the_new_list_of_tables_is_in_force() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     let full = || store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
     assert!(matches!(full(), StoreError::DiskFull(_)));
     let next = store.0.tree.current_version().id() + 1;
-    std::fs::write(folder.path().join(CURRENT), [&next.to_le_bytes()[..], &[0; 17]].concat())
+    std::fs::write(directory.path().join(CURRENT), [&next.to_le_bytes()[..], &[0; 17]].concat())
         .expect("a writable file");
     assert!(matches!(full(), StoreError::Io { .. }));
 }
 
 #[test]
 fn full_disk_stays_one_while_a_merge_ends() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a new store");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     std::thread::scope(|scope| {
         let merges = scope.spawn(|| {
             for _ in 0..40 {
@@ -110,7 +110,7 @@ fn full_disk_stays_one_while_a_merge_ends() {
 
 #[test]
 fn merge_of_only_deleted_rows_is_progress() {
-    let (_folder, store) = open(EngineOptions::default());
+    let (_directory, store) = open(EngineOptions::default());
     for value in [Some(&b"v"[..]), None, None, None] {
         write(&store, 0..20_000, value);
     }
@@ -124,7 +124,8 @@ fn merge_of_only_deleted_rows_is_progress() {
 
 #[test]
 fn only_the_first_scan_reads_the_tombstones_of_a_queue() {
-    let (_folder, store) = open(EngineOptions { cache_bytes: ByteSize(0), ..Default::default() });
+    let (_directory, store) =
+        open(EngineOptions { cache_bytes: ByteSize(0), ..Default::default() });
     write(&store, 0..20_000, Some(&[7; 100]));
     write(&store, (0..20_000).filter(|key| *key != 10_000), None);
     let bytes_to_find = |expected: [&str; 2]| {
@@ -150,7 +151,7 @@ fn only_the_first_scan_reads_the_tombstones_of_a_queue() {
 
 #[test]
 fn small_store_frees_deleted_rows_although_its_last_row_remains() {
-    let (_folder, store) = open(EngineOptions::default());
+    let (_directory, store) = open(EngineOptions::default());
     let bytes_after_merges = || {
         for _ in 0..10 {
             store.merge().expect("no fault");
@@ -167,7 +168,7 @@ fn small_store_frees_deleted_rows_although_its_last_row_remains() {
 
 #[test]
 fn store_counts_down_to_its_last_checkpoint_and_opens_after_it() {
-    let (folder, store) = open(EngineOptions::default());
+    let (directory, store) = open(EngineOptions::default());
     store.stop_merging();
     for _ in 0..RUNS_SLOW {
         assert_eq!(store.checkpoint_advice().remaining, None);
@@ -179,7 +180,8 @@ fn store_counts_down_to_its_last_checkpoint_and_opens_after_it() {
     }
     assert!(matches!(store.write_sorted(&mut std::iter::empty()), Err(StoreError::DiskFull(_))));
     drop(store);
-    let store = EngineStore::open(folder.path(), EngineOptions::default()).expect("a valid list");
+    let store =
+        EngineStore::open(directory.path(), EngineOptions::default()).expect("a valid list");
     assert_eq!(store.get(b"000001").expect("no fault").as_deref(), Some(&[1][..]));
     while store.merge().expect("no fault") {}
     assert_eq!(store.checkpoint_advice().remaining, None);
@@ -187,7 +189,7 @@ fn store_counts_down_to_its_last_checkpoint_and_opens_after_it() {
 
 #[test]
 fn merge_that_lacked_space_is_repeated_with_more_space_or_other_tables() {
-    let (_folder, store) = open(EngineOptions::default());
+    let (_directory, store) = open(EngineOptions::default());
     let fail_with = |free_bytes| {
         let tables = store.0.tables().number;
         lock(&store.0.merging).shortage = Some(Shortage { tables, free_bytes });
@@ -202,7 +204,7 @@ fn merge_that_lacked_space_is_repeated_with_more_space_or_other_tables() {
 
 #[test]
 fn files_that_merges_delete_are_not_lost() {
-    let (_folder, store) = open(EngineOptions::default());
+    let (_directory, store) = open(EngineOptions::default());
     let mut known = KnownFiles::default();
     std::thread::scope(|scope| {
         let merges = scope.spawn(|| {
@@ -236,12 +238,12 @@ fn scan_both_ways(store: &EngineStore, from: u32, to: u32) -> Vec<(u32, u8)> {
 
 #[test]
 fn concurrent_merges_neither_lose_nor_revive_rows_of_deleted_ranges() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let options = EngineOptions { table_bytes: ByteSize(16 << 10), ..Default::default() };
     let mut rng = Rng::new(1);
     let mut model = BTreeMap::new();
     for round in 0..12u8 {
-        let store = EngineStore::open(folder.path(), options).expect("an intact store");
+        let store = EngineStore::open(directory.path(), options).expect("an intact store");
         let merge = || (0..4).for_each(|_| _ = store.merge().expect("no fault"));
         for value in 4 * round..4 * round + 4 {
             let start = rng.below(1_000) as u32;

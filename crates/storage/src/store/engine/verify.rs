@@ -18,26 +18,26 @@ impl EngineStore {
     }
 }
 
-/// Compares the list of tables in `folder` and its tables with their checksums.
+/// Compares the list of tables in `directory` and its tables with their checksums.
 pub(super) fn verify_tree<'a>(
-    folder: &Path,
+    directory: &Path,
     tables: impl Iterator<Item = &'a Table>,
     audience: &mut dyn Audience,
 ) -> Result<(), StoreError> {
-    verify_list(&FileDisk::read_only(folder), audience)?;
-    let folder = FileDisk::read_only(folder.join(TABLES));
+    verify_list(&FileDisk::read_only(directory), audience)?;
+    let directory = FileDisk::read_only(directory.join(TABLES));
     let mut result = Ok(());
     for table in tables {
         let name = table.id().to_string();
-        let damage = match checksum(&folder, &name, audience) {
+        let damage = match checksum(&directory, &name, audience) {
             Ok((_, checksum)) if checksum == table.checksum().into_u128() => continue,
             Ok((length, _)) => Finding::damage(
-                folder.path(&name),
+                directory.path(&name),
                 0..length,
                 "the table does not match its checksum",
                 RESEED,
             ),
-            Err(error) => Finding::unreadable(folder.path(&name), &error),
+            Err(error) => Finding::unreadable(directory.path(&name), &error),
         };
         result = Err(StoreError::Damaged(format!("{}: {}", damage.file, damage.what)));
         audience.finding(damage);
@@ -46,19 +46,20 @@ pub(super) fn verify_tree<'a>(
 }
 
 /// The name of the verified list of tables; `None` for a new store.
-pub(super) fn find_list(folder: &Path) -> Result<Option<String>, StoreError> {
-    let disk = FileDisk::read_only(folder);
+pub(super) fn find_list(directory: &Path) -> Result<Option<String>, StoreError> {
+    let disk = FileDisk::read_only(directory);
     if disk.list()?.iter().any(|name| name == CURRENT) {
         return verify_list(&disk, &mut Silent).map(Some);
     }
-    if has_tables(folder)? {
+    if has_tables(directory)? {
         return Err(StoreError::Damaged(format!("the file {} is missing", disk.path(CURRENT))));
     }
     Ok(None)
 }
 
-fn has_tables(folder: &Path) -> Result<bool, StoreError> {
-    Ok(folder.join(TABLES).is_dir() && !FileDisk::read_only(folder.join(TABLES)).list()?.is_empty())
+fn has_tables(directory: &Path) -> Result<bool, StoreError> {
+    Ok(directory.join(TABLES).is_dir()
+        && !FileDisk::read_only(directory.join(TABLES)).list()?.is_empty())
 }
 
 /// Compares the list of tables with its checksum, and returns its name.

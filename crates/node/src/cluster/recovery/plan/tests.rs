@@ -1,7 +1,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use super::*;
-use crate::control::{ControlCommand, Standing};
+use crate::control::{ControlCommand, PlacementStatus};
 use crate::protocol::request::NodeProfile;
 use flotilla_types::{ClusterId, Membership, ReplicaKey};
 
@@ -195,18 +195,22 @@ fn recovered_control_state_has_all_remaining_replicas() {
     assert!(matches!(applied.answer, crate::control::ControlAnswer::Accepted), "{applied:?}");
     assert_eq!(after, ControlState::decode(after.encode()).unwrap(), "its rows are read back");
     assert!(after.epoch > epoch + EPOCH_MARGIN && after.next_replica > 1 << REPLICA_MARGIN_BITS);
-    let standing = |group, replica| {
-        after.standing(ReplicaKey { group: GroupId(group), replica: ReplicaId(replica) })
+    let placement_status = |group, replica| {
+        after.placement_status(ReplicaKey { group: GroupId(group), replica: ReplicaId(replica) })
     };
     assert_eq!(
-        standing(1, 150),
-        Standing::Leaving,
+        placement_status(1, 150),
+        PlacementStatus::Leaving,
         "it counts in its group, and must not be taken for removed"
     );
-    assert_eq!(standing(1, 11), Standing::Wanted(Role::Voter));
-    assert_eq!(standing(0, 1), Standing::Leaving, "what the control group's new voter is made of");
-    assert_eq!(standing(0, 2), Standing::Removed);
-    assert_eq!(standing(2, 21), Standing::Removed);
+    assert_eq!(placement_status(1, 11), PlacementStatus::Desired(Role::Voter));
+    assert_eq!(
+        placement_status(0, 1),
+        PlacementStatus::Leaving,
+        "what the control group's new voter is made of"
+    );
+    assert_eq!(placement_status(0, 2), PlacementStatus::Removed);
+    assert_eq!(placement_status(2, 21), PlacementStatus::Removed);
     assert_eq!(after.groups[&GroupId(2)].recovery.unwrap().from, None);
     for node in [2, 3] {
         assert_eq!(after.nodes[&NodeId(node)].state, NodeState::Removed);
@@ -218,9 +222,9 @@ fn recovered_control_state_has_all_remaining_replicas() {
     assert!(matches!(after.apply(&command).answer, crate::control::ControlAnswer::Refused(_)));
     assert_eq!(after, before);
     // While it is under way nothing more is to be done about these groups.
-    for holdings in survey.values_mut() {
-        holdings.control = after.clone();
-        holdings.reaches.clear();
+    for inventory in survey.values_mut() {
+        inventory.control = after.clone();
+        inventory.reaches.clear();
     }
     let again = plan_recovery(&survey);
     assert!(again.lost.is_empty(), "{again:?}");

@@ -178,7 +178,7 @@ impl Shard {
             .collect()
     }
 
-    /// Like `Work::load_page`.
+    /// Like `EntryApplier::load_page`.
     fn load(&mut self, Page(changes, end): Page, bug: Option<Bug>) {
         self.own.rows = [0, 1].map(|key| changes[key].unwrap_or(self.own.rows[key]));
         let phase = match end {

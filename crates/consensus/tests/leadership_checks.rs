@@ -2,7 +2,9 @@
 
 use crate::cluster::membership;
 use bytes::{Bytes, BytesMut};
-use flotilla_consensus::{ReadConfirm, ReadConfirmed, ReadRounds, ReadToConfirm, ResolvedRead};
+use flotilla_consensus::{
+    LeadershipChecks, ReadConfirm, ReadConfirmed, ReadToConfirm, ResolvedRead,
+};
 use flotilla_types::wire::Reader;
 use flotilla_types::{GroupId, Instant, LogIndex, Membership, NodeId, Term};
 use std::time::Duration;
@@ -34,7 +36,7 @@ fn node(replica: u64) -> NodeId {
 fn each_node_gets_one_request_for_the_groups_it_votes_in() {
     let (all, some, alone) =
         (membership(&[1, 2, 3], &[]), membership(&[1, 3, 4], &[2]), membership(&[1], &[2]));
-    let mut rounds = ReadRounds::new(node(1));
+    let mut rounds = LeadershipChecks::new(node(1));
     let mut resolved = Vec::new();
     let round = rounds.begin(
         Instant::ZERO,
@@ -69,7 +71,7 @@ fn each_node_gets_one_request_for_the_groups_it_votes_in() {
 #[test]
 fn answer_counts_only_for_its_round() {
     let all = membership(&[1, 2, 3], &[]);
-    let mut rounds = ReadRounds::new(node(1));
+    let mut rounds = LeadershipChecks::new(node(1));
     let mut resolved = Vec::new();
     let first = rounds.begin(Instant::ZERO, [read(1, &all)], &mut resolved);
     let second = rounds.begin(Instant::ZERO, [read(1, &all)], &mut resolved);
@@ -96,7 +98,7 @@ fn answer_counts_only_for_its_round() {
 #[test]
 fn group_without_a_quorum_does_not_hold_up_others() {
     let (healthy, lost) = (membership(&[1, 2, 3], &[]), membership(&[1, 4, 5], &[]));
-    let (mut rounds, mut resolved) = (ReadRounds::new(node(1)), Vec::new());
+    let (mut rounds, mut resolved) = (LeadershipChecks::new(node(1)), Vec::new());
     let round = rounds.begin(Instant::ZERO, [read(1, &healthy), read(2, &lost)], &mut resolved);
     assert_eq!(rounds.in_flight(Instant::ZERO), 1);
     rounds.confirm(
@@ -115,7 +117,7 @@ fn group_without_a_quorum_does_not_hold_up_others() {
 #[test]
 fn timeout_and_lost_leadership_end_rounds() {
     let all = membership(&[1, 2, 3], &[]);
-    let mut rounds = ReadRounds::new(node(1));
+    let mut rounds = LeadershipChecks::new(node(1));
     let mut resolved = Vec::new();
     let late = Instant::ZERO + Duration::from_secs(1);
     let first = rounds.begin(Instant::ZERO, [read(1, &all), read(2, &all)], &mut resolved);
