@@ -1,6 +1,8 @@
-//! Builds what is released: a static binary, an archive with manuals and completions, a Debian package, a container image, and checksums.
+//! Builds what is released: a static binary, an archive with manuals and completions, a Debian
+//! package, a container image, and checksums.
 //!
-//! It needs Rust, a C compiler and binutils, on Debian or Ubuntu. The result is in `target/dist-files`.
+//! It needs Rust, a C compiler and binutils, on Debian or Ubuntu. The result is in
+//! `target/dist-files`.
 
 #![expect(clippy::disallowed_methods, reason = "it writes files")]
 

@@ -1,4 +1,5 @@
-//! A profile-guided build: an instrumented binary runs a small cluster under load, and the compiler optimizes what ran most.
+//! A profile-guided build: an instrumented binary runs a small cluster under load, and the compiler
+//! optimizes what ran most.
 
 #![expect(clippy::disallowed_methods, reason = "it writes files")]
 
@@ -9,7 +10,8 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Code that does not run here is optimized for size. So there are enough keys for checkpoints, merges and reads from tables.
+/// Code that does not run here is optimized for size. So there are enough keys for checkpoints,
+/// merges and reads from tables.
 const LOAD: [&str; 12] = [
     "bench put -c 256 --ops 100000 --keys 1000000 --warmup 0s --duration 5m",
     "bench put -c 64 --ops 100000 --keys 10000 --warmup 0s --duration 5m",
@@ -26,14 +28,16 @@ const LOAD: [&str; 12] = [
 ];
 const TLS_LOAD: [&str; 1] = ["bench mixed -c 64 --duration 5s --keys 10000 --ca ca.pem"];
 
-/// `compile` builds the binary with more flags for the compiler. `directory` is for temporary files.
+/// `compile` builds the binary with more flags for the compiler. `directory` is for temporary
+/// files.
 pub(crate) fn build(
     directory: &Path,
     compile: impl Fn(&[String]) -> Result<PathBuf>,
 ) -> Result<PathBuf> {
     let Some(profdata) = find_profdata()? else {
         eprintln!(
-            "llvm-profdata is missing, so the binary will be slower: run `rustup component add llvm-tools`"
+            "llvm-profdata is missing, so the binary will be slower: run `rustup component add \
+             llvm-tools`"
         );
         return compile(&[]);
     };

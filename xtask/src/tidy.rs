@@ -56,7 +56,8 @@ const PARTS: &[(&str, &[&str])] = &[
 
 /// Crates whose code must be deterministic.
 const DETERMINISTIC: &[&str] = &["types", "consensus", "node", "api", "storage"];
-/// Files of these crates that may use files and threads. `memtable.rs` has a hash map, whose order nothing depends on.
+/// Files of these crates that may use files and threads. `memtable.rs` has a hash map, whose order
+/// nothing depends on.
 const EXCEPTIONS: &[&str] = &[
     "crates/storage/src/disk/file_disk.rs",
     "crates/storage/src/store/engine/mod.rs",
@@ -170,7 +171,8 @@ fn check_links(page: &Path, errors: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-/// Checks that `tests/all.rs` contains each test file of its crate. Otherwise cargo would ignore the file.
+/// Checks that `tests/all.rs` contains each test file of its crate. Otherwise cargo would ignore
+/// the file.
 fn check_tests(crates: &Path, errors: &mut Vec<String>) -> Result<()> {
     for entry in fs::read_dir(crates)? {
         let tests = entry?.path().join("tests");

@@ -2,7 +2,8 @@
 
 macro_rules! error_codes {
     ($($(#[doc = $doc:literal])* $name:ident = $code:literal, $status:literal, exit $exit:literal, $advice:literal, $title:literal;)+) => {
-        /// A kind of error. Clients rely on the codes, so they are never renamed and never change their meaning.
+        /// A kind of error. Clients rely on the codes, so they are never renamed and never change
+        /// their meaning.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum ErrorCode {
             $($(#[doc = $doc])* $name,)+
@@ -80,7 +81,8 @@ error_codes! {
     NameTaken = "name_taken", 409, exit 1, "fix", "Name taken";
     /// The cluster cannot connect to the address of the joining node.
     AddressUnreachable = "address_unreachable", 409, exit 1, "fix", "Address unreachable";
-    /// The operation would lose data, a quorum or the ability to fail over. The detail names a safe alternative.
+    /// The operation would lose data, a quorum or the ability to fail over. The detail names a safe
+    /// alternative.
     UnsafeStep = "unsafe_step", 409, exit 1, "fix", "Unsafe step refused";
     /// The value cannot be incremented because it is not an integer.
     NotAnInteger = "not_an_integer", 409, exit 1, "fix", "Not an integer";

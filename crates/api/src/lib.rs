@@ -1,6 +1,7 @@
 //! Formats of the HTTP API and of the Redis protocol.
 //!
-//! This crate only converts between bytes and values. It has no sockets, no async code and no clock.
+//! This crate only converts between bytes and values. It has no sockets, no async code and no
+//! clock.
 
 mod error_code;
 pub mod http;

@@ -1,7 +1,7 @@
 //! The OpenAPI document, which `GET /openapi.json` returns.
 //!
-//! `openapi.json` is written by hand. A test in this file compares its errors with the error codes. Tests in `server` compare its
-//! paths with the routes, and its schemas with real responses.
+//! `openapi.json` is written by hand. A test in this file compares its errors with the error codes.
+//! Tests in `server` compare its paths with the routes, and its schemas with real responses.
 
 pub const OPENAPI: &str = include_str!("openapi.json");
 

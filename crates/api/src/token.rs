@@ -24,8 +24,9 @@ impl Token {
         Token::encode(USER, &random)
     }
 
-    /// A token with which nodes join. It has the hash of the certificate of the cluster's authority, by which they know the cluster,
-    /// and the epoch of the control state before its creation.
+    /// A token with which nodes join. It has the hash of the certificate of the cluster's
+    /// authority, by which they know the cluster, and the epoch of the control state before its
+    /// creation.
     pub fn for_join(authority: &[u8], epoch: u64, random: [u8; Token::RANDOM_BYTES]) -> Token {
         Token::encode(
             JOIN,

@@ -102,7 +102,8 @@ impl fmt::Debug for Authorities {
     }
 }
 
-/// Requires a certificate of the authority that the token names. The server sends the authority's certificate too.
+/// Requires a certificate of the authority that the token names. The server sends the authority's
+/// certificate too.
 #[derive(Debug)]
 struct ClusterVerifier {
     token: Token,

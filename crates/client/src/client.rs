@@ -1,8 +1,8 @@
 //! Sends requests to the first endpoint that takes them.
 //!
-//! A write is sent to another endpoint only if it was certainly not applied: the connection failed, or the response says so.
-//! Each request has its own connection, because a command makes only one or two.
-//! Each address of a name counts as an endpoint, because it may be another node.
+//! A write is sent to another endpoint only if it was certainly not applied: the connection failed,
+//! or the response says so. Each request has its own connection, because a command makes only one
+//! or two. Each address of a name counts as an endpoint, because it may be another node.
 
 use crate::socket::{Socket, Stream};
 use crate::{
@@ -34,7 +34,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that tries `endpoints` in this order. `timeout` limits each request, over all endpoints.
+    /// A client that tries `endpoints` in this order. `timeout` limits each request, over all
+    /// endpoints.
     ///
     /// # Panics
     /// If there are no endpoints.
@@ -73,7 +74,8 @@ impl Client {
     /// Returns the response of the first endpoint that takes the request, whatever its status.
     ///
     /// # Errors
-    /// If no endpoint responds. [`ClientError::outcome`] says whether a write may have been applied.
+    /// If no endpoint responds. [`ClientError::outcome`] says whether a write may have been
+    /// applied.
     pub async fn send(&self, request: &Request) -> Result<Response, ClientError> {
         match self.try_each(request, whole).await {
             Err(ClientError::Refused(response)) => Ok(*response),
@@ -89,7 +91,8 @@ impl Client {
         Ok(self.try_each(&Request::new(Method::GET, path), whole).await?.body)
     }
 
-    /// Sends a GET request whose response may be endless. The timeout limits the wait for its head, then for each part.
+    /// Sends a GET request whose response may be endless. The timeout limits the wait for its head,
+    /// then for each part.
     ///
     /// # Errors
     /// If no endpoint responds, or the status is not 2xx.
@@ -97,7 +100,8 @@ impl Client {
         self.try_each(request, async |_, stream, _| Ok(stream)).await
     }
 
-    /// Sends a request to the first endpoint, with the pieces of `next` as its body. The timeout limits each piece, and the response.
+    /// Sends a request to the first endpoint, with the pieces of `next` as its body. The timeout
+    /// limits each piece, and the response.
     ///
     /// # Errors
     /// If the endpoint does not respond, or the status is not 2xx.
@@ -135,7 +139,8 @@ impl Client {
         }
     }
 
-    /// Sends a request to one endpoint after the other, until one takes it. Reads the body of a successful response with `read`.
+    /// Sends a request to one endpoint after the other, until one takes it. Reads the body of a
+    /// successful response with `read`.
     async fn try_each<T>(
         &self,
         request: &Request,
@@ -222,7 +227,8 @@ impl Client {
         if !endpoint.is_tls() {
             return Ok(Box::new(stream));
         }
-        let unknown = "https:// needs --ca: run `sudo flotilla cluster ca > ca.pem` on a node, then pass --ca ca.pem";
+        let unknown = "https:// needs --ca: run `sudo flotilla cluster ca > ca.pem` on a node, \
+                       then pass --ca ca.pem";
         let authorities =
             self.authorities.as_ref().ok_or_else(|| failed(io::Error::other(unknown)))?;
         let by = by.min(Instant::now() + CONNECT_TIME_MAX);
@@ -287,8 +293,8 @@ impl Client {
     }
 }
 
-/// Limits of one endpoint. It gets half of the time that is left, because it may hang. A write that was sent gets all of it,
-/// because no other endpoint gets that write.
+/// Limits of one endpoint. It gets half of the time that is left, because it may hang. A write that
+/// was sent gets all of it, because no other endpoint gets that write.
 #[derive(Clone, Copy)]
 struct AttemptTime {
     read_by: Instant,

@@ -1,7 +1,8 @@
 //! One HTTP/1.1 or Redis connection for measurements and tests.
 //!
-//! The caller builds the bytes of a request, ahead of time if necessary. A response is read into one buffer and not copied.
-//! So the load generator, which shares its machine with the servers, takes little CPU time from them.
+//! The caller builds the bytes of a request, ahead of time if necessary. A response is read into
+//! one buffer and not copied. So the load generator, which shares its machine with the servers,
+//! takes little CPU time from them.
 
 use crate::socket::Stream;
 use crate::{Authorities, Response};
@@ -97,7 +98,8 @@ impl Connection<Box<dyn Stream>> {
 }
 
 impl<S> Connection<S> {
-    /// Uses a stream that is connected to a server. To send and receive at the same time, pass its read half.
+    /// Uses a stream that is connected to a server. To send and receive at the same time, pass its
+    /// read half.
     pub fn new(stream: S) -> Connection<S> {
         Connection { stream, buffer: Vec::new(), seen: 0 }
     }
@@ -115,7 +117,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Sends a request and reads its response. It cannot read the response to a HEAD request.
     ///
     /// # Errors
-    /// If the connection breaks, or the response is not HTTP/1.1. Then a write may have been applied.
+    /// If the connection breaks, or the response is not HTTP/1.1. Then a write may have been
+    /// applied.
     pub async fn exchange(&mut self, request: &[u8]) -> io::Result<RawResponse<'_>> {
         // A server may refuse a request before it has read the whole body.
         let sent = self.stream.write_all(request).await;
@@ -209,7 +212,8 @@ impl<S: AsyncRead + Unpin> Connection<S> {
         }
     }
 
-    /// Reads the chunks that begin at `end`, and removes the lines between them. Returns the end of the body.
+    /// Reads the chunks that begin at `end`, and removes the lines between them. Returns the end of
+    /// the body.
     async fn join_chunks(&mut self, mut end: usize) -> io::Result<usize> {
         loop {
             let parsed = httparse::parse_chunk_size(&self.buffer[end..])
@@ -290,7 +294,8 @@ mod tests {
 
     const PLAIN: &str =
         "HTTP/1.1 503 x\r\nContent-Length: 5\r\nFlotilla-Outcome: not-applied\r\n\r\nhello";
-    const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n1;x=y\r\n!\r\n0\r\n\r\n";
+    const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: \
+                           chunked\r\n\r\n5\r\nhello\r\n1;x=y\r\n!\r\n0\r\n\r\n";
 
     #[tokio::test]
     async fn response_can_arrive_in_any_pieces() {

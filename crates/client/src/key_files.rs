@@ -78,8 +78,8 @@ pub fn private_key(file: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let reason = match PrivateKeyDer::from_pem_slice(pem.as_bytes()) {
         Ok(key) => return Ok(key),
         _ if is_encrypted => {
-            "the private key is encrypted: remove its password with `openssl pkey -in FILE \
-             -out NEW`"
+            "the private key is encrypted: remove its password with `openssl pkey -in FILE -out \
+             NEW`"
         }
         _ if pem.contains("OPENSSH PRIVATE KEY-") => {
             "it is an SSH key: use the private key of the certificate"

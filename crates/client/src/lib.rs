@@ -1,9 +1,11 @@
 //! HTTP clients for a Flotilla cluster.
 //!
-//! - [`Client`] sends single requests to a list of endpoints. The commands, and nodes that join a cluster, use it.
-//! - [`NodeClient`] sends many requests to one node. `flotilla demo --chaos` and the fault tests use it.
-//! - [`Connection`] is one raw connection that costs as little CPU time as possible. `flotilla bench` and the fault
-//!   tests use it.
+//! - [`Client`] sends single requests to a list of endpoints. The commands, and nodes that join a
+//!   cluster, use it.
+//! - [`NodeClient`] sends many requests to one node. `flotilla demo --chaos` and the fault tests
+//!   use it.
+//! - [`Connection`] is one raw connection that costs as little CPU time as possible.
+//!   `flotilla bench` and the fault tests use it.
 //!
 //! All speak HTTP/1.1, and `Client` also HTTPS. [`Resolver`] and [`dial()`] turn a name into a
 //! connection, also for the links between nodes.

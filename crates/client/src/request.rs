@@ -49,8 +49,8 @@ impl Request {
         self.method != Method::GET && self.method != Method::HEAD
     }
 
-    /// The path with a timeout for the server, unless it has one. The server gets a little less than `time`, so that its
-    /// response arrives before the client gives up.
+    /// The path with a timeout for the server, unless it has one. The server gets a little less
+    /// than `time`, so that its response arrives before the client gives up.
     pub(crate) fn path_with_timeout(&self, time: Duration) -> String {
         if self.is_endless || !self.path.starts_with("/v1/") || self.path.contains("timeout=") {
             return self.path.clone();

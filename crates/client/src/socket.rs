@@ -1,4 +1,5 @@
-//! A tokio socket with hyper's I/O traits. The crate `hyper-util` has the same, with many more dependencies.
+//! A tokio socket with hyper's I/O traits. The crate `hyper-util` has the same, with many more
+//! dependencies.
 
 use std::io;
 use std::pin::Pin;

@@ -57,7 +57,8 @@ impl Group {
         );
     }
 
-    /// Sends an entry that was just appended. Defers it for the followers that the quorum does not need.
+    /// Sends an entry that was just appended. Defers it for the followers that the quorum does not
+    /// need.
     pub(crate) fn send_new_entry(&mut self, preferred: &[NodeId]) {
         let quorum = (1..=preferred.len())
             .map(|count| &preferred[..count])
@@ -104,7 +105,8 @@ impl Group {
             .filter(|progress| progress.state == ProgressState::Replicate)
     }
 
-    /// Whether a follower is left out while an entry from before the last tick still waits for its quorum.
+    /// Whether a follower is left out while an entry from before the last tick still waits for its
+    /// quorum.
     pub fn needs_deferred(&self) -> bool {
         !self.deferred.is_empty() && self.commit().0 < self.last_index_at_tick
     }
@@ -116,7 +118,8 @@ impl Group {
         }
     }
 
-    /// The library follows each answer with all entries that the window allows, so the window is set first.
+    /// The library follows each answer with all entries that the window allows, so the window is
+    /// set first.
     pub(crate) fn step_append_answer(&mut self, answer: Message) -> raft::Result<()> {
         let follower = answer.from().0;
         if self.deferred.contains(&follower) {

@@ -53,7 +53,8 @@ pub struct Group {
     vote_number: u64,
     /// Number of the last `Ready` with entries or a snapshot.
     log_number: u64,
-    /// The leader's request to campaign and the tick of its arrival, kept until this replica may do so.
+    /// The leader's request to campaign and the tick of its arrival, kept until this replica may do
+    /// so.
     pending_campaign: Option<(Message, u64)>,
     /// Snapshots that are being installed: number of the `Ready`, index.
     installing: VecDeque<(u64, u64)>,

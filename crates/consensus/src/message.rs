@@ -35,7 +35,8 @@ pub enum MessageKind {
     CampaignNow = 10,
 }
 
-/// Entries stay in memory for minutes. As a slice, a small one would keep a whole socket buffer alive.
+/// Entries stay in memory for minutes. As a slice, a small one would keep a whole socket buffer
+/// alive.
 const COPIED_BYTES_MAX: usize = 32 << 10;
 
 impl MessageKind {

@@ -194,7 +194,8 @@ impl LeadershipChecks {
         self.end_where(|began, _| now.saturating_since(began) > timeout, resolved);
     }
 
-    /// Number of recent rounds without any result. The others may wait for a group without a quorum.
+    /// Number of recent rounds without any result. The others may wait for a group without a
+    /// quorum.
     pub fn in_flight(&self, now: Instant) -> usize {
         let is_unanswered = |round: &Round| round.open > 0 && round.open == round.items.len();
         self.rounds

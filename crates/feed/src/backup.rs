@@ -1,7 +1,8 @@
 //! A backup is a watch of all keys that ends at one moment of all shards: the restore point.
 //!
-//! Positions never fall. So if two readings of all shards are equal, each shard had that state at the moment between them. If the
-//! second one finds no locks, no transaction was half done. A pause of writes makes this likely, but correctness does not depend on it.
+//! Positions never fall. So if two readings of all shards are equal, each shard had that state at
+//! the moment between them. If the second one finds no locks, no transaction was half done. A pause
+//! of writes makes this likely, but correctness does not depend on it.
 
 use crate::block::{Block, End, Sequel};
 use crate::reader::{Item, Reader};
@@ -38,8 +39,8 @@ pub struct Backup {
 struct Progress {
     backup: u64,
     blocks: u64,
-    /// The slots are divided into equal ranges, one for each shard at the start. For each, its keys so far, and how often it was
-    /// listed again.
+    /// The slots are divided into equal ranges, one for each shard at the start. For each, its keys
+    /// so far, and how often it was listed again.
     ranges: Vec<(u64, u8)>,
 }
 
@@ -158,7 +159,8 @@ impl Backup {
         let (keys, repeats) = &mut self.progress.ranges[range];
         if *repeats >= REPEATS_MAX {
             let detail = format!(
-                "the slots {slots} change faster than the backup is read: raise --bytes-per-second or --watch-history-bytes, or use a faster target"
+                "the slots {slots} change faster than the backup is read: raise \
+                 --bytes-per-second or --watch-history-bytes, or use a faster target"
             );
             return Err(failed(FailureReason::Overloaded, detail));
         }

@@ -50,7 +50,8 @@ pub struct End {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
     #[error(
-        "not a Flotilla backup, or one of a newer release: decompress it first, or use `flotilla import` for an export"
+        "not a Flotilla backup, or one of a newer release: decompress it first, or use `flotilla \
+         import` for an export"
     )]
     Foreign,
     #[error("the backup is damaged in block {0}: use another copy")]

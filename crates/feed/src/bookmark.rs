@@ -1,4 +1,5 @@
-//! How far a reader has come in each range of slots, and the id from which any node can continue (docs/formats.md, "Watch ids").
+//! How far a reader has come in each range of slots, and the id from which any node can continue
+//! (docs/formats.md, "Watch ids").
 
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::{Listed, Mark, Position};
@@ -7,7 +8,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const FORMAT: u8 = 4;
 
-/// The client has exactly the listed keys of these slots, as of the position. Before the first key, the position has no meaning.
+/// The client has exactly the listed keys of these slots, as of the position. Before the first key,
+/// the position has no meaning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     pub slots: Slots,
@@ -24,7 +26,8 @@ impl Place {
         self.clock > Timestamp(0) && self.listed != Listed::None
     }
 
-    /// Whether the nodes were rolled back: the shard's clock never showed this time, or the shard was behind the position after it.
+    /// Whether the nodes were rolled back: the shard's clock never showed this time, or the shard
+    /// was behind the position after it.
     pub(crate) fn is_undone(&self, state: &ShardState) -> bool {
         let contradicts = |mark: &Mark| {
             self.clock < mark.clock && (mark.since < self.clock || mark.position < self.position)
@@ -68,7 +71,8 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
     id
 }
 
-/// The places must add up to `open`. Clients can forge ids, and each place costs requests, so there must not be many more than `shards`.
+/// The places must add up to `open`. Clients can forge ids, and each place costs requests, so there
+/// must not be many more than `shards`.
 pub(crate) fn decode(id: &[u8], mut open: Slots, shards: u32, seed: u64) -> Option<Vec<Place>> {
     let (body, _) = id
         .split_last_chunk()

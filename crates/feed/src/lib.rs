@@ -1,6 +1,8 @@
-//! Watches, backups and restores (decision 27). They are clients of one node, and last for many requests.
+//! Watches, backups and restores (decision 27). They are clients of one node, and last for many
+//! requests.
 //!
-//! They are futures without a runtime: [`Gateway`] has all that they wait for. So the simulation runs the same code as the server.
+//! They are futures without a runtime: [`Gateway`] has all that they wait for. So the simulation
+//! runs the same code as the server.
 //!
 //! | Module | Content |
 //! |---|---|
@@ -71,7 +73,8 @@ pub trait Gateway {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FeedError {
     #[error(
-        "this id is too old, or belongs to another cluster or watch: start again with --initial or initial=true"
+        "this id is too old, or belongs to another cluster or watch: start again with --initial \
+         or initial=true"
     )]
     Expired,
     #[error("{0}")]
@@ -94,7 +97,8 @@ impl dyn Gateway {
         self.send(Request::ReadShard(shard.group(), Arc::new(read)), timeout)
     }
 
-    /// Reads the shards in parallel. Each read is linearizable. A shard that is being restored counts as a failure.
+    /// Reads the shards in parallel. Each read is linearizable. A shard that is being restored
+    /// counts as a failure.
     async fn states(
         &self,
         shards: impl Iterator<Item = (ShardId, Slots)>,

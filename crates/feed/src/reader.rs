@@ -1,9 +1,11 @@
-//! Lists the keys of some shards, one shard after the other, and follows the changes of the listed keys.
+//! Lists the keys of some shards, one shard after the other, and follows the changes of the listed
+//! keys.
 //!
-//! A page of the list is from a later position than the keys before it. So it is held back until their changes up to that position
-//! are delivered. No snapshot stays open.
+//! A page of the list is from a later position than the keys before it. So it is held back until
+//! their changes up to that position are delivered. No snapshot stays open.
 //!
-//! When slots leave a shard, its history says where they went. The reader follows them there, with the same position.
+//! When slots leave a shard, its history says where they went. The reader follows them there, with
+//! the same position.
 
 use crate::bookmark::{self, Place};
 use crate::{Gateway, Pending};
@@ -21,7 +23,8 @@ use std::task::Poll;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A request stays at the leader after its client has left. So it waits only a few times as long as the reader has existed.
+/// A request stays at the leader after its client has left. So it waits only a few times as long as
+/// the reader has existed.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 /// In addition to the wait.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +59,8 @@ struct Contact {
     has_more: bool,
     not_before: Instant,
     failing_since: Option<Instant>,
-    /// A node that does not lead it. If the route still goes there, the shard needs its own request, which finds the leader.
+    /// A node that does not lead it. If the route still goes there, the shard needs its own
+    /// request, which finds the leader.
     refused_by: Option<NodeId>,
     /// The position may not exist: it is from an id, or a replica has not reached it.
     is_in_doubt: bool,
@@ -312,7 +316,8 @@ impl Reader {
         }
     }
 
-    /// Waits for one reply, at most until `deadline`. All items must have been taken. It is safe to drop the future.
+    /// Waits for one reply, at most until `deadline`. All items must have been taken. It is safe to
+    /// drop the future.
     pub(crate) async fn fetch(&mut self, may_wait: bool, deadline: Instant) {
         debug_assert!(self.ready.is_empty());
         self.update_places();
@@ -346,7 +351,8 @@ impl Reader {
     /// Returns when a paused shard is due.
     fn send_calls(&mut self, may_wait: bool) -> Option<Instant> {
         let (now, mut batches) = (self.node.now(), BTreeMap::<_, Vec<usize>>::new());
-        // After a split, several lists can be unfinished. The first continues, and the others only follow their changes.
+        // After a split, several lists can be unfinished. The first continues, and the others only
+        // follow their changes.
         let listing =
             self.places.iter().position(|place| matches!(place.listed, Listed::Through(_)));
         let is_behind =
@@ -375,7 +381,8 @@ impl Reader {
                     ShardRead::State(if contact.has_moved { Slots::NONE } else { place.slots }),
                 );
             } else if only_follows || end.is_some() || contact.has_moved || contact.has_more {
-                // A reply must show soon that a shard is back. A client with short connections needs a newer id from each.
+                // A reply must show soon that a shard is back. A client with short connections
+                // needs a newer id from each.
                 let waits = may_wait && contact.has_answered && contact.failing_since.is_none();
                 batches
                     .entry((route, waits, (contact.refused_by == Some(route)).then_some(at)))
@@ -395,7 +402,8 @@ impl Reader {
             }
         }
         for ((route, waits, _), mut shards) in batches {
-            // One waiting request for each node is enough. The reply to the replaced one is ignored.
+            // One waiting request for each node is enough. The reply to the replaced one is
+            // ignored.
             let replaced = self
                 .calls
                 .extract_if(.., |call| waits && call.kind == CallKind::Wait && call.route == route);

@@ -1,6 +1,8 @@
-//! Loads a backup into an empty cluster with any number of shards. All shards are closed to clients until all blocks are loaded.
+//! Loads a backup into an empty cluster with any number of shards. All shards are closed to clients
+//! until all blocks are loaded.
 //!
-//! Each shard stores its last block. A second attempt reads the backup from its start, and skips what a shard already has.
+//! Each shard stores its last block. A second attempt reads the backup from its start, and skips
+//! what a shard already has.
 
 use crate::block::{Block, End, VERSION_MAX};
 use crate::{FeedError, Gateway, error_of};
@@ -32,7 +34,8 @@ pub struct Restore {
     node: Rc<dyn Gateway>,
     /// The state of a shard before its first block.
     start: RestoreState,
-    /// For each shard, the last block so far that concerns it, and the last one that it had before this attempt.
+    /// For each shard, the last block so far that concerns it, and the last one that it had before
+    /// this attempt.
     blocks: BTreeMap<ShardId, (u64, u64)>,
     /// Closed shards neither split nor merge.
     map: Arc<SlotMap>,
@@ -62,7 +65,8 @@ impl Restore {
         }
     }
 
-    /// A migration that is planned just as the shards close waits for the restore. A recovery then makes the restore wait for it.
+    /// A migration that is planned just as the shards close waits for the restore. A recovery then
+    /// makes the restore wait for it.
     async fn is_stuck(node: &Rc<dyn Gateway>) -> bool {
         for (shard, _) in node.slots().iter() {
             if let Reply::Shard(ShardReply::State(state)) =
@@ -89,7 +93,8 @@ impl Restore {
         {
             return Err(FeedError::Failed(Failure::migrating()));
         }
-        // The step of an interrupted attempt may still arrive. So one shard starts first, and decides which attempt all continue.
+        // The step of an interrupted attempt may still arrive. So one shard starts first, and
+        // decides which attempt all continue.
         for count in [1, usize::MAX] {
             restore.adopt(&states);
             let others: Vec<_> = restore
@@ -122,7 +127,8 @@ impl Restore {
         {
             return Ok(Restore { blocks, ..restore });
         }
-        // A client, a migration or another restore was faster. The shards that are closed must not stay so.
+        // A client, a migration or another restore was faster. The shards that are closed must not
+        // stay so.
         if states
             .iter()
             .filter_map(|state| restore.own(state.restore))
@@ -204,7 +210,8 @@ impl Restore {
                 end.keys
             )));
         }
-        // Clients may have versions from after the backup. A shard uses fewer than one per microsecond.
+        // Clients may have versions from after the backup. A shard uses fewer than one per
+        // microsecond.
         let highest = end.positions.iter().max().map_or(0, |position| position.version().0);
         let used_since = match (now.0 + CLOCK_ERROR_MS).checked_sub(end.point.0) {
             Some(since_ms) => 1_000 * since_ms,

@@ -109,7 +109,8 @@ fn run<T, E: std::fmt::Debug>(future: impl Future<Output = Result<T, E>>) -> T {
 
 #[test]
 fn writes_of_a_leader_without_the_time_do_not_hide_a_rollback() {
-    // The copy is from time 3. Writes reached the position before the leader learned that it is 7, or while it still does not know.
+    // The copy is from time 3. Writes reached the position before the leader learned that it is 7,
+    // or while it still does not know.
     let undone_at = |state| Vec::from_iter((1..=8).filter(|clock| place(*clock).is_undone(&state)));
     assert_eq!(undone_at(state(3, 7, POSITION)), [4, 5, 6, 8]);
     assert_eq!(undone_at(state(3, 3, POSITION)), [4, 5, 6, 7, 8]);

@@ -107,7 +107,8 @@ impl Watch {
         Ok(())
     }
 
-    /// A client must learn at the start that its id has expired. Otherwise, it would reconnect forever.
+    /// A client must learn at the start that its id has expired. Otherwise, it would reconnect
+    /// forever.
     async fn check_places(&mut self) -> Result<(), FeedError> {
         let node = Rc::clone(&self.reader.node);
         let states = node
@@ -174,7 +175,8 @@ impl Watch {
                 None => return Ok(None),
                 Some(Item::Change(change)) => WatchEvent::Change(change),
                 Some(Item::Synced) => WatchEvent::Synced,
-                // The client's last id may be valid in a shard that the slots have left. It needs the one that has expired.
+                // The client's last id may be valid in a shard that the slots have left. It needs
+                // the one that has expired.
                 Some(Item::Expired(_)) if !self.has_list => {
                     self.has_expired = true;
                     WatchEvent::Progress { unavailable: Vec::new() }

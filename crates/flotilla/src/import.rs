@@ -1,7 +1,8 @@
 //! Writes many keys in batches.
 //!
-//! Each key belongs to one lane, and a lane sends one batch at a time. So the lines of a key take effect in their order. Batches that
-//! may have failed are sent again, which is safe, because a line sets its key to a fixed value.
+//! Each key belongs to one lane, and a lane sends one batch at a time. So the lines of a key take
+//! effect in their order. Batches that may have failed are sent again, which is safe, because a
+//! line sets its key to a fixed value.
 
 use crate::item::is_temporary;
 use anyhow::anyhow;
@@ -181,7 +182,8 @@ impl Import {
         finished: Result<(usize, anyhow::Result<ImportCount>), JoinError>,
     ) -> anyhow::Result<()> {
         let (lane, count) = finished?;
-        // After a failure, `in_flight_from` stays set: the lines after it are not acknowledged either.
+        // After a failure, `in_flight_from` stays set: the lines after it are not acknowledged
+        // either.
         let count = count?;
         self.lanes[lane].in_flight_from = None;
         self.count.written += count.written;
@@ -322,7 +324,8 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::task::LocalSet;
 
-    /// Responds to each batch with the next list of statuses. If it is empty, closes the connection. Returns the received bodies.
+    /// Responds to each batch with the next list of statuses. If it is empty, closes the
+    /// connection. Returns the received bodies.
     async fn serve(responses: &'static [&'static [u16]]) -> (Endpoint, Rc<RefCell<Vec<String>>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let endpoint = Endpoint::from(listener.local_addr().expect("bound"));

@@ -43,7 +43,8 @@ impl Item {
     /// Parses a line of a response. Newer servers may add fields.
     ///
     /// # Errors
-    /// If the line has no valid key and value, or is an error of the cluster. [`PermanentError`] if a retry does not help.
+    /// If the line has no valid key and value, or is an error of the cluster. [`PermanentError`] if
+    /// a retry does not help.
     pub fn parse(line: Vec<u8>) -> anyhow::Result<Item> {
         let parsed: Line<'_> =
             serde_json::from_slice(&line).context("not a JSON object with a key")?;

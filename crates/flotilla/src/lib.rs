@@ -1,4 +1,5 @@
-//! Parts of the command line that the fault tests also use. They know a cluster only by its HTTP API.
+//! Parts of the command line that the fault tests also use. They know a cluster only by its HTTP
+//! API.
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 pub mod import;

@@ -1,7 +1,8 @@
 //! Node processes on this machine, for `flotilla demo` and tests.
 //!
-//! The kernel kills a node when the thread that started it ends (`PR_SET_PDEATHSIG`). Each node has its own process group, so Ctrl-C on a
-//! terminal reaches only the parent, which then stops its nodes.
+//! The kernel kills a node when the thread that started it ends (`PR_SET_PDEATHSIG`). Each node has
+//! its own process group, so Ctrl-C on a terminal reaches only the parent, which then stops its
+//! nodes.
 #![allow(unsafe_code, reason = "std has no safe API for prctl after fork, and for signals")]
 
 use anyhow::{Context, bail};
@@ -150,11 +151,13 @@ impl NodeProcess {
 
     /// Sends a signal, such as `SIGSTOP`.
     pub fn signal(&self, signal: i32) {
-        // SAFETY: the call uses no memory. The id belongs to our child until we wait for it, which needs `&mut self`.
+        // SAFETY: the call uses no memory. The id belongs to our child until we wait for it, which
+        // needs `&mut self`.
         unsafe { libc::kill(self.child.id() as libc::pid_t, signal) };
     }
 
-    /// Sends SIGTERM, and SIGKILL if the process does not end in time. Returns whether SIGTERM was enough.
+    /// Sends SIGTERM, and SIGKILL if the process does not end in time. Returns whether SIGTERM was
+    /// enough.
     pub fn stop(&mut self) -> bool {
         if matches!(self.ended(), Ok(None)) {
             self.signal(libc::SIGTERM);
@@ -213,7 +216,8 @@ pub fn free_addresses(count: usize, preferred: Option<u16>) -> std::io::Result<V
     listeners.iter().map(reserve).collect()
 }
 
-/// Leaves a connection in TIME_WAIT. For a minute, the system then chooses other ports, but a server can still bind this one.
+/// Leaves a connection in TIME_WAIT. For a minute, the system then chooses other ports, but a
+/// server can still bind this one.
 fn reserve(listener: &TcpListener) -> std::io::Result<SocketAddr> {
     let address = listener.local_addr()?;
     let _client = TcpStream::connect(address)?;
@@ -246,7 +250,8 @@ pub async fn wait_ready(
     bail!("{} was not ready after {time_max:?}: {last}; {}", spec.name, spec.output_tail())
 }
 
-/// Waits until the cluster has `node_count` members and is settled. See [`ClusterStatus::is_settled`].
+/// Waits until the cluster has `node_count` members and is settled. See
+/// [`ClusterStatus::is_settled`].
 ///
 /// # Errors
 /// If the cluster is not settled after `time_max`.

@@ -1,7 +1,7 @@
 //! The binary `flotilla`: it runs nodes and has the client commands.
 //!
-//! Results go to standard output, all other text to standard error. Exit codes: 0 success, 1 failure, 2 usage error, and 3 if `get` finds
-//! no key.
+//! Results go to standard output, all other text to standard error. Exit codes: 0 success, 1
+//! failure, 2 usage error, and 3 if `get` finds no key.
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and processes")]
 
 mod commands;
@@ -51,8 +51,8 @@ mod static_binary {
         ) -> libc::c_int;
     }
 
-    /// A static binary must not load the lookup services of the host's glibc, which may have another version. `files` and `dns` are part
-    /// of the binary.
+    /// A static binary must not load the lookup services of the host's glibc, which may have
+    /// another version. `files` and `dns` are part of the binary.
     pub(super) fn use_own_name_lookup() {
         // SAFETY: both arguments end with a zero byte, and no other thread runs yet.
         unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };

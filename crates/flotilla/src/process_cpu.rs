@@ -41,7 +41,8 @@ pub fn processor_times(processes: &BTreeSet<u32>) -> BTreeMap<u32, Duration> {
         .collect()
 }
 
-/// The CPU time that all processes used between two calls of [`processor_times`]. `None` if a process ended.
+/// The CPU time that all processes used between two calls of [`processor_times`]. `None` if a
+/// process ended.
 pub fn processor_time_between(
     earlier: &BTreeMap<u32, Duration>,
     later: &BTreeMap<u32, Duration>,
@@ -55,7 +56,8 @@ pub fn processor_time_between(
         .sum()
 }
 
-/// The CPU time of all threads that run now, summed by name. The main thread, which runs a node's loop, is `loop`.
+/// The CPU time of all threads that run now, summed by name. The main thread, which runs a node's
+/// loop, is `loop`.
 pub fn thread_times(processes: &BTreeSet<u32>) -> BTreeMap<String, Duration> {
     let mut times = BTreeMap::new();
     for process in processes {

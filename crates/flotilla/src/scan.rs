@@ -1,7 +1,7 @@
 //! Reads keys in order, also while nodes fail.
 //!
-//! The server streams one JSON object per line. If the stream breaks, the scan continues after the last item, perhaps through another
-//! endpoint.
+//! The server streams one JSON object per line. If the stream breaks, the scan continues after the
+//! last item, perhaps through another endpoint.
 
 use crate::item::{Item, PermanentError, is_temporary};
 use crate::output::warn;

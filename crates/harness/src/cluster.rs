@@ -209,7 +209,8 @@ impl Cluster {
         }
     }
 
-    /// Sends SIGKILL to some nodes at the same time. [`Cluster::stop`] reports nodes that had already ended.
+    /// Sends SIGKILL to some nodes at the same time. [`Cluster::stop`] reports nodes that had
+    /// already ended.
     pub fn kill(&mut self, nodes: &[usize]) {
         nodes.iter().for_each(|node| self.record_end(*node));
         nodes.iter().for_each(|node| self.signal(*node, libc::SIGKILL));
@@ -240,7 +241,8 @@ impl Cluster {
         }
     }
 
-    /// Stops all nodes. Returns those that ended without a signal since the start, or that did not stop with exit code 0.
+    /// Stops all nodes. Returns those that ended without a signal since the start, or that did not
+    /// stop with exit code 0.
     pub fn stop(&mut self) -> Vec<String> {
         (0..self.size()).for_each(|node| self.record_end(node));
         (0..self.size()).for_each(|node| self.signal(node, libc::SIGTERM));

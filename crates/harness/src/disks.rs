@@ -25,8 +25,8 @@ impl LoopDisk {
         File::create(image)?.set_len(bytes)?;
         fs::create_dir_all(mount_point)?;
         run("mkfs.ext4", &["-q", "-F", &image.to_string_lossy()])?;
-        // Network namespaces of other runs copy all mounts. Unmounting a shared mount also unmounts these copies. Otherwise the
-        // file system would stay shut down.
+        // Network namespaces of other runs copy all mounts. Unmounting a shared mount also unmounts
+        // these copies. Otherwise the file system would stay shut down.
         let path = mount_point.to_string_lossy();
         run("mount", &["--bind", &path, &path])?;
         run("mount", &["--make-shared", &path])?;

@@ -1,4 +1,5 @@
-//! A cluster with clients, and a fault. Afterwards, every acknowledged write is read from every node.
+//! A cluster with clients, and a fault. Afterwards, every acknowledged write is read from every
+//! node.
 
 use crate::check::values::{ExpectedKeys, verify_all};
 use crate::cluster::{Cluster, flags, loopback_specs};

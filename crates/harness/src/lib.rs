@@ -1,10 +1,11 @@
 //! Tests and measurements with real node processes.
 //!
-//! Most runs combine clients (`workload`) with a fault (`fault`), and then read back every acknowledged write (`check`). Other runs are
-//! in `scenario`. `runs.rs` has the table of all runs. To add a fault, write a file in `fault` and a row of that table.
+//! Most runs combine clients (`workload`) with a fault (`fault`), and then read back every
+//! acknowledged write (`check`). Other runs are in `scenario`. `runs.rs` has the table of all runs.
+//! To add a fault, write a file in `fault` and a row of that table.
 //!
-//! The harness uses the binary, its ports and its directories. Tests that need no real processes belong to `crates/sim`, where a
-//! run can be repeated exactly.
+//! The harness uses the binary, its ports and its directories. Tests that need no real processes
+//! belong to `crates/sim`, where a run can be repeated exactly.
 #![allow(clippy::disallowed_methods, reason = "needs clocks, files and processes")]
 #![allow(clippy::disallowed_types, reason = "nothing depends on the order of these maps")]
 

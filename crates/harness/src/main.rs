@@ -1,4 +1,5 @@
-//! `flotilla-harness RUN` prints the report of a run. It exits with 1 if the store violated a guarantee or a measurement missed its target.
+//! `flotilla-harness RUN` prints the report of a run. It exits with 1 if the store violated a
+//! guarantee or a measurement missed its target.
 #![allow(clippy::disallowed_methods, reason = "needs clocks, files and processes")]
 
 use anyhow::{Context, bail};

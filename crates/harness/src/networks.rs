@@ -1,4 +1,5 @@
-//! A network namespace for each node, joined by a bridge. `iptables` cuts connections between nodes. Needs root.
+//! A network namespace for each node, joined by a bridge. `iptables` cuts connections between
+//! nodes. Needs root.
 
 use crate::cluster::flags;
 use crate::programs::run;
@@ -29,7 +30,8 @@ pub enum Direction {
     Out,
 }
 
-/// Removed when dropped. The number of the subnet is in all names, so that several runs can exist at the same time.
+/// Removed when dropped. The number of the subnet is in all names, so that several runs can exist
+/// at the same time.
 #[derive(Debug)]
 pub struct Networks {
     namespaces: Vec<String>,

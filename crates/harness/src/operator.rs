@@ -1,4 +1,5 @@
-//! Requests of an operator to a cluster with faults: they are repeated at other nodes, and wait for their effect.
+//! Requests of an operator to a cluster with faults: they are repeated at other nodes, and wait for
+//! their effect.
 
 use crate::node_client::NodeClient;
 use anyhow::{Context, bail};
@@ -28,7 +29,8 @@ impl Operator {
         &self.addresses
     }
 
-    /// Sends a request to each node in turn until one can answer it. The request must be safe to repeat.
+    /// Sends a request to each node in turn until one can answer it. The request must be safe to
+    /// repeat.
     pub async fn send(&mut self, method: &str, path: &str) -> anyhow::Result<Response> {
         let mut last = String::new();
         let path = format!(

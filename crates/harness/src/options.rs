@@ -6,7 +6,8 @@ use flotilla_api::http::parse_duration;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Tests and measures clusters of real processes. Each run reads only some of the options and has its own defaults.
+/// Tests and measures clusters of real processes. Each run reads only some of the options and has
+/// its own defaults.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "flotilla-harness", args_override_self = true)]
 pub struct Options {
@@ -53,7 +54,8 @@ pub struct Options {
     /// Pause of a client between a response and its next request.
     #[arg(long, value_parser = parse_duration, default_value = "20ms")]
     pub think_time: Duration,
-    /// Timeout of the clients that record a history; transactions get at least 3 s. A short one leaves more outcomes unknown.
+    /// Timeout of the clients that record a history; transactions get at least 3 s. A short one
+    /// leaves more outcomes unknown.
     #[arg(long, value_parser = parse_duration, default_value = "1s")]
     pub history_timeout: Duration,
     /// Keys written before the run, so that there is data to move.

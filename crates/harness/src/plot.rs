@@ -29,6 +29,7 @@ pub fn bars(title: &str, series: [String; SERIES], groups: &[(String, [f64; SERI
     }
     let size = format!("width='800' height='{}'", 2 * ROW + (SERIES + 1) * ROW * groups.len());
     format!(
-        "<svg xmlns='http://www.w3.org/2000/svg' {size} font-family='sans-serif' font-size='12'>\n<rect {size} fill='white'/>\n{body}</svg>\n"
+        "<svg xmlns='http://www.w3.org/2000/svg' {size} font-family='sans-serif' \
+         font-size='12'>\n<rect {size} fill='white'/>\n{body}</svg>\n"
     )
 }

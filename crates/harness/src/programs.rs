@@ -16,7 +16,8 @@ pub fn flotilla_binary() -> anyhow::Result<PathBuf> {
         .skip(1)
         .find(|path| !path.ends_with("deps"))
         .context("the program has no directory")?;
-    // There, `cargo test --workspace` has just built it. Cargo would build it again with other features.
+    // There, `cargo test --workspace` has just built it. Cargo would build it again with other
+    // features.
     if std::env::var_os("CI").is_none() {
         build(directory)?;
     }
@@ -25,7 +26,8 @@ pub fn flotilla_binary() -> anyhow::Result<PathBuf> {
     Ok(binary)
 }
 
-/// Cargo knows whether the binary is current. On a machine without Cargo, the existing binary is used.
+/// Cargo knows whether the binary is current. On a machine without Cargo, the existing binary is
+/// used.
 fn build(directory: &Path) -> anyhow::Result<()> {
     let target = directory.parent().context("a build directory is in target")?;
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));

@@ -46,12 +46,14 @@ pub const RUNS: &[Run] = &[
     Run {
         name: "moves",
         about: "SIGKILL to nodes that take part in moves of replicas",
-        options: "--rounds 60 --nodes 5 --ballast-keys 24000 --bytes-per-second 8388608 --settle-time-max 60s --think-time 200ms",
+        options: "--rounds 60 --nodes 5 --ballast-keys 24000 --bytes-per-second 8388608 \
+                  --settle-time-max 60s --think-time 200ms",
         kind: WithFault(Nodes::Plain, |run| Box::pin(moves::inject(run))),
     },
     Run {
         name: "churn",
-        about: "changes of members and shards, kills, pauses and network cuts; linearizable histories (root)",
+        about: "changes of members and shards, kills, pauses and network cuts; linearizable \
+                histories (root)",
         options: "--duration 10m --nodes 5 --clients 16 --keys 36 --ballast-keys 20000 --pause 4s",
         kind: WithFault(Nodes::SecureNetworks, |run| Box::pin(churn::inject(run))),
     },
@@ -76,21 +78,23 @@ pub const RUNS: &[Run] = &[
     Run {
         name: "grow",
         about: "1 to 3 to 5 to 7 to 3 nodes while gigabytes are loaded (apt)",
-        options: "--nodes 1 --load-mib 4096 --ballast-value-bytes 32768 --real-data --clients 24 --think-time 100ms --bytes-per-second 0 \
-                  --history-timeout 10s --settle-time-max 20m",
+        options: "--nodes 1 --load-mib 4096 --ballast-value-bytes 32768 --real-data --clients 24 \
+                  --think-time 100ms --bytes-per-second 0 --history-timeout 10s --settle-time-max \
+                  20m",
         kind: WithFault(Nodes::Plain, |run| Box::pin(resize::inject(run, &[3, 5, 7, 3]))),
     },
     Run {
         name: "split",
         about: "writes while a shard of almost 1 GiB splits",
-        options: "--shards 1 --ballast-keys 980000 --ballast-value-bytes 1024 --keys 10000 --value-bytes 1024 --think-time 0ms --pause 75s \
-                  --settle-time-max 9m",
+        options: "--shards 1 --ballast-keys 980000 --ballast-value-bytes 1024 --keys 10000 \
+                  --value-bytes 1024 --think-time 0ms --pause 75s --settle-time-max 9m",
         kind: WithFault(Nodes::Plain, |run| Box::pin(split::inject(run))),
     },
     Run {
         name: "split-kill",
         about: "SIGKILL to leaders that take part in splits and merges",
-        options: "--rounds 60 --ballast-keys 6000 --bytes-per-second 4194304 --clients 24 --think-time 50ms --settle-time-max 60s",
+        options: "--rounds 60 --ballast-keys 6000 --bytes-per-second 4194304 --clients 24 \
+                  --think-time 50ms --settle-time-max 60s",
         kind: WithFault(Nodes::Plain, |run| Box::pin(split_kill::inject(run))),
     },
     Run {
@@ -102,7 +106,8 @@ pub const RUNS: &[Run] = &[
     Run {
         name: "move-cost",
         about: "reads and writes while a gigabyte moves to new nodes",
-        options: "--pause 30s --keys 10000 --value-bytes 256 --reads --think-time 0ms --ballast-keys 250000 --settle-time-max 9m",
+        options: "--pause 30s --keys 10000 --value-bytes 256 --reads --think-time 0ms \
+                  --ballast-keys 250000 --settle-time-max 9m",
         kind: WithFault(Nodes::Plain, |run| Box::pin(resize::inject(run, &[5]))),
     },
     Run {
@@ -125,7 +130,8 @@ pub const RUNS: &[Run] = &[
     },
     Run {
         name: "pairs",
-        about: "each pair of events, such as a split and a full disk, under clients that use all features (root)",
+        about: "each pair of events, such as a split and a full disk, under clients that use all \
+                features (root)",
         options: "",
         kind: Custom(|context, report| Box::pin(pairs::run(context, report))),
     },
@@ -225,7 +231,8 @@ pub fn parse(words: Vec<String>) -> anyhow::Result<(&'static Run, Options)> {
 }
 
 impl Run {
-    /// Must be called inside a `LocalSet`. A violated guarantee is in the report. An error means that the run was impossible.
+    /// Must be called inside a `LocalSet`. A violated guarantee is in the report. An error means
+    /// that the run was impossible.
     pub async fn execute(&self, context: &RunContext) -> anyhow::Result<Report> {
         let mut report = Report::default();
         match self.kind {

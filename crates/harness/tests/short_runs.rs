@@ -1,5 +1,5 @@
-//! Short versions of the harness's runs, with the same checks. Each one fails if its fault did not happen. Only `cut-off` is too short
-//! for snapshots.
+//! Short versions of the harness's runs, with the same checks. Each one fails if its fault did not
+//! happen. Only `cut-off` is too short for snapshots.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
 use flotilla_harness::options::RunContext;
@@ -11,7 +11,8 @@ use std::sync::RwLock;
 /// `pressure` overloads the machine and counts timeouts, so no other run may share it.
 static MACHINE: RwLock<()> = RwLock::new(());
 
-/// Runs a command line of the harness. The bars are for a release build on an idle machine, so they do not matter here.
+/// Runs a command line of the harness. The bars are for a release build on an idle machine, so they
+/// do not matter here.
 fn run(command: &str) -> Report {
     let (run, options) =
         parse(command.split_whitespace().map(str::to_owned).collect()).expect("a run");
@@ -64,7 +65,8 @@ fn redis_pressure() {
 fn moves() {
     // Slow moves, so that a kill hits one.
     expect_no_faults(
-        "moves --rounds 2 --nodes 4 --ballast-keys 1000 --bytes-per-second 262144 --think-time 100ms",
+        "moves --rounds 2 --nodes 4 --ballast-keys 1000 --bytes-per-second 262144 --think-time \
+         100ms",
     );
 }
 
@@ -81,7 +83,9 @@ fn churn() {
 #[ignore = "needs root and e2fsprogs"]
 fn pairs() {
     expect_no_faults(
-        "pairs --pairs restore+restart,growth+damage,shrink+upgrade,move+tls-renewal,split+full-disk,split+lost-quorum",
+        "pairs --pairs \
+         restore+restart,growth+damage,shrink+upgrade,move+tls-renewal,split+full-disk,\
+         split+lost-quorum",
     );
 }
 

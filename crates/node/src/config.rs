@@ -10,7 +10,8 @@ use std::time::Duration;
 pub struct NodeConfig {
     /// Committed entries that wait for the apply thread. Above this, writes are refused.
     pub unapplied_bytes_max: usize,
-    /// Entries that the log has not synced. Above this, followers drop appends and leaders propose nothing.
+    /// Entries that the log has not synced. Above this, followers drop appends and leaders propose
+    /// nothing.
     pub unsynced_bytes_max: usize,
     /// Entries kept in memory and in the log for followers that lag, over all groups.
     pub log_keep_bytes: usize,
@@ -31,7 +32,8 @@ pub struct NodeConfig {
     /// The speed at which scrubs read rows. 0 turns scrubs off.
     pub scrub_bytes_per_second: u64,
     pub scrub_interval: Duration,
-    /// After this time, the replicas of a node that is down are created on other nodes. `None`: never.
+    /// After this time, the replicas of a node that is down are created on other nodes. `None`:
+    /// never.
     pub replace_after: Option<Duration>,
     /// When shards split and merge. `None`: only for an operator.
     pub shard_rules: Option<ShardRules>,

@@ -1,5 +1,6 @@
-//! All decisions of one node. [`Event`]s go in, [`Effects`] come out, and time is an argument. This crate has no clock, socket, thread
-//! or file. `flotilla-server` runs one node for real, `flotilla-sim` runs many of them under one seed.
+//! All decisions of one node. [`Event`]s go in, [`Effects`] come out, and time is an argument. This
+//! crate has no clock, socket, thread or file. `flotilla-server` runs one node for real,
+//! `flotilla-sim` runs many of them under one seed.
 //!
 //! | Module | Content |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! All integration tests of this crate, in one program: linking each file separately takes much longer.
+//! All integration tests of this crate, in one program: linking each file separately takes much
+//! longer.
 
 mod check_rows;
 mod full_disk;

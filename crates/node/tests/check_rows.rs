@@ -1,4 +1,5 @@
-//! The offline check accepts the rows that an applier writes, and finds each missing, changed or additional row.
+//! The offline check accepts the rows that an applier writes, and finds each missing, changed or
+//! additional row.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -21,7 +22,8 @@ const REPLICA: ReplicaKey = ReplicaKey { group: GroupId(3), replica: ReplicaId(7
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Short, long and expiring values, a stored result, overwritten and deleted keys, and a second replica that was removed.
+/// Short, long and expiring values, a stored result, overwritten and deleted keys, and a second
+/// replica that was removed.
 fn rows() -> Rows {
     let store = SimulatedStore::new();
     let (mut applier, _) = Applier::open(store.clone(), StateMachineFaults::default()).unwrap();

@@ -1,5 +1,5 @@
-//! Runs the planner and the leaders of all groups in a small model of a cluster: golden scripts in `testscripts/placement`,
-//! and a property test with crashes and changing goals.
+//! Runs the planner and the leaders of all groups in a small model of a cluster: golden scripts in
+//! `testscripts/placement`, and a property test with crashes and changing goals.
 
 use flotilla_node::control::*;
 use flotilla_node::protocol::report::GroupReport;
@@ -12,7 +12,8 @@ use std::error::Error;
 use std::fmt::Write;
 use std::time::Duration;
 
-/// A group with its actual members. Changes are applied immediately, and a learner has its data one round later.
+/// A group with its actual members. Changes are applied immediately, and a learner has its data one
+/// round later.
 struct Group {
     membership: Membership,
     leader: ReplicaId,
@@ -27,7 +28,8 @@ impl Group {
         Group { membership, leader: replica, term: Term(1), with_data: BTreeSet::from([replica]) }
     }
 
-    /// Sends data to learners and replaces a leader that is down. Returns false if there is no quorum.
+    /// Sends data to learners and replaces a leader that is down. Returns false if there is no
+    /// quorum.
     fn settle_down(&mut self, is_up: &dyn Fn(NodeId) -> bool) -> bool {
         if !self.membership.is_quorum(|_, node| is_up(node)) {
             return false;
@@ -105,8 +107,8 @@ fn profile(name: &str, zone: &str, weight: u32) -> NodeProfile {
     }
 }
 
-/// Starts with any configuration. Nodes crash and the desired members change between the steps. `Group::change` checks each
-/// configuration on the way.
+/// Starts with any configuration. Nodes crash and the desired members change between the steps.
+/// `Group::change` checks each configuration on the way.
 #[test]
 fn steps_always_reach_desired_members() {
     for seed in 0..3000 {

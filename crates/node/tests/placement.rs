@@ -36,8 +36,8 @@ fn load(placement: &Placement, node: NodeId) -> usize {
     placement.values().filter(|nodes| nodes.contains(&node)).count()
 }
 
-/// The minimum number of moves, for equal weights and one zone: missing replicas must be placed, and a node above the
-/// highest even number must give up the difference.
+/// The minimum number of moves, for equal weights and one zone: missing replicas must be placed,
+/// and a node above the highest even number must give up the difference.
 fn moved_min(before: &Placement, nodes: &Nodes, replicas: usize) -> usize {
     let total = before.len() * replicas;
     let (floor, rest) = (total / nodes.len(), total % nodes.len());
@@ -72,8 +72,8 @@ fn check(nodes: &Nodes, placement: &Placement, replicas: usize) {
     }
 }
 
-/// The ideal number of replicas per node in one zone: distribute them by weight, with at most one replica of each group per
-/// node.
+/// The ideal number of replicas per node in one zone: distribute them by weight, with at most one
+/// replica of each group per node.
 fn naive_ideals(nodes: &Nodes, groups: usize, replicas: usize) -> BTreeMap<NodeId, f64> {
     let mut ideals = BTreeMap::new();
     let mut open: BTreeMap<NodeId, f64> = nodes
@@ -210,7 +210,8 @@ proptest! {
         let led = |node: NodeId| leaders.values().filter(|n| **n == node).count();
         let counts: Vec<usize> = weights.keys().map(|n| led(*n)).collect();
         prop_assert!(counts.iter().max().expect("nodes") - counts.iter().min().expect("nodes") <= 1, "{counts:?}");
-        // At least the leaders that a node has too many or lacks must move. Each chain may move one more.
+        // At least the leaders that a node has too many or lacks must move. Each chain may move one
+        // more.
         let before = |node: NodeId| electorates.values().filter(|e| e.present == Some(node)).count();
         let above: usize = weights.keys().map(|n| before(*n).saturating_sub((groups as usize).div_ceil(count))).sum();
         let below: usize = weights.keys().map(|n| (groups as usize / count).saturating_sub(before(*n))).sum();

@@ -183,7 +183,8 @@ fn views_are_limited_and_end_with_their_rows() {
         assert_eq!(applied.scrub.unwrap().is_open, place < 8, "{place}");
     }
     assert_eq!(read(&mut applier, all[8], 1 << 20).0, ScrubStep::Gone, "it was never opened");
-    // One replica is destroyed, one view is closed, and a snapshot replaces the rows of another one.
+    // One replica is destroyed, one view is closed, and a snapshot replaces the rows of another
+    // one.
     applier.destroy(all[0]).unwrap();
     applier.close_scrub(all[1]);
     let mut reader =

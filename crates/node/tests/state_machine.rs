@@ -1,4 +1,5 @@
-//! Compares the state machine with a simple model, on the simulated store with crashes and on the real one.
+//! Compares the state machine with a simple model, on the simulated store with crashes and on the
+//! real one.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -372,7 +373,8 @@ impl StateStore for Watched {
     }
 }
 
-/// Reads the state and the chunks of a snapshot. `later` is applied after the view is opened and must not be part of it.
+/// Reads the state and the chunks of a snapshot. `later` is applied after the view is opened and
+/// must not be part of it.
 fn read_snapshot<S: StateStore>(
     applier: &mut Applier<S>,
     replica: ReplicaKey,
@@ -994,7 +996,8 @@ fn memberships_are_stored_with_their_entry() {
     assert_eq!(states[&a].membership, next);
 }
 
-/// If this fails after an intended change, raise the format and replace the fixture by the printed rows.
+/// If this fails after an intended change, raise the format and replace the fixture by the printed
+/// rows.
 #[test]
 fn stored_rows_match_fixture() {
     let a = replica(3, 1);

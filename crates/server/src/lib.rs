@@ -1,11 +1,12 @@
 //! Runs a node on real sockets, disks and clocks, with tokio.
 //!
-//! One thread runs the node's loop, the HTTP server and the links, so that a request needs no other thread. Work that can
-//! block has separate threads.
+//! One thread runs the node's loop, the HTTP server and the links, so that a request needs no other
+//! thread. Work that can block has separate threads.
 //!
 //! - [`server`]: start, run and stop a node; [`config`], [`data_dir`], [`join`]
 //! - `driver`: the loop; `threads`: log, store and slow reads
-//! - [`http`]: the HTTP server; [`redis`]: the Redis listener; [`admission`]: limits for requests; [`handle`]: requests to the node
+//! - [`http`]: the HTTP server; [`redis`]: the Redis listener; [`admission`]: limits for requests;
+//!   [`handle`]: requests to the node
 //! - [`peer`]: links to other nodes; [`metrics`]: the text of `/metrics`
 //! - [`output`]: queues for standard output and standard error
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]

@@ -1,4 +1,5 @@
-//! Watches, backups and restores on a real node: formats, statuses and rights. The simulation tests the protocols.
+//! Watches, backups and restores on a real node: formats, statuses and rights. The simulation tests
+//! the protocols.
 
 use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_client::{Client, Method, Request, ResponseStream};
@@ -142,7 +143,12 @@ fn each_write_of_a_transaction_is_an_event() {
         let mut events = Events::open(&server, "keys_only=true", None).await;
         let body = r#"{"then": [{"put":{"key":"{o}z","value":""}}, {"delete":{"key":"{o}z"}}, {"put":{"key":"{o}a","value":""}}]}"#;
         server.ask("POST", "/v1/txn", body).await;
-        events.expect("put {\"key\":\"{o}z\",\"version\":1}\ndelete {\"key\":\"{o}z\",\"version\":2}\nput {\"key\":\"{o}a\"").await;
+        events
+            .expect(
+                "put {\"key\":\"{o}z\",\"version\":1}\ndelete \
+                 {\"key\":\"{o}z\",\"version\":2}\nput {\"key\":\"{o}a\"",
+            )
+            .await;
         server.stop().await;
     });
 }

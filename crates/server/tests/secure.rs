@@ -95,7 +95,8 @@ fn user_is_known_by_the_key_of_its_certificate() {
         let twin = json!({"name": "twin", "certificate": pem});
         assert_eq!(server.ask("POST", "/v1/users", &twin.to_string()).await.0, 409);
         server.put("a", "1").await;
-        // The server soon asks for certificates. Until then, requests have all rights, because this listener requires no credentials.
+        // The server soon asks for certificates. Until then, requests have all rights, because this
+        // listener requires no credentials.
         while !get(server.started.http, &authorities, &billing, "/v1/kv/b")
             .await
             .is_some_and(|response| response.contains(" 403 "))

@@ -81,7 +81,8 @@ fn cluster_of_three_survives_loss_of_one() {
         assert_eq!(third.started.cluster, first.started.cluster);
         third.put("k", "v").await;
         assert_eq!(second.read("k").await, "v");
-        // Membership changes may still be in progress then, which the stopping node must finish first.
+        // Membership changes may still be in progress then, which the stopping node must finish
+        // first.
         let is_voter = |replica: &ReplicaStatus| replica.role == "voter";
         let has_three =
             |shard: &ShardStatus| shard.replicas.len() == 3 && shard.replicas.iter().all(is_voter);
@@ -116,7 +117,8 @@ pub(crate) async fn until(servers: &[&Server], is: impl Fn(&ClusterStatus) -> bo
     }
 }
 
-/// All groups have three voters, and no replica moves. Only the leader of the control group knows it.
+/// All groups have three voters, and no replica moves. Only the leader of the control group knows
+/// it.
 pub(crate) fn is_settled(status: &ClusterStatus) -> bool {
     status.is_settled() && status.control.voters.len() == 3
 }

@@ -1,4 +1,5 @@
-//! A thief has an old control state with the authority's key, and answers at the address of `--join`.
+//! A thief has an old control state with the authority's key, and answers at the address of
+//! `--join`.
 
 use crate::secure::{control_state, join_token};
 use crate::servers::{Server, config, on_one_thread, start};
@@ -101,7 +102,8 @@ impl Victim {
         Victim { data_dir, stolen, revoked_token, new_token }
     }
 
-    /// Whether the member, started with `token`, adopts a control state that lists the token `listed`.
+    /// Whether the member, started with `token`, adopts a control state that lists the token
+    /// `listed`.
     async fn adopts(&self, token: &str, listed: &str) -> bool {
         let (mut forged, hash) =
             (self.stolen.clone(), TokenHash(Token::parse(listed).expect("a token").sha256()));
@@ -122,7 +124,8 @@ impl Victim {
         )
         .await;
         let member = restart(&self.data_dir, &seed, token).await;
-        // It asks while it starts, then every few seconds. From the third time on, it misses the control leader.
+        // It asks while it starts, then every few seconds. From the third time on, it misses the
+        // control leader.
         while seed.served.get() < 4 && !has_user(&member, "thief").await {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -45,7 +45,9 @@ fn retry_does_not_revive_an_expired_key() {
     on_one_thread(async |directory| {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         let put = async || {
-            server.send("PUT", "/v1/kv/a?ttl=100ms", &["Idempotency-Key: 1"], "").await.json()["version"].as_u64()
+            server.send("PUT", "/v1/kv/a?ttl=100ms", &["Idempotency-Key: 1"], "").await.json()
+                ["version"]
+                .as_u64()
         };
         let version = put().await.expect("it is written");
         server.ask_until(404, "GET", "/v1/kv/a", "").await;

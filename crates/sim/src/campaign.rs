@@ -109,7 +109,8 @@ pub fn run_seed(seed: u64, variant: Variant, lines: Lines) -> Outcome {
     }
 }
 
-/// Runs seeds on several threads. `done` gets each result and returns whether to continue. The results are in the order of the seeds.
+/// Runs seeds on several threads. `done` gets each result and returns whether to continue. The
+/// results are in the order of the seeds.
 pub fn run_seeds(
     seeds: Range<u64>,
     variant: Variant,

@@ -80,7 +80,8 @@ flotilla_types::listed_enum! {
 /// Capabilities count for a fault until this time after its end.
 const EFFECT_TIME: Duration = Duration::from_secs(3);
 
-/// With at least this many ordinary seeds, every fault must occur and every capability must be used.
+/// With at least this many ordinary seeds, every fault must occur and every capability must be
+/// used.
 pub const SEEDS_MIN: usize = 100;
 
 /// Counts by fault and capability.

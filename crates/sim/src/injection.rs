@@ -1,4 +1,5 @@
-//! Injects faults into machines and links: selects the next fault, its target and its duration, and ends it.
+//! Injects faults into machines and links: selects the next fault, its target and its duration, and
+//! ends it.
 
 use crate::clients::history::Moment;
 use crate::coverage::Fault;
@@ -74,8 +75,8 @@ impl World {
                 }
             }
             Fault::Pause if self.scenario.family == Family::Reads => {
-                // It is cut off while it is paused. So it continues as the old leader after the election of a new one, and its inbox
-                // has old answers of its followers.
+                // It is cut off while it is paused. So it continues as the old leader after the
+                // election of a new one, and its inbox has old answers of its followers.
                 let cuts: Vec<_> =
                     others().flat_map(|other| [(host, other), (other, host)]).collect();
                 let pause = ms(self.rng.faults.between(1_300, 4_000));
@@ -218,8 +219,8 @@ impl World {
         Some(chosen)
     }
 
-    /// Deletes a data directory or flips a bit of its log, but only while all other replicas are complete. Bits of stored rows can flip at
-    /// any time.
+    /// Deletes a data directory or flips a bit of its log, but only while all other replicas are
+    /// complete. Bits of stored rows can flip at any time.
     fn lose_disk(&mut self, fault: Fault, host: HostNumber, down: Duration) {
         let recently = self.disk_lost.is_some_and(|lost| self.now.since(lost) < ms(5_000));
         if recently {
@@ -235,7 +236,8 @@ impl World {
         {
             return self.flip_row(host, down);
         }
-        // With a damaged row on another machine, a group of three could lose its quorum: see the limits in docs/reliability.md.
+        // With a damaged row on another machine, a group of three could lose its quorum: see the
+        // limits in docs/reliability.md.
         let is_second =
             (0..self.hosts.len()).any(|other| other != host && self.has_flipped_row(other));
         if !is_complete || (is_second && self.has_group_with_voters(1..5)) {
@@ -261,8 +263,9 @@ impl World {
         self.schedule(down, SimEvent::Start(host, self.hosts[host].incarnation));
     }
 
-    /// Flips a bit of a stored row while the process is down. The row may be in the only replica with this data. Then the node must keep
-    /// all other rows, so that no data is lost after the row is restored ([`World::heal`]).
+    /// Flips a bit of a stored row while the process is down. The row may be in the only replica
+    /// with this data. Then the node must keep all other rows, so that no data is lost after the
+    /// row is restored ([`World::heal`]).
     fn flip_row(&mut self, host: HostNumber, down: Duration) {
         self.kill(host, false);
         let table =
@@ -327,7 +330,8 @@ impl World {
         host.flipped_rows.clear();
     }
 
-    /// A process dies after it created or renamed files and before it synced the directory. It restarts, and then its machine loses power.
+    /// A process dies after it created or renamed files and before it synced the directory. It
+    /// restarts, and then its machine loses power.
     pub(crate) fn die_before_sync_dir(&mut self, number: HostNumber) {
         self.kill(number, false);
         self.schedule(ms(10), SimEvent::Start(number, self.hosts[number].incarnation));

@@ -34,7 +34,8 @@ struct Arguments {
     /// Number of seeds that run at the same time [default: number of cores]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Plant this bug in the nodes, and fail if no seed finds it. Scrubs must repair row-lost and row-changed in every seed
+    /// Plant this bug in the nodes, and fail if no seed finds it. Scrubs must repair row-lost and
+    /// row-changed in every seed
     #[arg(long, value_parser = parse_fault)]
     plant: Option<PlantedFault>,
     /// Run only this kind of scenario
@@ -70,7 +71,8 @@ enum Command {
         /// Run only this phase, named as in the table
         #[arg(long)]
         phase: Option<String>,
-        /// Kill only these nodes: S (source), T (target), C (leader of the control group), L (leader of the shard)
+        /// Kill only these nodes: S (source), T (target), C (leader of the control group), L
+        /// (leader of the shard)
         #[arg(long)]
         victims: Option<String>,
         /// Print every event of one case
@@ -242,7 +244,8 @@ fn run_moves(
             .unwrap_or_default()
     };
     println!(
-        "{} cases, of which {} killed {} machines; {failed} failed; recovered after {:.1} s (median), {:.1} s (maximum); took {:.1} s",
+        "{} cases, of which {} killed {} machines; {failed} failed; recovered after {:.1} s \
+         (median), {:.1} s (maximum); took {:.1} s",
         outcomes.len(),
         outcomes.iter().filter(|outcome| outcome.died > 0).count(),
         outcomes.iter().map(|outcome| outcome.died).sum::<usize>(),
@@ -332,7 +335,8 @@ fn fault_to_find(variant: Variant) -> Option<PlantedFault> {
     variant.plant.filter(|fault| variant.without_scrubs || !fault.is_to_be_healed())
 }
 
-/// Whether the seed failed. With a planted bug, the bug's checker must have found it, and the seed must pass without the bug.
+/// Whether the seed failed. With a planted bug, the bug's checker must have found it, and the seed
+/// must pass without the bug.
 fn is_failure(outcome: &Outcome, variant: Variant) -> bool {
     let Some(fault) = fault_to_find(variant) else { return outcome.violation.is_some() };
     let without = Variant { plant: None, family: Some(outcome.family), ..variant };
@@ -352,7 +356,8 @@ fn describe(outcome: &Outcome) -> String {
         },
     );
     format!(
-        "seed {seed} ({family:?}): {acknowledged} of {operations} operations acknowledged in {simulated} s: {result}"
+        "seed {seed} ({family:?}): {acknowledged} of {operations} operations acknowledged in \
+         {simulated} s: {result}"
     )
 }
 
@@ -370,7 +375,8 @@ fn summarize(outcomes: &[Outcome], seconds: f64) {
         println!("never occurred together: {}", missing.join(", "));
     }
     println!(
-        "{} seeds, {failed} failed; {} operations acknowledged of {}, {} simulated seconds in {seconds:.1} s",
+        "{} seeds, {failed} failed; {} operations acknowledged of {}, {} simulated seconds in \
+         {seconds:.1} s",
         outcomes.len(),
         sum(|o| o.acknowledged),
         sum(|o| o.operations),

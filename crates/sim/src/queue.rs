@@ -1,4 +1,5 @@
-//! The queue of future events, ordered by time. Events at the same time keep the order in which they were added.
+//! The queue of future events, ordered by time. Events at the same time keep the order in which
+//! they were added.
 
 use crate::clients::history::Moment;
 use std::cmp::Reverse;

@@ -1,6 +1,7 @@
 //! The scenario that a seed selects: nodes, settings, load and faults.
 //!
-//! Each planted bug has a family of scenarios in which it causes violations often. All families also run without bugs.
+//! Each planted bug has a family of scenarios in which it causes violations often. All families
+//! also run without bugs.
 
 use crate::clients::workload::WorkloadConfig;
 use crate::coverage::Fault;
@@ -36,7 +37,8 @@ flotilla_types::listed_enum! {
         Retries,
         /// Operators drain and remove nodes, and new nodes join.
         Members,
-        /// The same with TLS: a link needs both nodes to list each other. Nodes are cut off for long, while others are replaced.
+        /// The same with TLS: a link needs both nodes to list each other. Nodes are cut off for
+        /// long, while others are replaced.
         Keys,
         /// Transactions over several shards, with snapshots, moves and broken connections.
         Transactions,
@@ -90,7 +92,8 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Returns the scenario of a seed. With a planted bug, the same seed and family give the same scenario, except for the bug.
+    /// Returns the scenario of a seed. With a planted bug, the same seed and family give the same
+    /// scenario, except for the bug.
     pub fn draw(seed: u64, plant: Option<PlantedFault>, family: Option<Family>) -> Scenario {
         let mut rng = Rng::new(seed ^ 0x7363_656e_6172_696f);
         let drawn = if rng.chance(1, 2) {
@@ -142,7 +145,8 @@ impl Scenario {
         };
         scenario.faults = draw_faults(&scenario, &mut rng);
         scenario.adapt_to_family(&mut rng);
-        // Idempotency keys work for 15 minutes if the clocks of a majority are correct. Clocks that jump by an hour break this.
+        // Idempotency keys work for 15 minutes if the clocks of a majority are correct. Clocks that
+        // jump by an hour break this.
         let may_repeat = matches!(family, Family::Mixed | Family::Retries | Family::Split)
             && !scenario.faults.contains(&Fault::Clock);
         scenario.workload.increment_percent = match family {

@@ -1,4 +1,5 @@
-//! The trace of a run: one hash of all events, to compare two runs, and optionally one line of text per event.
+//! The trace of a run: one hash of all events, to compare two runs, and optionally one line of text
+//! per event.
 
 use crate::clients::history::Moment;
 

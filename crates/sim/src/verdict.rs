@@ -1,5 +1,5 @@
-//! The end of a run: the faults stop, and the cluster must converge. Then a write to each shard and a read of each key must succeed, and the
-//! checkers verify the whole run.
+//! The end of a run: the faults stop, and the cluster must converge. Then a write to each shard and
+//! a read of each key must succeed, and the checkers verify the whole run.
 
 use crate::checkers::convergence::{self, DesiredMembers, ReplicaStatus};
 use crate::checkers::durability::{self, Survivors};
@@ -66,7 +66,13 @@ impl World {
         if writes.min(reads) < SERVED_MIN * self.scenario.fault_time.as_secs().min(60) / 60
             && !may_be_down
         {
-            self.fail("load", format!("during the faults, only {writes} writes were acknowledged and {reads} reads found a value"));
+            self.fail(
+                "load",
+                format!(
+                    "during the faults, only {writes} writes were acknowledged and {reads} reads \
+                     found a value"
+                ),
+            );
         }
         self.heal();
         self.run_until(self.now + LOAD_AFTER_FAULTS);
@@ -128,7 +134,8 @@ impl World {
             if self.move_kill.is_none() {
                 self.undo_operator_requests();
             }
-            // Above these limits, a follower drops appends. It then gets about that much per election timeout.
+            // Above these limits, a follower drops appends. It then gets about that much per
+            // election timeout.
             let is_tight =
                 self.scenario.node.unapplied_bytes_max.min(self.scenario.node.unsynced_bytes_max)
                     <= 4 << 10;
@@ -293,13 +300,15 @@ impl World {
             .map_or(Ok(()), Err)
     }
 
-    /// Whether the run fails because of this violation. With a planted bug, only violations that its checker finds count.
+    /// Whether the run fails because of this violation. With a planted bug, only violations that
+    /// its checker finds count.
     fn counts(&self, violation: &Violation) -> bool {
         let planted = self.scenario.plant.filter(|fault| !fault.is_to_be_healed());
         planted.is_none_or(|fault| checkers::is_found(fault, Some(violation)))
     }
 
-    /// Whether the run stops. With a planted bug, it continues if possible until the checker of the bug finds a violation.
+    /// Whether the run stops. With a planted bug, it continues if possible until the checker of the
+    /// bug finds a violation.
     pub(crate) fn ends_run(&self, violation: &Violation) -> bool {
         let can_continue = [one_leader::PROPERTY, replica_agreement::PROPERTY, "log", "scrub"]
             .contains(&violation.property);
@@ -518,7 +527,8 @@ fn replicas(world: &World) -> Vec<ReplicaStatus> {
     replicas.collect()
 }
 
-/// Describes the rows in which the replicas of a group differ now, also because some have applied fewer entries.
+/// Describes the rows in which the replicas of a group differ now, also because some have applied
+/// fewer entries.
 pub(crate) fn differing_rows(world: &World, group: GroupId) -> String {
     let mut holders: BTreeMap<(Bytes, Bytes), Vec<String>> = BTreeMap::new();
     let views: Vec<(HostNumber, GroupView)> =

@@ -1,9 +1,9 @@
 //! The simulated world: machines, links and clients, and one queue of events in the order of time.
 //!
-//! The world creates the events of the nodes and carries out their effects, as `server` does with real sockets and disks. The seed
-//! decides how long each step takes and which faults occur.
-//! The node of a machine is in `start_up`, `event_loop` and `threads`, the network in `links`, the clients in `clients`, the faults in
-//! `injection`, and the end of a run in `verdict`.
+//! The world creates the events of the nodes and carries out their effects, as `server` does with
+//! real sockets and disks. The seed decides how long each step takes and which faults occur. The
+//! node of a machine is in `start_up`, `event_loop` and `threads`, the network in `links`, the
+//! clients in `clients`, the faults in `injection`, and the end of a run in `verdict`.
 
 use crate::checkers::Violation;
 use crate::checkers::one_leader::Leaders;
@@ -34,7 +34,8 @@ use flotilla_types::{GroupId, Rng};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// An event in the queue. The second field of some is the incarnation of the machine's process: events of earlier ones are ignored.
+/// An event in the queue. The second field of some is the incarnation of the machine's process:
+/// events of earlier ones are ignored.
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     /// The event loop of a node handles its inbox.

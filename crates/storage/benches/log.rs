@@ -122,7 +122,8 @@ fn synced(dir: &Path, batch_entries: usize) {
     ratios.sort_by(f64::total_cmp);
     let rate = |time: Duration| (ROUNDS * 50 * batch_entries) as f64 / time.as_secs_f64();
     println!(
-        "batches of {batch_entries:2}: log {:8.0} entries/s, plain {:8.0} entries/s, time ratio {:.2} (median of {ROUNDS} rounds)",
+        "batches of {batch_entries:2}: log {:8.0} entries/s, plain {:8.0} entries/s, time ratio \
+         {:.2} (median of {ROUNDS} rounds)",
         rate(log_time),
         rate(plain_time),
         ratios[ROUNDS / 2]

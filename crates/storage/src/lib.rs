@@ -1,4 +1,5 @@
-//! Durable storage: disks, the Raft log and the state store. Disks and the store have simulated versions.
+//! Durable storage: disks, the Raft log and the state store. Disks and the store have simulated
+//! versions.
 
 pub mod disk;
 pub mod log;

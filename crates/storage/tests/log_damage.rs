@@ -176,7 +176,8 @@ fn missing_segment_is_damage() {
     }
 }
 
-/// A reused file has old values after the end of the log. A client can write one that looks like a batch with a high sync mark.
+/// A reused file has old values after the end of the log. A client can write one that looks like a
+/// batch with a high sync mark.
 #[test]
 fn value_poses_as_a_batch_only_if_it_has_the_segment_number() {
     for (first_segment, is_fooled) in [(1, true), (0x5ec2_e700_0001, false)] {

@@ -289,7 +289,8 @@ fn log_on_a_real_disk_matches_the_model() {
     }
 }
 
-/// Otherwise, the kernel reads each page of a reused segment from the disk, and the sync waits for that.
+/// Otherwise, the kernel reads each page of a reused segment from the disk, and the sync waits for
+/// that.
 #[test]
 fn first_write_to_a_page_fills_it() {
     let disk = SimulatedDisk::new();

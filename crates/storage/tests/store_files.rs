@@ -108,7 +108,8 @@ fn missing_files_are_damage() {
     assert_eq!(rows(&open(directory.path()).expect("a store").view().expect("a view")).len(), 1);
 }
 
-/// Writes after a restart must be newer than those before it, also for merges. A view keeps its rows meanwhile.
+/// Writes after a restart must be newer than those before it, also for merges. A view keeps its
+/// rows meanwhile.
 #[test]
 fn newest_rows_survive_restarts_and_merges() {
     let directory = tempfile::tempdir().expect("a temporary directory");
@@ -138,7 +139,8 @@ fn newest_rows_survive_restarts_and_merges() {
     }
 }
 
-/// With the only replica of a shard, a node cannot replace its damaged data. It must continue with the rest.
+/// With the only replica of a shard, a node cannot replace its damaged data. It must continue with
+/// the rest.
 #[test]
 fn damaged_table_does_not_end_writes() {
     let directory = tempfile::tempdir().expect("a temporary directory");

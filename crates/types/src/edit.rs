@@ -15,7 +15,8 @@ pub enum Edit {
         /// `None` appends.
         offset: Option<u32>,
         bytes: Bytes,
-        /// The limit of the node that received the request. Replicas may have other limits, but must agree.
+        /// The limit of the node that received the request. Replicas may have other limits, but
+        /// must agree.
         value_bytes_max: u32,
     },
     /// Sets or removes the deadline of an existing key. A deadline in the past deletes the key.

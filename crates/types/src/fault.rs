@@ -45,7 +45,8 @@ crate::listed_enum! {
         LatePrepare,
         /// The row of a committed transaction is deleted while another shard is still prepared.
         DeleteEarly,
-        /// The rows of a transaction are deleted while its coordinator may still ask for the outcome.
+        /// The rows of a transaction are deleted while its coordinator may still ask for the
+        /// outcome.
         DeleteBeforeAnswer,
         /// A prepare is sent again after silence.
         ResendPrepare,
@@ -113,7 +114,8 @@ crate::listed_enum! {
 }
 
 impl PlantedFault {
-    /// Whether planted bugs take effect. Only the simulation enables the feature, so the compiler removes them from releases.
+    /// Whether planted bugs take effect. Only the simulation enables the feature, so the compiler
+    /// removes them from releases.
     pub const ENABLED: bool = cfg!(feature = "planted-bugs");
 
     /// Whether this is damage that the nodes must repair, not a bug of theirs.

@@ -17,7 +17,8 @@ impl FromStr for ByteSize {
     fn from_str(text: &str) -> Result<ByteSize, String> {
         let invalid = || {
             format!(
-                "invalid size {text:?}: expected a whole number with B, KiB, MiB or GiB, such as 64MiB"
+                "invalid size {text:?}: expected a whole number with B, KiB, MiB or GiB, such as \
+                 64MiB"
             )
         };
         let (digits, factor) = UNITS

@@ -1,6 +1,7 @@
 //! Batches: several operations in one request.
 //!
-//! The body is `{"ops":[{"put":{...}},{"get":{...}},{"delete":{...}}]}`. One malformed operation refuses the whole batch.
+//! The body is `{"ops":[{"put":{...}},{"get":{...}},{"delete":{...}}]}`. One malformed operation
+//! refuses the whole batch.
 
 use super::json::{Text, bytes_from_field, write_bytes_field, write_number_field};
 use super::json_input::{JsonBody, Object};
@@ -337,8 +338,8 @@ pub fn check_expires_at_ms(ms: u64) -> Result<(), String> {
     }
     if ms > EXPIRES_AT_MS_MAX {
         return Err(format!(
-            "invalid expires_at_ms {ms}: expected milliseconds since 1970, \
-             at most {EXPIRES_AT_MS_MAX}"
+            "invalid expires_at_ms {ms}: expected milliseconds since 1970, at most \
+             {EXPIRES_AT_MS_MAX}"
         ));
     }
     Ok(())

@@ -1,7 +1,8 @@
 //! Entity tags (RFC 9110, section 8.8.3). Ours are versions in quotes.
 //!
-//! Other tags, such as `"abc"` or `"007"`, are valid but match nothing. `If-Match` uses the strong comparison, so a weak tag never
-//! matches. `If-None-Match` uses the weak one (sections 13.1.1 and 13.1.2).
+//! Other tags, such as `"abc"` or `"007"`, are valid but match nothing. `If-Match` uses the strong
+//! comparison, so a weak tag never matches. `If-None-Match` uses the weak one (sections 13.1.1 and
+//! 13.1.2).
 
 use crate::{ErrorCode, Problem};
 use flotilla_types::{Match, Version};

@@ -1,4 +1,5 @@
-//! Strings and bytes in JSON. Bytes that are not UTF-8 are base64 in a field whose name ends with `_b64`.
+//! Strings and bytes in JSON. Bytes that are not UTF-8 are base64 in a field whose name ends with
+//! `_b64`.
 //!
 //! Responses are written without a serializer, which saves copies on the hot path.
 
@@ -11,7 +12,8 @@ use std::borrow::Cow;
 const LINE_BREAKS: [(&str, &str); 3] =
     [("\u{85}", r"\u0085"), ("\u{2028}", r"\u2028"), ("\u{2029}", r"\u2029")];
 
-/// A string that is borrowed if it has no escapes. Inside an `Option`, serde borrows only through a newtype.
+/// A string that is borrowed if it has no escapes. Inside an `Option`, serde borrows only through a
+/// newtype.
 #[derive(Deserialize)]
 pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
 

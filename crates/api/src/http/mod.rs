@@ -1,7 +1,7 @@
 //! HTTP formats of keys, queries, conditions, scans, batches, transactions and responses.
 //!
-//! The input is untrusted. Parsers return a [`crate::Problem`] for invalid input, never panic, and allocate at most a small multiple
-//! of its length.
+//! The input is untrusted. Parsers return a [`crate::Problem`] for invalid input, never panic, and
+//! allocate at most a small multiple of its length.
 
 mod batch;
 mod etag;

@@ -1,6 +1,7 @@
 //! Keys and names in URL paths.
 //!
-//! A key may have any bytes, percent-encoded. All bytes except `%` also stand for themselves, including `/` and `+`.
+//! A key may have any bytes, percent-encoded. All bytes except `%` also stand for themselves,
+//! including `/` and `+`.
 
 use crate::{ErrorCode, Problem};
 use flotilla_types::{KEY_BYTES_MAX, Key, KeyError};

@@ -138,14 +138,20 @@ pub(super) fn parse_ttl(value: &[u8]) -> Result<Duration, Problem> {
 
 fn duration(name: &str, value: &[u8], max: Duration, max_text: &str) -> Result<Duration, Problem> {
     let duration = std::str::from_utf8(value).ok().and_then(|text| parse_duration(text).ok());
-    duration.filter(|duration| (Duration::from_millis(1)..=max).contains(duration)).ok_or_else(|| {
-        let detail = format!("invalid {name} \"{}\": expected a time from 1ms to {max_text}, such as 500ms or 30s", value.escape_ascii());
-        Problem::new(ErrorCode::BadParameter, detail)
-    })
+    duration.filter(|duration| (Duration::from_millis(1)..=max).contains(duration)).ok_or_else(
+        || {
+            let detail = format!(
+                "invalid {name} \"{}\": expected a time from 1ms to {max_text}, such as 500ms or \
+                 30s",
+                value.escape_ascii()
+            );
+            Problem::new(ErrorCode::BadParameter, detail)
+        },
+    )
 }
 
-/// Parses a duration in a parameter, flag or setting: a whole number with `ms`, `s`, `m`, `h` or `d`. Without a unit, it is in
-/// seconds.
+/// Parses a duration in a parameter, flag or setting: a whole number with `ms`, `s`, `m`, `h` or
+/// `d`. Without a unit, it is in seconds.
 ///
 /// # Errors
 /// If it is invalid or too long. The message does not repeat the text.

@@ -1,7 +1,8 @@
 //! Scans: parameters, cursors, pages and streamed items.
 //!
-//! A cursor contains the rest of the range, so it never expires and works on every node. It also has a fingerprint of `prefix`,
-//! `start`, `end` and `reverse`. A request with a cursor repeats these parameters or omits all of them.
+//! A cursor contains the rest of the range, so it never expires and works on every node. It also
+//! has a fingerprint of `prefix`, `start`, `end` and `reverse`. A request with a cursor repeats
+//! these parameters or omits all of them.
 
 use super::json::{write_bytes_field, write_json_string, write_number_field};
 use super::pieces::Pieces;
@@ -74,9 +75,8 @@ impl ScanParameters {
         let cursor = Cursor::decode(cursor)
             .ok_or_else(|| bad("invalid cursor: expected the cursor of the previous page"))?;
         if requested.is_some_and(|(fingerprint, ..)| fingerprint != cursor.fingerprint) {
-            return Err(bad(
-                "the cursor belongs to another scan: repeat prefix, start, end and reverse of the first request, or omit all of them",
-            ));
+            return Err(bad("the cursor belongs to another scan: repeat prefix, start, end and \
+                            reverse of the first request, or omit all of them"));
         }
         Ok(ScanParameters {
             range: cursor.rest,
@@ -145,7 +145,8 @@ pub struct Item<'a> {
     pub expires_at: Option<Timestamp>,
 }
 
-/// Appends `{"key","value","version","expires_at_ms"}`, with `key_b64` and `value_b64` for bytes that are not UTF-8.
+/// Appends `{"key","value","version","expires_at_ms"}`, with `key_b64` and `value_b64` for bytes
+/// that are not UTF-8.
 pub fn write_item(out: &mut Vec<u8>, item: &Item<'_>) {
     write_item_start(out, item.key);
     if let Some(value) = item.value {
@@ -246,7 +247,8 @@ fn write_range(out: &mut Vec<u8>, range: &KeyRange) {
     out.write_bytes(range.end.as_deref().unwrap_or_default());
 }
 
-/// Encoded as u8 format, bool reverse, u32 fingerprint, the range and u32 CRC-32C, in URL-safe base64.
+/// Encoded as u8 format, bool reverse, u32 fingerprint, the range and u32 CRC-32C, in URL-safe
+/// base64.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Cursor {
     reverse: bool,

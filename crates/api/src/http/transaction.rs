@@ -1,4 +1,5 @@
-//! Transactions: `{"if":[conditions],"then":[operations],"else":[operations]}`. Operations and results are those of batches.
+//! Transactions: `{"if":[conditions],"then":[operations],"else":[operations]}`. Operations and
+//! results are those of batches.
 
 use super::batch::{BatchOp, BatchResult, List, Op, bad, required, response};
 use super::json::{Text, bytes_from_field};

@@ -53,7 +53,8 @@ impl Command {
         }
     }
 
-    /// `words` are those of [`Command::find`]. Invalid arguments become a reply, which `MULTI` delays like any other.
+    /// `words` are those of [`Command::find`]. Invalid arguments become a reply, which `MULTI`
+    /// delays like any other.
     pub fn parse(&self, words: &[Bytes], limits: Limits) -> Call {
         let words = &words[1 + usize::from(self.is_subcommand())..];
         (self.parser)(&Arguments { name: self.name, words, limits }).unwrap_or_else(Call::Reply)

@@ -1,7 +1,8 @@
 //! The Redis protocol, RESP2 and RESP3 (docs/redis.md).
 //!
-//! [`Reader`] turns bytes into arguments. [`Command::find`] looks them up in the table of commands, and [`Command::parse`] returns a
-//! [`Call`]. A call for keys is a [`Plan`]: operations of a transaction, and how their results become a [`Value`].
+//! [`Reader`] turns bytes into arguments. [`Command::find`] looks them up in the table of commands,
+//! and [`Command::parse`] returns a [`Call`]. A call for keys is a [`Plan`]: operations of a
+//! transaction, and how their results become a [`Value`].
 
 mod call;
 mod command;

@@ -1,4 +1,5 @@
-//! The patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a literal character.
+//! The patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-z]`, `[^a]`, and `\` before a literal
+//! character.
 
 use super::Value;
 use flotilla_types::KeyRange;

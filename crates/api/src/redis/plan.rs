@@ -101,7 +101,8 @@ pub(super) fn refusal_reply(refusal: WriteRefusal) -> Value {
         WriteRefusal::NotFinite => "increment would produce NaN or Infinity",
         WriteRefusal::TooLong => "string exceeds maximum allowed size (proto-max-bulk-len)",
         WriteRefusal::TooManyRewrites => {
-            "the transaction has changed too many large values or numbers: send this command separately"
+            "the transaction has changed too many large values or numbers: send this command \
+             separately"
         }
         WriteRefusal::IdReused | WriteRefusal::TableFull => {
             "Redis commands have no request id: this is a bug"

@@ -1,6 +1,7 @@
 //! Reads commands: arrays of byte strings, or lines of words.
 //!
-//! It keeps its position between calls, so it reads each byte once. It allocates for bytes that have arrived, never for announced ones.
+//! It keeps its position between calls, so it reads each byte once. It allocates for bytes that
+//! have arrived, never for announced ones.
 
 use super::Value;
 use bytes::Bytes;
@@ -39,7 +40,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Takes bytes from `input` up to the end of the next command. `None`: it has taken all of them.
+    /// Takes bytes from `input` up to the end of the next command. `None`: it has taken all of
+    /// them.
     pub fn next(&mut self, input: &mut &[u8]) -> Option<Frame> {
         while !input.is_empty() {
             let result = if self.bytes_missing > 0 {

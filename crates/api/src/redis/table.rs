@@ -1,4 +1,5 @@
-//! All commands. The check of arguments, `COMMAND`, the help, docs/redis.md and the tests use this table.
+//! All commands. The check of arguments, `COMMAND`, the help, docs/redis.md and the tests use this
+//! table.
 //!
 //! The rights that a command needs follow from the operations that its parser returns.
 

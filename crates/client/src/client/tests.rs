@@ -9,7 +9,8 @@ const NOT_APPLIED: &str =
     "HTTP/1.1 503 x\r\nflotilla-outcome: not-applied\r\ncontent-length: 0\r\n\r\n";
 const UNKNOWN: &str = "HTTP/1.1 503 x\r\nflotilla-outcome: unknown\r\ncontent-length: 0\r\n\r\n";
 
-/// A server that gives every request the same response. If that is empty, it closes the connection. Counts requests.
+/// A server that gives every request the same response. If that is empty, it closes the connection.
+/// Counts requests.
 async fn serve(response: &'static str) -> (Endpoint, Rc<Cell<u32>>) {
     let (endpoint, listener) = listen().await;
     let requests = Rc::new(Cell::new(0));

@@ -258,7 +258,8 @@ impl Cluster {
             let values = disk.values.join(",");
             writeln!(
                 text,
-                "n{id} {role} {term} leader={leader} commit={commit} last={last} values=[{values}] {}",
+                "n{id} {role} {term} leader={leader} commit={commit} last={last} \
+                 values=[{values}] {}",
                 show(group.membership())
             )
             .expect("writing to a string cannot fail");

@@ -1,4 +1,5 @@
-//! `flotilla backup`: writes only verified blocks, so that another node can continue after the last one.
+//! `flotilla backup`: writes only verified blocks, so that another node can continue after the last
+//! one.
 
 use super::failover::{Failover, SILENCE_MAX};
 use super::resume::interruption;
@@ -39,7 +40,8 @@ pub(crate) struct BackupArgs {
     /// How long to retry after losing the node.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
     retry_for: Duration,
-    /// Do not count it as the cluster's last backup. Use this if a later step can fail, such as an upload.
+    /// Do not count it as the cluster's last backup. Use this if a later step can fail, such as an
+    /// upload.
     #[arg(long)]
     no_record: bool,
     /// Print the result as JSON. Ignored if FILE is - or a pipe.
@@ -166,7 +168,8 @@ impl BackupArgs {
             // Typing `backup` instead of `restore` must not destroy the last copy of the data.
             if end.keys == 0 && path.metadata().is_ok_and(|old| old.len() > bytes) {
                 return Err(anyhow!(
-                    "the cluster is empty, so {} was not replaced: delete it first, or did you mean `restore`?",
+                    "the cluster is empty, so {} was not replaced: delete it first, or did you \
+                     mean `restore`?",
                     path.display()
                 )
                 .into());
@@ -222,7 +225,7 @@ impl BackupArgs {
                             bar.suspend(|| {
                                 warn(
                                     "the backup is waiting for a shard: see `flotilla cluster \
-                                 status`",
+                                     status`",
                                 )
                             });
                         }

@@ -23,7 +23,8 @@ pub(crate) struct BenchArgs {
     /// Connections, spread over the endpoints.
     #[arg(long, short = 'c', default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
     connections: u16,
-    /// Send this many requests per second (open loop). By default, each connection waits for its last response.
+    /// Send this many requests per second (open loop). By default, each connection waits for its
+    /// last response.
     #[arg(long, value_name = "PER_SECOND")]
     rate: Option<f64>,
     /// How long to measure.
@@ -44,10 +45,12 @@ pub(crate) struct BenchArgs {
     /// Size of each value.
     #[arg(long, value_name = "SIZE", default_value = "256B")]
     value_size: ByteSize,
-    /// Send each request to the leader of the key's shard. All nodes must be endpoints, and in the same order in --redis.
+    /// Send each request to the leader of the key's shard. All nodes must be endpoints, and in the
+    /// same order in --redis.
     #[arg(long)]
     leader_direct: bool,
-    /// Send GET and SET to these Redis listeners instead of the endpoints, without TLS and credentials.
+    /// Send GET and SET to these Redis listeners instead of the endpoints, without TLS and
+    /// credentials.
     #[arg(long, value_name = "IP:PORT,...", value_delimiter = ',')]
     redis: Vec<SocketAddr>,
     /// Redis commands that a connection sends before it reads their replies.
@@ -103,7 +106,8 @@ impl BenchArgs {
             }
             let endpoint = &self.target.endpoints()[0];
             print_line(&format!(
-                "the test keys were kept; to delete them: curl -X DELETE '{endpoint}/v1/kv?prefix=bench/'"
+                "the test keys were kept; to delete them: curl -X DELETE \
+                 '{endpoint}/v1/kv?prefix=bench/'"
             ))?;
         }
         Ok(if report.operations == 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })

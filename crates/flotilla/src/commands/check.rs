@@ -31,11 +31,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of invalid rows of one replica that are printed.
 const ROWS_PRINTED_MAX: u32 = 10;
 const RESEED: &str = "start the node: it re-seeds that replica from the other nodes";
-const REPLACE_NODE: &str = "restore the data directory, or replace the node: start it with an empty directory, --join and --replace";
+const REPLACE_NODE: &str = "restore the data directory, or replace the node: start it with an \
+                            empty directory, --join and --replace";
 const REPLACE_MARKER: &str = "copy the file from another node, or write the line \"flotilla \
-    data-dir, format N\": N is 1 if release 0.1 or 0.2.0 ran here last, otherwise 2";
-const CONVERT: &str = "stop all nodes, then start this release: it converts the directory, and \
-    keeps the old files";
+                              data-dir, format N\": N is 1 if release 0.1 or 0.2.0 ran here last, \
+                              otherwise 2";
+const CONVERT: &str =
+    "stop all nodes, then start this release: it converts the directory, and keeps the old files";
 
 /// The log, and the rows unless they cannot be read.
 type Checked = (LogReport, Option<CheckedRows>);

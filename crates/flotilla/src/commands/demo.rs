@@ -1,7 +1,8 @@
 //! `flotilla demo`: starts a cluster of node processes on this machine.
 //!
-//! The HTTP ports are 7070, 7071 and so on if all of them are free, and the Redis ports start at 6380. Otherwise the system chooses
-//! the ports. With `--dir`, the next start uses the same HTTP ports.
+//! The HTTP ports are 7070, 7071 and so on if all of them are free, and the Redis ports start
+//! at 6380. Otherwise the system chooses the ports. With `--dir`, the next start uses the same HTTP
+//! ports.
 
 mod chaos;
 
@@ -32,7 +33,8 @@ pub(crate) struct DemoArgs {
     /// Keep the data in this directory. By default, it is removed when the cluster stops.
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Kill and freeze nodes while clients write and read, then check all acknowledged writes. Exits with 1 if any are lost.
+    /// Kill and freeze nodes while clients write and read, then check all acknowledged writes.
+    /// Exits with 1 if any are lost.
     #[arg(long)]
     chaos: bool,
     /// How long to run with --chaos.
@@ -54,7 +56,8 @@ impl DemoArgs {
                 self.nodes
             )));
         }
-        // Before the first node starts. Otherwise a signal could stop this process without its nodes.
+        // Before the first node starts. Otherwise a signal could stop this process without its
+        // nodes.
         let mut stop = std::pin::pin!(flotilla_server::host::signals::signal_received()?);
         let temporary = match &self.dir {
             Some(dir) => {
@@ -127,8 +130,7 @@ impl Demo {
             let ports: Vec<String> =
                 first.iter().map(|(http, _)| http.port().to_string()).collect();
             warn(format!(
-                "a port from {FIRST_HTTP_PORT} to {} is in use, perhaps by another demo; using \
-                 {}",
+                "a port from {FIRST_HTTP_PORT} to {} is in use, perhaps by another demo; using {}",
                 FIRST_HTTP_PORT + count as u16 - 1,
                 ports.join(", ")
             ));

@@ -26,7 +26,8 @@ fn collect(command: &clap::Command, known: &mut Vec<String>) {
     command.get_subcommands().for_each(|command| collect(command, known));
 }
 
-/// Kubernetes sets `FLOTILLA_SERVICE_HOST`, `FLOTILLA_PORT` and others in every pod if there is a service named `flotilla`.
+/// Kubernetes sets `FLOTILLA_SERVICE_HOST`, `FLOTILLA_PORT` and others in every pod if there is a
+/// service named `flotilla`.
 fn is_service_link(name: &str) -> bool {
     name.contains("_SERVICE_") || name.contains("_PORT")
 }

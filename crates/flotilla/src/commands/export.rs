@@ -1,7 +1,8 @@
-//! `flotilla export`: writes keys and values to a file or standard output, one JSON object per line.
+//! `flotilla export`: writes keys and values to a file or standard output, one JSON object per
+//! line.
 //!
-//! An incomplete export has the name `FILE.partial`, and `FILE.partial.export` contains its range. The same command continues after the
-//! last complete line.
+//! An incomplete export has the name `FILE.partial`, and `FILE.partial.export` contains its range.
+//! The same command continues after the last complete line.
 
 use super::gaps::GapSearch;
 use super::resume::{interruption, is_stream, load, remove, save, with_suffix};
@@ -123,7 +124,8 @@ async fn write_file(path: &Path, target: &Target, mut request: ScanRequest) -> a
     remove(&state_path)
 }
 
-/// Creates the partial file or continues an earlier export. Then `request` starts after the last line of the file.
+/// Creates the partial file or continues an earlier export. Then `request` starts after the last
+/// line of the file.
 fn open_partial(
     partial: &Path,
     state_path: &Path,
@@ -161,7 +163,8 @@ fn open_partial(
     }
 }
 
-/// Removes an incomplete last line. Returns the last complete line and leaves the position at the end of the file.
+/// Removes an incomplete last line. Returns the last complete line and leaves the position at the
+/// end of the file.
 fn truncate_after_last_line(file: &mut File) -> anyhow::Result<Option<Vec<u8>>> {
     let mut start = file.seek(SeekFrom::End(0))?;
     let mut tail = Vec::new();

@@ -24,10 +24,12 @@ pub(crate) struct GetArgs {
     /// Wait up to this long (at most 10m) until the key exists, or has changed (see --since).
     #[arg(long, value_name = "TIME", value_parser = parse_wait, conflicts_with = "stale")]
     wait: Option<Duration>,
-    /// With --wait: wait until the version differs from this one (see --json). Exits with 1 if it does not, and 3 if the key is gone.
+    /// With --wait: wait until the version differs from this one (see --json). Exits with 1 if it
+    /// does not, and 3 if the key is gone.
     #[arg(long, value_name = "VERSION", requires = "wait")]
     since: Option<u64>,
-    /// Print a JSON object with key, value, version and expires_at_ms (key_b64 and value_b64 if not UTF-8).
+    /// Print a JSON object with key, value, version and expires_at_ms (key_b64 and value_b64 if not
+    /// UTF-8).
     #[arg(long)]
     json: bool,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! `flotilla help` and `flotilla completions`. Both are generated from the definition of the command line.
+//! `flotilla help` and `flotilla completions`. Both are generated from the definition of the
+//! command line.
 
 use super::{CommandError, print};
 use clap::Args;

@@ -103,7 +103,8 @@ If it is interrupted, the same command continues.")]
     Import(import::ImportArgs),
     /// Show and manage nodes and shards.
     Cluster(cluster::ClusterArgs),
-    /// Find the problems of a running cluster, and print how to fix them. Exits with 1 if there are any.
+    /// Find the problems of a running cluster, and print how to fix them. Exits with 1 if there are
+    /// any.
     #[command(
         after_help = "Example: flotilla doctor --endpoint http://10.0.0.1:7070,http://10.0.0.2:7070"
     )]
@@ -133,8 +134,8 @@ pub(crate) enum CommandError {
 /// The cluster of a client command.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Target {
-    /// URLs of one or more nodes. If one does not respond, the next one is tried [default: the node on this machine, or
-    /// http://127.0.0.1:7070].
+    /// URLs of one or more nodes. If one does not respond, the next one is tried [default: the node
+    /// on this machine, or http://127.0.0.1:7070].
     #[arg(
         long,
         alias = "endpoints",
@@ -146,10 +147,12 @@ pub(crate) struct Target {
     /// How long to wait for the cluster, over all endpoints.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "5s")]
     pub(crate) timeout: Duration,
-    /// Token of a user, if the cluster requires credentials. Prefer the variable: other users of this machine can see flags.
+    /// Token of a user, if the cluster requires credentials. Prefer the variable: other users of
+    /// this machine can see flags.
     #[arg(long, value_name = "TOKEN", env = "FLOTILLA_TOKEN", hide_env_values = true, value_parser = Token::unchecked)]
     pub(crate) token: Option<Token>,
-    /// Certificate authority of the cluster, for https://HOST:PORT. Every node has the file at /ca.pem.
+    /// Certificate authority of the cluster, for https://HOST:PORT. Every node has the file at
+    /// /ca.pem.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_CA", value_parser = read_authorities)]
     ca: Option<Authorities>,
 }

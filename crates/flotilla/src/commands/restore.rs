@@ -68,9 +68,14 @@ impl RestoreArgs {
             result = self.restore(nodes, can_repeat, &has_sent) => result,
         };
         let restored = result.map_err(|error| match error.downcast_ref() {
-            Some(ClientError::Refused(response)) if matches!(response.status, 401 | 403 | 409) => error,
+            Some(ClientError::Refused(response)) if matches!(response.status, 401 | 403 | 409) => {
+                error
+            }
             _ if !has_sent.get() => error,
-            _ => anyhow!("{error:#}; if the restore has begun, clients get 503 until you run it again with the same backup"),
+            _ => anyhow!(
+                "{error:#}; if the restore has begun, clients get 503 until you run it again with \
+                 the same backup"
+            ),
         })?;
         warn_if_ahead(&restored.0);
         print_line(&describe("restored", &restored, self.json))?;

@@ -28,7 +28,8 @@ pub(crate) struct ScanArgs {
     /// Print no values.
     #[arg(long)]
     keys_only: bool,
-    /// Print one JSON object per line with key, value, version and expires_at_ms (key_b64 and value_b64 if not UTF-8).
+    /// Print one JSON object per line with key, value, version and expires_at_ms (key_b64 and
+    /// value_b64 if not UTF-8).
     #[arg(long)]
     json: bool,
     #[command(flatten)]

@@ -1,6 +1,7 @@
 //! `flotilla serve`: runs one node.
 //!
-//! Flags override `FLOTILLA_*` variables, which override the file of `--config`. The server checks all settings.
+//! Flags override `FLOTILLA_*` variables, which override the file of `--config`. The server checks
+//! all settings.
 
 mod logging;
 
@@ -55,7 +56,8 @@ fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandErro
     }
 }
 
-/// Other users of the machine can see the arguments of a process, but not its environment. So this process replaces itself.
+/// Other users of the machine can see the arguments of a process, but not its environment. So this
+/// process replaces itself.
 fn hide_join_token() -> Result<(), CommandError> {
     const FLAG: &str = "--join-token";
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
@@ -110,7 +112,8 @@ fn announce(started: &Started) {
     output::STDOUT.push(lines.join("\n") + "\n");
 }
 
-const JOIN_ADVICE: &str = "On this machine, `flotilla cluster join-token` lets other nodes join, and `flotilla user create` adds users.";
+const JOIN_ADVICE: &str = "On this machine, `flotilla cluster join-token` lets other nodes join, \
+                           and `flotilla user create` adds users.";
 
 /// How to start the second node: a command that works as printed.
 fn next_node(started: &Started, data_dir: &str) -> String {

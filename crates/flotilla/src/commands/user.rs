@@ -76,8 +76,8 @@ impl UserArgs {
             UserCommand::Create { name, read, write, admin, cert, target } => {
                 if read.iter().chain(&write).any(|prefix| prefix.ends_with('*')) {
                     warn(
-                        "* is not a wildcard: a prefix covers all keys that start with it, and \
-                         '' covers all keys",
+                        "* is not a wildcard: a prefix covers all keys that start with it, and '' \
+                         covers all keys",
                     );
                 }
                 let user = json!({"name": name, "admin": admin, "read": read, "write": write, "certificate": read_certificate(cert)?});

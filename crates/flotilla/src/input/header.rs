@@ -158,8 +158,9 @@ impl Header {
             let name = excerpt(name);
             match field {
                 None if is_significant => bail!(
-                    "line {line}: unknown column `{name}`: an expiry belongs in expires_at_ms, and \
-                     base64 in key_b64 or value_b64; to leave it out, use --ignore-field '{name}'"
+                    "line {line}: unknown column `{name}`: an expiry belongs in expires_at_ms, \
+                     and base64 in key_b64 or value_b64; to leave it out, use --ignore-field \
+                     '{name}'"
                 ),
                 None => {
                     warnings.add(line, &format!("column {} (`{name}`) is not imported", index + 1));
@@ -222,8 +223,8 @@ fn explain_missing_header(text: &Text, options: &InputOptions) -> anyhow::Error 
     let first = text.line();
     match json.map(|(offset, _)| text.line_after(offset)) {
         Some(line) if line > first => anyhow!(
-            "line {first}: a comment or other text precedes the JSON in line {line}: delete it, or \
-             use --skip-lines {}",
+            "line {first}: a comment or other text precedes the JSON in line {line}: delete it, \
+             or use --skip-lines {}",
             line - 1
         ),
         _ if text.rest().trim_start().starts_with('<') => {

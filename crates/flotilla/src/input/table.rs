@@ -51,8 +51,8 @@ impl TableReader {
         match (&self.next, options.last_row) {
             (None, Some(LastRow::Skip)) => return Ok(None),
             (None, None) if is_total(&row) => bail!(
-                "line {line}: the last row looks like a total: use --last-row skip, or \
-                 --last-row keep if it is a key"
+                "line {line}: the last row looks like a total: use --last-row skip, or --last-row \
+                 keep if it is a key"
             ),
             _ => {}
         }
@@ -132,15 +132,15 @@ impl TableReader {
     ) -> anyhow::Result<Option<&'static str>> {
         if cell.text.contains('\0') {
             bail!(
-                "a cell has a NUL character, from padding or a mix of encodings: remove it, or put \
-                 binary data in key_b64 or value_b64"
+                "a cell has a NUL character, from padding or a mix of encodings: remove it, or \
+                 put binary data in key_b64 or value_b64"
             );
         }
         let is_text = matches!(field, Field::Key | Field::Value);
         if is_text && options.spaces.is_none() && cell.is_padded() {
             bail!(
-                "the {} starts or ends with a space: use --spaces trim, or --spaces keep if spaces \
-                 are data",
+                "the {} starts or ends with a space: use --spaces trim, or --spaces keep if \
+                 spaces are data",
                 if field == Field::Key { "key" } else { "value" }
             );
         }

@@ -165,8 +165,8 @@ impl Text {
         let has_valid_line = self.first_non_ascii_line.is_some_and(|first| first < line);
         match &self.decoding {
             Decoding::Unicode(Unicode::Utf8) if has_valid_line => bail!(
-                "line {line} is not UTF-8, unlike earlier lines: correct it if the file is cut off \
-                 or mixes encodings; --encoding applies to all lines"
+                "line {line} is not UTF-8, unlike earlier lines: correct it if the file is cut \
+                 off or mixes encodings; --encoding applies to all lines"
             ),
             Decoding::Unicode(Unicode::Utf8) => bail!(
                 "line {line} is not UTF-8: name the encoding, such as `--encoding windows-1252` \
@@ -194,8 +194,8 @@ impl Text {
         let (bytes, ..) = encoding.encode(text);
         if encoding.is_single_byte() && str::from_utf8(&bytes).is_ok() {
             bail!(
-                "line {line} looks like UTF-8: remove --encoding, or convert the file with `iconv` \
-                 if it really is {}",
+                "line {line} looks like UTF-8: remove --encoding, or convert the file with \
+                 `iconv` if it really is {}",
                 encoding.name()
             );
         }

@@ -1,7 +1,8 @@
 //! The load generator: many connections on one thread.
 //!
-//! In a closed loop, each connection sends its next request after the last response. In an open loop, requests are due at a fixed rate,
-//! and latency counts from the time when a request was due. So a stall affects all requests that it delayed (coordinated omission).
+//! In a closed loop, each connection sends its next request after the last response. In an open
+//! loop, requests are due at a fixed rate, and latency counts from the time when a request was due.
+//! So a stall affects all requests that it delayed (coordinated omission).
 
 mod batches;
 mod keys;

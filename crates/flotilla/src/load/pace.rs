@@ -1,7 +1,8 @@
 //! The schedule of an open loop.
 //!
-//! It uses a `timerfd`, because tokio's timers have a resolution of one millisecond, which would count as latency. Each due request is a
-//! permit of a semaphore, and idle connections wait for permits.
+//! It uses a `timerfd`, because tokio's timers have a resolution of one millisecond, which would
+//! count as latency. Each due request is a permit of a semaphore, and idle connections wait for
+//! permits.
 #![allow(unsafe_code, reason = "std and tokio have no safe API for timerfd")]
 
 use std::cell::Cell;
@@ -83,7 +84,8 @@ fn set_timer(timer: &OwnedFd, after: Duration) -> io::Result<()> {
         tv_nsec: i64::from(after.subsec_nanos()),
     };
     let setting = libc::itimerspec { it_interval: never, it_value: value };
-    // SAFETY: `setting` is valid during the call, and a null pointer is allowed for the old setting.
+    // SAFETY: `setting` is valid during the call, and a null pointer is allowed for the old
+    // setting.
     match unsafe { libc::timerfd_settime(timer.as_raw_fd(), 0, &setting, std::ptr::null_mut()) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),

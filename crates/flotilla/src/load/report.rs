@@ -103,7 +103,10 @@ impl LoadReport {
             lines.push(format!("by thread     {} s", threads.join("  ")));
         }
         lines.extend(self.batches.map(|BatchSizes { writes_per_log_entry, writes_per_sync }| {
-            format!("batches       {writes_per_log_entry:.2} writes per log entry, {writes_per_sync:.2} per sync")
+            format!(
+                "batches       {writes_per_log_entry:.2} writes per log entry, \
+                 {writes_per_sync:.2} per sync"
+            )
         }));
         lines.extend(
             self.client_cpu_s_per_100k

@@ -54,7 +54,8 @@ impl Requests {
                 );
                 let length = r#"{"then":[,]}"#.len() + 2 * (start.len() + key_bytes + end.len());
                 let head = format!(
-                    "POST /v1/txn HTTP/1.1\r\nhost: {target}\r\n{token}content-length: {length}\r\n\r\n"
+                    "POST /v1/txn HTTP/1.1\r\nhost: {target}\r\n{token}content-length: \
+                     {length}\r\n\r\n"
                 );
                 let parts = [
                     format!(r#"{head}{{"then":[{start}"#),

@@ -143,7 +143,8 @@ pub async fn run_over<T: Transport>(
             let server_time = processor_time_between(&servers_before, &processor_times(&processes));
             let threads = thread_times(&processes);
             let client_time = own_processor_time().saturating_sub(client_before);
-            // Responses that are still missing count too. Otherwise the report would hide a stall at the end.
+            // Responses that are still missing count too. Otherwise the report would hide a stall
+            // at the end.
             let drained = tokio::time::timeout(DRAIN_TIME_MAX, async {
                 for task in &mut tasks {
                     let _ = task.await;

@@ -265,7 +265,8 @@ fn check_scans(first: &str, last: &str) {
         (code, done.as_str()),
         (
             0,
-            "{\"expired\":0,\"lines\":13,\"repeated\":0,\"skipped\":0,\"whole\":true,\"written\":13}\n"
+            "{\"expired\":0,\"lines\":13,\"repeated\":0,\"skipped\":0,\"whole\":true,\"written\":\
+             13}\n"
         )
     );
     let without_versions = |text: &str| -> Vec<Value> {

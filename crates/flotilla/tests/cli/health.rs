@@ -43,7 +43,10 @@ fn status_counts_killed_and_frozen_nodes_as_lost() {
     cluster.wait_for_health(|health| {
         health.level == HealthLevel::Down && health.summary.contains("6 of 6 shards do not serve")
     });
-    let log = cluster.wait_for_log("ERROR flotilla_node: 7 replicas on this node (control, s0, s1, s2, s3, ...) have no leader");
+    let log = cluster.wait_for_log(
+        "ERROR flotilla_node: 7 replicas on this node (control, s0, s1, s2, s3, ...) have no \
+         leader",
+    );
     cluster.nodes[1..].iter().for_each(|(_, process)| process.signal(libc::SIGCONT));
     cluster.wait_for_log("all replicas on this node have a leader again");
     assert_eq!(log.matches("have no leader").count(), 1, "one line for all shards: {log}");

@@ -18,7 +18,8 @@ fn drain_replace_and_leader_change_the_cluster() {
     cluster.wait_settled();
     assert!(cluster.status().members().all(|node| node.name != "n3" && node.replicas == 8));
 
-    // Moves a leader from the node with the most to the one with the fewest, so rebalancing does not move it back.
+    // Moves a leader from the node with the most to the one with the fewest, so rebalancing does
+    // not move it back.
     let (shard, to) = wait_for("even leaders", || {
         let status = cluster.status();
         let mut nodes: Vec<_> =

@@ -106,7 +106,8 @@ fn tokens_are_required_except_on_the_machine_of_the_node() {
     ];
     second.flags = vec!["--require-credentials".into()];
     let _second = start(&second);
-    // The local token works only on its own node, so `doctor` shows that node's key to the other one.
+    // The local token works only on its own node, so `doctor` shows that node's key to the other
+    // one.
     wait_for("answer of both nodes", || {
         run(dir.path(), None, &["doctor"]).1.contains("nodes: 2 of 2 responding").then_some(())
     });

@@ -132,8 +132,9 @@ fn conversion_needs_plain_links_and_a_place_for_the_old_files() {
 fn conversion_says_how_much_space_it_needs() {
     let mut cluster = Cluster::unpack(RELEASE_01, "one-killed");
     fs::rename(cluster.path("n1"), cluster.path("original")).expect("a directory");
-    let script = "cd \"$0\" && mkdir n1 && mount -t tmpfs -o size=120m none n1 && cp -a original/. n1 \
-        && { \"$@\"; code=$?; diff -r original n1 && echo unchanged; exit $code; }";
+    let script = "cd \"$0\" && mkdir n1 && mount -t tmpfs -o size=120m none n1 && cp -a \
+                  original/. n1 && { \"$@\"; code=$?; diff -r original n1 && echo unchanged; exit \
+                  $code; }";
     cluster.specs[0].wrapper = ["unshare", "--mount", "sh", "-c", script].map(Into::into).into();
     let dir = cluster.path("");
     cluster.specs[0].wrapper.push(dir.into());

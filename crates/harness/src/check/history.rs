@@ -45,7 +45,8 @@ pub fn check(
     report.require(is_found, "the linearizability checker did not find a planted stale read");
 }
 
-/// Replaces the result of a late read with an older version, as if the store had lost a write. `None` if no read is suitable.
+/// Replaces the result of a late read with an older version, as if the store had lost a write.
+/// `None` if no read is suitable.
 fn with_stale_read(operations: &[Operation]) -> Option<Vec<Operation>> {
     let version = |operation: &Operation| match operation.answer {
         Answer::Value { version, .. } => Some(version),
@@ -55,7 +56,8 @@ fn with_stale_read(operations: &[Operation]) -> Option<Vec<Operation>> {
         let read = &operations[late];
         let Some(newest) = version(read) else { continue };
         let same_key = || operations[..late].iter().filter(|operation| operation.key == read.key);
-        // Another read returned the newest version before this one began, so the older version is certainly stale.
+        // Another read returned the newest version before this one began, so the older version is
+        // certainly stale.
         let is_known = same_key().any(|other| {
             version(other) == Some(newest) && other.returned.is_some_and(|at| at < read.invoked)
         });

@@ -1,4 +1,5 @@
-//! Reads all written keys from every node: no acknowledged write may be lost, and no value may be wrong or old.
+//! Reads all written keys from every node: no acknowledged write may be lost, and no value may be
+//! wrong or old.
 
 use crate::node_client::NodeClient;
 use crate::report::Report;
@@ -127,7 +128,8 @@ impl Verdict {
 
 type FirstFound = Cell<Option<Option<u64>>>;
 
-/// Reads every key from every node, first with linearizable reads, then from the node's own replicas.
+/// Reads every key from every node, first with linearizable reads, then from the node's own
+/// replicas.
 pub async fn verify_all(
     addresses: &[SocketAddr],
     token: Option<&Token>,
@@ -139,7 +141,8 @@ pub async fn verify_all(
     verify(addresses, token, &expected, true).await.report("values of each replica", report);
 }
 
-/// Reads every key from every node. With `stale`, the node reads its own replica, which must have all acknowledged writes.
+/// Reads every key from every node. With `stale`, the node reads its own replica, which must have
+/// all acknowledged writes.
 pub async fn verify(
     addresses: &[SocketAddr],
     token: Option<&Token>,

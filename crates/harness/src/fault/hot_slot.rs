@@ -1,4 +1,5 @@
-//! Sends most writes to one slot. The status must name it, and no shard may split afterwards, because that cannot help.
+//! Sends most writes to one slot. The status must name it, and no shard may split afterwards,
+//! because that cannot help.
 
 use crate::fault_run::FaultRun;
 use crate::progress::log;

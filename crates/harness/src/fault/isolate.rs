@@ -1,5 +1,6 @@
-//! Cuts a node off from the others. Clients still reach it: it must refuse them in time, while the others continue.
-//! A second, longer cut with large values makes snapshots necessary. The node is killed while it installs them.
+//! Cuts a node off from the others. Clients still reach it: it must refuse them in time, while the
+//! others continue. A second, longer cut with large values makes snapshots necessary. The node is
+//! killed while it installs them.
 
 use crate::fault_run::FaultRun;
 use crate::node_client::{NodeClient, metric};

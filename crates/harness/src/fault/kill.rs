@@ -1,6 +1,8 @@
-//! Stops (SIGTERM) and kills (SIGKILL) nodes in turn, and measures how long each shard acknowledges no write.
+//! Stops (SIGTERM) and kills (SIGKILL) nodes in turn, and measures how long each shard acknowledges
+//! no write.
 //!
-//! The time in which the node restarts is measured separately. So is a period before the signal, because a busy machine has gaps too.
+//! The time in which the node restarts is measured separately. So is a period before the signal,
+//! because a busy machine has gaps too.
 
 use crate::fault_run::FaultRun;
 use crate::progress::{log, wait_for};

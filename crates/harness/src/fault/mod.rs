@@ -1,4 +1,5 @@
-//! Faults and changes while clients write. Each file has a function `inject`, which returns when the cluster should work again.
+//! Faults and changes while clients write. Each file has a function `inject`, which returns when
+//! the cluster should work again.
 
 pub mod churn;
 pub mod clocks;

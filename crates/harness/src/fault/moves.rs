@@ -1,5 +1,6 @@
-//! Kills nodes that take part in moves of replicas: the source, the target, the leader of the control group, or several at once, in
-//! every phase of a move. The cluster must complete or undo each move in limited time.
+//! Kills nodes that take part in moves of replicas: the source, the target, the leader of the
+//! control group, or several at once, in every phase of a move. The cluster must complete or undo
+//! each move in limited time.
 
 use crate::fault_run::FaultRun;
 use crate::operator::spread;

@@ -1,6 +1,8 @@
-//! Adds and removes nodes under load. No request may fail, few replicas may move, and the load must be balanced afterwards.
+//! Adds and removes nodes under load. No request may fail, few replicas may move, and the load must
+//! be balanced afterwards.
 //!
-//! With `--load-mib`, further clients write an equal part of that data before the first change and during each change.
+//! With `--load-mib`, further clients write an equal part of that data before the first change and
+//! during each change.
 
 use crate::cluster::loopback_specs;
 use crate::fault_run::FaultRun;
@@ -16,7 +18,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-/// Bars: moved replicas relative to the minimum, the remaining rate of clients, and the growth of their 99th percentile.
+/// Bars: moved replicas relative to the minimum, the remaining rate of clients, and the growth of
+/// their 99th percentile.
 const MOVED_FACTOR_MAX: f64 = 1.1;
 const RATE_SHARE_MIN: f64 = 0.7;
 const P99_FACTOR_MAX: f64 = 3.0;
@@ -56,7 +59,8 @@ pub async fn inject(run: &mut FaultRun, sizes: &[usize]) -> anyhow::Result<()> {
         let after = measure_quiet(run).await;
         log(format!("{name}: slowest put {} ms, {} failed", moving.write_ms.worst, moving.failed));
         run.report.figure(format!("{name}, s"), (ended - began).as_secs_f64());
-        // The leaders of a removed or overloaded node may refuse some writes, which the clients repeat.
+        // The leaders of a removed or overloaded node may refuse some writes, which the clients
+        // repeat.
         let failed_max =
             if size > count && part_keys == 0 { 0 } else { moving.write_ms.count / 100 };
         run.report.require(

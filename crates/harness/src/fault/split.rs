@@ -1,4 +1,5 @@
-//! Splits the first shard under load. No request may fail, and clients must keep most of their speed.
+//! Splits the first shard under load. No request may fail, and clients must keep most of their
+//! speed.
 
 use super::resize::measure_quiet;
 use crate::fault_run::FaultRun;

@@ -1,7 +1,9 @@
-//! Splits and merges shards in turn, and kills the leader of the source, the target or the control group in each phase. Each migration
-//! must end without an operator. Gaps must not be longer than after kills outside a migration.
+//! Splits and merges shards in turn, and kills the leader of the source, the target or the control
+//! group in each phase. Each migration must end without an operator. Gaps must not be longer than
+//! after kills outside a migration.
 //!
-//! The phase of a kill is the one that the status showed just before. Leaders report with a delay, so the shards can be a step ahead.
+//! The phase of a kill is the one that the status showed just before. Leaders report with a delay,
+//! so the shards can be a step ahead.
 
 use crate::fault_run::FaultRun;
 use crate::node_client::metric;
@@ -15,7 +17,8 @@ use std::time::{Duration, Instant};
 
 const PHASES: [&str; 4] = ["planned", "copying", "switching", "cleaning"];
 const ROLES: [Role; 3] = [Role::Source, Role::Target, Role::Control];
-/// Bar: gaps relative to those outside a migration. It exceeds 1 because election timeouts are random.
+/// Bar: gaps relative to those outside a migration. It exceeds 1 because election timeouts are
+/// random.
 const GAP_FACTOR_MAX: f64 = 1.5;
 /// By then, the responses that were in flight at a kill have arrived.
 const IN_FLIGHT_TIME: Duration = Duration::from_millis(100);
@@ -52,7 +55,8 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
         if let Some((victim, phase)) = choose_victim(run, role, phase, &migrated).await? {
             let gap = kill(run, &victim).await?;
             log(format!(
-                "round {round}: {kind}, {phase}: killed {victim} ({role:?}), longest gap {gap:.0} ms"
+                "round {round}: {kind}, {phase}: killed {victim} ({role:?}), longest gap {gap:.0} \
+                 ms"
             ));
             during.push(gap);
             *kills
@@ -98,7 +102,8 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits for this phase or a later one. Returns the node and the phase, or `None` if the migration has ended.
+/// Waits for this phase or a later one. Returns the node and the phase, or `None` if the migration
+/// has ended.
 ///
 /// `migrated` is the result of [`migrated_bytes`] before the migration.
 async fn choose_victim(
@@ -121,7 +126,8 @@ async fn choose_victim(
         let Some(migration) = view.migrations.first() else { return true };
         let has_phase = PHASES[phase..].contains(&&*migration.phase)
             && (migration.phase != "copying" || copier.is_some());
-        // The status omits shards without slots: the source at the end of a merge, and the target at the start of a split.
+        // The status omits shards without slots: the source at the end of a merge, and the target
+        // at the start of a split.
         let listed = |id| view.shards.iter().find(|shard| shard.id == id)?.leader.clone();
         let preferred = || {
             view.members().min_by_key(|node| (node.leaders, node.id)).map(|node| node.name.clone())
@@ -147,7 +153,8 @@ async fn migrated_bytes(run: &FaultRun) -> anyhow::Result<Vec<u64>> {
     Ok(bytes)
 }
 
-/// Kills a node, and starts it again when the others serve all clients. Returns the longest gap of any client in milliseconds.
+/// Kills a node, and starts it again when the others serve all clients. Returns the longest gap of
+/// any client in milliseconds.
 async fn kill(run: &mut FaultRun, name: &str) -> anyhow::Result<f64> {
     let victim = (0..run.cluster.size())
         .find(|node| run.cluster.name(*node) == name)

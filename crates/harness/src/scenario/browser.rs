@@ -1,4 +1,5 @@
-//! A headless Chromium, controlled with its DevTools protocol over a pipe. Messages are JSON texts that end with a zero byte.
+//! A headless Chromium, controlled with its DevTools protocol over a pipe. Messages are JSON texts
+//! that end with a zero byte.
 
 use anyhow::{Context, bail, ensure};
 use base64::Engine;

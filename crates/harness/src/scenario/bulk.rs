@@ -1,6 +1,7 @@
-//! `flotilla import` and `export` with real data. Both are interrupted by Ctrl-C, by SIGKILL, and by the kill of a node. After an
-//! interruption, the same command runs again. Every node must then have the data, and the export must equal it. Meanwhile, other clients
-//! write, and scans must be complete and in order.
+//! `flotilla import` and `export` with real data. Both are interrupted by Ctrl-C, by SIGKILL, and
+//! by the kill of a node. After an interruption, the same command runs again. Every node must then
+//! have the data, and the export must equal it. Meanwhile, other clients write, and scans must be
+//! complete and in order.
 
 use crate::check::values::{Expected, verify_all};
 use crate::cluster::{Cluster, loopback_specs};
@@ -154,8 +155,8 @@ fn encode(source: &Packages) -> Vec<u8> {
     text
 }
 
-/// Runs a command once per interruption. Returns the output of the last run, which must succeed. `is_done` tells whether a part of the
-/// work is done.
+/// Runs a command once per interruption. Returns the output of the last run, which must succeed.
+/// `is_done` tells whether a part of the work is done.
 async fn run_with_interruptions(
     command: impl Fn() -> Command,
     is_done: impl AsyncFn(f64) -> bool,

@@ -1,7 +1,8 @@
-//! Sends the same random pipelines to Flotilla and to `redis-server` 7. The replies must be equal, byte for byte.
+//! Sends the same random pipelines to Flotilla and to `redis-server` 7. The replies must be equal,
+//! byte for byte.
 //!
-//! The commands and their options come from the table of commands. The differences of docs/redis.md are avoided. Keys may have another
-//! order, and times may differ by the duration of a pipeline.
+//! The commands and their options come from the table of commands. The differences of docs/redis.md
+//! are avoided. Keys may have another order, and times may differ by the duration of a pipeline.
 
 use crate::cluster::{Cluster, START_TIME_MAX, redis_specs};
 use crate::options::RunContext;

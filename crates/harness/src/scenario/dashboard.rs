@@ -1,4 +1,5 @@
-//! The dashboard in a browser. It must report faults of the cluster without a reload, and its form must read and write keys.
+//! The dashboard in a browser. It must report faults of the cluster without a reload, and its form
+//! must read and write keys.
 
 use super::browser::{Browser, find_chromium};
 use crate::cluster::{Cluster, flags, loopback_specs};
@@ -151,7 +152,8 @@ impl Page<'_> {
         }
         let label = "document.activeElement.getAttribute('aria-label')";
         let is_selected = format!(
-            "{label}.startsWith('shard 1,') && document.getElementById('shard-number').value === '1'"
+            "{label}.startsWith('shard 1,') && document.getElementById('shard-number').value === \
+             '1'"
         );
         self.browser.wait_until(&is_selected, UPDATE_TIME_MAX)?;
         self.browser.text(label)

@@ -1,7 +1,8 @@
-//! Overload beside everything that costs a server memory: idle connections, slow requests, large values, and clients that do not read.
+//! Overload beside everything that costs a server memory: idle connections, slow requests, large
+//! values, and clients that do not read.
 //!
-//! The memory of the nodes must stay below a limit that follows from their configuration. Each refusal must have its headers. The
-//! cluster must still serve most requests of ordinary clients.
+//! The memory of the nodes must stay below a limit that follows from their configuration. Each
+//! refusal must have its headers. The cluster must still serve most requests of ordinary clients.
 
 use crate::check::resources::{MemoryWatch, resident_mib};
 use crate::cluster::{Cluster, flags, loopback_specs};

@@ -1,5 +1,5 @@
-//! Redis clients that misbehave: idle ones, incomplete and invalid commands, and clients that never read. The memory of their node must
-//! stay limited, and it must serve others.
+//! Redis clients that misbehave: idle ones, incomplete and invalid commands, and clients that never
+//! read. The memory of their node must stay limited, and it must serve others.
 
 use crate::check::resources::MemoryWatch;
 use crate::cluster::{Cluster, redis_specs};
@@ -12,7 +12,8 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The default limits for requests, for values being read and for unread replies, and as much for all the rest.
+/// The default limits for requests, for values being read and for unread replies, and as much for
+/// all the rest.
 const MEMORY_MIB_MAX: u64 = 4 * 256;
 const LARGE_BYTES: usize = 1 << 20;
 /// Those that misbehave ask for more memory than the limit.

@@ -1,4 +1,5 @@
-//! A scan of many keys as one stream: its rate, the memory of the nodes, and the effect of a client that stops reading.
+//! A scan of many keys as one stream: its rate, the memory of the nodes, and the effect of a client
+//! that stops reading.
 
 use crate::check::resources::{MemoryWatch, resident_mib};
 use crate::cluster::{Cluster, loopback_specs};
@@ -13,7 +14,8 @@ use std::time::{Duration, Instant};
 
 /// The stalled client reads this much, so that the scan has begun.
 const READ_BEFORE_STALL: u64 = 1 << 20;
-/// The buffers of the sockets can contain a shorter stream. Then the node would not notice that the client stopped.
+/// The buffers of the sockets can contain a shorter stream. Then the node would not notice that the
+/// client stopped.
 const SOCKET_BUFFERS: u64 = 6 << 20;
 /// A node closes connections without progress after this time.
 const SERVER_IDLE_TIMEOUT: Duration = Duration::from_secs(75);

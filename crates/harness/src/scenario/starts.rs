@@ -1,4 +1,5 @@
-//! Invalid starts. A node must end soon, with the right exit code and one line that names the reason, and must not change the disk.
+//! Invalid starts. A node must end soon, with the right exit code and one line that names the
+//! reason, and must not change the disk.
 
 use crate::cluster::{Cluster, flags, loopback_specs};
 use crate::disks::LoopDisk;
@@ -266,7 +267,8 @@ impl Trial<'_> {
         Ok(format!("{written} values of 1 MiB filled the disk"))
     }
 
-    /// Without space, writes get status 507, and everything else works, also after a restart. With space again, writes work.
+    /// Without space, writes get status 507, and everything else works, also after a restart. With
+    /// space again, writes work.
     async fn fill_disk(&self) -> anyhow::Result<String> {
         let mount_point = self.context.directory.join("small.disk");
         let _disk =

@@ -1,4 +1,5 @@
-//! The delay of events, and what watchers cost other clients: one watcher of a key, thousands, and some that never read.
+//! The delay of events, and what watchers cost other clients: one watcher of a key, thousands, and
+//! some that never read.
 
 use crate::check::resources::MemoryWatch;
 use crate::cluster::{Cluster, loopback_specs};
@@ -125,7 +126,8 @@ fn open(addresses: &[SocketAddr], count: usize, query: &str) -> anyhow::Result<V
 }
 
 fn read_until(watcher: &mut Watcher, text: &str) -> anyhow::Result<()> {
-    // Thousands of events can be ready. Reading them in one go would keep a core from the nodes for many milliseconds.
+    // Thousands of events can be ready. Reading them in one go would keep a core from the nodes for
+    // many milliseconds.
     std::thread::yield_now();
     let began = Instant::now();
     let mut lines = watcher.lines().map_while(Result::ok).take_while(|_| began.elapsed() < TIMEOUT);

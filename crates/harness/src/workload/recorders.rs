@@ -1,5 +1,6 @@
-//! Clients that record all their requests. They send the same kinds of requests as the clients of the simulator, to a few shared keys:
-//! reads, conditional writes, keys that expire, and increments that are sent again with the same `Idempotency-Key`.
+//! Clients that record all their requests. They send the same kinds of requests as the clients of
+//! the simulator, to a few shared keys: reads, conditional writes, keys that expire, and increments
+//! that are sent again with the same `Idempotency-Key`.
 
 use super::Failures;
 use crate::check::history::check;

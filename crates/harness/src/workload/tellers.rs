@@ -1,4 +1,5 @@
-//! Clients that send the transactions of the simulator's bank to `/v1/txn`. Their history must be strictly serializable.
+//! Clients that send the transactions of the simulator's bank to `/v1/txn`. Their history must be
+//! strictly serializable.
 
 use super::Failures;
 use crate::cluster::Cluster;

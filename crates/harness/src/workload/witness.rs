@@ -1,7 +1,8 @@
 //! One client that uses all features together, over TLS and with limited rights.
 //!
-//! In each round, it counts up two keys in a transaction with an `Idempotency-Key`, reads them over the Redis protocol, sets a key that
-//! expires, and asks for a forbidden one. Meanwhile, `flotilla watch` follows its keys, and `flotilla backup` is half done.
+//! In each round, it counts up two keys in a transaction with an `Idempotency-Key`, reads them over
+//! the Redis protocol, sets a key that expires, and asks for a forbidden one. Meanwhile,
+//! `flotilla watch` follows its keys, and `flotilla backup` is half done.
 
 use super::ballast;
 use crate::cluster::{Cluster, START_TIME_MAX, redis_specs};
@@ -200,7 +201,8 @@ impl Witness {
         Ok(guard)
     }
 
-    /// Checks what the watch has seen. Completes the backup, restores it on a new node, and checks it with the ballast.
+    /// Checks what the watch has seen. Completes the backup, restores it on a new node, and checks
+    /// it with the ballast.
     pub async fn end(
         &self,
         mut observers: Observers,
@@ -348,7 +350,8 @@ impl Witness {
         .await
     }
 
-    /// The keys that the watch has seen so far, and how often it had to list them again. Fails if a counter skips or repeats a value.
+    /// The keys that the watch has seen so far, and how often it had to list them again. Fails if a
+    /// counter skips or repeats a value.
     fn watched(&self) -> anyhow::Result<(BTreeMap<String, String>, usize)> {
         let (mut keys, mut lists) = (BTreeMap::<String, String>::new(), 0_usize);
         for line in fs::read_to_string(self.directory.join("events"))?

@@ -1,7 +1,8 @@
 //! Clients that write, and record which value each key must have.
 //!
-//! Each client has its own keys, so it knows their values. If the outcome of a write is unknown, the client does not write that key
-//! again. The keys of a client are usually in one slot, so its gaps are those of one shard, also while shards split and merge.
+//! Each client has its own keys, so it knows their values. If the outcome of a write is unknown,
+//! the client does not write that key again. The keys of a client are usually in one slot, so its
+//! gaps are those of one shard, also while shards split and merge.
 
 use super::Failures;
 use crate::check::values::{Expected, ExpectedKeys};

@@ -1,4 +1,5 @@
-//! Nodes on several machines, started by the commands that the program prints. Each machine is a network namespace.
+//! Nodes on several machines, started by the commands that the program prints. Each machine is a
+//! network namespace.
 #![allow(clippy::disallowed_methods, reason = "real processes and files")]
 
 mod name_server;
@@ -41,7 +42,8 @@ impl Machines {
         self.folder.path().join(format!("machine{machine}"))
     }
 
-    /// Runs a shell command on a machine, its output in a file there. Returns the process and the file.
+    /// Runs a shell command on a machine, its output in a file there. Returns the process and the
+    /// file.
     fn run(&self, machine: usize, line: &str) -> (Child, PathBuf) {
         let directory = self.directory(machine);
         fs::create_dir_all(&directory).expect("created");
@@ -257,7 +259,8 @@ fn printed_command_starts_nodes_on_other_machines() {
     let mut machines = Machines::create(3);
     let first = machines.networks.address(0);
     let line = format!(
-        "flotilla serve --data-dir data --insecure --http-addr {first}:7070 --peer-addr {first}:7071"
+        "flotilla serve --data-dir data --insecure --http-addr {first}:7070 --peer-addr \
+         {first}:7071"
     );
     let printed = machines.start(0, &line, "--join");
     let next =

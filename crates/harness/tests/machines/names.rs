@@ -46,8 +46,8 @@ impl Machines {
 /// Runs a command in a private mount namespace, with the files of [`Machines::set_hosts`].
 fn with_names(line: &str) -> String {
     format!(
-        "unshare --mount sh -ec 'for file in hosts resolv.conf nsswitch.conf; \
-         do mount --bind ../$file /etc/$file; done; exec env RESOLV_MULTI=on {line}'"
+        "unshare --mount sh -ec 'for file in hosts resolv.conf nsswitch.conf; do mount --bind \
+         ../$file /etc/$file; done; exec env RESOLV_MULTI=on {line}'"
     )
 }
 

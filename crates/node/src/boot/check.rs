@@ -10,7 +10,8 @@ use flotilla_types::ReplicaKey;
 pub enum StartError {
     #[error("{replica} cannot be restored: {reason}")]
     Replica { replica: ReplicaKey, reason: String },
-    /// Log and store contradict each other, or records are damaged, and no other node can replace them.
+    /// Log and store contradict each other, or records are damaged, and no other node can replace
+    /// them.
     #[error("the data is damaged: {0}")]
     Damaged(String),
     #[error("this data directory has neither created nor joined a cluster")]
@@ -46,8 +47,8 @@ fn contradiction(recovered: &RecoveredReplica, state: &ReplicaState) -> Option<S
         .then(|| format!("the store has applied up to {applied}, and the log ends at {ends}"))
 }
 
-/// Why a replica cannot run on its log and its stored state, if it cannot. Without a readable state it can be built from the
-/// log, as long as no entries were purged.
+/// Why a replica cannot run on its log and its stored state, if it cannot. Without a readable state
+/// it can be built from the log, as long as no entries were purged.
 pub fn damage(
     log: &RecoveredReplica,
     stored: Option<&Result<ReplicaState, String>>,

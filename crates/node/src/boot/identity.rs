@@ -1,5 +1,5 @@
-//! The node's identity, and the log batches that create or join a cluster. They are synced before the node sends its first
-//! message (decision 9).
+//! The node's identity, and the log batches that create or join a cluster. They are synced before
+//! the node sends its first message (decision 9).
 
 use crate::control::ControlState;
 use crate::protocol::request::NodeProfile;
@@ -20,8 +20,8 @@ pub struct Identity {
     pub name: String,
     /// `None` until the node has created or joined a cluster.
     pub cluster: Option<ClusterId>,
-    /// The encoded control state; empty without a cluster. It is updated when the addresses of other nodes change, so that a
-    /// restarted node finds them.
+    /// The encoded control state; empty without a cluster. It is updated when the addresses of
+    /// other nodes change, so that a restarted node finds them.
     pub control: Bytes,
 }
 

@@ -1,7 +1,9 @@
-//! Start-up as a state machine. [`Boot::next_step`] returns the next step, and the caller carries it out and reports the result:
-//! the server with real files and connections, the simulation with simulated ones.
+//! Start-up as a state machine. [`Boot::next_step`] returns the next step, and the caller carries
+//! it out and reports the result: the server with real files and connections, the simulation with
+//! simulated ones.
 //!
-//! Each step follows from the content of the disk. So an interrupted start continues where it ended.
+//! Each step follows from the content of the disk. So an interrupted start continues where it
+//! ended.
 
 pub mod check;
 mod identity;
@@ -23,7 +25,8 @@ use std::collections::BTreeSet;
 /// Settings of the process that starts.
 #[derive(Clone, Debug)]
 pub struct BootOptions {
-    /// The desired name. Without it, the node keeps its recorded name, or gets one that is derived from its id.
+    /// The desired name. Without it, the node keeps its recorded name, or gets one that is derived
+    /// from its id.
     pub name: Option<String>,
     /// Addresses, zone and weight. [`Boot`] sets the name.
     pub profile: NodeProfile,
@@ -53,13 +56,15 @@ pub enum StartKind {
 pub enum BootStep {
     /// Append the batch to the log, sync it and open the log again. Then call [`Boot::log_opened`].
     WriteLog(LogBatch),
-    /// Send the request to members of the cluster until one accepts it. Then call [`Boot::join_accepted`].
+    /// Send the request to members of the cluster until one accepts it. Then call
+    /// [`Boot::join_accepted`].
     Join(JoinRequest),
     /// Call [`Boot::store_opened`] or [`Boot::store_damaged`].
     OpenStore,
     /// As `OpenStore`, but accept damage that does not prevent the use of the store.
     OpenDamagedStore,
-    /// Ask these members whether all groups serve without this node. Then call [`Boot::members_answered`].
+    /// Ask these members whether all groups serve without this node. Then call
+    /// [`Boot::members_answered`].
     AskMembers(NodeId, Box<ControlState>),
     /// Close the store and set its files aside. Then call [`Boot::store_discarded`].
     DiscardStore { damage: String },
@@ -84,19 +89,23 @@ pub enum BootError {
     #[error("the node's identity cannot be read: {0}")]
     Identity(DecodeError),
     #[error(
-        "it has a state store but no raft log: restore the log directory, or start with an empty data directory, --join and --replace"
+        "it has a state store but no raft log: restore the log directory, or start with an empty \
+         data directory, --join and --replace"
     )]
     NoLog,
     #[error(
-        "damage in the Raft log hides which cluster it belongs to: restore the log directory, or start with an empty data directory, --join and --replace"
+        "damage in the Raft log hides which cluster it belongs to: restore the log directory, or \
+         start with an empty data directory, --join and --replace"
     )]
     UnknownCluster,
     #[error(
-        "it belongs to node {recorded}, not to {given}: start it with --name {recorded} or without --name, or use another data directory"
+        "it belongs to node {recorded}, not to {given}: start it with --name {recorded} or \
+         without --name, or use another data directory"
     )]
     OtherName { recorded: String, given: String },
     #[error(
-        "the state store is damaged ({damage}), and no other node has all of its data: restore the data directory or a backup"
+        "the state store is damaged ({damage}), and no other node has all of its data: restore \
+         the data directory or a backup"
     )]
     LastReplicaDamaged { damage: String },
 }
@@ -135,7 +144,8 @@ enum Store {
 }
 
 impl Boot {
-    /// `recovered` is the content of the log. `has_store` says whether a store exists, which is not open yet.
+    /// `recovered` is the content of the log. `has_store` says whether a store exists, which is not
+    /// open yet.
     pub fn new(options: BootOptions, recovered: Recovered, has_store: bool) -> Boot {
         Boot {
             options,
@@ -259,7 +269,8 @@ impl Boot {
         self.has_store() || self.recovered.may_hide_replicas || !self.recovered.replicas.is_empty()
     }
 
-    /// Damage in a young log can hide the record of the cluster. The store of a node with a control replica has it too.
+    /// Damage in a young log can hide the record of the cluster. The store of a node with a control
+    /// replica has it too.
     fn find_cluster(&self, identity: Identity) -> Result<BootStep, BootError> {
         let states = match &self.store {
             Store::Closed { .. } => return Ok(BootStep::OpenStore),
@@ -279,8 +290,9 @@ impl Boot {
         let name = self.options.name.clone().unwrap_or_else(|| recorded.name.clone());
         let identity = Identity { name: name.clone(), ..recorded };
         let profile = NodeProfile { name, ..self.options.profile.clone() };
-        // The identity gets a batch before all others. So the cluster never sees an id that the next start does not know, and damage to
-        // the batch that creates the cluster does not hide the identity.
+        // The identity gets a batch before all others. So the cluster never sees an id that the
+        // next start does not know, and damage to the batch that creates the cluster does not hide
+        // the identity.
         if self.recovered.identity != Some(identity.encode()) {
             return BootStep::WriteLog(new_identity(&identity));
         }
@@ -324,8 +336,8 @@ fn is_in_log(replica: &RecoveredReplica) -> bool {
     !replica.is_lost && !replica.first_state.is_empty()
 }
 
-/// Whether a damaged store may have the last replica of a shard that the log cannot rebuild. `states` is `None` if the store cannot be
-/// opened.
+/// Whether a damaged store may have the last replica of a shard that the log cannot rebuild.
+/// `states` is `None` if the store cannot be opened.
 fn may_have_last_replica(
     identity: &Identity,
     recovered: &Recovered,
@@ -366,7 +378,8 @@ fn may_have_last_replica(
             {
                 false
             }
-            // While a cluster grows, the desired voters include nodes that have no data yet. So the applied voters count.
+            // While a cluster grows, the desired voters include nodes that have no data yet. So the
+            // applied voters count.
             (_, Some(Ok(state))) => !state.membership.is_quorum(|_, node| node != identity.node),
             _ => is_only_here(key.group),
         }

@@ -1,8 +1,10 @@
-//! Whether this node's copy of the control state is the latest, and which copies of other nodes replace it.
+//! Whether this node's copy of the control state is the latest, and which copies of other nodes
+//! replace it.
 //!
-//! The control group's leader answers each report with the epoch of its control state. If that group lost its quorum, a node can
-//! report a recovery. This node follows it only if its own control group stays silent: the other node may have been cut off and
-//! recovered alone (decision 17).
+//! The control group's leader answers each report with the epoch of its control state. If that
+//! group lost its quorum, a node can report a recovery. This node follows it only if its own
+//! control group stays silent: the other node may have been cut off and recovered alone (decision
+//! 17).
 
 use super::recovery::plan::EPOCH_MARGIN;
 use crate::control::{ControlState, PlacementStatus};
@@ -24,7 +26,8 @@ pub(crate) struct ControlCopy {
     confirmed: Option<Instant>,
     /// The node that confirms it, and since when without a break.
     confirmed_by: Option<(NodeId, Instant)>,
-    /// When this node made the last report that the control group's leader has answered, or a quorum last confirmed it as leader.
+    /// When this node made the last report that the control group's leader has answered, or a
+    /// quorum last confirmed it as leader.
     leader_heard: Instant,
     /// Nodes that report a recovery without this node or without its control group.
     claims: BTreeMap<NodeId, Claim>,
@@ -33,7 +36,8 @@ pub(crate) struct ControlCopy {
 #[derive(Clone, Copy, Debug)]
 struct Claim {
     since: Instant,
-    /// The control group's leader has answered since. So the other node was recovered apart from this cluster.
+    /// The control group's leader has answered since. So the other node was recovered apart from
+    /// this cluster.
     is_refuted: bool,
 }
 
@@ -96,7 +100,8 @@ impl ControlCopy {
         }
     }
 
-    /// A quorum knew no later leader of the control group than this node. To lead is no proof: it may have been paused.
+    /// A quorum knew no later leader of the control group than this node. To lead is no proof: it
+    /// may have been paused.
     pub(crate) fn note_quorum(&mut self, at: Instant) {
         self.leader_heard = self.leader_heard.max(at);
     }
@@ -126,7 +131,8 @@ impl ControlCopy {
         None
     }
 
-    /// Whether to follow a node that reports a recovery without this node or without its control group.
+    /// Whether to follow a node that reports a recovery without this node or without its control
+    /// group.
     pub(crate) fn trusts_removal(
         &mut self,
         node: NodeId,
@@ -138,7 +144,8 @@ impl ControlCopy {
         !claim.is_refuted && self.misses_leader(control, cx)
     }
 
-    /// Whether the control group's leader has not answered for so long that there is none, or none for this node.
+    /// Whether the control group's leader has not answered for so long that there is none, or none
+    /// for this node.
     pub(crate) fn misses_leader(&self, control: &ControlGroup, cx: &Context) -> bool {
         // After a pause, there may be answers that are not read yet.
         let is_silent =
@@ -146,7 +153,8 @@ impl ControlCopy {
         is_silent && !control.is_current
     }
 
-    /// Refutes claims if the control group's leader has answered since, and asks again if it stays silent.
+    /// Refutes claims if the control group's leader has answered since, and asks again if it stays
+    /// silent.
     pub(super) fn check_claims(&mut self, control: &ControlGroup, cx: &Context, turn: &mut Turn) {
         let is_missed = self.misses_leader(control, cx);
         for (node, claim) in self.claims.iter_mut().filter(|(_, claim)| !claim.is_refuted) {
@@ -154,7 +162,9 @@ impl ControlCopy {
                 claim.is_refuted = true;
                 let name = cx.control.name_of(*node);
                 let line = format!(
-                    "{name} was recovered apart from this cluster, which has a quorum without it, so there are two histories: stop {name}, save the data that was written there, then delete its data directory and let it join again"
+                    "{name} was recovered apart from this cluster, which has a quorum without it, \
+                     so there are two histories: stop {name}, save the data that was written \
+                     there, then delete its data directory and let it join again"
                 );
                 turn.notify(Notice::error(line).of_peer(name));
             } else if is_missed {
@@ -164,7 +174,8 @@ impl ControlCopy {
     }
 }
 
-/// This cluster may have made more changes since the recovery than the other node, so half the margin counts.
+/// This cluster may have made more changes since the recovery than the other node, so half the
+/// margin counts.
 fn is_after_recovery(epoch: u64, cx: &Context) -> bool {
     epoch >= cx.control.epoch + EPOCH_MARGIN / 2
 }

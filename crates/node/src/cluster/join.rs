@@ -78,7 +78,8 @@ pub(super) fn handle_join(
     let is_secure = cx.control.members().all(|(_, record)| !record.profile.security.accepts_plain);
     if is_secure && join.profile.security.accepts_plain && !cx.control.nodes.contains_key(&join.id)
     {
-        let detail = "all members require TLS: start the node without --insecure, or on loopback with --require-credentials";
+        let detail = "all members require TLS: start the node without --insecure, or on loopback \
+                      with --require-credentials";
         return turn.refuse(waiter.to, FailureReason::Forbidden, detail);
     }
     let named = cx.control.node_by_name(&join.profile.name);

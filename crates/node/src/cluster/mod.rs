@@ -7,7 +7,8 @@
 //! | `join`, `operator` | requests of new nodes and of operators |
 //! | [`recovery`] | groups that lost their quorum permanently |
 //!
-//! Nothing here must survive a restart. The control state and the Raft configurations are enough for a new leader to continue.
+//! Nothing here must survive a restart. The control state and the Raft configurations are enough
+//! for a new leader to continue.
 
 pub(crate) mod control_copy;
 mod join;
@@ -171,7 +172,8 @@ impl Cluster {
         }
     }
 
-    /// The control group's leader has proposed a command at this position of its log. `None`: this node does not lead the group.
+    /// The control group's leader has proposed a command at this position of its log. `None`: this
+    /// node does not lead the group.
     pub(crate) fn handle_proposed(
         &mut self,
         proposer: Proposer,
@@ -209,7 +211,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the requests for the status since which every node has reported or is known not to answer.
+    /// Returns the requests for the status since which every node has reported or is known not to
+    /// answer.
     pub(crate) fn take_status_requests(&mut self, cx: &Context) -> Vec<Waiter> {
         if self.status_requests.is_empty() {
             return Vec::new();

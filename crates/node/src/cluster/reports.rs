@@ -1,4 +1,5 @@
-//! The latest reports of all nodes. The voters of the control group get them, and its leader plans by them.
+//! The latest reports of all nodes. The voters of the control group get them, and its leader plans
+//! by them.
 
 use crate::control::{NodeHealth, Observed};
 use crate::protocol::message::DegradedReason;
@@ -17,7 +18,8 @@ const FRESH_TIME: Duration = Duration::from_millis(1_500);
 pub(crate) struct Reports {
     /// The last report of each node, and when it arrived.
     latest: BTreeMap<NodeId, (Instant, Report)>,
-    /// Groups that no node reports to lead: the last report of their former leader, and when the next one lacked the group.
+    /// Groups that no node reports to lead: the last report of their former leader, and when the
+    /// next one lacked the group.
     led_before: BTreeMap<GroupId, (Instant, GroupReport)>,
     /// Since when a group has replicas that lag.
     lagging_since: BTreeMap<GroupId, Instant>,
@@ -44,7 +46,8 @@ impl Reports {
         }
     }
 
-    /// Records a report, and returns whether the groups that the node leads, or their members, have changed.
+    /// Records a report, and returns whether the groups that the node leads, or their members, have
+    /// changed.
     pub(super) fn add(&mut self, from: NodeId, report: Report, now: Instant) -> bool {
         let led = |report: &Report| {
             report
@@ -163,7 +166,8 @@ impl Reports {
         self.lagging_since.get(&group).map_or(Duration::ZERO, |since| now.saturating_since(*since))
     }
 
-    /// Checks regularly whether this node can judge which others are down. After a pause, or while it is cut off itself, it cannot.
+    /// Checks regularly whether this node can judge which others are down. After a pause, or while
+    /// it is cut off itself, it cannot.
     pub(super) fn watch(&mut self, cx: &Context) {
         let now = cx.now.instant;
         self.led_before.retain(|group, _| !cx.control.is_dropped(*group));

@@ -43,7 +43,8 @@ impl TestCluster {
         self
     }
 
-    /// The control group's leader answers a report of this moment, with an epoch this much later than that here.
+    /// The control group's leader answers a report of this moment, with an epoch this much later
+    /// than that here.
     fn confirm(&mut self, epochs_later: u64) {
         let epoch = self.cx.control.epoch + epochs_later;
         self.cluster.control_copy.handle_epoch(
@@ -98,7 +99,8 @@ fn blames_other_node(effects: &Effects) -> bool {
     effects.notices.iter().any(|notice| notice.line.contains("recovered apart"))
 }
 
-/// The ordinary end of `flotilla cluster remove`: the last confirmation is less than 3 s old when the others refuse this node.
+/// The ordinary end of `flotilla cluster remove`: the last confirmation is less than 3 s old when
+/// the others refuse this node.
 #[test]
 fn removed_node_does_not_blame_others() {
     let mut test = TestCluster::new();
@@ -134,13 +136,15 @@ fn node_is_removed_only_if_its_control_group_is_silent() {
     assert!(!is_removed(true), "node 3 was cut off and recovered alone");
 }
 
-/// Node 3 was cut off and recovered alone. Later this node restarts, and node 3 is the first to answer.
+/// Node 3 was cut off and recovered alone. Later this node restarts, and node 3 is the first to
+/// answer.
 #[test]
 fn restarted_node_waits_for_its_control_group_before_it_believes_its_removal() {
     assert!(!TestCluster::new().at(1).is_removed());
 }
 
-/// Node 3 was cut off and recovered alone, and reports this node's removal every second. Meanwhile the control state changes here.
+/// Node 3 was cut off and recovered alone, and reports this node's removal every second. Meanwhile
+/// the control state changes here.
 #[test]
 fn node_with_older_control_state_was_not_removed() {
     let mut test = TestCluster::new();
@@ -149,7 +153,8 @@ fn node_with_older_control_state_was_not_removed() {
     assert!(!test.is_removed(), "the control group has just answered");
 }
 
-/// The control group lost its quorum a second ago and was recovered on node 3, which sends its control state once, and answers reports.
+/// The control group lost its quorum a second ago and was recovered on node 3, which sends its
+/// control state once, and answers reports.
 #[test]
 fn recovery_is_followed_once_the_control_group_stays_silent() {
     let mut test = TestCluster::new();
@@ -209,7 +214,8 @@ fn node_that_had_no_time_to_report_is_not_removed_by_force() {
     assert_eq!(has_waited, [false, true]);
 }
 
-/// Each removal is safe without the other. The first is not committed in time, so its client does not know the result.
+/// Each removal is safe without the other. The first is not committed in time, so its client does
+/// not know the result.
 #[test]
 fn removals_are_decided_one_at_a_time() {
     let mut test = TestCluster::new();

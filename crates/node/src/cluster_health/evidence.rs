@@ -1,4 +1,5 @@
-//! What a node knows of the cluster, from its connections, its replicas and the reports of other nodes.
+//! What a node knows of the cluster, from its connections, its replicas and the reports of other
+//! nodes.
 
 use super::{JOIN_TIME, SUSPECT_TIME};
 use crate::protocol::message::DegradedReason;
@@ -33,7 +34,8 @@ pub struct NodeEvidence {
     pub takes_replicas: bool,
     /// Whether it has replicas of shards.
     pub has_replicas: bool,
-    /// The other members that it knows, and for how long it has not reached them; `None`: it reaches them.
+    /// The other members that it knows, and for how long it has not reached them; `None`: it
+    /// reaches them.
     pub links: BTreeMap<NodeId, Option<Duration>>,
 }
 

@@ -1,9 +1,11 @@
-//! The health of the cluster: how many nodes it can lose at this moment, what is wrong, and the next step.
+//! The health of the cluster: how many nodes it can lose at this moment, what is wrong, and the
+//! next step.
 //!
-//! [`assess`] is a pure function of the [`Evidence`]. The HTTP API, the command line, the dashboard and the metrics all show its result.
+//! [`assess`] is a pure function of the [`Evidence`]. The HTTP API, the command line, the dashboard
+//! and the metrics all show its result.
 //!
-//! What is not known counts as failed, so [`Health::can_lose_nodes`] is never too large. Elections and configuration changes
-//! take less than [`TRANSITION_TIME`] and are not reported as problems.
+//! What is not known counts as failed, so [`Health::can_lose_nodes`] is never too large. Elections
+//! and configuration changes take less than [`TRANSITION_TIME`] and are not reported as problems.
 
 mod evidence;
 mod tolerance;
@@ -21,7 +23,8 @@ use std::fmt;
 use std::time::Duration;
 use tolerance::tolerated_losses;
 
-/// Shards without a leader, replicas that lag and links that are broken for less than this are no problem yet.
+/// Shards without a leader, replicas that lag and links that are broken for less than this are no
+/// problem yet.
 pub(crate) const TRANSITION_TIME: Duration = Duration::from_secs(2);
 /// A node that is unreachable for longer is down, not suspect.
 pub(crate) const SUSPECT_TIME: Duration = Duration::from_secs(3);
@@ -166,7 +169,8 @@ pub fn assess(evidence: &Evidence) -> Health {
     if control_is_down {
         let name = evidence.name(evidence.seen_by);
         problems.push(format!(
-            "the control group has no leader that {name} reaches: nodes cannot join and replicas do not move; start the nodes that are down"
+            "the control group has no leader that {name} reaches: nodes cannot join and replicas \
+             do not move; start the nodes that are down"
         ));
     }
     let level = match (
@@ -198,7 +202,8 @@ impl Shards {
     ) -> Option<(usize, usize)> {
         let nodes = evidence.nodes.values().filter(|node| node.takes_replicas).count();
         let desired = evidence.replicas_desired.min(nodes).max(1);
-        // An even number of voters survives no more failures than one less: the last replica is a learner.
+        // An even number of voters survives no more failures than one less: the last replica is a
+        // learner.
         let voters_desired = if desired.is_multiple_of(2) { desired - 1 } else { desired };
         let is_settled = |replica: ReplicaId| {
             !state.lagging.contains(&replica) || state.lagging_for < TRANSITION_TIME
@@ -230,7 +235,8 @@ impl Shards {
         if !self.down.is_empty() {
             let verb = if self.down.len() == 1 { "does" } else { "do" };
             problems.push(format!(
-                "{} ({}) {verb} not serve requests without a leader: start the nodes that are down; if they are lost, see `flotilla cluster recover`",
+                "{} ({}) {verb} not serve requests without a leader: start the nodes that are \
+                 down; if they are lost, see `flotilla cluster recover`",
                 shards_in_words(self.down.len()),
                 names(&self.down)
             ));
@@ -245,12 +251,15 @@ impl Shards {
         }
         if self.restoring > 0 {
             problems.push(
-                "clients get 503 until the restore is complete: wait, or run `flotilla restore` again if it was interrupted".to_owned(),
+                "clients get 503 until the restore is complete: wait, or run `flotilla restore` \
+                 again if it was interrupted"
+                    .to_owned(),
             );
         }
         if !self.undecided.is_empty() {
             problems.push(format!(
-                "the replicas of {} differ and no majority agrees, so writes are refused: restore a backup, or the replica that you trust",
+                "the replicas of {} differ and no majority agrees, so writes are refused: restore \
+                 a backup, or the replica that you trust",
                 names(&self.undecided)
             ));
         }
@@ -281,7 +290,8 @@ impl Shards {
     }
 }
 
-/// Nodes that are unreachable or degraded. A lost node can only be removed if all shards continue without it.
+/// Nodes that are unreachable or degraded. A lost node can only be removed if all shards continue
+/// without it.
 fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
     let mut problems = Vec::new();
     let mut nodes: Vec<(&NodeId, &NodeEvidence)> = evidence.nodes.iter().collect();
@@ -308,7 +318,8 @@ fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
             Some(time) => {
                 let removal = if can_remove {
                     format!(
-                        ", or remove it with `flotilla cluster remove {name} --force` if it is lost"
+                        ", or remove it with `flotilla cluster remove {name} --force` if it is \
+                         lost"
                     )
                 } else {
                     String::new()
@@ -325,7 +336,8 @@ fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
                 let next = match evidence.nodes.len() {
                     1 => "restore a backup into a new cluster",
                     _ => {
-                        "restart it when all shards serve without it, so that it copies its data from the other nodes"
+                        "restart it when all shards serve without it, so that it copies its data \
+                         from the other nodes"
                     }
                 };
                 problems.push(format!("{name} {}: {next}", damage.in_words()));
@@ -343,8 +355,14 @@ fn size_problem(evidence: &Evidence) -> Option<String> {
     let nodes = evidence.nodes.values().filter(|node| node.takes_replicas).count();
     let missing = evidence.replicas_desired.saturating_sub(nodes);
     (evidence.has_shrunk && missing > 0).then(|| {
-        let (replicas, more) = (evidence.replicas_desired, if missing == 1 { "one more".to_owned() } else { format!("{missing} more") });
-        format!("each shard needs {replicas} nodes, and the cluster has {nodes}: start {more} with --join")
+        let (replicas, more) = (
+            evidence.replicas_desired,
+            if missing == 1 { "one more".to_owned() } else { format!("{missing} more") },
+        );
+        format!(
+            "each shard needs {replicas} nodes, and the cluster has {nodes}: start {more} with \
+             --join"
+        )
     })
 }
 
@@ -381,7 +399,8 @@ fn link_problem(pairs: &[[String; 2]]) -> Option<String> {
     };
     (!pairs.is_empty()).then(|| {
         format!(
-            "{}{more} cannot reach each other: check the firewall, and that --advertise-peer of both is an address that all nodes reach",
+            "{}{more} cannot reach each other: check the firewall, and that --advertise-peer of \
+             both is an address that all nodes reach",
             shown.join(", ")
         )
     })

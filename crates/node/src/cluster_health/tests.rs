@@ -1,4 +1,5 @@
-//! Verdicts on small clusters, and a comparison with a model that removes nodes in every possible way.
+//! Verdicts on small clusters, and a comparison with a model that removes nodes in every possible
+//! way.
 
 use super::*;
 use crate::protocol::message::DegradedReason;
@@ -279,8 +280,8 @@ fn node_that_leaves_or_cannot_write_does_not_count() {
     assert_eq!(names(&[ShardId(0).group(), ShardId(7).group()]), "s0, s7");
 }
 
-/// The largest number of nodes such that, whichever are removed, each group has a voter that reaches majorities of voters with the
-/// data, itself included.
+/// The largest number of nodes such that, whichever are removed, each group has a voter that
+/// reaches majorities of voters with the data, itself included.
 fn model(evidence: &Evidence) -> usize {
     let ids: Vec<NodeId> = evidence.nodes.keys().copied().collect();
     let serves_without = |removed: &BTreeSet<NodeId>| {

@@ -3,11 +3,12 @@
 use flotilla_types::{Membership, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
-/// Of more nodes with voters only these are counted on. Groups have at most five voters, so a joint configuration has ten.
+/// Of more nodes with voters only these are counted on. Groups have at most five voters, so a joint
+/// configuration has ten.
 const NODES_MAX: usize = 10;
 
-/// The largest number such that the group still has a leader and a quorum after the loss of any that many nodes, but at most
-/// `losses_max`. `None`: it has no quorum now.
+/// The largest number such that the group still has a leader and a quorum after the loss of any
+/// that many nodes, but at most `losses_max`. `None`: it has no quorum now.
 ///
 /// A voter counts if it is available, and if the leader reaches it.
 pub(super) fn tolerated_losses(

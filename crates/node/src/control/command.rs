@@ -44,7 +44,8 @@ pub enum ControlCommand {
         node: NodeId,
         removal: Removal,
     },
-    /// Sets the desired members of a group. Nodes that already have a replica keep it, the others get new replica ids.
+    /// Sets the desired members of a group. Nodes that already have a replica keep it, the others
+    /// get new replica ids.
     SetGroup {
         group: GroupId,
         /// Refused if the epoch of the group's record is a different one.
@@ -90,12 +91,14 @@ pub enum ControlCommand {
         name: String,
         user: Option<User>,
     },
-    /// Adds the cluster's certificate authority if it has none, or the successor if it has one without a successor.
+    /// Adds the cluster's certificate authority if it has none, or the successor if it has one
+    /// without a successor.
     AddAuthority {
         authority: Authority,
         is_successor: bool,
     },
-    /// Replaces the certificate authority by its successor. The join tokens become invalid, because they name the authority.
+    /// Replaces the certificate authority by its successor. The join tokens become invalid, because
+    /// they name the authority.
     RetireAuthority,
     AddJoinToken {
         token: JoinToken,

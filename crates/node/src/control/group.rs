@@ -36,7 +36,8 @@ pub struct GroupRecovery {
 pub enum PlacementStatus {
     /// It should exist, in this role.
     Desired(Role),
-    /// It will be removed, but may still be needed for a quorum. It keeps running and keeps its data.
+    /// It will be removed, but may still be needed for a quorum. It keeps running and keeps its
+    /// data.
     Leaving,
     /// It must never vote again, and its rows may be deleted.
     Removed,

@@ -1,4 +1,5 @@
-//! The replicas on one node, and the encoding for other nodes (docs/formats.md, "Derived encodings"). A recovery is planned by them.
+//! The replicas on one node, and the encoding for other nodes (docs/formats.md, "Derived
+//! encodings"). A recovery is planned by them.
 
 use super::ControlState;
 use borsh::{BorshDeserialize, BorshSerialize};

@@ -39,7 +39,8 @@ pub struct MigrationRecord {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Stage {
-    /// The shards wait until the nodes know the migration, so that a recovery of the control group cannot lose it.
+    /// The shards wait until the nodes know the migration, so that a recovery of the control group
+    /// cannot lose it.
     Planned,
     Copying,
     /// The slots are assigned to the target. The source deletes their rows.

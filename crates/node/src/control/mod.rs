@@ -1,8 +1,8 @@
 //! The control group: its state machine, and pure functions that plan changes.
 //!
-//! The control group stores the desired members of each group. The Raft configuration of a group has the actual members.
-//! The planner of the control leader changes the desired members, and the leader of each group changes the actual ones
-//! step by step ([`next_step`]).
+//! The control group stores the desired members of each group. The Raft configuration of a group
+//! has the actual members. The planner of the control leader changes the desired members, and the
+//! leader of each group changes the actual ones step by step ([`next_step`]).
 
 mod command;
 mod group;

@@ -1,4 +1,5 @@
-//! The moves in progress, for the status document. They follow from the control state and the latest reports.
+//! The moves in progress, for the status document. They follow from the control state and the
+//! latest reports.
 
 use super::group::GroupRecord;
 use super::planner::{Observed, joining};

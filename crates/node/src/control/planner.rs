@@ -1,23 +1,26 @@
 //! Chooses the commands that the control leader proposes, about once per second.
 //!
-//! The planner is a pure function of the control state and the latest reports. A new leader continues where the old one
-//! stopped.
+//! The planner is a pure function of the control state and the latest reports. A new leader
+//! continues where the old one stopped.
 //!
 //! 1. Confirm the removal of replicas that are no longer in the Raft configuration of their group.
-//! 2. Change the desired members of groups that differ from `placement::assign`, a few at a time. A group is in motion
-//!    until its leader reports the desired members. Then it can change again.
+//! 2. Change the desired members of groups that differ from `placement::assign`, a few at a time. A
+//!    group is in motion until its leader reports the desired members. Then it can change again.
 //! 3. If no group is in motion, spread the leaders evenly.
 //! 4. Remove leaving nodes without replicas.
 //!
-//! **The number of voters is always odd.** An even voter raises the quorum but not the number of failures that a group
-//! survives. So with two nodes, the second one has a learner. The control group has 1, 3 or 5 voters, whatever the
-//! desired number of replicas of a shard: it must survive more failures than any shard, and has few writes.
+//! **The number of voters is always odd.** An even voter raises the quorum but not the number of
+//! failures that a group survives. So with two nodes, the second one has a learner. The control
+//! group has 1, 3 or 5 voters, whatever the desired number of replicas of a shard: it must survive
+//! more failures than any shard, and has few writes.
 //!
-//! **Nodes that are down** get no new replicas, and groups with such a node do not move for balance. After
-//! [`PlanLimits::replace_after`], other nodes replace their replicas. A move to a node that is down, or from a damaged
-//! leader, waits. It does not count towards the limits, so that it does not block others.
+//! **Nodes that are down** get no new replicas, and groups with such a node do not move for
+//! balance. After [`PlanLimits::replace_after`], other nodes replace their replicas. A move to a
+//! node that is down, or from a damaged leader, waits. It does not count towards the limits, so
+//! that it does not block others.
 //!
-//! **Full nodes** get no new replicas either. Repairs and moves in progress use another node, if there is one.
+//! **Full nodes** get no new replicas either. Repairs and moves in progress use another node, if
+//! there is one.
 
 use super::command::ControlCommand;
 use super::group::GroupRecord;
@@ -36,8 +39,8 @@ use std::time::Duration;
 pub struct Observed {
     /// Missing nodes count as down.
     pub nodes: BTreeMap<NodeId, NodeHealth>,
-    /// The latest report of each group's leader. The caller drops old reports, so that a group without a leader does not
-    /// block others.
+    /// The latest report of each group's leader. The caller drops old reports, so that a group
+    /// without a leader does not block others.
     pub groups: BTreeMap<GroupId, GroupReport>,
     pub damaged: BTreeSet<ReplicaKey>,
     /// Free disk space, if the node knows it.
@@ -82,7 +85,8 @@ pub struct PlanLimits {
     pub commands_max: usize,
     /// Replicas on a node that is down for this long are replaced; `None`: never.
     pub replace_after: Option<Duration>,
-    /// Whether shards split for new nodes. That comes before moves for balance, and saves most of them.
+    /// Whether shards split for new nodes. That comes before moves for balance, and saves most of
+    /// them.
     pub splits_first: bool,
 }
 
@@ -122,7 +126,8 @@ pub struct Change {
     pub gains: Vec<NodeId>,
     /// The nodes that lose theirs.
     pub loses: Vec<NodeId>,
-    /// Whether the group would survive fewer failures than now. Such a change needs the operator's consent.
+    /// Whether the group would survive fewer failures than now. Such a change needs the operator's
+    /// consent.
     pub weakens: bool,
 }
 
@@ -229,8 +234,8 @@ impl<'a> Planner<'a> {
             .collect()
     }
 
-    /// Uses only reports of leaders that know the current record and have no change in progress. Other leaders might
-    /// still add the replica.
+    /// Uses only reports of leaders that know the current record and have no change in progress.
+    /// Other leaders might still add the replica.
     fn confirm_left(&self) -> Vec<ControlCommand> {
         let mut commands = Vec::new();
         for (group, record) in self
@@ -345,7 +350,8 @@ impl<'a> Planner<'a> {
         let has_replicas = |node: NodeId| {
             self.state.groups.values().any(|record| record.desired_on(node).is_some())
         };
-        // A node that went down before it got replicas does not count, so that the others are balanced.
+        // A node that went down before it got replicas does not count, so that the others are
+        // balanced.
         let takes_part = |node: NodeId| {
             self.is_active(node) && (self.observed.is_up(node) || has_replicas(node))
         };
@@ -440,8 +446,8 @@ impl<'a> Planner<'a> {
         joiners.filter(|node| self.observed.full.contains(node)).collect()
     }
 
-    /// Whether the move in progress can never end, because one of its nodes was removed or abandoned. Then the group may
-    /// change before it is settled.
+    /// Whether the move in progress can never end, because one of its nodes was removed or
+    /// abandoned. Then the group may change before it is settled.
     fn is_stuck(&self, record: &GroupRecord) -> bool {
         let removed = |node: NodeId| {
             self.state.nodes.get(&node).is_none_or(|r| r.state == NodeState::Removed)
@@ -449,7 +455,8 @@ impl<'a> Planner<'a> {
         record.desired().any(|m| removed(m.node) || self.is_abandoned(m.node))
     }
 
-    /// Whether replicas are missing or must leave their node. Other changes only improve the balance.
+    /// Whether replicas are missing or must leave their node. Other changes only improve the
+    /// balance.
     fn is_urgent(&self, record: &GroupRecord, replicas: usize) -> bool {
         record.desired().count() < replicas || record.desired().any(|m| !self.is_active(m.node))
     }
@@ -473,7 +480,8 @@ impl<'a> Planner<'a> {
         joining_up && members_up && (!self.weakens(record, voters.len()) || self.may_weaken(record))
     }
 
-    /// Whether the group would survive fewer failures than now, or would commit writes on one node instead of two.
+    /// Whether the group would survive fewer failures than now, or would commit writes on one node
+    /// instead of two.
     fn weakens(&self, record: &GroupRecord, voters_next: usize) -> bool {
         let quorum = record.voters.len() / 2 + 1;
         let left = record.voters.iter().filter(|m| self.is_active(m.node)).count();
@@ -489,7 +497,8 @@ impl<'a> Planner<'a> {
         record.desired().any(|m| accepts(m.node))
     }
 
-    /// The load of each shard; `None` if a leader has not moved yet, a load is unknown, or the total is low.
+    /// The load of each shard; `None` if a leader has not moved yet, a load is unknown, or the
+    /// total is low.
     fn loads(&self, shards: &BTreeMap<GroupId, Electorate>) -> Option<BTreeMap<GroupId, u64>> {
         let of = |(group, electorate): (&GroupId, &Electorate)| {
             let report = self
@@ -506,7 +515,8 @@ impl<'a> Planner<'a> {
     }
 
     fn lead(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
-        // A node that is down cannot lead. If it were preferred, its groups would have arbitrary leaders.
+        // A node that is down cannot lead. If it were preferred, its groups would have arbitrary
+        // leaders.
         let may_lead = |node: NodeId| self.is_active(node) && self.observed.is_up(node);
         let nodes: BTreeMap<NodeId, u32> = self
             .state
@@ -527,15 +537,16 @@ impl<'a> Planner<'a> {
             };
             Electorate { voters, present: record.preferred_leader }
         };
-        // Groups whose preferred leader is down return to it later. Apply the assignment completely: the next plan would
-        // undo half of an exchange.
+        // Groups whose preferred leader is down return to it later. Apply the assignment
+        // completely: the next plan would undo half of an exchange.
         let waits = |record: &GroupRecord| {
             record.preferred_leader.is_some_and(|n| self.is_active(n) && !self.observed.is_up(n))
         };
         let open = |(group, record): &(&GroupId, &GroupRecord)| {
             self.settled.contains(group) && !untouched.contains(group) && !waits(record)
         };
-        // The control group and shards without slots are assigned separately, because they cause almost no load.
+        // The control group and shards without slots are assigned separately, because they cause
+        // almost no load.
         let in_use = self.state.layout.groups_in_use();
         let (control, shards): (BTreeMap<_, _>, BTreeMap<_, _>) = self
             .state

@@ -1,11 +1,12 @@
 //! Chooses the next membership change of one group.
 //!
-//! New members join as learners, one at a time, and receive a snapshot. After all new voters have caught up, one change
-//! sets the desired members. If it has several steps, it uses a joint configuration. The next step depends only on the
-//! desired and the applied configuration, so a new leader continues where the last one stopped.
+//! New members join as learners, one at a time, and receive a snapshot. After all new voters have
+//! caught up, one change sets the desired members. If it has several steps, it uses a joint
+//! configuration. The next step depends only on the desired and the applied configuration, so a new
+//! leader continues where the last one stopped.
 //!
-//! A group never survives fewer failures during a move: a voter leaves in the same change that adds its successor, and
-//! only if a majority of the new voters has caught up.
+//! A group never survives fewer failures during a move: a voter leaves in the same change that adds
+//! its successor, and only if a majority of the new voters has caught up.
 
 use super::group::GroupRecord;
 use flotilla_types::{Member, MemberStep, Membership, MembershipChange, NodeId, ReplicaId, Role};
@@ -15,15 +16,16 @@ use std::collections::BTreeMap;
 pub enum Step {
     Propose(MembershipChange),
     LeaveJoint,
-    /// The leader will be removed, or another voter is preferred. The step repeats if the transfer fails, so the caller
-    /// must limit its attempts.
+    /// The leader will be removed, or another voter is preferred. The step repeats if the transfer
+    /// fails, so the caller must limit its attempts.
     TransferLeadership(ReplicaId),
 }
 
 /// The next step of the group's leader.
 /// - `leader`: the leader's replica;
 /// - `actual`: the applied configuration;
-/// - `caught_up`: whether a member has so much of the log that it can vote without delaying commits;
+/// - `caught_up`: whether a member has so much of the log that it can vote without delaying
+///   commits;
 /// - `can_lead`: whether a node is healthy enough to lead;
 /// - `change_pending`: whether a membership change is proposed but not yet applied.
 pub fn next_step(
@@ -83,7 +85,8 @@ pub fn next_step(
             return Some(Step::TransferLeadership(successor));
         }
         if steps.len() == 1 {
-            // A single step uses no joint configuration, in which the leader could transfer its leadership.
+            // A single step uses no joint configuration, in which the leader could transfer its
+            // leadership.
             return None;
         }
     }

@@ -1,8 +1,8 @@
 //! The command that restarts groups after a lost quorum (record 0017).
 //!
-//! It removes the failed nodes and chooses one replica of each affected group, which continues under a new id. If the
-//! control group lost its quorum too, the command is applied in the store batch that makes its last replica the only
-//! voter.
+//! It removes the failed nodes and chooses one replica of each affected group, which continues
+//! under a new id. If the control group lost its quorum too, the command is applied in the store
+//! batch that makes its last replica the only voter.
 
 use super::command::{ControlAnswer, Refusal};
 use super::group::{GroupRecord, GroupRecovery};
@@ -20,8 +20,8 @@ pub struct Recovery {
     pub removed: Vec<NodeId>,
     /// The groups that lost their quorum.
     pub groups: Vec<RecoveredGroup>,
-    /// Existing replicas of all other groups. If the control state lost its latest commands, it may not contain them and
-    /// would treat them as removed.
+    /// Existing replicas of all other groups. If the control state lost its latest commands, it may
+    /// not contain them and would treat them as removed.
     pub known: Vec<(GroupId, Member)>,
     /// The new epoch is higher than this.
     pub epoch_floor: u64,
@@ -47,7 +47,8 @@ impl ControlState {
         recovery: &Recovery,
         rows: &mut Vec<RowKey>,
     ) -> Result<ControlAnswer, Refusal> {
-        // The last entries of a recovered control group may have dropped shards that the plan still has.
+        // The last entries of a recovered control group may have dropped shards that the plan still
+        // has.
         let mut recovery = recovery.clone();
         recovery.known.retain(|(group, _)| !self.is_dropped(*group));
         recovery.groups.retain(|recovered| !self.is_dropped(recovered.group));

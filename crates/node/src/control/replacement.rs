@@ -15,9 +15,10 @@ pub fn replace_damaged(control: &ControlState, observed: &Observed) -> Vec<Contr
         .collect()
 }
 
-/// Whether a damaged replica can be replaced: its group continues with voters that have the data. These are applied voters on
-/// nodes that are up, neither lagging nor damaged nor replaced themselves. They must be a quorum of the applied configuration. If the
-/// damaged replica is a voter or can become one soon, they must also be a quorum of the desired voters.
+/// Whether a damaged replica can be replaced: its group continues with voters that have the data.
+/// These are applied voters on nodes that are up, neither lagging nor damaged nor replaced
+/// themselves. They must be a quorum of the applied configuration. If the damaged replica is a
+/// voter or can become one soon, they must also be a quorum of the desired voters.
 fn is_replaceable(key: ReplicaKey, control: &ControlState, observed: &Observed) -> bool {
     let Some((record, report)) =
         control.groups.get(&key.group).zip(observed.groups.get(&key.group))
@@ -56,7 +57,8 @@ mod tests {
         nodes.iter().map(|node| Member { replica: ReplicaId(*node), node: NodeId(*node) }).collect()
     }
 
-    /// Whether the replica on node 1 can be replaced. Node 2 leads the group, voters on nodes 1 to 3 are desired.
+    /// Whether the replica on node 1 can be replaced. Node 2 leads the group, voters on nodes 1 to
+    /// 3 are desired.
     fn replaceable(applied: Membership, up: &[u64], damaged: &[u64], replaced: &[u64]) -> bool {
         replaceable_of(1, 2, applied, up, damaged, replaced)
     }

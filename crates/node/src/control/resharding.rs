@@ -1,4 +1,5 @@
-//! Decides when shards split and merge (docs/sharding.md), and takes migrations from one stage to the next.
+//! Decides when shards split and merge (docs/sharding.md), and takes migrations from one stage to
+//! the next.
 
 use super::command::ControlCommand;
 use super::group::GroupRecord;
@@ -21,11 +22,13 @@ const SHARDS_PER_NODE_MIN: u32 = 2;
 const FULL_SHARDS_PER_NODE: u64 = 500;
 /// Migrations of smaller shards need not take turns.
 const SMALL_BYTES: u64 = 1 << 20;
-/// A copy cannot be canceled, so it must fit: in the log and in the store, above the space at which a node refuses puts.
+/// A copy cannot be canceled, so it must fit: in the log and in the store, above the space at which
+/// a node refuses puts.
 const SPACE_FACTOR: u64 = 2;
 const RESERVE_BYTES: u64 = 256 << 20;
 const MIGRATIONS_MAX: usize = 64;
-/// Planning a migration visits all shards, on the event loop. So with many shards, a plan starts only a few.
+/// Planning a migration visits all shards, on the event loop. So with many shards, a plan starts
+/// only a few.
 const VISITS_MAX: usize = 4096;
 /// How long a node must be too busy before a shard splits.
 const BUSY_TIME: Duration = Duration::from_secs(60);
@@ -39,7 +42,8 @@ pub struct ShardRules {
     pub bytes_max: u64,
     /// With more shards per node, small ones merge.
     pub per_node_max: u32,
-    /// How long two shards must be small before they merge, and how long the empty one stays for watches.
+    /// How long two shards must be small before they merge, and how long the empty one stays for
+    /// watches.
     pub merge_delay: Duration,
 }
 
@@ -266,7 +270,8 @@ impl<'a> Resharding<'a> {
             .min(SLOT_COUNT)
     }
 
-    /// How many shards these slots should be. The number of all shards doubles, so that they stay equally wide.
+    /// How many shards these slots should be. The number of all shards doubles, so that they stay
+    /// equally wide.
     fn shards_for(&self, slots: Slots) -> u32 {
         let shards = self.state.shards_min
             * self.shards_needed().div_ceil(self.state.shards_min).next_power_of_two();
@@ -321,7 +326,8 @@ impl<'a> Resharding<'a> {
         rules.bytes_max.max(bytes.into_values().max().unwrap_or(0) / FULL_SHARDS_PER_NODE)
     }
 
-    /// The mean load of the nodes that lead shards, and the busiest one if it has too much for its weight.
+    /// The mean load of the nodes that lead shards, and the busiest one if it has too much for its
+    /// weight.
     fn loads(&self) -> (u64, Option<NodeId>) {
         let mut loads = BTreeMap::<NodeId, u64>::new();
         for report in self.slots.iter().filter_map(|(shard, _)| self.report(shard)) {
@@ -513,22 +519,24 @@ impl<'a> Resharding<'a> {
         let ((of_a, report_a), (of_b, report_b)) = (self.check_ready(a)?, self.check_ready(b)?);
         if !of_a.adjoins(of_b) {
             return Err(format!(
-                "only neighbors can merge, but shard {} has the slots {of_a}, and shard {} has {of_b}",
+                "only neighbors can merge, but shard {} has the slots {of_a}, and shard {} has \
+                 {of_b}",
                 a.0, b.0
             ));
         }
         if self.slots.shard_count() <= self.shards_needed() || self.shards_for(of_a.with(of_b)) > 1
         {
             return Err(format!(
-                "the result would be split again: the nodes, --shards or `cluster split --total` require {} similar shards",
+                "the result would be split again: the nodes, --shards or `cluster split --total` \
+                 require {} similar shards",
                 self.shards_needed()
             ));
         }
         let gap_ms = report_a.slots.clock_ahead_ms.abs_diff(report_b.slots.clock_ahead_ms);
         if gap_ms > CLOCK_GAP_MS_MAX {
             return Err(format!(
-                "the clocks of the shards differ by {} s, so keys would expire early: \
-                 run `flotilla doctor`",
+                "the clocks of the shards differ by {} s, so keys would expire early: run \
+                 `flotilla doctor`",
                 gap_ms / 1_000
             ));
         }

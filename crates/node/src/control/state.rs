@@ -1,11 +1,12 @@
 //! The state machine of the control group.
 //!
-//! It stores the desired members of each group. A replica that is no longer desired is listed as `leaving` until the
-//! leader of its group reports a configuration without it. Only then is it [`PlacementStatus::Removed`], and its node may delete
-//! the rows. If a leaving replica becomes desired again, it keeps its id.
+//! It stores the desired members of each group. A replica that is no longer desired is listed as
+//! `leaving` until the leader of its group reports a configuration without it. Only then is it
+//! [`PlacementStatus::Removed`], and its node may delete the rows. If a leaving replica becomes
+//! desired again, it keeps its id.
 //!
-//! Nodes report their health, leaders and progress to the control leader (`protocol/report.rs`). These facts change too
-//! often to be replicated.
+//! Nodes report their health, leaders and progress to the control leader (`protocol/report.rs`).
+//! These facts change too often to be replicated.
 
 use super::command::{ControlAnswer, ControlCommand, Refusal};
 use super::group::{GroupRecord, GroupRecovery, PlacementStatus};
@@ -49,7 +50,8 @@ pub struct ControlState {
     pub groups: BTreeMap<GroupId, GroupRecord>,
     pub next_replica: u64,
     pub users: BTreeMap<String, User>,
-    /// The first one issues the certificates of the nodes. During a rotation, the second one is its successor.
+    /// The first one issues the certificates of the nodes. During a rotation, the second one is its
+    /// successor.
     pub authorities: Vec<Authority>,
     /// The oldest first.
     pub join_tokens: Vec<JoinToken>,
@@ -116,8 +118,8 @@ pub struct Applied {
 }
 
 impl ControlState {
-    /// The first state of a cluster: one node with the only voter of every group. Replica ids start at 1, in the order
-    /// of the groups.
+    /// The first state of a cluster: one node with the only voter of every group. Replica ids start
+    /// at 1, in the order of the groups.
     pub fn genesis(
         cluster: ClusterId,
         node: NodeId,
@@ -164,7 +166,8 @@ impl ControlState {
         }
     }
 
-    /// Applies a committed command. A refusal is an ordinary result: all replicas come to the same one.
+    /// Applies a committed command. A refusal is an ordinary result: all replicas come to the same
+    /// one.
     pub fn apply(&mut self, command: &ControlCommand) -> Applied {
         let mut rows = Vec::new();
         let result = match command {
@@ -541,7 +544,8 @@ impl ControlState {
         self.nodes.get(&node)
     }
 
-    /// The nodes that may lead the control group. A leaving voter can lead until the new voters have caught up.
+    /// The nodes that may lead the control group. A leaving voter can lead until the new voters
+    /// have caught up.
     pub fn planners(&self) -> BTreeSet<NodeId> {
         let record = self.groups.get(&GroupId::CONTROL);
         record
@@ -587,7 +591,8 @@ impl ControlState {
         self.groups.get(&group)?.recovery
     }
 
-    /// The desired and leaving replicas of a node, in the order of their groups. Iterates over all groups.
+    /// The desired and leaving replicas of a node, in the order of their groups. Iterates over all
+    /// groups.
     pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = (ReplicaKey, PlacementStatus)> {
         self.groups.iter().flat_map(move |(group, record)| {
             let here = record.all().filter(move |m| m.node == node);

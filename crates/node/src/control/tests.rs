@@ -138,7 +138,8 @@ fn full_node_does_not_block_moves_to_others() {
     );
 }
 
-/// Plans for a shard with these voters, which moves to `desired`. Node 4 is full, and node 3 is draining if `drains`.
+/// Plans for a shard with these voters, which moves to `desired`. Node 4 is full, and node 3 is
+/// draining if `drains`.
 fn plan_beside_full_node(nodes: u64, desired: &[u64], drains: bool) -> Option<Vec<u64>> {
     let mut state = ControlState::genesis(ClusterId(1), NodeId(1), profile("n1"), 1, 3);
     for node in 2..=nodes {
@@ -206,8 +207,9 @@ fn recovery_stays_on_a_full_node() {
     );
 }
 
-/// Grows a cluster from one node, whose replicas of the first `damaged` shards cannot send snapshots. Returns the number of
-/// groups with all replicas, and the number of shards that the first node should lead.
+/// Grows a cluster from one node, whose replicas of the first `damaged` shards cannot send
+/// snapshots. Returns the number of groups with all replicas, and the number of shards that the
+/// first node should lead.
 fn grow(nodes: u64, damaged: u32) -> (usize, usize) {
     let mut state = ControlState::genesis(ClusterId(1), NodeId(1), profile("n1"), 63, 3);
     for node in 2..=nodes {
@@ -476,7 +478,8 @@ fn some_command() -> impl Strategy<Value = ControlCommand> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(256) })]
 
-    /// Checks for all commands: the changed rows are complete, replica ids are unique, and removed replicas never return.
+    /// Checks for all commands: the changed rows are complete, replica ids are unique, and removed
+    /// replicas never return.
     #[test]
     fn commands_keep_invariants(mut commands in prop::collection::vec(some_command(), 0..60)) {
         let mut state = new_cluster();

@@ -1,10 +1,11 @@
 //! Raises the format level of the cluster after an upgrade.
 //!
-//! 1. All nodes run a release that supports a higher level. The control leader schedules the upgrade for a day later. Until then, each
-//!    node can return to the earlier release.
-//! 2. At that time, each node marks its data directory with the new level, and reports it. The earlier release refuses to start there.
-//! 3. After all nodes have done so, the control leader raises the level. Only now do nodes write and send new formats, so no earlier
-//!    release ever reads them.
+//! 1. All nodes run a release that supports a higher level. The control leader schedules the
+//!    upgrade for a day later. Until then, each node can return to the earlier release.
+//! 2. At that time, each node marks its data directory with the new level, and reports it. The
+//!    earlier release refuses to start there.
+//! 3. After all nodes have done so, the control leader raises the level. Only now do nodes write
+//!    and send new formats, so no earlier release ever reads them.
 
 use super::command::{ControlAnswer, ControlCommand, Refusal};
 use super::row::RowKey;
@@ -20,7 +21,8 @@ const EARLIER_RELEASE_TIME: Duration = Duration::from_secs(86_400);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Upgrade {
     pub level: u32,
-    /// When nodes start to refuse the earlier release. [`Upgrade::HELD`]: when an operator finishes the upgrade.
+    /// When nodes start to refuse the earlier release. [`Upgrade::HELD`]: when an operator finishes
+    /// the upgrade.
     pub at: Timestamp,
 }
 
@@ -31,8 +33,8 @@ impl Upgrade {
 /// An upgrade that has not ended: the cluster still uses the formats of the earlier release.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UpgradeStatus {
-    /// Until when nodes can return to the earlier release, in milliseconds since 1970. Null: until an operator ends the upgrade, or as long
-    /// as a node runs that release.
+    /// Until when nodes can return to the earlier release, in milliseconds since 1970. Null: until
+    /// an operator ends the upgrade, or as long as a node runs that release.
     pub earlier_release_until_ms: Option<u64>,
     /// Nodes that run the earlier release, or are down.
     pub waits_for: Vec<String>,
@@ -62,7 +64,8 @@ impl ControlState {
             .map_or(self.format_level, |upgrade| upgrade.level)
     }
 
-    /// The members that the upgrade waits for: those with an earlier release, and later those that have not marked their data directory.
+    /// The members that the upgrade waits for: those with an earlier release, and later those that
+    /// have not marked their data directory.
     pub fn blocks_upgrade(&self, now: Timestamp) -> impl Iterator<Item = &NodeRecord> {
         let newest = self.newest_level();
         let marked = self.data_format(now);

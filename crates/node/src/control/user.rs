@@ -17,8 +17,8 @@ pub struct User {
     pub rights: Rights,
     /// Or the hash of the public key in its certificate.
     pub token: TokenHash,
-    /// After a rotation, the earlier tokens are valid until these times. If the response to a rotation is lost, the next one must not end
-    /// the token that is in use.
+    /// After a rotation, the earlier tokens are valid until these times. If the response to a
+    /// rotation is lost, the next one must not end the token that is in use.
     pub previous_tokens: Vec<(TokenHash, Timestamp)>,
     /// Whether one of its tokens belongs to a certificate.
     pub has_certificate: bool,
@@ -53,14 +53,16 @@ impl ControlState {
             .map(|(name, user)| (name.as_str(), user))
     }
 
-    /// Whether a request to change the cluster is allowed. Without a token, it comes from a node that requires none.
+    /// Whether a request to change the cluster is allowed. Without a token, it comes from a node
+    /// that requires none.
     pub fn is_admin(&self, token: Option<TokenHash>, now: Timestamp) -> bool {
         token.is_none_or(|token| {
             self.user_of(token, now).is_some_and(|(_, user)| user.rights.is_admin)
         })
     }
 
-    /// Whether a join token is still valid; `None` if the cluster does not list it. `now` is 0 while the time is not known.
+    /// Whether a join token is still valid; `None` if the cluster does not list it. `now` is 0
+    /// while the time is not known.
     pub fn accepts_join_token(&self, hash: TokenHash, now: Timestamp) -> Option<bool> {
         let token = self.join_tokens.iter().find(|token| token.hash == hash)?;
         Some(token.expires_at.is_none_or(|at| now != Timestamp(0) && now < at))
@@ -73,7 +75,8 @@ impl ControlState {
         replaced.map(|(hash, _)| *hash).chain(for_joins.map(|token| token.hash))
     }
 
-    /// Whether a node may join, or report its new addresses. A member that proved its key has no token.
+    /// Whether a node may join, or report its new addresses. A member that proved its key has no
+    /// token.
     pub fn may_join(&self, join: &JoinRequest, now: Timestamp) -> bool {
         self.is_admin(join.token, now)
             || join.token.is_some_and(|token| self.accepts_join_token(token, now) == Some(true))

@@ -1,6 +1,7 @@
 //! One attempt to commit a transaction: prepare, decide, answer the client, resolve.
 //!
-//! An attempt without a client finishes a transaction that its coordinator has left. It begins with a query to each participant.
+//! An attempt without a client finishes a transaction that its coordinator has left. It begins with
+//! a query to each participant.
 
 use super::client::Client;
 use super::decision::{Answer, decide};
@@ -17,10 +18,12 @@ use std::time::Duration;
 
 /// A query or a decision is sent again after this time.
 pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// An attempt is dropped this long after its client's deadline. The leaders of open participants then ask for a new one.
+/// An attempt is dropped this long after its client's deadline. The leaders of open participants
+/// then ask for a new one.
 const FINISH_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Invariants: each participant gets at most one prepare, and has at most one request in flight. `decision` never changes.
+/// Invariants: each participant gets at most one prepare, and has at most one request in flight.
+/// `decision` never changes.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) id: TransactionId,
@@ -293,7 +296,8 @@ impl Attempt {
                 );
             }
             (Decision::Abort, Some(_)) if has_lost_record => {
-                let detail = "an earlier request had this Idempotency-Key, but only some shards still have its results";
+                let detail = "an earlier request had this Idempotency-Key, but only some shards \
+                              still have its results";
                 self.client.take()?.fail(Failure::unknown(FailureReason::Timeout, detail), turn);
             }
             (Decision::Abort, Some(_)) if !has_refusal && has_silent => {}

@@ -1,4 +1,5 @@
-//! The outcome of a transaction follows from the answers of its participants. So every node reaches the same one, without a clock.
+//! The outcome of a transaction follows from the answers of its participants. So every node reaches
+//! the same one, without a clock.
 
 use crate::protocol::transaction::Decision;
 

@@ -1,7 +1,9 @@
-//! Runs the transactions of this node's clients, and finishes those that other nodes have left (decision 25).
+//! Runs the transactions of this node's clients, and finishes those that other nodes have left
+//! (decision 25).
 //!
-//! A transaction in one shard is one log entry. One without writes is a `read`. All others need an `attempt`: a two-phase commit whose
-//! outcome is final as soon as all participants are prepared. The coordinator stores nothing, so it may stop at any time.
+//! A transaction in one shard is one log entry. One without writes is a `read`. All others need an
+//! `attempt`: a two-phase commit whose outcome is final as soon as all participants are prepared.
+//! The coordinator stores nothing, so it may stop at any time.
 
 mod attempt;
 mod client;

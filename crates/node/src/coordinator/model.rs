@@ -1,7 +1,7 @@
 //! Checks [`decide`] and the rules around it in every reachable state of a model.
 //!
-//! The model allows more than the program does. Decisions may be lost, delayed and delivered again. Any node may decide at any time,
-//! from any answers that the shards have ever given.
+//! The model allows more than the program does. Decisions may be lost, delayed and delivered again.
+//! Any node may decide at any time, from any answers that the shards have ever given.
 
 use super::decision::{Answer, decide};
 use crate::protocol::transaction::Decision;
@@ -178,7 +178,8 @@ impl State {
         next
     }
 
-    /// There is one outcome, applied at most once. If it is visible anywhere, each shard shows it or makes readers wait.
+    /// There is one outcome, applied at most once. If it is visible anywhere, each shard shows it
+    /// or makes readers wait.
     fn is_safe(&self) -> bool {
         let applied = self
             .shards
@@ -195,7 +196,8 @@ impl State {
     }
 }
 
-/// Returns a state that is not safe, or from which some rows stay permanently. A recovery may lose data, so only the latter counts then.
+/// Returns a state that is not safe, or from which some rows stay permanently. A recovery may lose
+/// data, so only the latter counts then.
 fn find_violation(shards: usize, rules: State, bug: Option<PlantedFault>) -> Option<State> {
     let may_recover = rules.may_recover;
     let mut states = vec![State { shards: vec![Shard::default(); shards], ..rules }];

@@ -1,5 +1,5 @@
-//! A transaction without writes takes no locks. It reads all its shards until a round finds no change since the last one. Then all
-//! values existed at one moment, between the two rounds.
+//! A transaction without writes takes no locks. It reads all its shards until a round finds no
+//! change since the last one. Then all values existed at one moment, between the two rounds.
 
 use super::client::Client;
 use super::send;

@@ -72,7 +72,8 @@ impl Space {
         self.first.pop(FIRST).or_else(|| self.medium.pop(MEDIUM)).or_else(|| self.large.pop(LARGE))
     }
 
-    /// Takes the clients that have too little time left. Starting them would only turn a certain outcome into an unknown one.
+    /// Takes the clients that have too little time left. Starting them would only turn a certain
+    /// outcome into an unknown one.
     pub(super) fn take_late(&mut self, now: Instant) -> VecDeque<Client> {
         let mut late = VecDeque::new();
         for pool in [&mut self.first, &mut self.medium, &mut self.large] {

@@ -1,10 +1,13 @@
-//! The node: a deterministic state machine. [`Node::handle`] takes an event, [`Node::flush`] returns the effects of a turn.
+//! The node: a deterministic state machine. [`Node::handle`] takes an event, [`Node::flush`]
+//! returns the effects of a turn.
 //!
-//! A turn handles all waiting events, then flushes. Handling only records requests and steps Raft. `flush` proposes the pending writes of
-//! each shard as one entry, begins one leadership check for all waiting reads, and collects messages, one log job for all groups,
-//! and jobs for the apply thread.
+//! A turn handles all waiting events, then flushes. Handling only records requests and steps Raft.
+//! `flush` proposes the pending writes of each shard as one entry, begins one leadership check for
+//! all waiting reads, and collects messages, one log job for all groups, and jobs for the apply
+//! thread.
 //!
-//! [`Node`] passes each event to one of its parts, and delivers the [`FollowUp`]s that the parts have for each other.
+//! [`Node`] passes each event to one of its parts, and delivers the [`FollowUp`]s that the parts
+//! have for each other.
 
 mod requests;
 mod timer;
@@ -37,9 +40,11 @@ use std::time::Duration;
 
 /// One Raft tick.
 pub const TICK: Duration = Duration::from_millis(30);
-/// A process that has handled no event for this long was paused or starved. It still has to read the messages that arrived meanwhile.
+/// A process that has handled no event for this long was paused or starved. It still has to read
+/// the messages that arrived meanwhile.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// After this time with only heartbeats and reports, a node wakes up once per heartbeat instead of once per tick.
+/// After this time with only heartbeats and reports, a node wakes up once per heartbeat instead of
+/// once per tick.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// The delay of a report after a change of members.
 const REPORT_SOON: Duration = Duration::from_millis(60);
@@ -73,7 +78,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node with the contents of its log and its store. `stored` comes from [`crate::StoreWorker::open`].
+    /// Starts a node with the contents of its log and its store. `stored` comes from
+    /// [`crate::StoreWorker::open`].
     ///
     /// # Errors
     /// If the node has no cluster, or if Raft cannot continue with the recovered state.
@@ -325,7 +331,8 @@ impl Node {
         }
     }
 
-    /// Passes the follow-ups of the last call to their parts. Each one is complete, with its own follow-ups, before the next one.
+    /// Passes the follow-ups of the last call to their parts. Each one is complete, with its own
+    /// follow-ups, before the next one.
     fn deliver(&mut self) {
         if self.turn.follow_ups.is_empty() {
             return;
@@ -451,7 +458,8 @@ impl Node {
                 shards.handle_link_down(node, false, cx, turn);
             }
         }
-        // A node that restarts without a control replica must know its peers, its users, the slots, and whether others have its data.
+        // A node that restarts without a control replica must know its peers, its users, the slots,
+        // and whether others have its data.
         if has_new_peers || has_new_access || has_new_layout || has_only_voter != had_only_voter {
             identity.control = cx.control.encode();
             shards.save_identity(identity.encode());
@@ -484,7 +492,8 @@ impl Node {
         shards.handle_link_up(peer);
         turn.notify(Notice::info("the link is up").of_peer(cx.control.name_of(peer)));
         turn.send(peer, PeerMessage::Clock { wall: cx.now.wall });
-        // After a restart, the control state here may be old, and may not even have the present control voters.
+        // After a restart, the control state here may be old, and may not even have the present
+        // control voters.
         turn.send(peer, PeerMessage::ControlAsk { epoch: cx.control.epoch, orphan: None });
         cx.peers.send_addresses(peer, &mut turn.effects);
     }

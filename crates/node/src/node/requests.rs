@@ -30,7 +30,8 @@ impl Node {
                 &cx.control,
                 &mut turn.effects,
             );
-            // A member that only lacks the control state may be needed for the quorum, so it must not wait for one.
+            // A member that only lacks the control state may be needed for the quorum, so it must
+            // not wait for one.
             if join.token.is_none()
                 && cx
                     .control
@@ -94,7 +95,8 @@ impl Node {
         }
     }
 
-    /// Sends a request to the new owner of its slots: at once if that is known, otherwise with the next tick.
+    /// Sends a request to the new owner of its slots: at once if that is known, otherwise with the
+    /// next tick.
     pub(super) fn handle_moved(&mut self, waiter: Waiter, request: Request, released: u64) {
         let Node { cx, turn, .. } = self;
         let migration = cx

@@ -93,7 +93,8 @@ impl Alone {
         alone
     }
 
-    /// Runs turns until the node waits for the next event. Returns its answers to clients and to other nodes.
+    /// Runs turns until the node waits for the next event. Returns its answers to clients and to
+    /// other nodes.
     fn run(&mut self) -> (Vec<(Ticket, Reply)>, Vec<PeerMessage>) {
         let (mut replies, mut messages) = (Vec::new(), Vec::new());
         loop {

@@ -19,7 +19,8 @@ impl Node {
         if now < self.next_tick {
             return;
         }
-        // Only ticks of a planned sleep count. After a pause, the waiting events come first, and missed ticks are dropped.
+        // Only ticks of a planned sleep count. After a pause, the waiting events come first, and
+        // missed ticks are dropped.
         let missed = (now.saturating_since(self.next_tick).as_nanos() / TICK.as_nanos())
             .min(self.idle_ticks.into()) as u32;
         self.next_tick = (self.next_tick + TICK * (missed + 1)).max(now + TICK / 2);

@@ -1,4 +1,5 @@
-//! Builds the status document, and the evidence of the cluster's health, from the parts of the node.
+//! Builds the status document, and the evidence of the cluster's health, from the parts of the
+//! node.
 
 use crate::cluster::{Cluster, Led};
 use crate::cluster_health::{
@@ -58,12 +59,14 @@ impl View<'_> {
         self.cx.control.accepts_join_token(token, self.cx.token_time(Some(token)))
     }
 
-    /// Whether the control group's leader has been silent for some seconds. The members may have changed without this node.
+    /// Whether the control group's leader has been silent for some seconds. The members may have
+    /// changed without this node.
     pub fn is_lost(&self) -> bool {
         self.cluster.control_copy.misses_leader(&self.shards.control_group(), self.cx)
     }
 
-    /// Whether the control group's leader has not confirmed its list of users lately: it has just started, or is cut off.
+    /// Whether the control group's leader has not confirmed its list of users lately: it has just
+    /// started, or is cut off.
     pub fn may_lack_users(&self) -> bool {
         !self.shards.has_latest_control()
             && self.cluster.control_copy.confirmed(self.cx.now.instant).is_none()
@@ -79,7 +82,8 @@ impl View<'_> {
         self.cx.control.data_format(self.cx.time())
     }
 
-    /// Why a put of the key would be refused now, if this node leads its shard and has no space on its disk.
+    /// Why a put of the key would be refused now, if this node leads its shard and has no space on
+    /// its disk.
     pub fn refusal_of_put(&self, key: &Key) -> Option<Failure> {
         self.shards.refusal_of_put(key, self.cx)
     }
@@ -94,7 +98,8 @@ impl View<'_> {
         self.shards.has_damage(self.cx)
     }
 
-    /// Whether `flotilla cluster recover` was ever used. Shards may have begun empty then, so damaged files may have their last data.
+    /// Whether `flotilla cluster recover` was ever used. Shards may have begun empty then, so
+    /// damaged files may have their last data.
     pub fn was_recovered(&self) -> bool {
         self.cx.control.next_replica >> REPLICA_MARGIN_BITS > 0
     }
@@ -121,9 +126,10 @@ impl View<'_> {
         }
     }
 
-    /// Whether this node can serve requests. At first it must know the leaders of all groups, and its replicas must catch up. So a rolling
-    /// restart does not stop the next node too early. Later it stays ready as long as it
-    /// knows any, so that a partial outage does not spread to the shards that still serve.
+    /// Whether this node can serve requests. At first it must know the leaders of all groups, and
+    /// its replicas must catch up. So a rolling restart does not stop the next node too early.
+    /// Later it stays ready as long as it knows any, so that a partial outage does not spread to
+    /// the shards that still serve.
     pub fn is_ready(&self) -> bool {
         let mut groups = self.cx.control.groups.keys();
         let has_settled = self.cx.now.instant.saturating_since(self.cx.started) >= JOIN_TIME;
@@ -156,7 +162,8 @@ impl View<'_> {
 
     // ---- health ----
 
-    /// The health of the cluster, if this node leads the control group: the others do not get all reports.
+    /// The health of the cluster, if this node leads the control group: the others do not get all
+    /// reports.
     pub fn cluster_health(&self) -> Option<Health> {
         self.shards.control_group().leads.then(|| assess(&self.evidence()))
     }
@@ -189,7 +196,8 @@ impl View<'_> {
             (id, evidence)
         });
         let nodes: BTreeMap<NodeId, NodeEvidence> = nodes.collect();
-        // The reports of a node that only others reach do not arrive here, but it continues to lead.
+        // The reports of a node that only others reach do not arrive here, but it continues to
+        // lead.
         let is_reached = |node: NodeId| {
             nodes.values().any(|other| {
                 other.unreachable_for.is_none() && other.links.get(&node) == Some(&None)
@@ -241,7 +249,8 @@ impl View<'_> {
         let now = self.cx.now.instant;
         let replica = self.shards.local(group).filter(|replica| replica.is_initialized);
         let Some(Led { report, lost }) = led else {
-            // Only the voters of the control group get reports. The other nodes know their own replicas.
+            // Only the voters of the control group get reports. The other nodes know their own
+            // replicas.
             let is_lost = self.shards.has_reported_outage(group);
             let must_know = replica.is_none()
                 && self.shards.control_group().leads
@@ -268,7 +277,8 @@ impl View<'_> {
 
     // ---- the status document ----
 
-    /// The cluster as this node sees it. Only the leader of the control group gets reports of all nodes.
+    /// The cluster as this node sees it. Only the leader of the control group gets reports of all
+    /// nodes.
     pub fn cluster_status(&self) -> ClusterStatus {
         let control = &self.cx.control;
         let evidence = self.evidence();

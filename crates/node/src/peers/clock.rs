@@ -1,12 +1,14 @@
-//! The time: the latest one that the wall clocks of a majority of all nodes have reached (decision 11). If all nodes answer, that is
-//! their median. So a minority of fast clocks cannot advance it.
+//! The time: the latest one that the wall clocks of a majority of all nodes have reached (decision
+//! 11). If all nodes answer, that is their median. So a minority of fast clocks cannot advance it.
 //!
-//! Nodes send each other their wall clock with their heartbeats. A peer's clock counts for three seconds, and is assumed to run like
-//! this node's monotonic clock meanwhile.
+//! Nodes send each other their wall clock with their heartbeats. A peer's clock counts for three
+//! seconds, and is assumed to run like this node's monotonic clock meanwhile.
 //!
-//! Without a majority, or if the time falls back, it continues with the monotonic clock. It never stops: otherwise it would leap later,
-//! and keys written meanwhile would expire early. A node that never heard from a majority uses the earliest clock, if it knows as many
-//! as a quorum of the control group has voters. With fewer, or if they disagree, it accepts no write that needs the time.
+//! Without a majority, or if the time falls back, it continues with the monotonic clock. It never
+//! stops: otherwise it would leap later, and keys written meanwhile would expire early. A node that
+//! never heard from a majority uses the earliest clock, if it knows as many as a quorum of the
+//! control group has voters. With fewer, or if they disagree, it accepts no write that needs the
+//! time.
 //!
 //! If the clocks of a majority stay behind the time for five seconds, it returns to them.
 
@@ -62,15 +64,17 @@ impl Clock {
         clocks
     }
 
-    /// How many milliseconds this node's clock is ahead of the median (negative: behind). `None` if too few clocks are known.
-    /// The node with the median clock is never off, so a cluster always has a node that may lead.
+    /// How many milliseconds this node's clock is ahead of the median (negative: behind). `None` if
+    /// too few clocks are known. The node with the median clock is never off, so a cluster always
+    /// has a node that may lead.
     pub(super) fn offset_ms(&self, now: Now) -> Option<i64> {
         let clocks = self.clocks(now);
         (clocks.len() >= JUDGES_MIN)
             .then(|| now.wall.0.wrapping_sub(clocks[(clocks.len() - 1) / 2]) as i64)
     }
 
-    /// What this many clocks have reached, unless it falls back. At a start, only the median can show that a clock is slow.
+    /// What this many clocks have reached, unless it falls back. At a start, only the median can
+    /// show that a clock is slow.
     fn reached(&self, now: Now, count: impl Fn(usize) -> usize) -> Option<u64> {
         let clocks = self.clocks(now);
         let time = clocks[clocks.len().checked_sub(count(clocks.len()))?];
@@ -209,7 +213,8 @@ mod tests {
         assert_eq!(advance(&mut clocks, at(10, 5_000), 2), None);
         clocks.peers.insert(NodeId(1), (Timestamp(5_000), at(10, 0).instant));
         assert_eq!(advance(&mut clocks, at(11, 6_000), 2), Some(Timestamp(6_000)));
-        // The peer is silent, so its clock does not count any more. Then this node's own clock leaps.
+        // The peer is silent, so its clock does not count any more. Then this node's own clock
+        // leaps.
         assert_eq!(advance(&mut clocks, at(20, 15_000), 2), Some(Timestamp(15_000)));
         assert_eq!(advance(&mut clocks, at(21, 9_000_000), 2), Some(Timestamp(16_000)));
         clocks.peers.insert(NodeId(1), (Timestamp(17_500), at(22, 0).instant));

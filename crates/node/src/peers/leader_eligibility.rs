@@ -1,9 +1,10 @@
-//! Whether nodes can lead. The clients of a leader wait when its disk or its process stops, where another replica would answer
-//! immediately. A leader with a full disk refuses writes that another one could accept. A leader with a wrong clock can make keys
-//! expire at the wrong time.
+//! Whether nodes can lead. The clients of a leader wait when its disk or its process stops, where
+//! another replica would answer immediately. A leader with a full disk refuses writes that another
+//! one could accept. A leader with a wrong clock can make keys expire at the wrong time.
 //!
-//! So a degraded node hands over its leaderships and campaigns late, as long as another voter can lead: a slow leader is better
-//! than none. It notifies its peers, so that they do not transfer leaderships to it.
+//! So a degraded node hands over its leaderships and campaigns late, as long as another voter can
+//! lead: a slow leader is better than none. It notifies its peers, so that they do not transfer
+//! leaderships to it.
 
 use crate::protocol::message::DegradedReason;
 use flotilla_types::{Instant, NodeId};
@@ -20,7 +21,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSES_WITHIN: Duration = Duration::from_secs(10);
 /// A clock that differs from the median by more is wrong.
 const CLOCK_OFFSET_MS_MAX: u64 = 1_000;
-/// It must differ for this long: after a pause or a slow link, the last messages from the peers show an old time.
+/// It must differ for this long: after a pause or a slow link, the last messages from the peers
+/// show an old time.
 const CLOCK_OFF_TIME: Duration = Duration::from_secs(3);
 /// A node stays degraded for this long after the last sign.
 const DEGRADED_TIME: Duration = Duration::from_secs(10);
@@ -104,7 +106,8 @@ impl LeaderEligibility {
             && !lasts(self.oldest_apply, 3 * HANG_TICKS)
     }
 
-    /// Checks the signs. Returns why this node should not lead before, and whether the peers must be notified of the present reason.
+    /// Checks the signs. Returns why this node should not lead before, and whether the peers must
+    /// be notified of the present reason.
     pub(super) fn watch(
         &mut self,
         signs: Signs,

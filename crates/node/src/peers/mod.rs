@@ -34,8 +34,8 @@ pub(crate) struct Peers {
     started: Instant,
     links: BTreeMap<NodeId, Link>,
     members: BTreeMap<NodeId, Contact>,
-    /// Addresses of members that the control group does not know yet. All nodes may have moved at once, and then they must find
-    /// each other before they can agree on anything.
+    /// Addresses of members that the control group does not know yet. All nodes may have moved at
+    /// once, and then they must find each other before they can agree on anything.
     addresses: BTreeMap<NodeId, String>,
     pub(crate) duplicates: Duplicates,
     clock: Clock,
@@ -52,13 +52,15 @@ struct Link {
     clock: Option<PeerClock>,
 }
 
-/// What a peer's last answer to [`crate::protocol::message::LeaderCommits`] says about its monotonic clock.
+/// What a peer's last answer to [`crate::protocol::message::LeaderCommits`] says about its
+/// monotonic clock.
 #[derive(Clone, Copy, Debug)]
 struct PeerClock {
     /// The peer's clock when it answered, and this node's clock when the answer arrived.
     clock: Instant,
     received: Instant,
-    /// This node's clock when it sent the question. The peer sends everything after its answer later than that.
+    /// This node's clock when it sent the question. The peer sends everything after its answer
+    /// later than that.
     asked: Instant,
 }
 
@@ -202,7 +204,8 @@ impl Peers {
 
     // ---- clocks ----
 
-    /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time is not known.
+    /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time
+    /// is not known.
     pub(crate) fn time(&self, control: &ControlState, now: Now) -> Timestamp {
         self.clock.time(now, clocks_needed(control)).unwrap_or(Timestamp(0))
     }
@@ -254,7 +257,8 @@ impl Peers {
         }
     }
 
-    /// What the monotonic clock of a linked peer shows now at least; zero if that is not known. `None`: it is not linked.
+    /// What the monotonic clock of a linked peer shows now at least; zero if that is not known.
+    /// `None`: it is not linked.
     pub(crate) fn monotonic_clock_of(&self, node: NodeId, now: Instant) -> Option<Instant> {
         let link = self.links.get(&node).filter(|link| link.is_up)?;
         let at_least = |clock: PeerClock| {
@@ -294,7 +298,8 @@ impl Peers {
         self.leader_eligibility.note_peer(from, reason, now);
     }
 
-    /// Checks whether this node should lead, and notifies the peers if not. Call this with each tick.
+    /// Checks whether this node should lead, and notifies the peers if not. Call this with each
+    /// tick.
     pub(crate) fn watch_own_health(&mut self, signs: Signs, effects: &mut Effects, now: Now) {
         let offset_ms = self.clock.offset_ms(now);
         let (before, is_due) = self.leader_eligibility.watch(signs, offset_ms, now.instant);

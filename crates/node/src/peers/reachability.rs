@@ -8,7 +8,8 @@ use flotilla_types::{Instant, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A peer that sends nothing for this long is unreachable. Each sends its clock four times as often.
+/// A peer that sends nothing for this long is unreachable. Each sends its clock four times as
+/// often.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// When a member was last heard.

@@ -1,7 +1,8 @@
 //! Spreads leaders over nodes by weight, with few changes.
 //!
-//! A leader only moves if that balances the nodes better. If a voter cannot take over directly, leadership moves along a
-//! shortest chain of groups (an optimal semi-matching: Harvey et al., 2003).
+//! A leader only moves if that balances the nodes better. If a voter cannot take over directly,
+//! leadership moves along a shortest chain of groups (an optimal semi-matching: Harvey et al.,
+//! 2003).
 
 use flotilla_types::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,7 +16,8 @@ pub struct Electorate {
     pub present: Option<NodeId>,
 }
 
-/// Chooses a leader for each group that has a voter on one of `nodes`, which are given with their weights.
+/// Chooses a leader for each group that has a voter on one of `nodes`, which are given with their
+/// weights.
 pub fn assign_leaders(
     nodes: &BTreeMap<NodeId, u32>,
     groups: &BTreeMap<GroupId, Electorate>,
@@ -46,8 +48,8 @@ pub(crate) const BUSY_PERCENT: u64 = 130;
 /// An exchange must reduce the load of the busiest node by this percentage.
 const GAIN_PERCENT: u64 = 10;
 
-/// Exchanges the leaders of two groups to reduce the load of the busiest node. Each node still leads as many groups.
-/// `None`: no exchange improves the balance enough.
+/// Exchanges the leaders of two groups to reduce the load of the busiest node. Each node still
+/// leads as many groups. `None`: no exchange improves the balance enough.
 pub fn exchange_for_load(
     nodes: &BTreeMap<NodeId, u32>,
     groups: &BTreeMap<GroupId, Electorate>,

@@ -1,7 +1,7 @@
 //! Pure functions that assign replicas and leaders to nodes.
 //!
-//! They balance the number of replicas, not their size or load. Shards are equal parts of the hash space, so the numbers
-//! are a good measure and do not change with the traffic.
+//! They balance the number of replicas, not their size or load. Shards are equal parts of the hash
+//! space, so the numbers are a good measure and do not change with the traffic.
 
 pub mod leaders;
 pub mod ring;

@@ -1,5 +1,5 @@
-//! A consistent-hash ring with virtual nodes (Karger et al., 1997). The points of a node depend only on its id and weight,
-//! so other nodes keep their points when a node joins or leaves.
+//! A consistent-hash ring with virtual nodes (Karger et al., 1997). The points of a node depend
+//! only on its id and weight, so other nodes keep their points when a node joins or leaves.
 //!
 //! The hash function must never change: otherwise all data would move.
 
@@ -8,8 +8,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const NODE_SEED: u64 = 0x666c_6f74_696c_6c61;
 const GROUP_SEED: u64 = 0x7368_6172_6473_2121;
-/// The weight of a node, limited to this range, is its number of points. With fewer points the ring is too uneven, with
-/// more it takes longer to build. Bounded loads correct the rest.
+/// The weight of a node, limited to this range, is its number of points. With fewer points the ring
+/// is too uneven, with more it takes longer to build. Bounded loads correct the rest.
 const POINTS_MIN: u32 = 16;
 const POINTS_MAX: u32 = 256;
 
@@ -34,7 +34,8 @@ impl Ring {
         Ring { points }
     }
 
-    /// The nodes on the ring from the point of a group, by their positions in the argument of [`Ring::new`]. Each occurs once per point.
+    /// The nodes on the ring from the point of a group, by their positions in the argument of
+    /// [`Ring::new`]. Each occurs once per point.
     pub(super) fn walk(&self, group: GroupId) -> impl Iterator<Item = usize> {
         let start = hash(GROUP_SEED, u64::from(group.0), 0);
         let first = self.points.partition_point(|(point, _, _)| *point < start);

@@ -1,13 +1,15 @@
-//! Assigns replicas to nodes. In order of priority: at most one replica of a group per node, an even distribution over
-//! zones, the target of each node, and the fewest moves.
+//! Assigns replicas to nodes. In order of priority: at most one replica of a group per node, an
+//! even distribution over zones, the target of each node, and the fewest moves.
 //!
 //! 1. Compute the target of each node from the weights (`targets.rs`).
 //! 2. Keep the present replicas, unless their zone has too many.
-//! 3. Place missing replicas on the ring, skipping full nodes (bounded loads: Mirrokni et al., 2016).
-//! 4. Move replicas from nodes above their target to nodes below, directly or along a shortest chain of nodes.
+//! 3. Place missing replicas on the ring, skipping full nodes (bounded loads: Mirrokni et al.,
+//!    2016).
+//! 4. Move replicas from nodes above their target to nodes below, directly or along a shortest
+//!    chain of nodes.
 //!
-//! Step 4 always reaches the targets. It finds augmenting paths of a flow, and a fractional flow exists: each group gives
-//! each node the same share. So an integral flow exists too.
+//! Step 4 always reaches the targets. It finds augmenting paths of a flow, and a fractional flow
+//! exists: each group gives each node the same share. So an integral flow exists too.
 
 use super::ring::Ring;
 use super::targets::{Zones, targets};
@@ -22,8 +24,9 @@ pub struct NodeWeight {
     pub weight: u32,
 }
 
-/// Assigns `replicas` nodes to each group, or all nodes with a weight if there are fewer. `groups` has the present nodes
-/// of each group. The result does not depend on the order of groups and nodes.
+/// Assigns `replicas` nodes to each group, or all nodes with a weight if there are fewer. `groups`
+/// has the present nodes of each group. The result does not depend on the order of groups and
+/// nodes.
 pub fn assign(
     nodes: &BTreeMap<NodeId, NodeWeight>,
     groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
@@ -180,7 +183,8 @@ impl Spread {
         }
     }
 
-    /// The first node on the ring that can take the group and is below its target, or else the first that can take it.
+    /// The first node on the ring that can take the group and is below its target, or else the
+    /// first that can take it.
     fn choose_node(&self, group: usize) -> usize {
         let only_owed = self.zones_owed(group) == self.replicas - self.members[group].len();
         let may_take = |node: usize| {
@@ -220,7 +224,8 @@ impl Spread {
                     || self.hand_along_chain(from, Which::All);
                 assert!(
                     handed,
-                    "a chain exists, because the targets can be reached (see the module documentation)"
+                    "a chain exists, because the targets can be reached (see the module \
+                     documentation)"
                 );
             }
         }
@@ -236,7 +241,8 @@ impl Spread {
     /// Moves one group to a node below its target. Prefers nodes that are next on the ring.
     fn hand_over(&mut self, from: usize, which: Which) -> bool {
         let below: Vec<usize> = (0..self.ids.len()).filter(|n| self.surplus(*n) < 0).collect();
-        // On average the walk finds such a node within this many steps. Otherwise the list is as good.
+        // On average the walk finds such a node within this many steps. Otherwise the list is as
+        // good.
         let steps_max = 8 * self.ids.len() / below.len().max(1) + 8;
         let found = self.movable(from, which).find_map(|group| {
             let walk = self.ring.walk(self.groups[group]).take(steps_max);
@@ -275,8 +281,8 @@ impl Spread {
                 }
             }
         };
-        // Start at the end of the chain. In a shortest chain, no step prevents a later one: otherwise the group could
-        // have moved directly.
+        // Start at the end of the chain. In a shortest chain, no step prevents a later one:
+        // otherwise the group could have moved directly.
         let mut to = end;
         while let Some((node, group)) = came_by.get(&to).copied() {
             assert!(

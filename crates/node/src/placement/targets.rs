@@ -1,8 +1,9 @@
 //! Computes the number of replicas per zone and per node.
 //!
-//! The replicas of a group are spread over zones as evenly as possible: the number in each zone is between `min` and
-//! `max`, which differ by at most one. Within these limits, nodes get replicas by weight. Ideal numbers are fractions.
-//! They are rounded up on the nodes with the most replicas, so that fewer replicas have to move.
+//! The replicas of a group are spread over zones as evenly as possible: the number in each zone is
+//! between `min` and `max`, which differ by at most one. Within these limits, nodes get replicas by
+//! weight. Ideal numbers are fractions. They are rounded up on the nodes with the most replicas, so
+//! that fewer replicas have to move.
 
 use std::cmp::Reverse;
 
@@ -75,8 +76,8 @@ pub(super) fn targets(
     target
 }
 
-/// Divides `total` by weight. Each part is `level * weight`, limited to its bounds; the search finds the level at which
-/// the parts add up to `total`.
+/// Divides `total` by weight. Each part is `level * weight`, limited to its bounds; the search
+/// finds the level at which the parts add up to `total`.
 fn share(total: usize, weights: &[f64], bounds: &[(f64, f64)]) -> Vec<f64> {
     let at = |level: f64| {
         weights.iter().zip(bounds).map(move |(w, (min, max))| (level * w).clamp(*min, *max))

@@ -26,7 +26,8 @@ pub enum KeyAccess {
     Write,
 }
 
-/// The certificate authority of the cluster. Every node has it, and issues its own certificate. So a renewal needs no other node.
+/// The certificate authority of the cluster. Every node has it, and issues its own certificate. So
+/// a renewal needs no other node.
 #[derive(Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Authority {
     /// In DER.
@@ -75,7 +76,8 @@ impl Rights {
             && transaction.operations().all(|operation| self.allows_operation(operation))
     }
 
-    /// Whether one prefix covers the whole range. Otherwise, a result could show that there are other keys.
+    /// Whether one prefix covers the whole range. Otherwise, a result could show that there are
+    /// other keys.
     pub fn allows_range(&self, access: KeyAccess, range: &KeyRange) -> bool {
         self.is_admin
             || self.prefixes(access).iter().any(|prefix| KeyRange::of_prefix(prefix).covers(range))

@@ -38,7 +38,8 @@ pub enum AdminAction {
         /// The node's name; `None`: any other node that can lead it.
         to: Option<String>,
     },
-    /// Continue groups that lost their quorum permanently with the replicas that are left. Any node accepts it.
+    /// Continue groups that lost their quorum permanently with the replicas that are left. Any node
+    /// accepts it.
     Recover {
         /// The id of the plan that the operator has reviewed.
         plan: Option<String>,
@@ -87,7 +88,8 @@ pub enum AdminAction {
     NoteBackup {
         point: Timestamp,
     },
-    /// Let a new shard begin at this slot; `None`: in the middle. To see the progress, repeat the request with the chosen slot.
+    /// Let a new shard begin at this slot; `None`: in the middle. To see the progress, repeat the
+    /// request with the chosen slot.
     Split {
         shard: u32,
         slot: Option<u16>,
@@ -122,7 +124,8 @@ impl Credentials {
 pub enum RemovalMode {
     /// None: the node is drained first, and no group loses its failover.
     Safe,
-    /// The node is drained first, but groups may keep fewer replicas than desired and lose their failover.
+    /// The node is drained first, but groups may keep fewer replicas than desired and lose their
+    /// failover.
     AllowDegraded,
     /// The node is dead and never comes back. It is removed immediately.
     Force,

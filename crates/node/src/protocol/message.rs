@@ -37,7 +37,8 @@ pub enum PeerMessage {
         /// The position of the chunk, from 0.
         number: u32,
         bytes: Bytes,
-        /// With the last chunk: the Raft message that offers the snapshot, and the encoded state of the replica.
+        /// With the last chunk: the Raft message that offers the snapshot, and the encoded state of
+        /// the replica.
         finish: Option<(Box<Message>, Bytes)>,
     },
     /// The response to a chunk.
@@ -135,8 +136,8 @@ pub enum PeerMessage {
     Pause(u32),
 }
 
-/// A client's request, forwarded to the leader of its shard. If the receiver does not lead the shard, it refuses the
-/// request or relays it once.
+/// A client's request, forwarded to the leader of its shard. If the receiver does not lead the
+/// shard, it refuses the request or relays it once.
 #[derive(Clone, Debug)]
 pub struct Forward {
     /// Unique within the sending process.
@@ -145,7 +146,8 @@ pub struct Forward {
     pub expires_in_ms: u32,
     /// During a migration, the receiver may expect the key in another group.
     pub group: GroupId,
-    /// The term of the sender's voter in the group, if it has one. It confirms the leader of that term for this read.
+    /// The term of the sender's voter in the group, if it has one. It confirms the leader of that
+    /// term for this read.
     pub term: Option<Term>,
     /// The sender cannot reach the leader, so the receiver may relay the request.
     pub may_relay: bool,
@@ -163,7 +165,8 @@ pub struct ScanForward {
     pub request: ScanRequest,
 }
 
-/// The commit indexes of the groups that the sender leads, for a node with other replicas of these groups.
+/// The commit indexes of the groups that the sender leads, for a node with other replicas of these
+/// groups.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct LeaderCommits {
     /// The sender's clock.
@@ -281,8 +284,8 @@ impl PeerMessage {
             }
     }
 
-    /// The group whose messages must keep their order. Raft refuses an append that overtakes another one, so that the
-    /// leader has to send it again. All other Raft messages may overtake.
+    /// The group whose messages must keep their order. Raft refuses an append that overtakes
+    /// another one, so that the leader has to send it again. All other Raft messages may overtake.
     pub fn ordered_by(&self) -> Option<GroupId> {
         match self {
             PeerMessage::Raft { group, message } => {

@@ -5,7 +5,8 @@
 //! target:  Idle -Begin-> Receiving -Load..-> Idle
 //! ```
 //!
-//! After a recovery, or if it is damaged, the target may `Abort`. The migration then gets a new number, and both shards `Undo` their steps.
+//! After a recovery, or if it is damaged, the target may `Abort`. The migration then gets a new
+//! number, and both shards `Undo` their steps.
 
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
@@ -89,8 +90,8 @@ pub enum MigrationStep {
     },
 }
 
-/// Asks for the page that follows a state: at the source while receiving, at the shard itself while cleaning. With
-/// [`Phase::Aborted`], a damaged target asks the source whether it must abort.
+/// Asks for the page that follows a state: at the source while receiving, at the shard itself while
+/// cleaning. With [`Phase::Aborted`], a damaged target asks the source whether it must abort.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PageRequest {
     pub serial: u64,
@@ -121,7 +122,8 @@ pub enum PageEnd {
     },
     /// The source's history lacks changes. The target deletes its rows and begins again.
     Restart,
-    /// Deletes foreign rows up to a key, or the last ones. With their heads, the replicas need not read them.
+    /// Deletes foreign rows up to a key, or the last ones. With their heads, the replicas need not
+    /// read them.
     Cleaned(Vec<(Key, KeyHead)>, Option<Key>),
     /// The source is at this position, and wants its slots back.
     Abort(Position),

@@ -109,7 +109,8 @@ impl Ownership {
         Assignment { slots, epoch, migration }: Assignment,
         position: Position,
     ) -> Ownership {
-        // Pages for the lost states must not fit. A shard takes fewer steps than a recovery skips positions.
+        // Pages for the lost states must not fit. A shard takes fewer steps than a recovery skips
+        // positions.
         let kept = Ownership { serial: position.0, ..self };
         let unclean = Ownership {
             slots: Some(slots),
@@ -131,7 +132,8 @@ impl Ownership {
             {
                 kept
             }
-            // The release may be among the lost entries. Only the target knows whether it has opened.
+            // The release may be among the lost entries. Only the target knows whether it has
+            // opened.
             Some(migration @ Migration { number, .. }) if slots.covers(migration.slots) => {
                 Ownership {
                     slots: Some(slots.before(migration.slots)),

@@ -81,7 +81,8 @@ pub struct GroupReport {
     /// The epoch of the group's record that the leader works towards.
     pub record_epoch: u64,
     pub bytes: u64,
-    /// Client requests in reads per second; a write counts as four reads. `None`: the leader is too new to know.
+    /// Client requests in reads per second; a write counts as four reads. `None`: the leader is too
+    /// new to know.
     pub load: Option<u64>,
     /// The planner ignores scrubs.
     pub scrub: ScrubReport,
@@ -98,7 +99,8 @@ pub struct GroupReport {
 pub struct SlotReport {
     /// The last migration in which the shard has done all its part; 0 during one.
     pub finished: u64,
-    /// The last migration whose slots are released. A target that has finished a later one has aborted it.
+    /// The last migration whose slots are released. A target that has finished a later one has
+    /// aborted it.
     pub released: u64,
     /// Bytes that the shard has received, or has yet to delete.
     pub foreign_bytes: u64,

@@ -1,4 +1,5 @@
-//! Client requests and their replies. HTTP and Redis use the same types, and nodes forward them to each other.
+//! Client requests and their replies. HTTP and Redis use the same types, and nodes forward them to
+//! each other.
 
 use super::access::TokenHash;
 use super::admin::{AdminReply, AdminRequest};
@@ -71,8 +72,8 @@ pub struct NodeProfile {
     #[serde(default = "default_weight")]
     pub weight: u32,
     pub formats: Formats,
-    /// The format level that its data directory is marked with. Releases that do not support it refuse to start there.
-    /// 0 for a node of release 0.1, which does not report it.
+    /// The format level that its data directory is marked with. Releases that do not support it
+    /// refuse to start there. 0 for a node of release 0.1, which does not report it.
     #[serde(default)]
     pub data_format: u32,
     #[serde(default)]
@@ -167,7 +168,8 @@ pub struct JoinRequest {
     pub profile: NodeProfile,
     /// First remove the dead node with the same name.
     pub replace: bool,
-    /// The join token, which the control leader checks too. Set by the node that receives the request.
+    /// The join token, which the control leader checks too. Set by the node that receives the
+    /// request.
     #[serde(skip)]
     pub token: Option<TokenHash>,
 }
@@ -243,7 +245,8 @@ pub enum FailureReason {
     Locked,
     /// A restore has closed the shard.
     Restoring,
-    /// The shard does not own a slot. Has the number of its last migration whose slots are released.
+    /// The shard does not own a slot. Has the number of its last migration whose slots are
+    /// released.
     Moved(u64),
     /// After a restore, requests with an `Idempotency-Key` must wait for this many seconds.
     Restored(u32),
@@ -257,7 +260,8 @@ impl Failure {
 
     pub(crate) fn no_leader(group: GroupId) -> Failure {
         let detail = format!(
-            "no leader of {group} could be reached in time: a majority of its replicas may be down or cut off"
+            "no leader of {group} could be reached in time: a majority of its replicas may be \
+             down or cut off"
         );
         Failure::not_applied(FailureReason::NoQuorum, detail)
     }

@@ -1,4 +1,5 @@
-//! The steps of a restore in one shard. Each names the state that it expects, so repeated and late ones have no effect.
+//! The steps of a restore in one shard. Each names the state that it expects, so repeated and late
+//! ones have no effect.
 
 use super::watch::{KeyChange, Mark, Position};
 use borsh::{BorshDeserialize, BorshSerialize};

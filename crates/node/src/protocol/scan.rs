@@ -15,13 +15,16 @@ const ITEM_EXPIRES: u8 = 2;
 /// How a page's limits apply to the nodes that read a part of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum PageFill {
-    /// Each node may return a whole page, so that only the limits or the end of the range end the page.
+    /// Each node may return a whole page, so that only the limits or the end of the range end the
+    /// page.
     Whole,
-    /// Each node returns its share, so that little is read in vain. The page ends where the first share ends.
+    /// Each node returns its share, so that little is read in vain. The page ends where the first
+    /// share ends.
     Shares,
     /// Like `Whole`, but only with keys of these slots.
     Slots(Slots),
-    /// Like `Whole`, but shards that cannot repair themselves leave out damaged keys instead of failing.
+    /// Like `Whole`, but shards that cannot repair themselves leave out damaged keys instead of
+    /// failing.
     Readable,
 }
 
@@ -53,7 +56,8 @@ pub struct ScanItem {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanChunk {
     pub items: Vec<ScanItem>,
-    /// Whether the shards have more of the range after the last item. Then there is at least one item.
+    /// Whether the shards have more of the range after the last item. Then there is at least one
+    /// item.
     pub more: bool,
 }
 

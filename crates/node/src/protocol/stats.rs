@@ -87,10 +87,12 @@ pub struct NodeStats {
     pub damaged: u64,
     pub leaders: u64,
     pub shards: u64,
-    /// Migrations of the whole cluster that have ended, in the order of [`crate::control::Rule::ALL`].
+    /// Migrations of the whole cluster that have ended, in the order of
+    /// [`crate::control::Rule::ALL`].
     pub migrations: [u64; 5],
     /// Bytes of keys and values that leaders here have copied from other shards.
     pub migrated_bytes: u64,
-    /// The time from the request for the release to the opening, in the last migration to a shard led here.
+    /// The time from the request for the release to the opening, in the last migration to a shard
+    /// led here.
     pub migration_wait_us: u64,
 }

@@ -1,4 +1,5 @@
-//! Requests to one shard as a whole, and their replies: steps of transactions, and reads of several keys (decision 25).
+//! Requests to one shard as a whole, and their replies: steps of transactions, and reads of several
+//! keys (decision 25).
 
 use super::migration::{MigrationStep, Page, PageRequest};
 use super::restore::{RestoreState, RestoreStep, ShardState};
@@ -37,7 +38,8 @@ pub enum Step {
     Run(Part),
     /// Locks the keys, and promises to run either branch.
     Prepare(Prepare),
-    /// Ends a prepared transaction. Without a decision, it only asks. If the shard has not prepared it, it never will.
+    /// Ends a prepared transaction. Without a decision, it only asks. If the shard has not prepared
+    /// it, it never will.
     Resolve(TransactionId, Option<Decision>),
     /// Deletes the rows of committed transactions.
     Forget(Vec<TransactionId>),
@@ -73,7 +75,8 @@ pub enum ShardRead {
     },
     /// The number of keys, if the shard has exactly these slots.
     Count(Slots),
-    /// Gives the position of a scan a number below 2^[`CURSOR_BITS`]. It lasts for a while, and only with this leader.
+    /// Gives the position of a scan a number below 2^[`CURSOR_BITS`]. It lasts for a while, and
+    /// only with this leader.
     SaveCursor(Slots, Key),
     LoadCursor(u64),
     /// Fails unless the shard has these slots.

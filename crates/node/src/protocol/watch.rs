@@ -5,15 +5,16 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use flotilla_types::{GroupId, Key, KeyRange, Slots, Timestamp, Version};
 
-/// A point in the changes of a shard, the same on all replicas: twice the shard's version counter. An odd position belongs to an
-/// expired key that the next change overwrites. The positions of a slot also rise when it moves to another shard.
+/// A point in the changes of a shard, the same on all replicas: twice the shard's version counter.
+/// An odd position belongs to an expired key that the next change overwrites. The positions of a
+/// slot also rise when it moves to another shard.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize,
 )]
 pub struct Position(pub u64);
 
-/// A shard was at the position when its clock jumped from `since` to `clock`. Nodes that are rolled back to old copies of their data
-/// reuse positions and terms, but not times.
+/// A shard was at the position when its clock jumped from `since` to `clock`. Nodes that are rolled
+/// back to old copies of their data reuse positions and terms, but not times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Mark {
     pub since: Timestamp,
@@ -65,7 +66,8 @@ pub struct WatchRequest {
 /// The answer for one shard.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum Watched {
-    /// All matching changes up to `end`. They end early if some of the slots have left the shard. `clock` is the shard's.
+    /// All matching changes up to `end`. They end early if some of the slots have left the shard.
+    /// `clock` is the shard's.
     Changes {
         changes: Vec<(Position, KeyChange)>,
         end: Position,

@@ -6,7 +6,8 @@ use flotilla_types::Key;
 /// Merges sorted chunks, which share no keys, into a page within the limits of `request`.
 pub fn merge(chunks: Vec<ScanChunk>, request: &ScanRequest) -> ScanPage {
     let order = |a: &Key, b: &Key| if request.reverse { b.cmp(a) } else { a.cmp(b) };
-    // A node that has more keys than its chunk may have them right after the last item, so the page ends there at the latest.
+    // A node that has more keys than its chunk may have them right after the last item, so the page
+    // ends there at the latest.
     let ends = chunks
         .iter()
         .filter(|chunk| chunk.more)
@@ -76,7 +77,8 @@ mod tests {
     }
 
     proptest! {
-        /// Page after page gives every key once and in order, whoever holds it and wherever pages end.
+        /// Page after page gives every key once and in order, whoever holds it and wherever pages
+        /// end.
         #[test]
         fn pages_have_all_items_in_order(
             nodes in prop::collection::vec(prop::collection::btree_set(0u16..500, 0..40), 1..5),

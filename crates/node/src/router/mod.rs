@@ -1,7 +1,8 @@
 //! Sends each request to the leader of its shard.
 //!
-//! A request is in exactly one place: parked until a leader is known, forwarded to another node, or accepted by a replica on this
-//! node. It is answered once. A write is sent again only if the other node answered that it did not propose it.
+//! A request is in exactly one place: parked until a leader is known, forwarded to another node, or
+//! accepted by a replica on this node. It is answered once. A write is sent again only if the other
+//! node answered that it did not propose it.
 
 mod merge;
 mod scan;
@@ -22,13 +23,15 @@ use std::time::Duration;
 
 /// How long a request waits after a node that knew no leader refused it.
 const NO_LEADER_PAUSE: Duration = Duration::from_millis(40);
-/// Other nodes relay requests after this node has missed a shard's leader for this long, which is longer than an election.
+/// Other nodes relay requests after this node has missed a shard's leader for this long, which is
+/// longer than an election.
 const RELAY_AFTER: Duration = Duration::from_secs(2);
 /// The time between two relays that did not reach the leader either.
 const RELAY_PAUSE: Duration = Duration::from_millis(250);
 const NOT_LEADER: &str = "another node leads the shard";
 
-/// The requests of this node's clients that no replica on this node has accepted, and relayed requests of other nodes.
+/// The requests of this node's clients that no replica on this node has accepted, and relayed
+/// requests of other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Router {
     /// Requests that wait until a leader is known.
@@ -179,7 +182,8 @@ impl Router {
 
     // ---- requests ----
 
-    /// Passes a request to its shard's leader, on this node or another one, or parks it until a leader is known.
+    /// Passes a request to its shard's leader, on this node or another one, or parks it until a
+    /// leader is known.
     pub(crate) fn route(
         &mut self,
         waiter: Waiter,
@@ -252,7 +256,8 @@ impl Router {
         turn.send(node, PeerMessage::Forward(forward));
     }
 
-    /// Another node believes that this one leads a shard, or asks it to relay a request to the leader.
+    /// Another node believes that this one leads a shard, or asks it to relay a request to the
+    /// leader.
     pub(crate) fn handle_forward(
         &mut self,
         from: NodeId,
@@ -347,7 +352,8 @@ impl Router {
         }
     }
 
-    /// Handles a request that was certainly not applied. A relayed request waits at the node that it came from.
+    /// Handles a request that was certainly not applied. A relayed request waits at the node that
+    /// it came from.
     fn park_or_refuse(
         &mut self,
         group: GroupId,
@@ -364,7 +370,8 @@ impl Router {
         }
     }
 
-    /// A replica on this node accepted the request, but stopped leading before it proposed or served it.
+    /// A replica on this node accepted the request, but stopped leading before it proposed or
+    /// served it.
     pub(crate) fn route_again(
         &mut self,
         group: GroupId,
@@ -463,7 +470,8 @@ impl Router {
     fn expire(&mut self, cx: &Context, turn: &mut Turn) {
         let is_over = |waiter: &Waiter| waiter.expires <= cx.now.instant;
         for (group, parked) in &mut self.parked {
-            // A prepare does not wait for a leader, because its transaction has locks in other shards. A watch has other shards too.
+            // A prepare does not wait for a leader, because its transaction has locks in other
+            // shards. A watch has other shards too.
             for late in parked.extract_if(.., |parked| {
                 is_over(&parked.waiter)
                     || parked.request.prepare().is_some()

@@ -1,14 +1,15 @@
 //! Scans of a key range over all shards, in the order of the keys.
 //!
-//! A scan returns one page. This node asks each node that leads shards of the range for its part, and merges the parts. If a shard
-//! has another leader by then, it is asked for again: a scan is a read, so that is safe. Each shard is in exactly one place: not asked
-//! for yet, in a part in progress, or answered.
+//! A scan returns one page. This node asks each node that leads shards of the range for its part,
+//! and merges the parts. If a shard has another leader by then, it is asked for again: a scan is a
+//! read, so that is safe. Each shard is in exactly one place: not asked for yet, in a part in
+//! progress, or answered.
 //!
-//! A page shows each shard at one moment after the request began. The next page is a new scan: cursors have no view of the store, so
-//! slow clients cost nothing here.
+//! A page shows each shard at one moment after the request began. The next page is a new scan:
+//! cursors have no view of the store, so slow clients cost nothing here.
 //!
-//! Memory: a node reads [`SCANS_MAX`] pages at once, and keeps up to [`SCANS_KEPT_MAX`]. Each part has at most the requested bytes, or
-//! one item.
+//! Memory: a node reads [`SCANS_MAX`] pages at once, and keeps up to [`SCANS_KEPT_MAX`]. Each part
+//! has at most the requested bytes, or one item.
 
 use super::{Router, merge};
 use crate::protocol::message::{PeerMessage, ScanForward};
@@ -21,10 +22,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Pages that the clients of one node can read at once. Further requests wait.
 const SCANS_MAX: usize = 8;
-/// Pages that wait for a shard's leader do not count as read, but keep their items. So they have a limit too.
+/// Pages that wait for a shard's leader do not count as read, but keep their items. So they have a
+/// limit too.
 const SCANS_KEPT_MAX: usize = 64;
-/// A node is asked for more than its expected share of a page by one part in this many. Otherwise, an uneven range would often end the
-/// page early.
+/// A node is asked for more than its expected share of a page by one part in this many. Otherwise,
+/// an uneven range would often end the page early.
 const SHARE_SLACK: u64 = 8;
 const SHARE_ITEMS_MIN: u64 = 16;
 const SHARE_BYTES_MIN: u64 = 16 << 10;
@@ -265,7 +267,8 @@ impl Router {
                 running.open.insert(group, not_before);
             }
         }
-        // Refused shards wait for the next tick: the other node may not have noticed its new leader yet.
+        // Refused shards wait for the next tick: the other node may not have noticed its new leader
+        // yet.
         if self.scans.running.get(&scan).is_some_and(|running| running.open.is_empty()) {
             self.ask_for_parts(scan, local, cx, turn);
         }
@@ -314,7 +317,8 @@ impl Router {
                 (Some(group), _) => (
                     FailureReason::NoQuorum,
                     format!(
-                        "no leader of {group} could be reached in time: a majority of its replicas may be down or cut off"
+                        "no leader of {group} could be reached in time: a majority of its \
+                         replicas may be down or cut off"
                     ),
                 ),
                 (None, Some(node)) => {

@@ -250,7 +250,8 @@ fn range_in(group: GroupId) -> KeyRange {
     tags.find(is_there).expect("some tag maps to it")
 }
 
-/// Whether a scan is answered at once. This node serves its shards immediately, except for `refused`.
+/// Whether a scan is answered at once. This node serves its shards immediately, except for
+/// `refused`.
 fn scan(
     test: &mut TestRouter,
     ticket: u64,

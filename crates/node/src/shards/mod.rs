@@ -85,7 +85,8 @@ pub(crate) struct Shards {
     replicas: Replicas,
     /// Replicas that were removed from this node and never run here again.
     tombstones: BTreeSet<ReplicaKey>,
-    /// Damage may have hidden replicas that were here and voted. No replica is created until the current control state shows them.
+    /// Damage may have hidden replicas that were here and voted. No replica is created until the
+    /// current control state shows them.
     may_hide_replicas: bool,
     /// Groups that may have something to propose or to send.
     dirty: BTreeSet<GroupId>,
@@ -119,7 +120,8 @@ pub(crate) struct Shards {
     pub(crate) has_damaged_table: bool,
     /// The log waits for space: nothing is proposed.
     log_is_full: bool,
-    /// Bytes of writes that were proposed here and are not applied yet, as of the last tick and since.
+    /// Bytes of writes that were proposed here and are not applied yet, as of the last tick and
+    /// since.
     proposed_bytes: usize,
     unapplied_bytes: usize,
     /// The number of jobs with entries that the store has finished.
@@ -134,7 +136,8 @@ pub(crate) struct Shards {
 }
 
 impl Shards {
-    /// Proposes the writes of one group with work, and takes what its Raft group has ready. Returns whether there was such a group.
+    /// Proposes the writes of one group with work, and takes what its Raft group has ready. Returns
+    /// whether there was such a group.
     pub(crate) fn advance_group(&mut self, cx: &Context, turn: &mut Turn) -> bool {
         if self.log.is_full() {
             return false;
@@ -191,8 +194,8 @@ impl Shards {
         self.persist(cx, turn);
     }
 
-    /// Moves the groups towards their desired state. `confirmed` is when the control group's leader last confirmed that the control
-    /// state here is the latest, if that still counts.
+    /// Moves the groups towards their desired state. `confirmed` is when the control group's leader
+    /// last confirmed that the control state here is the latest, if that still counts.
     pub(crate) fn reconcile(&mut self, confirmed: Option<Instant>, cx: &Context, turn: &mut Turn) {
         self.expire_transfers(cx, turn);
         self.report_outages(cx, turn);
@@ -255,7 +258,8 @@ impl Shards {
                     Some(format!("the store has no space on its disk ({detail}): {advice}"));
             }
             StoreEvent::Failed { detail, disk_full: false } => {
-                let advice = "start the node again: it then verifies the store, and replaces damaged data from its log or from other nodes";
+                let advice = "start the node again: it then verifies the store, and replaces \
+                              damaged data from its log or from other nodes";
                 turn.effects.fatal = Some(format!("the store failed: {detail}; {advice}"));
             }
         }
@@ -279,7 +283,8 @@ impl Shards {
         self.disk_is_low = is_low;
         turn.notify(match is_low {
             true => Notice::error(
-                "the disk is almost full: puts and increments are refused with status 507 until there is space; deletes still work",
+                "the disk is almost full: puts and increments are refused with status 507 until \
+                 there is space; deletes still work",
             ),
             false => Notice::info("the disk has space again: puts are accepted"),
         });
@@ -335,7 +340,8 @@ impl Shards {
 
     // ---- new and removed replicas ----
 
-    /// Whether the addressed replica is here. Creates it if the control state lists it, and notifies the sender if it was removed.
+    /// Whether the addressed replica is here. Creates it if the control state lists it, and
+    /// notifies the sender if it was removed.
     fn ensure_replica(
         &mut self,
         key: ReplicaKey,
@@ -360,7 +366,8 @@ impl Shards {
             PlacementStatus::Desired(_)
                 if !self.replicas.contains_key(&key.group) && self.is_desired_here(key, cx) =>
             {
-                // Otherwise, the sender repeats its message until this node knows the latest control state.
+                // Otherwise, the sender repeats its message until this node knows the latest
+                // control state.
                 if !self.may_hide_replicas {
                     self.create_replica(key, cx, turn);
                 }
@@ -374,7 +381,8 @@ impl Shards {
         }
     }
 
-    /// Creates an empty replica. It waits for its first snapshot, unless it is one of the first of a new shard.
+    /// Creates an empty replica. It waits for its first snapshot, unless it is one of the first of
+    /// a new shard.
     fn create_replica(&mut self, key: ReplicaKey, cx: &Context, turn: &mut Turn) {
         let state = match cx.control.layout.founders_with(key) {
             Some(founders) => ReplicaState {
@@ -439,7 +447,8 @@ impl Shards {
     pub(crate) fn handle_control(&mut self, cx: &Context, turn: &mut Turn) {
         self.retire_replaced(cx, turn);
         self.delete_retired_rows(cx, turn);
-        // A removed learner does not notice that messages stop. It would stay, and send requests to the last leader.
+        // A removed learner does not notice that messages stop. It would stay, and send requests to
+        // the last leader.
         let removed: Vec<ReplicaKey> = self
             .replicas
             .values()
@@ -458,7 +467,8 @@ impl Shards {
         }
     }
 
-    /// Another node does not have a replica any more, or reports that one of this node was removed. Only the control group decides that.
+    /// Another node does not have a replica any more, or reports that one of this node was removed.
+    /// Only the control group decides that.
     pub(crate) fn handle_gone(
         &mut self,
         group: GroupId,
@@ -474,9 +484,11 @@ impl Shards {
         }
     }
 
-    /// Asks the control group about replicas that have no leader, or that are not in their own configuration.
+    /// Asks the control group about replicas that have no leader, or that are not in their own
+    /// configuration.
     fn ask_about_orphans(&mut self, cx: &Context, turn: &mut Turn) {
-        // A replica that has applied its own removal never campaigns, so it never loses its last leader.
+        // A replica that has applied its own removal never campaigns, so it never loses its last
+        // leader.
         let is_outside = |replica: &Replica| {
             replica.is_initialized() && !replica.group.membership().contains(replica.key.replica)
         };
@@ -507,7 +519,8 @@ impl Shards {
         }
     }
 
-    /// Removes a replica that is neither in its own applied configuration nor desired by the control group.
+    /// Removes a replica that is neither in its own applied configuration nor desired by the
+    /// control group.
     fn leave_if_removed(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
         let Some(replica) = self.replicas.get(&group) else { return };
         if replica.is_initialized()

@@ -2,7 +2,8 @@
 
 use flotilla_types::Instant;
 
-/// A token bucket. Bytes can be used while the allowance is above zero, and the last use may exceed it.
+/// A token bucket. Bytes can be used while the allowance is above zero, and the last use may exceed
+/// it.
 #[derive(Debug)]
 pub(crate) struct RateLimit {
     allowance: i64,

@@ -106,7 +106,8 @@ impl Shards {
         }
     }
 
-    /// What the replicas here know of their groups, also without leading them. This replaces missing reports of other nodes.
+    /// What the replicas here know of their groups, also without leading them. This replaces
+    /// missing reports of other nodes.
     pub(crate) fn known_groups(&self, cx: &Context) -> BTreeMap<GroupId, GroupReport> {
         let report = |replica: &Replica| {
             let leader = if replica.is_leader() { Some(cx.me) } else { replica.leader_node() };

@@ -169,7 +169,8 @@ impl Shards {
         if self.tombstones.contains(&key) {
             self.damaged.keep_rows(key, 0, remains);
         } else if !may_hide_replicas && state.is_ok_and(|state| state.applied <= GENESIS_START) {
-            // The store was faster than the log when the process died. The replica never sent a message.
+            // The store was faster than the log when the process died. The replica never sent a
+            // message.
             turn.effects.store.push(StoreJob::Destroy { replica: key });
         } else {
             turn.notify(
@@ -181,7 +182,8 @@ impl Shards {
         }
     }
 
-    /// Continues with a replica. An interrupted installation of a snapshot continues after the last step that is on disk.
+    /// Continues with a replica. An interrupted installation of a snapshot continues after the last
+    /// step that is on disk.
     pub(super) fn restore(
         &mut self,
         key: ReplicaKey,
@@ -206,7 +208,8 @@ impl Shards {
             }
             None => {}
         }
-        // These entries wait for a purge. If they did not count, the log of a node that often restarts would grow without limit.
+        // These entries wait for a purge. If they did not count, the log of a node that often
+        // restarts would grow without limit.
         let unpurged = entries.iter().take_while(|entry| entry.index <= state.applied.0);
         self.applied_bytes +=
             unpurged.map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum::<usize>();

@@ -20,7 +20,8 @@ pub fn row(relative_key: &[u8], body: &[u8]) {
     let _ = (layout::parse_replica(relative_key), layout::parse_generation(relative_key));
 }
 
-/// Receives chunks of a snapshot, each with a u16 length before it, after correcting their checksums.
+/// Receives chunks of a snapshot, each with a u16 length before it, after correcting their
+/// checksums.
 pub fn snapshot_chunks(mut input: &[u8]) {
     let mut incoming = Incoming::new([0; GENERATION_PREFIX_BYTES]);
     while let Some((length, rest)) = input.split_first_chunk::<2>() {

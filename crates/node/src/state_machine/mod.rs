@@ -1,7 +1,8 @@
 //! The state machine of a replica: applies committed entries to rows, and reads them.
 //!
-//! Applying depends only on the state and the entry, so all replicas get the same rows. It uses no clock, randomness or node
-//! id, and it does not matter which entries are applied in the same batch.
+//! Applying depends only on the state and the entry, so all replicas get the same rows. It uses no
+//! clock, randomness or node id, and it does not matter which entries are applied in the same
+//! batch.
 
 pub mod apply;
 pub mod format;

@@ -1,5 +1,5 @@
-//! Runs store jobs one after the other: on the apply thread of the server, or inline in the simulation. Only this worker writes to the
-//! store.
+//! Runs store jobs one after the other: on the apply thread of the server, or inline in the
+//! simulation. Only this worker writes to the store.
 
 mod backlog;
 

@@ -1,4 +1,5 @@
-//! What a node requests in a turn, as values. The server or the simulation does it, and reports the results as events.
+//! What a node requests in a turn, as values. The server or the simulation does it, and reports the
+//! results as events.
 
 use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{LinkSecurity, Reply};
@@ -12,8 +13,8 @@ use flotilla_types::{GroupId, Instant, Key, LogIndex, NodeId, ReplicaKey, Timest
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The effects of one turn. Each list is in order. The lists do not wait for each other: the node itself holds back what must wait for a
-/// sync.
+/// The effects of one turn. Each list is in order. The lists do not wait for each other: the node
+/// itself holds back what must wait for a sync.
 #[derive(Debug, Default)]
 pub struct Effects {
     pub replies: Vec<(Ticket, Reply)>,
@@ -94,7 +95,8 @@ pub enum StoreJob {
         /// The sender's number for the transfer.
         transfer: u64,
     },
-    /// Write rows of an incoming snapshot into a generation that no read uses. `first` deletes the rows of an earlier attempt.
+    /// Write rows of an incoming snapshot into a generation that no read uses. `first` deletes the
+    /// rows of an earlier attempt.
     InstallRows { replica: ReplicaKey, generation: u32, first: bool, chunk: Bytes },
     /// Switch to the complete generation, durably.
     FinishInstall {
@@ -158,7 +160,8 @@ pub enum ReplyTo {
     },
 }
 
-/// A read of a key that can run at once: all writes that were committed before the request are applied, or the answer has the lag.
+/// A read of a key that can run at once: all writes that were committed before the request are
+/// applied, or the answer has the lag.
 #[derive(Debug)]
 pub struct ReadJob {
     pub to: ReplyTo,
@@ -166,7 +169,8 @@ pub struct ReadJob {
     /// Where its current rows are.
     pub filing: Filing,
     pub key: Key,
-    /// The shard's clock when the key was not locked. By a later one, it could expire while a transaction extends its life.
+    /// The shard's clock when the key was not locked. By a later one, it could expire while a
+    /// transaction extends its life.
     pub clock: Timestamp,
     /// An upper bound of the age of the data, for a stale read.
     pub lag_ms: Option<u64>,

@@ -54,7 +54,8 @@ pub enum Event {
     },
     /// An append was dropped, because the connection was full or broken.
     AppendUnsent { group: GroupId, to: ReplicaId },
-    /// The disk is full. The log thread repeats the job until there is space, then reports [`Event::LogSynced`].
+    /// The disk is full. The log thread repeats the job until there is space, then reports
+    /// [`Event::LogSynced`].
     LogDiskFull,
     /// Space on the disk has become low, or is sufficient again.
     DiskRoom { is_low: bool },

@@ -1,7 +1,7 @@
 //! What the parts of a node share: [`Context`] to read, [`Turn`] to write.
 //!
-//! `Router`, `Coordinator`, `Shards` and `Cluster` do not know each other. Work for another part becomes a [`FollowUp`], which `Node` delivers
-//! before it handles the next event.
+//! `Router`, `Coordinator`, `Shards` and `Cluster` do not know each other. Work for another part
+//! becomes a [`FollowUp`], which `Node` delivers before it handles the next event.
 
 pub mod effect;
 pub mod event;
@@ -47,7 +47,8 @@ impl Context {
         self.slots.shard_of(key).group()
     }
 
-    /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time is not known.
+    /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time
+    /// is not known.
     pub(crate) fn time(&self) -> Timestamp {
         self.peers.time(&self.control, self.now)
     }
@@ -105,7 +106,8 @@ pub(crate) enum FollowUp {
     ScanServed { part: PartId, answer: Result<ScanPart, Failure> },
     /// The control group applied commands.
     ControlApplied(ControlApplied),
-    /// The control group's leader has confirmed for some seconds that this node's control state is the latest.
+    /// The control group's leader has confirmed for some seconds that this node's control state is
+    /// the latest.
     ControlConfirmed,
     /// Members have changed, so the planner can continue.
     ReportSoon,
@@ -174,7 +176,8 @@ pub(crate) struct ControlGroup<'a> {
     pub(crate) leader: Option<NodeId>,
     /// This node leads it.
     pub(crate) leads: bool,
-    /// This node leads it and has applied all that was committed before: its control state is the latest.
+    /// This node leads it and has applied all that was committed before: its control state is the
+    /// latest.
     pub(crate) is_current: bool,
     /// The term and the members, if this node has a replica.
     pub(crate) term: Term,
@@ -210,7 +213,8 @@ pub(crate) struct ControlApplied {
 }
 
 impl Turn {
-    /// Numbers begin at random, so that late answers to requests before a restart match none of the new ones.
+    /// Numbers begin at random, so that late answers to requests before a restart match none of the
+    /// new ones.
     pub(crate) fn starting_at(last_number: u64) -> Turn {
         Turn { last_number, ..Turn::default() }
     }

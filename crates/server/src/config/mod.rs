@@ -1,5 +1,5 @@
-//! The settings of `flotilla serve`: [`Settings`] come from flags, environment variables and a file. [`Settings::check`] turns
-//! them into a [`ServerConfig`].
+//! The settings of `flotilla serve`: [`Settings`] come from flags, environment variables and a
+//! file. [`Settings::check`] turns them into a [`ServerConfig`].
 //!
 //! `config/flotilla.toml` documents all settings. A test compares it with [`Settings`].
 
@@ -75,7 +75,8 @@ pub struct ServerConfig {
     pub requires_tls: bool,
     /// Whether other nodes may connect without TLS.
     pub accepts_plain_links: bool,
-    /// Whether the first tokens of a new cluster are printed. Other output than a terminal would keep them.
+    /// Whether the first tokens of a new cluster are printed. Other output than a terminal would
+    /// keep them.
     pub prints_secrets: bool,
     /// The default is a certificate of the cluster's authority.
     pub certificate: Option<CertificateFiles>,
@@ -125,7 +126,8 @@ pub enum ConfigError {
     #[error("invalid --join-token: {0}")]
     JoinToken(String),
     #[error(
-        "--join with https:// needs --join-token: run `flotilla cluster join-token` on a machine of the cluster"
+        "--join with https:// needs --join-token: run `flotilla cluster join-token` on a machine \
+         of the cluster"
     )]
     NoJoinToken,
     #[error(
@@ -392,7 +394,8 @@ fn check_name(setting: &'static str, name: &str) -> Result<(), ConfigError> {
         && name.as_bytes()[0].is_ascii_alphanumeric();
     let expected = || {
         format!(
-            "1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.', beginning with a letter or digit"
+            "1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.', beginning with a letter or \
+             digit"
         )
     };
     if is_valid { Ok(()) } else { invalid(setting, name, expected()) }

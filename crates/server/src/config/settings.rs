@@ -20,8 +20,8 @@ pub struct Settings {
     /// Stable node name; by default, generated once and stored in the data directory.
     #[arg(long, env = "FLOTILLA_NAME")]
     pub name: Option<String>,
-    /// Address of the HTTP API, dashboard and metrics [default: 127.0.0.1:7070, or with --join to another machine, the address
-    /// that reaches it].
+    /// Address of the HTTP API, dashboard and metrics [default: 127.0.0.1:7070, or with --join to
+    /// another machine, the address that reaches it].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_HTTP_ADDR")]
     pub http_addr: Option<String>,
     /// Address for traffic between nodes [default: port 7071 of the host of --http-addr].
@@ -39,8 +39,8 @@ pub struct Settings {
     /// Address where Redis cluster clients reach this node [default: --resp-addr].
     #[arg(long, value_name = "HOST:PORT", env = "FLOTILLA_ADVERTISE_RESP")]
     pub advertise_resp: Option<String>,
-    /// Further host names of the HTTP API, such as that of a load balancer; IP addresses, localhost and advertised names always
-    /// work.
+    /// Further host names of the HTTP API, such as that of a load balancer; IP addresses, localhost
+    /// and advertised names always work.
     #[arg(long, value_name = "NAME,NAME", env = "FLOTILLA_HOST_NAMES", value_delimiter = ',')]
     #[serde(deserialize_with = "list")]
     pub host_names: Option<Vec<String>>,
@@ -56,19 +56,23 @@ pub struct Settings {
     /// share their settings.
     #[arg(long, value_name = "NAME", env = "FLOTILLA_FIRST_NODE")]
     pub first_node: Option<String>,
-    /// Allow plain connections without credentials on addresses other than loopback. Only for trusted networks.
+    /// Allow plain connections without credentials on addresses other than loopback. Only for
+    /// trusted networks.
     #[arg(long, env = "FLOTILLA_INSECURE", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub insecure: Option<bool>,
-    /// Certificate of the HTTP API, with its chain, as PEM. By default, the cluster's own authority issues one.
+    /// Certificate of the HTTP API, with its chain, as PEM. By default, the cluster's own authority
+    /// issues one.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_CERT", hide_env_values = true)]
     pub tls_cert: Option<PathBuf>,
     /// Private key of --tls-cert. Both files are read again when they change.
     #[arg(long, value_name = "FILE", env = "FLOTILLA_TLS_KEY", hide_env_values = true)]
     pub tls_key: Option<PathBuf>,
-    /// Lifetime of the certificates that the node issues. It renews them after two thirds of it [default: 30d].
+    /// Lifetime of the certificates that the node issues. It renews them after two thirds of it
+    /// [default: 30d].
     #[arg(long, value_name = "TIME", env = "FLOTILLA_CERTIFICATE_LIFETIME")]
     pub certificate_lifetime: Option<String>,
-    /// Refuse requests without credentials also on loopback. Create users with `flotilla user create`.
+    /// Refuse requests without credentials also on loopback. Create users with
+    /// `flotilla user create`.
     #[arg(long, env = "FLOTILLA_REQUIRE_CREDENTIALS", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub require_credentials: Option<bool>,
     /// Token for --join, from `flotilla cluster join-token`. @FILE reads it from a file.
@@ -133,7 +137,8 @@ pub struct Settings {
     /// Bytes per second that the scrub reads to compare replicas; 0 turns it off [default: 8MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_SCRUB_BYTES_PER_SECOND", help_heading = LIMITS)]
     pub scrub_bytes_per_second: Option<ByteSize>,
-    /// Memory for recent changes. Watches, backups and splits that fall further behind start over [default: 128MiB].
+    /// Memory for recent changes. Watches, backups and splits that fall further behind start over
+    /// [default: 128MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_WATCH_HISTORY_BYTES", help_heading = LIMITS)]
     pub watch_history_bytes: Option<ByteSize>,
 }

@@ -8,7 +8,7 @@ use flotilla_types::wire::DecodeError;
 
 /// The next step after damage.
 pub const REPAIR_ADVICE: &str = "let release 0.1 repair it, or upgrade the other nodes and start \
-    this one with an empty data directory, --join and --replace";
+                                 this one with an empty data directory, --join and --replace";
 
 /// After each of these errors, release 0.1 finds its files unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -20,8 +20,9 @@ pub enum ConvertError {
     #[error("it has data in an unknown format ({0}): run the release that wrote it")]
     Format(#[from] DecodeError),
     #[error(
-        "a start of release 0.2.0 has deleted a part of its log: restore the directory, or upgrade \
-         the other nodes and start this one with an empty data directory, --join and --replace"
+        "a start of release 0.2.0 has deleted a part of its log: restore the directory, or \
+         upgrade the other nodes and start this one with an empty data directory, --join and \
+         --replace"
     )]
     LogReplaced,
     #[error(
@@ -31,7 +32,8 @@ pub enum ConvertError {
     )]
     OnlyStoreLeft { keys: u64, consent: String },
     #[error(
-        "this needs {needed_mib} MiB of free space, and the disk has {free_mib} MiB: free some space and start again"
+        "this needs {needed_mib} MiB of free space, and the disk has {free_mib} MiB: free some \
+         space and start again"
     )]
     NoSpace { needed_mib: u64, free_mib: u64 },
     #[error("{0} has the files of an earlier conversion: move or delete it, and start again")]

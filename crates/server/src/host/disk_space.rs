@@ -1,10 +1,11 @@
-//! Watches the free space on the file system of the data directory. Below a reserve, the node refuses most writes, so that
-//! deletes, compactions and restarts still work.
+//! Watches the free space on the file system of the data directory. Below a reserve, the node
+//! refuses most writes, so that deletes, compactions and restarts still work.
 
 use flotilla_storage::disk::FileDisk;
 use std::path::{Path, PathBuf};
 
-/// Enough for two segments of the log and a checkpoint. On a small file system, the reserve is an eighth of it.
+/// Enough for two segments of the log and a checkpoint. On a small file system, the reserve is an
+/// eighth of it.
 const RESERVE_BYTES: u64 = 256 << 20;
 
 #[derive(Debug)]

@@ -1,4 +1,5 @@
-//! The limit on open files. The usual soft limit of 1024 is less than the number of connections of a node.
+//! The limit on open files. The usual soft limit of 1024 is less than the number of connections of
+//! a node.
 #![allow(unsafe_code, reason = "std has no function for the limits of a process")]
 
 /// Reserved for the node's own files and links. With a small limit, a quarter of it is reserved.
@@ -15,7 +16,8 @@ pub(crate) fn raise() {
     }
 }
 
-/// Reduces the number of connections if the limit on open files is too low. A node that cannot open its own files must end.
+/// Reduces the number of connections if the limit on open files is too low. A node that cannot open
+/// its own files must end.
 pub(crate) fn for_connections(configured: usize) -> usize {
     let allowed = current().map_or(u64::MAX, |limit| connections_of(limit.rlim_cur));
     let connections = configured.min(usize::try_from(allowed).unwrap_or(usize::MAX));

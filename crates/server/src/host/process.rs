@@ -70,8 +70,8 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 
 fn open_files() -> Option<u64> {
     let directory = "/proc/self/fd";
-    // Since Linux 6.2, the size of the directory is the number of open files. Listing them can block the loop for
-    // milliseconds, so only older kernels need it.
+    // Since Linux 6.2, the size of the directory is the number of open files. Listing them can
+    // block the loop for milliseconds, so only older kernels need it.
     match std::fs::metadata(directory).ok()?.len() {
         0 => Some(std::fs::read_dir(directory).ok()?.count() as u64),
         files => Some(files),

@@ -1,7 +1,7 @@
 //! Who sends a request, and whether it may.
 //!
-//! Credentials are a token in the header `Authorization`: `Bearer TOKEN`, or `Basic` with any user name and the token as password. Without
-//! the header, the client's certificate counts.
+//! Credentials are a token in the header `Authorization`: `Bearer TOKEN`, or `Basic` with any user
+//! name and the token as password. Without the header, the client's certificate counts.
 
 use super::HttpServer;
 use super::connections::ConnectionState;
@@ -19,9 +19,11 @@ use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// A connection remembers the rights of its last credentials until the epoch changes, or for this time, because tokens expire.
+/// A connection remembers the rights of its last credentials until the epoch changes, or for this
+/// time, because tokens expire.
 const REMEMBERED_TIME: Duration = Duration::from_secs(1);
-pub(crate) const USERS_UNKNOWN: &str = "this node cannot verify the credentials: it has just started, or is cut off; try again shortly";
+pub(crate) const USERS_UNKNOWN: &str = "this node cannot verify the credentials: it has just \
+                                        started, or is cut off; try again shortly";
 
 /// Who sends a request.
 #[derive(Debug)]
@@ -160,7 +162,8 @@ fn parse_credentials(header: &[u8]) -> Option<String> {
     Some(String::from_utf8(decoded).ok()?.split_once(':')?.1.to_owned())
 }
 
-/// Checks whether the caller may use the route. Batches and transactions check their own operations.
+/// Checks whether the caller may use the route. Batches and transactions check their own
+/// operations.
 ///
 /// # Errors
 /// If it needs credentials or more rights.

@@ -1,4 +1,5 @@
-//! Serves one connection until the client, the sweep or the server ends it: first plain requests, then hyper for all others.
+//! Serves one connection until the client, the sweep or the server ends it: first plain requests,
+//! then hyper for all others.
 
 use super::HttpServer;
 use super::connections::{ConnectionState, Registration, Verdict};
@@ -23,8 +24,8 @@ use tokio::net::TcpStream;
 
 /// Enough for the longest key, percent-encoded, and many headers.
 const HEAD_BYTES_MAX: usize = 80 << 10;
-/// hyper's buffer has space for a whole head. It grows only to the size of one read, which [`HttpStream`] limits, because an
-/// idle connection keeps its buffer.
+/// hyper's buffer has space for a whole head. It grows only to the size of one read, which
+/// [`HttpStream`] limits, because an idle connection keeps its buffer.
 const BUFFER_BYTES_MAX: usize = 96 << 10;
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -1,7 +1,7 @@
 //! The open connections, and the sweep that finds stalled ones.
 //!
-//! A few times per second, one task checks all connections. So a request needs no timer: a deadline costs one store into a
-//! `Cell`.
+//! A few times per second, one task checks all connections. So a request needs no timer: a deadline
+//! costs one store into a `Cell`.
 
 use super::access::KnownCredentials;
 use crate::listener::options::HttpOptions;
@@ -13,7 +13,8 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-/// A server that shuts down waits this long for the first request of a new connection. Clients retry only on reused connections.
+/// A server that shuts down waits this long for the first request of a new connection. Clients
+/// retry only on reused connections.
 const FIRST_REQUEST_MS: u64 = 1_000;
 const CROWDED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -135,7 +136,8 @@ impl Connections {
         self.strangers.borrow_mut().remove(&connection.id);
     }
 
-    /// Closes the oldest connection without credentials if there are more than this. So they cannot use up all connections.
+    /// Closes the oldest connection without credentials if there are more than this. So they cannot
+    /// use up all connections.
     pub(super) fn limit_strangers(&self, count_max: usize) {
         let mut strangers = self.strangers.borrow_mut();
         if strangers.len() > count_max

@@ -1,7 +1,8 @@
 //! The check of `Host`, against DNS rebinding.
 //!
-//! A website can let its own name resolve to 127.0.0.1 and then send requests from a user's browser to a node on the
-//! user's machine. For the browser, these requests stay within the website's origin. But their `Host` is the website's name.
+//! A website can let its own name resolve to 127.0.0.1 and then send requests from a user's browser
+//! to a node on the user's machine. For the browser, these requests stay within the website's
+//! origin. But their `Host` is the website's name.
 
 use flotilla_api::{ErrorCode, Problem};
 use hyper::header::{HOST, HeaderMap, HeaderValue};

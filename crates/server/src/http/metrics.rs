@@ -103,7 +103,8 @@ impl HttpMetrics {
             for ((status, outcome), count) in ENDS.iter().zip(&self.requests[route as usize]) {
                 exposition.sample(&Sample {
                     name: "flotilla_http_requests_total",
-                    help: "HTTP requests by route, status class and outcome. The outcome is unknown for a write that may have been applied.",
+                    help: "HTTP requests by route, status class and outcome. The outcome is \
+                           unknown for a write that may have been applied.",
                     kind: MetricKind::Counter,
                     labels: &[("route", route.as_str()), ("status", status), ("outcome", outcome)],
                     value: MetricValue::Count(count.get()),
@@ -121,7 +122,11 @@ impl HttpMetrics {
             );
         }
         exposition.samples([
-            Sample::gauge("flotilla_http_connections", "Open HTTP connections.", connections as u64),
+            Sample::gauge(
+                "flotilla_http_connections",
+                "Open HTTP connections.",
+                connections as u64,
+            ),
             Sample::counter(
                 "flotilla_http_connections_refused_total",
                 "HTTP connections refused because too many were open.",
@@ -129,11 +134,20 @@ impl HttpMetrics {
             ),
             Sample::counter(
                 "flotilla_requests_without_credentials_total",
-                "Requests without a token or client certificate, except for probes and public files.",
+                "Requests without a token or client certificate, except for probes and public \
+                 files.",
                 self.without_credentials.get() + self.redis.without_credentials.get(),
             ),
-            Sample::counter("flotilla_http_request_body_bytes_total", "Bytes of request bodies received.", self.body_bytes_in.get()),
-            Sample::counter("flotilla_http_response_body_bytes_total", "Bytes of response bodies sent.", self.body_bytes_out.get()),
+            Sample::counter(
+                "flotilla_http_request_body_bytes_total",
+                "Bytes of request bodies received.",
+                self.body_bytes_in.get(),
+            ),
+            Sample::counter(
+                "flotilla_http_response_body_bytes_total",
+                "Bytes of response bodies sent.",
+                self.body_bytes_out.get(),
+            ),
         ]);
         self.redis.write(exposition);
     }

@@ -1,11 +1,12 @@
-//! The HTTP server: hyper on the node's thread, with one task per connection. `plain_requests` serves the most frequent requests
-//! without hyper.
+//! The HTTP server: hyper on the node's thread, with one task per connection. `plain_requests`
+//! serves the most frequent requests without hyper.
 //!
-//! `route` finds the route of a request, and `routes` has one function for each. The function turns the request into one
-//! for the node and the node's reply into a response. [`Backend`] is the node. `flotilla_api` has the text formats.
+//! `route` finds the route of a request, and `routes` has one function for each. The function turns
+//! the request into one for the node and the node's reply into a response. [`Backend`] is the node.
+//! `flotilla_api` has the text formats.
 //!
-//! [`HttpOptions`] limits connections, request heads and times, [`Admission`] requests and their bodies. `access` checks users and
-//! their rights.
+//! [`HttpOptions`] limits connections, request heads and times, [`Admission`] requests and their
+//! bodies. `access` checks users and their rights.
 
 mod access;
 mod api_01;
@@ -75,7 +76,8 @@ struct HttpServer<B> {
     clock: Clock,
 }
 
-/// Serves HTTP on `listener` until `shutdown` resolves and all requests in flight have ended. Runs inside a `LocalSet`.
+/// Serves HTTP on `listener` until `shutdown` resolves and all requests in flight have ended. Runs
+/// inside a `LocalSet`.
 pub async fn serve<B: Backend>(
     listener: impl Into<Listener>,
     backend: Rc<B>,
@@ -152,7 +154,8 @@ pub async fn serve<B: Backend>(
 }
 
 impl<B: Backend> HttpServer<B> {
-    /// Runs long work until the deadline, or until the server shuts down, which wakes all connections.
+    /// Runs long work until the deadline, or until the server shuts down, which wakes all
+    /// connections.
     async fn until<T>(
         &self,
         deadline: Option<std::time::Instant>,

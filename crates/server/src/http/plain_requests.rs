@@ -1,10 +1,11 @@
 //! Serves plain requests without hyper, which saves CPU time.
 //!
-//! A request is plain if it reads, writes or deletes one key, has no query, and has only the headers that most clients send. It
-//! must be complete when it is read, so clients that send the body separately do not benefit. At the first other request, hyper takes
-//! over the connection.
+//! A request is plain if it reads, writes or deletes one key, has no query, and has only the
+//! headers that most clients send. It must be complete when it is read, so clients that send the
+//! body separately do not benefit. At the first other request, hyper takes over the connection.
 //!
-//! Only parsing and writing differ from hyper: [`respond`] executes the requests of both. A test compares the responses.
+//! Only parsing and writing differ from hyper: [`respond`] executes the requests of both. A test
+//! compares the responses.
 
 use super::HttpServer;
 use super::connections::ConnectionState;
@@ -22,14 +23,16 @@ use std::rc::Rc;
 /// Longer requests are not plain. Each connection keeps a buffer of this size, as hyper does.
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 16;
-/// The start of a body is copied behind the head, so that most responses need one simple system call.
+/// The start of a body is copied behind the head, so that most responses need one simple system
+/// call.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Responses to many requests at once must not delay the node's loop.
 const REQUESTS_PER_POLL: usize = 16;
 /// Headers without any effect on requests for one key.
 const IGNORED_HEADERS: [&str; 4] = ["user-agent", "accept", "accept-encoding", "content-type"];
 
-/// A request at the start of the received bytes. Its method, `Host` and credentials are in [`Parts`], as for hyper's requests.
+/// A request at the start of the received bytes. Its method, `Host` and credentials are in
+/// [`Parts`], as for hyper's requests.
 struct PlainRequest<'a> {
     path: &'a str,
     body: &'a [u8],
@@ -37,7 +40,8 @@ struct PlainRequest<'a> {
     length: usize,
 }
 
-/// Serves requests until one is not plain, and returns the received bytes from that request on. `None` if the connection ends.
+/// Serves requests until one is not plain, and returns the received bytes from that request on.
+/// `None` if the connection ends.
 pub(super) async fn serve_plain_requests<B: Backend>(
     server: &Rc<HttpServer<B>>,
     connection: &ConnectionState,
@@ -86,7 +90,8 @@ pub(super) async fn serve_plain_requests<B: Backend>(
 }
 
 impl PlainRequest<'_> {
-    /// Parses the first request in `bytes`, and sets its method, `Host` and credentials in `parts`. `None` if it is not plain.
+    /// Parses the first request in `bytes`, and sets its method, `Host` and credentials in `parts`.
+    /// `None` if it is not plain.
     fn parse<'a>(bytes: &'a [u8], parts: &mut Parts) -> Option<PlainRequest<'a>> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut request = httparse::Request::new(&mut headers);
@@ -161,12 +166,14 @@ mod tests {
             ("flotilla bench", ""),
             (
                 "curl",
-                "User-Agent: curl/8.14.1\r\nAccept: */*\r\nContent-Type: application/x-www-form-urlencoded\r\n",
+                "User-Agent: curl/8.14.1\r\nAccept: */*\r\nContent-Type: \
+                 application/x-www-form-urlencoded\r\n",
             ),
             ("Go", "User-Agent: Go-http-client/1.1\r\nAccept-Encoding: gzip\r\n"),
             (
                 "Python requests",
-                "User-Agent: python-requests/2.32.3\r\nAccept-Encoding: gzip, deflate\r\nAccept: */*\r\nConnection: keep-alive\r\n",
+                "User-Agent: python-requests/2.32.3\r\nAccept-Encoding: gzip, deflate\r\nAccept: \
+                 */*\r\nConnection: keep-alive\r\n",
             ),
         ] {
             assert!(
@@ -175,7 +182,8 @@ mod tests {
             );
             assert!(
                 is_plain(&format!(
-                    "PUT /v1/kv/a%20b HTTP/1.1\r\nHost: n1:7070\r\n{headers}Content-Length: 2\r\n\r\nv1"
+                    "PUT /v1/kv/a%20b HTTP/1.1\r\nHost: n1:7070\r\n{headers}Content-Length: \
+                     2\r\n\r\nv1"
                 )),
                 "{client}"
             );

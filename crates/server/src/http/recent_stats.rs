@@ -1,7 +1,7 @@
 //! Requests per second in the last five minutes, for the charts of the dashboard (`GET /v1/stats`).
 //!
-//! Each sample is the difference between the totals of [`HttpMetrics`] and those of a second before. Percentiles are
-//! interpolated from the buckets of the histograms.
+//! Each sample is the difference between the totals of [`HttpMetrics`] and those of a second
+//! before. Percentiles are interpolated from the buckets of the histograms.
 
 use super::metrics::{HttpMetrics, Totals};
 use crate::host::clock::Clock;

@@ -117,7 +117,8 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
             (Some(allowed), query @ Some(_)) => Query::parse(query, allowed)?,
             _ => Query::default(),
         };
-        // Ignoring the key could apply a write twice. Requests without a route get a better error later.
+        // Ignoring the key could apply a write twice. Requests without a route get a better error
+        // later.
         let supports_ids = matches!(
             route,
             Route::KvPut(_)
@@ -158,7 +159,8 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         })
     }
 
-    /// Passes a request to the node, with the remaining time. Not `async`, because the future would keep a copy of the request.
+    /// Passes a request to the node, with the remaining time. Not `async`, because the future would
+    /// keep a copy of the request.
     pub(super) fn submit(&self, request: Request) -> Result<impl Future<Output = Reply>, Problem> {
         let (permit, time_left) = (self.permit()?, self.time_left()?);
         Ok(self.server.backend.request(request, permit, time_left))
@@ -201,7 +203,8 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         self.query.value("timeout").map(|_| self.began + self.timeout)
     }
 
-    /// The id after which a stream continues. One that is not base64 becomes empty, which is invalid too.
+    /// The id after which a stream continues. One that is not base64 becomes empty, which is
+    /// invalid too.
     pub(super) fn resume_id(&self) -> Option<Vec<u8>> {
         let id =
             self.header(LAST_EVENT_ID).chain(self.query.value("from")).find(|id| !id.is_empty())?;
@@ -264,7 +267,8 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         let Some(key) = fields.next() else { return Ok(None) };
         if fields.next().is_some() || !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) {
             let detail = format!(
-                "invalid Idempotency-Key: expected one header with 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
+                "invalid Idempotency-Key: expected one header with 1 to \
+                 {IDEMPOTENCY_KEY_BYTES_MAX} bytes"
             );
             return Err(Problem::new(ErrorCode::BadIdempotencyKey, detail));
         }
@@ -289,7 +293,8 @@ fn check_transfer_encoding(headers: &HeaderMap) -> Result<(), Problem> {
     }
 }
 
-/// Refuses writes by websites. `host` is already checked: after DNS rebinding, it would equal the website's origin.
+/// Refuses writes by websites. `host` is already checked: after DNS rebinding, it would equal the
+/// website's origin.
 fn check_origin(headers: &HeaderMap, host: &[u8]) -> Result<(), Problem> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
     let host = String::from_utf8_lossy(host);
@@ -300,7 +305,8 @@ fn check_origin(headers: &HeaderMap, host: &[u8]) -> Result<(), Problem> {
         return Ok(());
     }
     let detail = format!(
-        "the web page's origin \"{}\" is not the requested host {host:?}: a proxy must pass on the Host header of its client",
+        "the web page's origin \"{}\" is not the requested host {host:?}: a proxy must pass on \
+         the Host header of its client",
         origin.as_bytes().escape_ascii()
     );
     Err(Problem::new(ErrorCode::CrossOrigin, detail))

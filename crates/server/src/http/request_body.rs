@@ -12,8 +12,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 
-/// Bodies up to this size are copied out of the read buffer, so that a stored value does not keep the buffer alive.
-/// For larger bodies, the copy would cost more than the rest of the buffer.
+/// Bodies up to this size are copied out of the read buffer, so that a stored value does not keep
+/// the buffer alive. For larger bodies, the copy would cost more than the rest of the buffer.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 /// Memory that a `Content-Length` alone can allocate.
 const TRUSTED_LENGTH_MAX: usize = 1 << 20;
@@ -87,7 +87,8 @@ impl RequestBody {
         Ok((received.into_bytes(), permit))
     }
 
-    /// The next piece of a body of any length. The time between two calls does not count as a stall of the client.
+    /// The next piece of a body of any length. The time between two calls does not count as a stall
+    /// of the client.
     pub(super) async fn read_piece(
         &mut self,
         connection: &ConnectionState,
@@ -135,7 +136,8 @@ impl Received {
             return;
         }
         if self.joined.capacity() - self.joined.len() < data.len() {
-            // Double the space, but at once up to an announced length that is trusted, and never beyond it.
+            // Double the space, but at once up to an announced length that is trusted, and never
+            // beyond it.
             let announced = announced.and_then(|announced| usize::try_from(announced).ok());
             let capacity = announced.map_or(2 * length, |announced| {
                 announced.min((2 * length).max(TRUSTED_LENGTH_MAX))

@@ -232,8 +232,8 @@ pub(super) fn problem_of(Failure { reason, detail, .. }: Failure) -> Problem {
     Problem::new(code, detail)
 }
 
-/// An error response as bytes, for connections without a valid request. It has an outcome, because the request may have been a
-/// write.
+/// An error response as bytes, for connections without a valid request. It has an outcome, because
+/// the request may have been a write.
 pub(super) fn raw_problem(problem: &Problem) -> Vec<u8> {
     let (json, status) = (problem.to_json(), problem.code.status());
     let reason = StatusCode::from_u16(status)
@@ -244,8 +244,8 @@ pub(super) fn raw_problem(problem: &Problem) -> Vec<u8> {
         .retry_after_seconds
         .map_or_else(String::new, |seconds| format!("retry-after: {seconds}\r\n"));
     let head = format!(
-        "HTTP/1.1 {status} {reason}\r\ncontent-type: {PROBLEM_CONTENT_TYPE}\r\ncontent-length: {}\r\n{OUTCOME_HEADER}: {}\r\n\
-         {retry_after}connection: close\r\n\r\n",
+        "HTTP/1.1 {status} {reason}\r\ncontent-type: {PROBLEM_CONTENT_TYPE}\r\ncontent-length: \
+         {}\r\n{OUTCOME_HEADER}: {}\r\n{retry_after}connection: close\r\n\r\n",
         json.len(),
         Outcome::NotApplied,
     );

@@ -103,7 +103,8 @@ impl Body for ResponseBody {
                 }
                 Next::Step(step) | Next::Flush(step) => std::task::ready!(step.as_mut().poll(cx)),
                 Next::End => return Poll::Ready(None),
-                // The earlier parts must reach the socket first: on an error, hyper drops its buffer.
+                // The earlier parts must reach the socket first: on an error, hyper drops its
+                // buffer.
                 Next::Abort => {
                     return stream.connection.poll_flushed().map(|()| Some(Err(Aborted)));
                 }

@@ -1,11 +1,12 @@
-//! The socket of a connection. It records progress for the sweep, and replaces hyper's own error responses to invalid heads
-//! with ours: each error of a write needs its outcome.
+//! The socket of a connection. It records progress for the sweep, and replaces hyper's own error
+//! responses to invalid heads with ours: each error of a write needs its outcome.
 //!
-//! To recognize hyper's responses, it tracks the framing of the written bytes. A head that begins when no response of the
-//! handler is outstanding comes from hyper. A stored value that looks like a head is inside a body of known length.
+//! To recognize hyper's responses, it tracks the framing of the written bytes. A head that begins
+//! when no response of the handler is outstanding comes from hyper. A stored value that looks like
+//! a head is inside a body of known length.
 //!
-//! One case keeps hyper's response: an invalid request pipelined after responses without bodies that the socket has not
-//! taken yet. This is safe; only the outcome is missing.
+//! One case keeps hyper's response: an invalid request pipelined after responses without bodies
+//! that the socket has not taken yet. This is safe; only the outcome is missing.
 
 #![expect(
     unsafe_code,
@@ -25,11 +26,12 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-/// How long a closing connection discards further bytes. Closing a socket with unread bytes resets the connection, and the
-/// client loses the response.
+/// How long a closing connection discards further bytes. Closing a socket with unread bytes resets
+/// the connection, and the client loses the response.
 const LINGER_MS: u64 = 2_000;
 
-/// Bytes per read. hyper's buffer grows to about this size, and each connection keeps it. Larger reads save few calls.
+/// Bytes per read. hyper's buffer grows to about this size, and each connection keeps it. Larger
+/// reads save few calls.
 const READ_BYTES_MAX: usize = 32 << 10;
 
 pub(super) struct HttpStream {
@@ -58,7 +60,8 @@ enum Framing {
         /// The status begins with 1: `100 Continue` is not the response.
         interim: bool,
     },
-    /// Inside a body, with its remaining bytes. A stream has `u64::MAX`, because its connection ends with it.
+    /// Inside a body, with its remaining bytes. A stream has `u64::MAX`, because its connection
+    /// ends with it.
     Body(u64),
 }
 
@@ -318,7 +321,8 @@ impl Framing {
         let mut framing = self;
         while let Some((&byte, rest)) = bytes.split_first() {
             framing = match framing {
-                // Most heads are written in one piece. Searching for the end is much faster than going byte by byte.
+                // Most heads are written in one piece. Searching for the end is much faster than
+                // going byte by byte.
                 Framing::Start => match bytes.windows(4).position(|end| end == b"\r\n\r\n") {
                     Some(end) => {
                         let interim = bytes.get(9) == Some(&b'1');

@@ -1,6 +1,8 @@
-//! The audit log: a JSON line for each administrative request, and for requests without sufficient rights.
+//! The audit log: a JSON line for each administrative request, and for requests without sufficient
+//! rights.
 //!
-//! A thread writes the file, so a slow disk delays no request. If it falls behind or the disk is full, lines are dropped and counted.
+//! A thread writes the file, so a slow disk delays no request. If it falls behind or the disk is
+//! full, lines are dropped and counted.
 
 use serde::Serialize;
 use std::cell::RefCell;
@@ -140,7 +142,8 @@ fn write_lines(lines: &Receiver<AuditLine>, target: &AuditTarget, dropped: &Atom
     }
 }
 
-/// Appends to the file. There are few lines, so it is opened each time, and may be renamed or deleted meanwhile.
+/// Appends to the file. There are few lines, so it is opened each time, and may be renamed or
+/// deleted meanwhile.
 fn append(path: &Path, text: &[u8], bytes_max: u64) -> io::Result<()> {
     let open = || -> io::Result<File> {
         OpenOptions::new().create(true).append(true).mode(0o600).open(path)

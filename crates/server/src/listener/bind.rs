@@ -49,10 +49,9 @@ pub(crate) fn listen(
 ) -> Result<(TcpListener, SocketAddr), ServerError> {
     let refuse = |error: io::Error| {
         let reason = match error.kind() {
-            io::ErrorKind::AddrInUse => {
-                "it is in use by another process; stop that process or choose another port"
-                    .to_owned()
-            }
+            io::ErrorKind::AddrInUse => "it is in use by another process; stop that process or \
+                                         choose another port"
+                .to_owned(),
             io::ErrorKind::AddrNotAvailable => "it is not an address of this machine".to_owned(),
             io::ErrorKind::PermissionDenied => {
                 "permission denied; ports below 1024 need privileges".to_owned()

@@ -18,14 +18,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 pub trait Backend: 'static {
-    /// The current step of a starting node; `None` once it has started. Until then, the server answers only probes and calls
-    /// only this method and `write_metrics`.
+    /// The current step of a starting node; `None` once it has started. Until then, the server
+    /// answers only probes and calls only this method and `write_metrics`.
     fn starting(&self) -> Option<String> {
         None
     }
 
-    /// Executes a request. A reply always arrives within `timeout`, so the server needs no timer. Dropping the future does not
-    /// cancel the request, which keeps its permit.
+    /// Executes a request. A reply always arrives within `timeout`, so the server needs no timer.
+    /// Dropping the future does not cancel the request, which keeps its permit.
     fn request(
         &self,
         request: Request,
@@ -105,13 +105,14 @@ pub trait Backend: 'static {
         Bytes::from_static(b"[]")
     }
 
-    /// Why a put of the key would fail now, if this is known without its value. Clients with `Expect: 100-continue` then do
-    /// not send the value.
+    /// Why a put of the key would fail now, if this is known without its value. Clients with
+    /// `Expect: 100-continue` then do not send the value.
     fn refusal_of_put(&self, _key: &Key) -> Option<Failure> {
         None
     }
 
-    /// Connects to the addresses of a joining node. Members may have new addresses, which are not checked.
+    /// Connects to the addresses of a joining node. Members may have new addresses, which are not
+    /// checked.
     ///
     /// # Errors
     /// With the reason if a connection fails.

@@ -173,8 +173,9 @@ mod tests {
             labels: &[],
             value: MetricValue::Real(0.5),
         });
-        let expected = "# HELP x_total Things\\nseen.\n# TYPE x_total counter\nx_total{a=\"q\\\"\\\\\\n\"} 1\nx_total{a=\"b\",c=\"d\"} 2\n\
-                        # HELP y Y.\n# TYPE y gauge\ny 0.5\n";
+        let expected = "# HELP x_total Things\\nseen.\n# TYPE x_total \
+                        counter\nx_total{a=\"q\\\"\\\\\\n\"} 1\nx_total{a=\"b\",c=\"d\"} 2\n# \
+                        HELP y Y.\n# TYPE y gauge\ny 0.5\n";
         assert_eq!(exposition.into_text(), expected);
     }
 

@@ -4,8 +4,9 @@
 //! - [`counter`]: counters and histograms that other threads can read
 //! - `node` and [`process`]: the metrics of a node and of its process
 //!
-//! Only one thread changes a counter, so counting needs no lock and no atomic addition. Counters of the node's thread are
-//! plain `Cell`s. docs/metrics.md lists all metrics, and a test compares it with `/metrics`.
+//! Only one thread changes a counter, so counting needs no lock and no atomic addition. Counters of
+//! the node's thread are plain `Cell`s. docs/metrics.md lists all metrics, and a test compares it
+//! with `/metrics`.
 
 pub mod counter;
 pub mod exposition;

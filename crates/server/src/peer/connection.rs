@@ -28,7 +28,8 @@ pub(super) async fn greet(
     Ok((stream, Some(Box::new(encryption)), answer))
 }
 
-/// Writes the start of `bytes`, and first the encrypted bytes that the socket has not taken yet. Returns the number of accepted bytes.
+/// Writes the start of `bytes`, and first the encrypted bytes that the socket has not taken yet.
+/// Returns the number of accepted bytes.
 ///
 /// # Errors
 /// With `WouldBlock` if the socket is full.

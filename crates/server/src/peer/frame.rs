@@ -1,8 +1,9 @@
 //! Encodes messages into frames (docs/formats.md, "Links and frames").
 //!
-//! A frame contains several small messages, or a part of a large one. Small messages are sent between the parts, so that
-//! heartbeats do not wait. Messages with entries or rows keep their order within a group: after a large one, the next ones
-//! wait. Raft accepts all other messages in any order.
+//! A frame contains several small messages, or a part of a large one. Small messages are sent
+//! between the parts, so that heartbeats do not wait. Messages with entries or rows keep their
+//! order within a group: after a large one, the next ones wait. Raft accepts all other messages in
+//! any order.
 //!
 //! A connection sends one large message at a time.
 
@@ -23,8 +24,8 @@ const PARTS_MAX: usize = MESSAGE_BYTES_MAX / (FRAME_BYTES_MAX - 2) + 1;
 const HEADER_BYTES: usize = 8;
 /// A frame with this size takes no further message.
 const FRAME_CLOSE_BYTES: usize = 64 << 10;
-/// Longer messages are sent in parts: those of large requests, with their metadata. Together with [`FRAME_CLOSE_BYTES`], this
-/// is less than a frame.
+/// Longer messages are sent in parts: those of large requests, with their metadata. Together with
+/// [`FRAME_CLOSE_BYTES`], this is less than a frame.
 const WHOLE_BYTES_MAX: usize = LARGE_REQUEST_BYTES + (8 << 10);
 /// A larger buffer is freed when it is empty.
 const IDLE_BYTES_MAX: usize = 1 << 20;
@@ -223,7 +224,8 @@ impl FrameReader {
         (HEADER_BYTES + length.min(FRAME_BYTES_MAX)).saturating_sub(buffer.len())
     }
 
-    /// Removes the first frame from `buffer` and appends its messages to `into`. Returns false if the frame is incomplete.
+    /// Removes the first frame from `buffer` and appends its messages to `into`. Returns false if
+    /// the frame is incomplete.
     ///
     /// # Errors
     /// If the frame is invalid. Later bytes cannot be read.

@@ -1,5 +1,5 @@
-//! The first bytes of a connection (docs/formats.md, "Links and frames"). Both sides check the nodes, the cluster and the
-//! formats.
+//! The first bytes of a connection (docs/formats.md, "Links and frames"). Both sides check the
+//! nodes, the cluster and the formats.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_node::protocol::message::Channel;
@@ -55,7 +55,8 @@ pub enum Answer {
     Yourself,
     /// The dialed node accepts only encrypted connections.
     NeedsTls,
-    /// The dialed node does not know the dialing one with this key. If it has just joined, it tries again.
+    /// The dialed node does not know the dialing one with this key. If it has just joined, it tries
+    /// again.
     Unknown,
 }
 
@@ -80,8 +81,8 @@ impl Hello {
         if low > high {
             let (theirs, ours) = (self.formats, LINK_FORMATS);
             return Err(format!(
-                "node {} supports link formats {} to {}, node {node} supports {} to {}: \
-                 stop the nodes of the earlier release, and upgrade all of them",
+                "node {} supports link formats {} to {}, node {node} supports {} to {}: stop the \
+                 nodes of the earlier release, and upgrade all of them",
                 self.node, theirs.0, theirs.1, ours.0, ours.1
             ));
         }

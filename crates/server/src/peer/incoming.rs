@@ -1,7 +1,8 @@
 //! Accepts connections from peers and receives their messages.
 //!
-//! Connections and handshakes are limited, and each frame is checked. If a peer opens a second connection for a channel, it
-//! replaces the first one, unless that belongs to another process that still runs.
+//! Connections and handshakes are limited, and each frame is checked. If a peer opens a second
+//! connection for a channel, it replaces the first one, unless that belongs to another process that
+//! still runs.
 
 use super::frame::FrameReader;
 use super::handshake::{self, Answer, Hello};
@@ -22,8 +23,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-/// Size of a read buffer. Messages are slices of it and keep it alive. So it is filled completely before the next one is
-/// allocated: otherwise, a small entry could keep a large buffer alive.
+/// Size of a read buffer. Messages are slices of it and keep it alive. So it is filled completely
+/// before the next one is allocated: otherwise, a small entry could keep a large buffer alive.
 const READ_BYTES: usize = 64 << 10;
 /// Minimum space for a read.
 const READ_BYTES_MIN: usize = 4 << 10;
@@ -88,7 +89,8 @@ pub async fn listen(links: Links, listener: TcpListener) {
 }
 
 impl Links {
-    /// Decides on a connection. `key` is the public key that the dialing node has proven; `None` without TLS.
+    /// Decides on a connection. `key` is the public key that the dialing node has proven; `None`
+    /// without TLS.
     fn answer(&self, hello: &Hello, key: Option<&str>) -> Answer {
         let options = &self.0.options;
         if (hello.cluster, hello.node, hello.to) == (options.cluster, options.node, options.node) {

@@ -1,18 +1,20 @@
 //! Links: the connections between this node and the others.
 //!
-//! A connection carries messages in one direction only, from the node that dialed. So two nodes may dial each other at the
-//! same time, and each side limits only its own queue. Each peer has a main connection, which is always open, and a bulk
-//! connection for snapshots, which opens with the first one.
+//! A connection carries messages in one direction only, from the node that dialed. So two nodes may
+//! dial each other at the same time, and each side limits only its own queue. Each peer has a main
+//! connection, which is always open, and a bulk connection for snapshots, which opens with the
+//! first one.
 //!
-//! A link is up while both main connections are up: ours and the peer's. If a connection ends or is replaced, the link goes
-//! down first. So the node knows that messages may be lost.
+//! A link is up while both main connections are up: ours and the peer's. If a connection ends or is
+//! replaced, the link goes down first. So the node knows that messages may be lost.
 //!
 //! - [`frame`]: encoding of messages; [`handshake`]: the first bytes of a connection
 //! - [`outgoing`]: dialing and sending, with [`connection`]; [`incoming`]: listening and receiving
 //! - [`reach`]: checks the address of a joining node; [`socket`]: socket options
 //! - [`duplicate`]: two processes with one node id
 //!
-//! Links use TLS, and each node proves the key that the cluster lists for it. Two nodes omit TLS if both accept plain connections.
+//! Links use TLS, and each node proves the key that the cluster lists for it. Two nodes omit TLS if
+//! both accept plain connections.
 
 mod connection;
 mod duplicate;
@@ -290,8 +292,8 @@ impl Links {
         self.drop_unused_counts();
     }
 
-    /// Queues a message. If this fails, the node learns it for requests, snapshot chunks and appends. Other messages are
-    /// dropped, which Raft tolerates.
+    /// Queues a message. If this fails, the node learns it for requests, snapshot chunks and
+    /// appends. Other messages are dropped, which Raft tolerates.
     pub fn send(&self, to: NodeId, message: &PeerMessage) {
         let limit = self.0.options.buffer_bytes_max.0;
         let peers = self.0.peers.borrow();
@@ -312,7 +314,8 @@ impl Links {
             self.0.dirty.borrow_mut().insert(to);
             return;
         }
-        // If earlier messages of the group are still queued, the follower gets these first and then finds the gap itself.
+        // If earlier messages of the group are still queued, the follower gets these first and then
+        // finds the gap itself.
         let must_report =
             !matches!(message, PeerMessage::Raft { .. }) || !peer.main.must_wait(message);
         drop(peers);
@@ -373,8 +376,8 @@ impl Links {
         Rc::clone(self.0.counts.borrow_mut().entry(node).or_default())
     }
 
-    /// Removes the counters of nodes that are neither peers nor connected. Otherwise, connections with many different ids could
-    /// use up the memory.
+    /// Removes the counters of nodes that are neither peers nor connected. Otherwise, connections
+    /// with many different ids could use up the memory.
     fn drop_unused_counts(&self) {
         let (peers, incoming) = (self.0.peers.borrow(), self.0.incoming.borrow());
         let is_connected =
@@ -432,7 +435,8 @@ impl Links {
             (Reported::Up, false) => {
                 (Reported::Down { refused }, Event::LinkDown { peer: node, refused })
             }
-            // Sometimes the refusal, which means that the process ended, is known only after the link went down.
+            // Sometimes the refusal, which means that the process ended, is known only after the
+            // link went down.
             (Reported::Nothing | Reported::Down { refused: false }, false) if refused => {
                 (Reported::Down { refused }, Event::LinkDown { peer: node, refused })
             }
@@ -476,8 +480,9 @@ impl Links {
 }
 
 impl QueueLimits {
-    /// Large messages, which are sent in parts, get three quarters of the queue, so that small ones always find space. Requests
-    /// and replies leave some space in each part to Raft: otherwise, a link full of them would delay heartbeats.
+    /// Large messages, which are sent in parts, get three quarters of the queue, so that small ones
+    /// always find space. Requests and replies leave some space in each part to Raft: otherwise, a
+    /// link full of them would delay heartbeats.
     fn of(message: &PeerMessage, limit: u64) -> QueueLimits {
         let (whole, parts) = (limit / 4, limit - limit / 4);
         // Failures and results of writes are short, and clients wait for them.
@@ -512,7 +517,8 @@ fn is_long(reply: &Reply) -> bool {
     reply.value_bytes() > 128
 }
 
-/// A short form of a reply that does not fit into the queue: the client gets an error at once instead of a timeout.
+/// A short form of a reply that does not fit into the queue: the client gets an error at once
+/// instead of a timeout.
 fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
     match message {
         PeerMessage::Reply { id, reply, leader } => {

@@ -1,10 +1,11 @@
 //! Dials peers and sends messages. Each channel of each peer has an [`Outgoing`].
 //!
-//! The loop queues messages with [`Outgoing::push`]. At the end of its turn, [`Outgoing::flush`] writes them directly to the
-//! socket. If the socket is full, the connection's task writes the rest. This task also notices when the connection ends.
+//! The loop queues messages with [`Outgoing::push`]. At the end of its turn, [`Outgoing::flush`]
+//! writes them directly to the socket. If the socket is full, the connection's task writes the
+//! rest. This task also notices when the connection ends.
 //!
-//! The queue is limited in bytes, with separate limits for large messages, which are sent in parts. When a connection ends,
-//! its queue is discarded.
+//! The queue is limited in bytes, with separate limits for large messages, which are sent in parts.
+//! When a connection ends, its queue is discarded.
 
 use super::connection::{self, Encryption};
 use super::handshake::{self, Answer, Hello};
@@ -196,8 +197,8 @@ impl Outgoing {
 }
 
 impl State {
-    /// Writes until the queue is empty, the socket is full, or [`WRITE_TURN_BYTES`] are written. Returns whether the task must
-    /// continue.
+    /// Writes until the queue is empty, the socket is full, or [`WRITE_TURN_BYTES`] are written.
+    /// Returns whether the task must continue.
     fn write(&mut self, peer_count: &PeerCount) -> bool {
         let Some(stream) = self.stream.clone() else { return false };
         let (mut bytes, mut calls) = (0, 0);
@@ -315,7 +316,8 @@ async fn run(links: Links, shared: Rc<Shared>) {
                 if backoff >= BACKOFF_MAX {
                     let address = &address.address;
                     links.warn_once(format!(
-                        "node {peer} at {address} does not know this node's key: was the data directory restored without its file node-key?"
+                        "node {peer} at {address} does not know this node's key: was the data \
+                         directory restored without its file node-key?"
                     ));
                 }
                 false

@@ -1,8 +1,10 @@
-//! Checks the addresses of a joining node. Otherwise, a wrong address would be noticed only after the node has replicas.
+//! Checks the addresses of a joining node. Otherwise, a wrong address would be noticed only after
+//! the node has replicas.
 //!
 //! The member that receives the join request dials the node, which answers that it is joining.
 //!
-//! The same handshake detects a second node on a copy of a data directory. Both would vote with the same id.
+//! The same handshake detects a second node on a copy of a data directory. Both would vote with the
+//! same id.
 
 use super::handshake::{self, Answer, Hello};
 use super::{Links, connection, socket};

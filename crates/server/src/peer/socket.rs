@@ -1,4 +1,5 @@
-//! Socket options for connections between nodes. A broken connection is detected within three seconds, in both directions.
+//! Socket options for connections between nodes. A broken connection is detected within three
+//! seconds, in both directions.
 
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -12,8 +13,8 @@ const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_millis(2500);
 const PROBE_AFTER: Duration = Duration::from_secs(1);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_COUNT: u32 = 2;
-/// Unsent bytes in the kernel at which a socket takes no more. Heartbeats can overtake large messages only before they are in
-/// the kernel.
+/// Unsent bytes in the kernel at which a socket takes no more. Heartbeats can overtake large
+/// messages only before they are in the kernel.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 512 << 10;
 const BACKLOG: u32 = 1024;
@@ -21,7 +22,8 @@ const BACKLOG: u32 = 1024;
 /// Listens on `address`, also if the port was in use until a moment ago.
 ///
 /// # Errors
-/// If the address is in use, or not an address of this machine. The error does not contain the address.
+/// If the address is in use, or not an address of this machine. The error does not contain the
+/// address.
 pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;

@@ -23,7 +23,8 @@ pub(super) struct Access<'a> {
     client_key: Option<TokenHash>,
     token: Option<TokenHash>,
     user: Option<(String, Rights)>,
-    /// The epoch and the sweep of `user`. Users change with the former, and tokens expire with time.
+    /// The epoch and the sweep of `user`. Users change with the former, and tokens expire with
+    /// time.
     checked: Option<(u64, u32)>,
     refusals: u32,
 }
@@ -91,7 +92,8 @@ impl<'a> Access<'a> {
         // Without required credentials, the default user accepts any password, as in Redis.
         match (self.user_of(token), user) {
             (Some(_), None) if token.is_none() => Err(Value::error(
-                "AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
+                "AUTH <password> called without any password configured for the default user. Are \
+                 you sure your configuration is correct?",
             )),
             (Some((name, _)), user)
                 if user.as_ref().is_none_or(|user| *user == name || user == DEFAULT_USER) =>
@@ -149,7 +151,8 @@ impl<'a> Access<'a> {
         let error = match call {
             _ if is_allowed => return Ok(()),
             Call::Keyspace(_) => {
-                "NOPERM No permissions to access all keys: SCAN and KEYS work with a pattern that begins with your prefix"
+                "NOPERM No permissions to access all keys: SCAN and KEYS work with a pattern that \
+                 begins with your prefix"
             }
             _ => "NOPERM No permissions to access a key",
         };

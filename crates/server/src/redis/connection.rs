@@ -17,7 +17,8 @@ use tokio::task::coop::consume_budget;
 /// The input buffer grows while reads fill it.
 const INPUT_BYTES_MIN: usize = 2 << 10;
 const INPUT_BYTES_MAX: usize = 64 << 10;
-/// Memory for incomplete commands, queued ones and watched keys that does not count towards the limits of the node.
+/// Memory for incomplete commands, queued ones and watched keys that does not count towards the
+/// limits of the node.
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -71,7 +72,8 @@ async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
     let close = async {
         socket.write_all(last).await?;
         socket.shutdown().await?;
-        // Closing a socket with unread data resets the connection, and the client loses its replies.
+        // Closing a socket with unread data resets the connection, and the client loses its
+        // replies.
         tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
     };
     tokio::time::timeout(CLOSE_TIME_MAX, close).await?.map(drop)

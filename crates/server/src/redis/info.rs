@@ -1,7 +1,8 @@
 //! Describes the node and the cluster in the words of Redis, from this node's own data.
 //!
-//! To cluster clients, each node is a primary with the slots of the shards that it leads. There are no replicas: in Redis, a node has
-//! one role for all its slots. A client with an old map is still served, so the listener never redirects.
+//! To cluster clients, each node is a primary with the slots of the shards that it leads. There are
+//! no replicas: in Redis, a node has one role for all its slots. A client with an old map is still
+//! served, so the listener never redirects.
 
 use super::RedisServer;
 use crate::metrics::resident_bytes;
@@ -103,7 +104,8 @@ fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
         server.node.0.since.elapsed().unwrap_or_default().as_secs(),
     );
     let identity = format!(
-        "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone arch_bits:{}",
+        "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone \
+         arch_bits:{}",
         usize::BITS
     );
     let sections = [
@@ -119,7 +121,8 @@ fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
         (
             "Memory",
             format!(
-                "used_memory:{memory} used_memory_rss:{memory} maxmemory:0 maxmemory_policy:noeviction"
+                "used_memory:{memory} used_memory_rss:{memory} maxmemory:0 \
+                 maxmemory_policy:noeviction"
             ),
         ),
         ("Persistence", "loading:0".to_owned()),
@@ -152,7 +155,8 @@ fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
     )
 }
 
-/// The state is `ok` while any shard has a leader. Otherwise, clients would refuse to use the shards that still serve.
+/// The state is `ok` while any shard has a leader. Otherwise, clients would refuse to use the
+/// shards that still serve.
 fn cluster_info(server: &RedisServer) -> Value {
     let nodes = primaries(server).len();
     let served: u32 = server
@@ -164,8 +168,9 @@ fn cluster_info(server: &RedisServer) -> Value {
     let known = nodes + lines_of_unreachable(server).len();
     let (state, failed) = (if served > 0 { "ok" } else { "fail" }, SLOT_COUNT - served);
     Value::Text(lines(&format!(
-        "cluster_state:{state} cluster_slots_assigned:{SLOT_COUNT} cluster_slots_ok:{served} cluster_slots_pfail:0 \
-         cluster_slots_fail:{failed} cluster_known_nodes:{known} cluster_size:{nodes} cluster_current_epoch:0 cluster_my_epoch:0"
+        "cluster_state:{state} cluster_slots_assigned:{SLOT_COUNT} cluster_slots_ok:{served} \
+         cluster_slots_pfail:0 cluster_slots_fail:{failed} cluster_known_nodes:{known} \
+         cluster_size:{nodes} cluster_current_epoch:0 cluster_my_epoch:0"
     )))
 }
 
@@ -175,7 +180,8 @@ fn leader_of(shard: ShardId, server: &RedisServer) -> Option<NodeId> {
     })
 }
 
-/// Clients refuse a map with gaps. So this node takes the shards whose leader is unknown, or has no Redis listener.
+/// Clients refuse a map with gaps. So this node takes the shards whose leader is unknown, or has no
+/// Redis listener.
 fn primaries(server: &RedisServer) -> Vec<Primary> {
     let me = server.node.with_node(|node| node.id());
     let mut primaries = BTreeMap::from([(me, Primary::new(me, me, &server.advertised))]);

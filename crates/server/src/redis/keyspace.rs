@@ -1,7 +1,8 @@
 //! Commands for all keys. They see each shard at its own moment.
 //!
-//! `SCAN` reads one shard after the other, each in key order. Its cursor has the first slot of the shard, and a number for which the
-//! shard's leader knows the last slot and key. Without them, these slots are read again. So keys may repeat, but none is missed.
+//! `SCAN` reads one shard after the other, each in key order. Its cursor has the first slot of the
+//! shard, and a number for which the shard's leader knows the last slot and key. Without them,
+//! these slots are read again. So keys may repeat, but none is missed.
 
 use super::pipeline::request_of;
 use super::{RedisServer, TIMEOUT_DEFAULT, unexpected};

@@ -1,5 +1,6 @@
-//! The Redis listener: one task per connection, on the node's thread. It sends the node the same requests as the HTTP server, and
-//! has the same users, certificates and limits. `flotilla_api::redis` has the formats and the table of commands.
+//! The Redis listener: one task per connection, on the node's thread. It sends the node the same
+//! requests as the HTTP server, and has the same users, certificates and limits.
+//! `flotilla_api::redis` has the formats and the table of commands.
 //!
 //! | Module | Content |
 //! |---|---|
@@ -45,7 +46,8 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
-/// A client that reads none of its replies for this long is disconnected. The shorter time applies if memory for replies is short.
+/// A client that reads none of its replies for this long is disconnected. The shorter time applies
+/// if memory for replies is short.
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(60);
 const CROWDED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
 /// While memory for replies is short, commands with larger ones are refused.
@@ -102,7 +104,8 @@ enum Submission<F> {
     Held(Box<Transaction>),
 }
 
-/// Serves until `shutdown` resolves and all commands in flight have ended. Runs inside a `LocalSet`.
+/// Serves until `shutdown` resolves and all commands in flight have ended. Runs inside a
+/// `LocalSet`.
 pub(crate) async fn serve(
     listener: impl Into<Listener>,
     advertised: String,
@@ -164,7 +167,8 @@ pub(crate) async fn serve(
 }
 
 impl RedisServer {
-    /// Connections without credentials get a quarter of all places. Beyond that, the oldest one is closed.
+    /// Connections without credentials get a quarter of all places. Beyond that, the oldest one is
+    /// closed.
     fn register(&self, id: u64, activity: Rc<Activity>, task: AbortHandle) {
         let (mut open, mut strangers) = (self.open.borrow_mut(), self.strangers.borrow_mut());
         if strangers.len() > self.options.connections_max / 4
@@ -277,7 +281,8 @@ impl RedisServer {
         Transaction::data_bytes_max(self.options.value_bytes_max)
     }
 
-    /// Clients repeat commands after `CLUSTERDOWN` and `TRYAGAIN`, so these mean that nothing was applied.
+    /// Clients repeat commands after `CLUSTERDOWN` and `TRYAGAIN`, so these mean that nothing was
+    /// applied.
     fn failure_reply(&self, Failure { reason, outcome, detail }: Failure) -> Value {
         increment(&self.options.redis.failures);
         let code = match reason {

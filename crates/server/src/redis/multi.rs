@@ -1,4 +1,5 @@
-//! `MULTI`, `EXEC` and `WATCH`. The queued commands become one transaction, and the versions of the watched keys its checks.
+//! `MULTI`, `EXEC` and `WATCH`. The queued commands become one transaction, and the versions of the
+//! watched keys its checks.
 
 use super::RedisServer;
 use bytes::Bytes;
@@ -54,7 +55,8 @@ impl Multi {
         }
     }
 
-    /// A client may send `EXEC` before it reads that `WATCH` has failed. The commands must not run unguarded.
+    /// A client may send `EXEC` before it reads that `WATCH` has failed. The commands must not run
+    /// unguarded.
     pub(super) fn note_failed_watch(&mut self) {
         if !self.is_open() {
             self.error = Some(Value::Error(
@@ -112,7 +114,8 @@ impl Multi {
         let (operations_max, bytes_max) = (Transaction::OPERATIONS_MAX, server.data_bytes_max());
         if self.operations + operations > operations_max || self.data_bytes + bytes > bytes_max {
             return Err(Value::error(format_args!(
-                "the transaction is too large: the limits are {operations_max} operations and {bytes_max} bytes"
+                "the transaction is too large: the limits are {operations_max} operations and \
+                 {bytes_max} bytes"
             )));
         }
         self.operations += operations;
@@ -135,7 +138,8 @@ impl Multi {
         Ok(Value::OK)
     }
 
-    /// Returns the calls, with a reply in place of each one with keys. `None`: a watched key has changed.
+    /// Returns the calls, with a reply in place of each one with keys. `None`: a watched key has
+    /// changed.
     pub(super) async fn exec(self, server: &RedisServer) -> Result<Option<Vec<Call>>, Value> {
         let Multi { watched, queue, error, .. } = self;
         let calls = error.map_or(Ok(queue.unwrap_or_default()), Err)?;
@@ -146,7 +150,8 @@ impl Multi {
             .map(|put| put.key().clone())
             .collect();
         for _ in 0..TRIES_MAX {
-            // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks confirm that.
+            // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks
+            // confirm that.
             let found = if conditional.is_empty() {
                 watched.clone()
             } else {

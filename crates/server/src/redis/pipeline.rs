@@ -1,8 +1,8 @@
 //! Runs consecutive commands of a connection together, if each concerns one shard.
 //!
-//! The writes to a shard become one transaction, which keeps their order. A read joins it if another command has its key. All
-//! other reads run on their own. Different shards run in parallel. If a full disk refuses a transaction, its reads and deletes run
-//! one by one.
+//! The writes to a shard become one transaction, which keeps their order. A read joins it if
+//! another command has its key. All other reads run on their own. Different shards run in parallel.
+//! If a full disk refuses a transaction, its reads and deletes run one by one.
 
 use super::stream::{Stream, StreamError};
 use super::{DISK_FULL, RedisServer, result_of};
@@ -19,7 +19,8 @@ const OPERATIONS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
 /// Operations that may each copy a value of 8 MiB. A transaction allows no more.
 const REWRITES_MAX: usize = 32;
-/// The number of parallel reads follows the size of recent values, so that their replies need about [`READ_BYTES`].
+/// The number of parallel reads follows the size of recent values, so that their replies need about
+/// [`READ_BYTES`].
 const READS_FIRST: usize = 4;
 const READS_MAX: usize = 64;
 const READ_BYTES: usize = 8 << 20;
@@ -27,7 +28,8 @@ const READ_BYTES: usize = 8 << 20;
 pub(super) struct Pipeline<'a> {
     server: &'a RedisServer,
     commands: Vec<(ShardId, Plan)>,
-    /// As of the first command. If it changed in between, two commands with the same key could run in parallel.
+    /// As of the first command. If it changed in between, two commands with the same key could run
+    /// in parallel.
     slots: Arc<SlotMap>,
     size: Size,
     reads_max: usize,
@@ -186,9 +188,11 @@ fn needs_space(operations: &[Operation]) -> bool {
         .any(|mutation| mutation.change != Change::Delete)
 }
 
-/// Takes the commands that can run together. Returns the operations of each request, and the place of each command.
+/// Takes the commands that can run together. Returns the operations of each request, and the place
+/// of each command.
 ///
-/// With more than `gets_max` gets in transactions, the last ones could wait for the memory that the results of the first ones hold.
+/// With more than `gets_max` gets in transactions, the last ones could wait for the memory that the
+/// results of the first ones hold.
 fn combine(
     commands: &mut Vec<(ShardId, Plan)>,
     size: &Size,

@@ -71,7 +71,8 @@ impl<'a> Session<'a> {
         match &name.to_ascii_lowercase()[..] {
             b"exec" => (self.multi, error) = (Multi::default(), exec_abort(error)),
             b"watch" => self.multi.note_failed_watch(),
-            // A website can make a browser send HTTP to this port. The lines of its body must not run.
+            // A website can make a browser send HTTP to this port. The lines of its body must not
+            // run.
             b"post" | b"host:" => self.has_ended = true,
             _ => {}
         }
@@ -211,8 +212,9 @@ impl<'a> Session<'a> {
         let (age, user, protocol) =
             (self.since.elapsed().as_secs(), self.access.name(), self.protocol as u8);
         Value::Text(format!(
-            "id={id} addr={client} laddr={listener} fd=-1 name={name} age={age} idle=0 flags=N db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 \
-             qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=client|info user={user} redir=-1 \
+            "id={id} addr={client} laddr={listener} fd=-1 name={name} age={age} idle=0 flags=N \
+             db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
+             rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=client|info user={user} redir=-1 \
              resp={protocol} lib-name={library} lib-ver={library_version}\n"
         ))
     }

@@ -39,8 +39,8 @@ pub(super) struct Stream<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum StreamError {
     #[error(
-        "the pipeline is too long, so this command and all later ones were not run: \
-         read replies while sending, or raise --request-bytes-max"
+        "the pipeline is too long, so this command and all later ones were not run: read replies \
+         while sending, or raise --request-bytes-max"
     )]
     BacklogFull,
     #[error("unread replies exceed twice --request-bytes-max")]

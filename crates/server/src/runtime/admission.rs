@@ -1,6 +1,7 @@
 //! Limits the connections and the requests in flight of all listeners.
 //!
-//! A request counts from the first byte of its body until the node replies, even if the client disconnects before.
+//! A request counts from the first byte of its body until the node replies, even if the client
+//! disconnects before.
 
 use flotilla_node::protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use std::cell::Cell;
@@ -62,7 +63,8 @@ impl Admission {
         permit.grow(bytes).map(|()| permit)
     }
 
-    /// Counts bytes that a client keeps for as long as it likes. They leave half of the space to requests.
+    /// Counts bytes that a client keeps for as long as it likes. They leave half of the space to
+    /// requests.
     ///
     /// # Errors
     /// If they do not fit.
@@ -86,8 +88,8 @@ impl Admission {
         Ok(Permit { admission: Rc::clone(self), bytes: 0 })
     }
 
-    /// Checks the length of a body that the client has not sent yet. The length does not count, because it costs the client
-    /// nothing.
+    /// Checks the length of a body that the client has not sent yet. The length does not count,
+    /// because it costs the client nothing.
     ///
     /// # Errors
     /// If there is no space for the body now.
@@ -110,7 +112,8 @@ impl Admission {
         self.refused.get()
     }
 
-    /// Large requests may use only the first half of the space, so that they do not block small ones.
+    /// Large requests may use only the first half of the space, so that they do not block small
+    /// ones.
     fn check(&self, request_bytes: usize, other_bytes: usize) -> Result<(), Failure> {
         let bytes_max = self.limits.bytes_max;
         let is_blocking = request_bytes > LARGE_REQUEST_BYTES && other_bytes > bytes_max / 2;
@@ -122,7 +125,8 @@ impl Admission {
         self.refused.set(self.refused.get() + 1);
         let (requests, bytes) = (self.requests.get(), self.bytes.get());
         let detail = format!(
-            "this node already has {requests} requests with {bytes} bytes in progress: try again later"
+            "this node already has {requests} requests with {bytes} bytes in progress: try again \
+             later"
         );
         Failure::not_applied(FailureReason::Overloaded, detail)
     }

@@ -1,7 +1,8 @@
 //! The node's loop: one task on the thread that also runs the HTTP server and the links.
 //!
-//! A turn passes all waiting events to the node, flushes it and executes its effects. Before a turn, the loop lets all other
-//! ready tasks run. So all requests and messages that have arrived share the turn, its log write and its messages.
+//! A turn passes all waiting events to the node, flushes it and executes its effects. Before a
+//! turn, the loop lets all other ready tasks run. So all requests and messages that have arrived
+//! share the turn, its log write and its messages.
 
 use crate::host::disk_space::DiskSpace;
 use crate::runtime::handle::{NodeHandle, Shared};
@@ -46,7 +47,8 @@ pub(crate) struct Driver<S> {
 struct MergeProgress(Duration);
 
 impl MergeProgress {
-    /// The apply thread may wait for a merge that takes many minutes. While that makes progress, the disk does not hang.
+    /// The apply thread may wait for a merge that takes many minutes. While that makes progress,
+    /// the disk does not hang.
     fn excuse(&mut self, apply: &Watch, progress: Duration, now: Instant) {
         if std::mem::replace(&mut self.0, progress) != progress {
             apply.restart(now);
@@ -83,7 +85,8 @@ impl<S: StateStore> Driver<S> {
         let shared = Rc::clone(&self.shared);
         let (mut timer_due, mut check_due) = (shared.clock.instant(), shared.clock.instant());
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
-        // The first report must have the free space. Otherwise a split could choose this node although its disk is full.
+        // The first report must have the free space. Otherwise a split could choose this node
+        // although its disk is full.
         self.check()?;
         while !shared.is_stopped.get() {
             tokio::select! {
@@ -134,7 +137,8 @@ impl<S: StateStore> Driver<S> {
         let now = shared.clock.now();
         let mut node = shared.node.borrow_mut();
         let mut count = 0;
-        // Events come before the timer. After a pause, a waiting heartbeat then prevents an election.
+        // Events come before the timer. After a pause, a waiting heartbeat then prevents an
+        // election.
         shared.mailbox.take(&mut self.reports);
         let mut reports = std::mem::take(&mut self.reports);
         for report in reports.drain(..) {
@@ -194,7 +198,8 @@ impl<S: StateStore> Driver<S> {
         if !replies.is_empty() {
             let mut tickets = self.shared.tickets.borrow_mut();
             for (ticket, reply) in replies {
-                // Values that another node has read count here, because the client is connected to this node.
+                // Values that another node has read count here, because the client is connected to
+                // this node.
                 tickets.reply(ticket, self.shared.unread.add_reply(reply));
             }
         }
@@ -244,7 +249,8 @@ impl<S: StateStore> Driver<S> {
             let busy = watch.busy(now);
             if busy > STUCK_AFTER {
                 return Err(format!(
-                    "the {name} thread has been blocked by the disk for {} s: the process ends so that other nodes take over; check the disk",
+                    "the {name} thread has been blocked by the disk for {} s: the process ends so \
+                     that other nodes take over; check the disk",
                     busy.as_secs()
                 ));
             }

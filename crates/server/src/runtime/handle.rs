@@ -1,4 +1,5 @@
-//! [`NodeHandle`]: the node, as listeners use it. It stays on the loop's thread, so a request needs no lock and no allocation.
+//! [`NodeHandle`]: the node, as listeners use it. It stays on the loop's thread, so a request needs
+//! no lock and no allocation.
 
 use crate::host::clock::Clock;
 use crate::host::disk_space::Space;
@@ -62,8 +63,8 @@ pub struct DriverStats {
 }
 
 impl NodeHandle {
-    /// Executes a request. A reply always arrives within `timeout`. Dropping the future does not cancel the request, which keeps
-    /// its permit. The node's own requests need none.
+    /// Executes a request. A reply always arrives within `timeout`. Dropping the future does not
+    /// cancel the request, which keeps its permit. The node's own requests need none.
     pub fn request(
         &self,
         request: Request,

@@ -1,7 +1,7 @@
 //! A queue from the loop to a thread, which can take all waiting jobs at once.
 //!
-//! Its length is not limited, because the loop must never block. Other limits apply earlier: requests in flight and unapplied
-//! bytes.
+//! Its length is not limited, because the loop must never block. Other limits apply earlier:
+//! requests in flight and unapplied bytes.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};

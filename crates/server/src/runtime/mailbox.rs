@@ -1,4 +1,5 @@
-//! The queues of the node's loop: [`Inbox`] for events from its own thread, [`Mailbox`] for other threads.
+//! The queues of the node's loop: [`Inbox`] for events from its own thread, [`Mailbox`] for other
+//! threads.
 //!
 //! Only the first entry wakes the loop, so a burst of results costs one system call.
 
@@ -103,7 +104,8 @@ impl Inbox {
                     Poll::Pending
                 };
             }
-            // Other ready tasks come first, even if there is work. A plain load could miss a thread that found no task yet.
+            // Other ready tasks come first, even if there is work. A plain load could miss a thread
+            // that found no task yet.
             if self.wake.is_due.fetch_or(false, Ordering::AcqRel) {
                 cx.waker().wake_by_ref();
             }

@@ -1,7 +1,7 @@
 //! The metrics of a node.
 //!
-//! The number of time series does not grow with load: the label `peer` has one value per member. There are no metrics per
-//! shard, which would be too many series. `/v1/cluster` shows shards.
+//! The number of time series does not grow with load: the label `peer` has one value per member.
+//! There are no metrics per shard, which would be too many series. `/v1/cluster` shows shards.
 
 use crate::host::process;
 use crate::metrics::{Exposition, MetricKind, MetricValue, Sample};
@@ -75,12 +75,14 @@ fn write_health(exposition: &mut Exposition, handle: &NodeHandle) {
     exposition.samples([
         Sample::gauge(
             "flotilla_cluster_health_level",
-            "Health of the cluster: 0 ok, 1 degraded, 2 down. Only on the leader of the control group.",
+            "Health of the cluster: 0 ok, 1 degraded, 2 down. Only on the leader of the control \
+             group.",
             health.level as u64,
         ),
         Sample::gauge(
             "flotilla_cluster_can_lose_nodes",
-            "Number of nodes that can fail now without downtime. Only on the leader of the control group.",
+            "Number of nodes that can fail now without downtime. Only on the leader of the \
+             control group.",
             health.can_lose_nodes as u64,
         ),
     ]);

@@ -1,7 +1,8 @@
 //! Matches the node's replies with the tasks that wait for them.
 //!
-//! Slots are reused, so a request needs no allocation. The generation in a ticket distinguishes the requests of a slot. A slot
-//! stays in use until the node replies, even if no task waits any more, because the request still uses memory.
+//! Slots are reused, so a request needs no allocation. The generation in a ticket distinguishes the
+//! requests of a slot. A slot stays in use until the node replies, even if no task waits any more,
+//! because the request still uses memory.
 
 use crate::runtime::admission::Permit;
 use flotilla_node::protocol::request::Reply;

@@ -188,7 +188,8 @@ impl Backend for NodeBackend {
         if self.node().with_node(|node| node.view().is_ready()) {
             return Ok(());
         }
-        Err("this node does not know the leaders of its shards, or its replicas are catching up: it has just started, is shutting down, or is cut off"
+        Err("this node does not know the leaders of its shards, or its replicas are catching up: \
+             it has just started, is shutting down, or is cut off"
             .to_owned())
     }
 

@@ -47,7 +47,8 @@ impl FirstAccess {
     }
 }
 
-/// A join token that the cluster does not accept yet. A new cluster needs a moment to create its authority.
+/// A join token that the cluster does not accept yet. A new cluster needs a moment to create its
+/// authority.
 pub(crate) async fn new_join_token(handle: &NodeHandle) -> io::Result<Token> {
     loop {
         if let Some(authority) =

@@ -2,7 +2,8 @@
 //!
 //! A node on a network, or one that requires credentials, writes its URL and a token
 //! to a file that only its owner and root can read. The token has all rights on this
-//! node until the process ends. So an operator can always create the first user, or replace a lost token.
+//! node until the process ends. So an operator can always create the first user, or replace a lost
+//! token.
 
 use crate::config::ServerConfig;
 use crate::host::data_dir::{DataDir, random_bytes};
@@ -91,7 +92,8 @@ impl LocalAccess {
             self.node.authorities = Some(authorities.to_owned());
             if let Err(error) = self.node.write(&self.file).map(|locked| self.locked = locked) {
                 tracing::warn!(
-                    "commands on this machine cannot use HTTPS, because {} cannot be written: {error}",
+                    "commands on this machine cannot use HTTPS, because {} cannot be written: \
+                     {error}",
                     self.file.display()
                 );
             }
@@ -123,15 +125,16 @@ impl LocalNode {
         Token::parse(&self.token).ok()
     }
 
-    /// Connects to other nodes with this node's key, which gives access to their status and metrics.
+    /// Connects to other nodes with this node's key, which gives access to their status and
+    /// metrics.
     pub fn as_member(&self) -> Option<Authorities> {
         let key = NodeKey::load(&self.key_file, |_| Err(io::ErrorKind::NotFound.into())).ok()?;
         Authorities::for_member(self.authorities.as_ref()?.as_bytes(), key.client_certificate())
             .ok()
     }
 
-    /// Whether the node listens at HOST:PORT. It must be exactly the address of the listener: otherwise, another process could get the
-    /// token.
+    /// Whether the node listens at HOST:PORT. It must be exactly the address of the listener:
+    /// otherwise, another process could get the token.
     pub fn is_at(&self, authority: &str) -> bool {
         self.url.split_once("://").is_some_and(|(_, own)| own == authority)
     }

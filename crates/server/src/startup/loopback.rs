@@ -1,4 +1,5 @@
-//! Refuses clusters where only some nodes advertise loopback addresses. Nodes on other machines cannot reach such addresses.
+//! Refuses clusters where only some nodes advertise loopback addresses. Nodes on other machines
+//! cannot reach such addresses.
 
 use flotilla_node::protocol::request::NodeProfile;
 use std::fmt;
@@ -64,8 +65,9 @@ impl fmt::Display for LoopbackConflict<'_> {
         } = self;
         write!(
             f,
-            "{name} is on loopback ({address}) and {other} is not ({other_address}), so nodes on other machines cannot reach {name}: \
-             start {name} with {flag} IP:PORT, an address of its machine"
+            "{name} is on loopback ({address}) and {other} is not ({other_address}), so nodes on \
+             other machines cannot reach {name}: start {name} with {flag} IP:PORT, an address of \
+             its machine"
         )
     }
 }

@@ -131,8 +131,9 @@ pub enum ServerError {
     Fatal(String),
 }
 
-/// Runs a node until `shutdown` resolves and the node has stopped in order. Calls `on_started` when the node serves requests.
-/// The HTTP server answers probes from the beginning, and `shutdown` also stops a node that is still starting.
+/// Runs a node until `shutdown` resolves and the node has stopped in order. Calls `on_started` when
+/// the node serves requests. The HTTP server answers probes from the beginning, and `shutdown` also
+/// stops a node that is still starting.
 ///
 /// It must run on a thread where tasks can be spawned locally, as in [`serve_blocking`].
 ///
@@ -405,8 +406,8 @@ pub fn serve_blocking(
     result
 }
 
-/// Deletes a damaged store that was set aside after all its replicas are replaced. If the cluster was ever recovered, an operator
-/// deletes it.
+/// Deletes a damaged store that was set aside after all its replicas are replaced. If the cluster
+/// was ever recovered, an operator deletes it.
 async fn remove_damaged_store(handle: NodeHandle, data_dir: DataDir) {
     while data_dir.has_store_aside() {
         tokio::time::sleep(DAMAGE_POLL_INTERVAL).await;
@@ -418,7 +419,8 @@ async fn remove_damaged_store(handle: NodeHandle, data_dir: DataDir) {
         let done = if was_recovered {
             data_dir.keep_store_aside().map(|path| {
                 tracing::warn!(
-                    "the cluster was recovered, so the damaged store may have the last data of a shard: it is kept in {}",
+                    "the cluster was recovered, so the damaged store may have the last data of a \
+                     shard: it is kept in {}",
                     path.display()
                 );
             })
@@ -453,10 +455,12 @@ fn certificate_names(config: &ServerConfig, http: SocketAddr) -> Vec<String> {
     names
 }
 
-/// Waits until the leaderships are transferred and all requests are answered, or until the time is over.
+/// Waits until the leaderships are transferred and all requests are answered, or until the time is
+/// over.
 async fn drain(handle: &NodeHandle, listeners: &[AbortHandle]) {
     let deadline = Instant::now() + DRAIN_TIME_MAX;
-    // A group in a joint configuration may need this node's vote to leave it. Without the node it could not elect a leader.
+    // A group in a joint configuration may need this node's vote to leave it. Without the node it
+    // could not elect a leader.
     let changing =
         |node: &mut Node| node.inspect().any(|group| !group.membership.outgoing.is_empty());
     let change_deadline = Instant::now() + CHANGE_TIME_MAX;

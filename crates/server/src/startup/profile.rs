@@ -1,4 +1,5 @@
-//! Keeps the cluster informed of this node's addresses, key and formats, and finds the cluster again through `--join`.
+//! Keeps the cluster informed of this node's addresses, key and formats, and finds the cluster
+//! again through `--join`.
 
 use crate::config::ServerConfig;
 use crate::host::data_dir::DataDir;
@@ -27,7 +28,8 @@ pub(crate) async fn report(
     let is_lost = || handle.with_node(|node| node.view().is_lost());
     let (mut has_warned, mut has_asked_for_token) = (false, false);
     loop {
-        // After a return to the earlier release, the cluster may still expect a format that this one cannot read.
+        // After a return to the earlier release, the cluster may still expect a format that this
+        // one cannot read.
         let data_format =
             handle.with_node(|node| node.view().data_format()).min(config.formats.max);
         if data_dir.format() < data_format {
@@ -77,7 +79,8 @@ pub(crate) async fn report(
                 && !std::mem::replace(&mut has_asked_for_token, true)
             {
                 tracing::warn!(
-                    "--join reports members that this node does not know: if it stays cut off, restart it with a new --join-token from `flotilla cluster join-token`"
+                    "--join reports members that this node does not know: if it stays cut off, \
+                     restart it with a new --join-token from `flotilla cluster join-token`"
                 );
             }
         }
@@ -88,7 +91,8 @@ pub(crate) async fn report(
                 }
                 Reply::NameTaken { holder, .. } => {
                     return tracing::error!(
-                        "node {holder} now has the name {}: this node cannot report its new addresses",
+                        "node {holder} now has the name {}: this node cannot report its new \
+                         addresses",
                         profile.name
                     );
                 }
@@ -102,8 +106,9 @@ pub(crate) async fn report(
     }
 }
 
-/// Whether the control state of a seed may replace that of `epoch`. The seed's certificate proves too little: the disk of a removed node
-/// has the authority's key. But it lacks the hash of a join token that was created later.
+/// Whether the control state of a seed may replace that of `epoch`. The seed's certificate proves
+/// too little: the disk of a removed node has the authority's key. But it lacks the hash of a join
+/// token that was created later.
 fn is_trusted_state(token: &Token, state: &ControlState, epoch: u64) -> bool {
     token.is_newer_than(epoch)
         && state.join_tokens.iter().any(|listed| listed.hash.0 == token.sha256())

@@ -1,5 +1,5 @@
-//! Runs the TLS handshakes of one listener on a thread with low priority. On the node's thread, thousands of clients that reconnect
-//! would delay heartbeats until leaders change.
+//! Runs the TLS handshakes of one listener on a thread with low priority. On the node's thread,
+//! thousands of clients that reconnect would delay heartbeats until leaders change.
 
 use super::TlsError;
 use crate::runtime::threads::lower_priority;
@@ -16,7 +16,8 @@ use tokio_rustls::server::TlsStream;
 
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Chooses the configuration for the server name that a client requests. `None` closes the connection.
+/// Chooses the configuration for the server name that a client requests. `None` closes the
+/// connection.
 type ChooseConfig = dyn Fn(Option<&str>) -> Option<Arc<ServerConfig>> + Send + Sync;
 
 /// The thread ends with the last clone.

@@ -1,4 +1,5 @@
-//! HTTPS for clients. Each node issues its own certificate with the cluster's authority, so users create none.
+//! HTTPS for clients. Each node issues its own certificate with the cluster's authority, so users
+//! create none.
 
 use super::client_key::AnyClient;
 use super::{CertificateFiles, TlsError, provider};
@@ -31,9 +32,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// How often a node checks whether its certificate is valid or has changed, and whether clients have certificates.
+/// How often a node checks whether its certificate is valid or has changed, and whether clients
+/// have certificates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Until then, a starting node closes TLS connections: clients retry that, but not an unknown certificate.
+/// Until then, a starting node closes TLS connections: clients retry that, but not an unknown
+/// certificate.
 const SLOW_START: Duration = Duration::from_secs(10);
 const AUTHORITY_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -118,7 +121,8 @@ impl Certificate {
         }))
     }
 
-    /// Issues a certificate for `names`, which may be IP addresses. It is valid by both `clocks`. Returns when to use it.
+    /// Issues a certificate for `names`, which may be IP addresses. It is valid by both `clocks`.
+    /// Returns when to use it.
     fn issue(
         &self,
         authority: &Authority,

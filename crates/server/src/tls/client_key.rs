@@ -1,7 +1,7 @@
 //! Client certificates, which users can have instead of a token.
 //!
-//! The handshake proves only that the client has the private key. The control state names its owner. So self-signed certificates
-//! work, and their dates do not matter.
+//! The handshake proves only that the client has the private key. The control state names its
+//! owner. So self-signed certificates work, and their dates do not matter.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

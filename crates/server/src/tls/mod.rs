@@ -1,4 +1,5 @@
-//! TLS. Clients check certificates, which each node issues for itself. Nodes check each other's public keys, which the cluster lists.
+//! TLS. Clients check certificates, which each node issues for itself. Nodes check each other's
+//! public keys, which the cluster lists.
 
 mod acceptor;
 mod certificate;

@@ -1,7 +1,7 @@
 //! The key pair by which other nodes know this one.
 //!
-//! Links use TLS 1.3 with raw public keys (RFC 7250) on both sides. There are no certificates, so no wrong clock and no expiry date can
-//! separate nodes.
+//! Links use TLS 1.3 with raw public keys (RFC 7250) on both sides. There are no certificates, so
+//! no wrong clock and no expiry date can separate nodes.
 
 use super::{TlsError, provider};
 use crate::tls::Acceptor;
@@ -40,7 +40,8 @@ pub struct NodeKey {
 }
 
 impl NodeKey {
-    /// Reads the private key from `file`. If there is none, or it is damaged, creates one with `write`.
+    /// Reads the private key from `file`. If there is none, or it is damaged, creates one with
+    /// `write`.
     pub(crate) fn load(
         file: &Path,
         write: impl FnOnce(&[u8]) -> io::Result<()>,
@@ -50,7 +51,8 @@ impl NodeKey {
             Ok(bytes) => match bytes.split(|byte| *byte == b'\n').find_map(decode_line) {
                 Some(private) => return NodeKey::decode(private),
                 None => tracing::error!(
-                    "{} is damaged, so this node has a new key: if nodes refuse its links, restart it with --join and --join-token",
+                    "{} is damaged, so this node has a new key: if nodes refuse its links, \
+                     restart it with --join and --join-token",
                     file.display()
                 ),
             },

@@ -13,7 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-/// A TLS record with a handshake message. Neither an HTTP method nor the handshake of a link begins with it.
+/// A TLS record with a handshake message. Neither an HTTP method nor the handshake of a link begins
+/// with it.
 const HANDSHAKE: u8 = 0x16;
 
 pub(crate) enum Socket {
@@ -32,7 +33,8 @@ impl Socket {
         tls.accept(stream).await.map(Socket::Tls)
     }
 
-    /// The public key that the other node has proven, in the form of [`super::NodeKey::public`]. `None` without TLS.
+    /// The public key that the other node has proven, in the form of [`super::NodeKey::public`].
+    /// `None` without TLS.
     pub(crate) fn peer_key(&self) -> Option<String> {
         self.certificate().map(|key| BASE64_STANDARD.encode(key))
     }

@@ -1,4 +1,5 @@
-//! Checks the format of `/metrics`, and compares it with docs/metrics.md and with the queries in deploy/.
+//! Checks the format of `/metrics`, and compares it with docs/metrics.md and with the queries in
+//! deploy/.
 
 use super::promql::{read_expression, read_rules};
 use crate::servers::{config, on_one_thread, start};
@@ -172,7 +173,8 @@ fn row(name: &str, family: &Family) -> String {
     format!("| `{name}` | {} | {} | {} |", family.kind, labels.join(", "), family.help)
 }
 
-/// Starts two nodes and returns the metrics of the first one, after a write and a read of a missing key.
+/// Starts two nodes and returns the metrics of the first one, after a write and a read of a missing
+/// key.
 async fn metrics_of_cluster(directory: &Path) -> BTreeMap<String, Family> {
     let dir = |name: &str| directory.join(name);
     let first =

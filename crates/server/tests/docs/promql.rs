@@ -1,4 +1,5 @@
-//! Finds the metrics and labels in PromQL expressions, and parses the alert rules. `promtool check rules` checks the syntax.
+//! Finds the metrics and labels in PromQL expressions, and parses the alert rules.
+//! `promtool check rules` checks the syntax.
 //!
 //! deploy/prometheus/alerts.yml describes the supported subset of YAML.
 
@@ -151,7 +152,8 @@ fn matcher(tokens: &[Token], text: &str) -> (String, String, String) {
     (label.clone(), signs, value.clone())
 }
 
-/// Splits an expression into words, strings and signs. Numbers and ranges (`[5m]`) are omitted, because they contain no names.
+/// Splits an expression into words, strings and signs. Numbers and ranges (`[5m]`) are omitted,
+/// because they contain no names.
 fn tokens(text: &str) -> Vec<Token> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
@@ -184,7 +186,8 @@ fn tokens(text: &str) -> Vec<Token> {
 #[test]
 fn metrics_and_labels_are_found() {
     let read = read_expression(
-        "sum by (job, le) (rate(a_bucket{x=~\"p|q\", y!=\"$z\"}[5m])) / 1e3 > bool 2 * b or on (peer) max(c_total offset 5m) == 1",
+        "sum by (job, le) (rate(a_bucket{x=~\"p|q\", y!=\"$z\"}[5m])) / 1e3 > bool 2 * b or on \
+         (peer) max(c_total offset 5m) == 1",
     );
     let of = |metric: &str, matchers: &[(&str, &str, &str)]| Selector {
         metric: metric.to_owned(),
@@ -209,8 +212,9 @@ fn metrics_and_labels_are_found() {
 #[test]
 fn folded_text_is_joined() {
     let rules = read_rules(
-        "groups:\n  - name: g\n    rules:\n      - alert: A\n        # Why.\n        expr: >-\n          a\n          > 1\n        for: 1m\n\
-         \x20       annotations:\n          summary: '{{ $value }}: b'\n      - alert: B\n        expr: c == 1\n",
+        "groups:\n  - name: g\n    rules:\n      - alert: A\n        # Why.\n        expr: \
+             >-\n          a\n          > 1\n        for: 1m\n\x20       annotations:\n          \
+             summary: '{{ $value }}: b'\n      - alert: B\n        expr: c == 1\n",
     );
     assert_eq!(rules.len(), 2);
     assert_eq!(

@@ -1,4 +1,5 @@
-//! Compares responses with the OpenAPI document. Supports only the keywords of JSON Schema that the document uses.
+//! Compares responses with the OpenAPI document. Supports only the keywords of JSON Schema that the
+//! document uses.
 
 use crate::http::client::Response;
 use base64::Engine;

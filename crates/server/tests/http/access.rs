@@ -244,8 +244,9 @@ fn only_admins_change_the_cluster() {
             1,
             Rights { read: vec!["".into()], write: vec!["".into()], is_admin: false },
         );
-        let posts = "cluster/join-tokens cluster/rebalance cluster/recover cluster/authority cluster/upgrade cluster/nodes/n/drain \
-                     shards/0/leader shards/0/split shards/0/merge cluster/split users users/u/rotate";
+        let posts = "cluster/join-tokens cluster/rebalance cluster/recover cluster/authority \
+                     cluster/upgrade cluster/nodes/n/drain shards/0/leader shards/0/split \
+                     shards/0/merge cluster/split users users/u/rotate";
         let others =
             [("DELETE", "users/u"), ("DELETE", "cluster/nodes/n"), ("GET", "cluster/join-tokens")];
         for (method, path) in posts.split(' ').map(|path| ("POST", path)).chain(others) {

@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Requests for keys such as `fail-timeout` fail with this reason. Pages that begin with such a key fail, too.
+/// Requests for keys such as `fail-timeout` fail with this reason. Pages that begin with such a key
+/// fail, too.
 #[derive(Default)]
 pub(crate) struct FakeNode {
     pub(crate) rows: RefCell<BTreeMap<Vec<u8>, (Version, Bytes)>>,

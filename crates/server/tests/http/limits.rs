@@ -81,7 +81,8 @@ fn bodies_are_refused_before_they_are_sent() {
             ] {
                 let mut client = server.connect().await;
                 let head = format!(
-                    "PUT {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\nExpect: 100-continue\r\n\r\n"
+                    "PUT {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: \
+                     {length}\r\nExpect: 100-continue\r\n\r\n"
                 );
                 let response = client.request(&head).await;
                 assert_eq!(
@@ -94,7 +95,8 @@ fn bodies_are_refused_before_they_are_sent() {
             }
             assert_eq!(*server.node.seen.borrow(), []);
             let mut client = server.connect().await;
-            let head = "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\n";
+            let head = "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\nExpect: \
+                        100-continue\r\n\r\n";
             assert_eq!(client.request(head).await.status, 100);
             client.send(b"abc").await;
             assert_eq!(client.response(true).await.unwrap().status, 201);

@@ -22,13 +22,37 @@ fn unread_bodies_are_not_parsed_as_requests() {
         |server| async move {
             let inner = "PUT /v1/kv/evil HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx";
             for (head, status) in [
-            (format!("PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", inner.len()), 413),
-            (format!("PUT /v1/kv/a?x HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", inner.len()), 400),
-            (format!("POST /v1/nothing HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", inner.len()), 404),
-            ("PUT /v1/kv/a?x HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n".to_owned(), 400),
-        ] {
-            assert_eq!(statuses(&server, &format!("{head}{inner}")).await, [status], "{head}");
-        }
+                (
+                    format!(
+                        "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
+                        inner.len()
+                    ),
+                    413,
+                ),
+                (
+                    format!(
+                        "PUT /v1/kv/a?x HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
+                        inner.len()
+                    ),
+                    400,
+                ),
+                (
+                    format!(
+                        "POST /v1/nothing HTTP/1.1\r\nHost: localhost\r\nContent-Length: \
+                         {}\r\n\r\n",
+                        inner.len()
+                    ),
+                    404,
+                ),
+                (
+                    "PUT /v1/kv/a?x HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: \
+                     chunked\r\n\r\n"
+                        .to_owned(),
+                    400,
+                ),
+            ] {
+                assert_eq!(statuses(&server, &format!("{head}{inner}")).await, [status], "{head}");
+            }
             assert_eq!(*server.node.seen.borrow(), []);
         },
     );
@@ -37,7 +61,8 @@ fn unread_bodies_are_not_parsed_as_requests() {
 #[test]
 fn ambiguous_framing_ends_the_connection() {
     with_server(HttpOptions::default(), |server| async move {
-        // A proxy that reads the length differently could take the next bytes for another client's request.
+        // A proxy that reads the length differently could take the next bytes for another client's
+        // request.
         let next = "GET /v1/kv/smuggled HTTP/1.1\r\nHost: localhost\r\n\r\n";
         for head in [
             "Content-Length: 5\r\nContent-Length: 6",
@@ -64,19 +89,22 @@ fn ambiguous_framing_ends_the_connection() {
             format!("PUT /v1/kv/a HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n{next}");
         assert_eq!(statuses(&server, &old).await, [400]);
         assert_eq!(*server.node.seen.borrow(), []);
-        // RFC 9112, section 6.3: the transfer encoding overrides the length, and the connection ends.
+        // RFC 9112, section 6.3: the transfer encoding overrides the length, and the connection
+        // ends.
         for head in [
             "Content-Length: 5\r\nTransfer-Encoding: chunked",
             "Transfer-Encoding: chunked\r\nContent-Length: 5",
         ] {
             let text = format!(
-                "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n{head}\r\n\r\n1\r\nx\r\n0\r\n\r\n{next}"
+                "PUT /v1/kv/a HTTP/1.1\r\nHost: \
+                 localhost\r\n{head}\r\n\r\n1\r\nx\r\n0\r\n\r\n{next}"
             );
             assert!(matches!(statuses(&server, &text).await[..], [200 | 201]), "{head}");
         }
         assert_eq!(server.node.seen.borrow().len(), 2);
         // Equal lengths are allowed.
-        let head = "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\nContent-Length: 1\r\nConnection: close\r\n\r\n";
+        let head = "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: \
+                    1\r\nContent-Length: 1\r\nConnection: close\r\n\r\n";
         assert_eq!(statuses(&server, &format!("{head}x{next}")).await, [200]);
     });
 }
@@ -104,11 +132,13 @@ fn all_request_forms_are_supported() {
         for (text, status) in [
             // A proxy may send an absolute target, which replaces Host.
             (
-                "GET http://localhost:1/v1/kv/a?timeout=1s HTTP/1.1\r\nHost: elsewhere\r\nConnection: close\r\n\r\n",
+                "GET http://localhost:1/v1/kv/a?timeout=1s HTTP/1.1\r\nHost: \
+                 elsewhere\r\nConnection: close\r\n\r\n",
                 200,
             ),
             (
-                "GET http://elsewhere:1/v1/kv/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n",
+                "GET http://elsewhere:1/v1/kv/a HTTP/1.1\r\nHost: localhost\r\nConnection: \
+                 close\r\n\r\n",
                 421,
             ),
             // HTTP/1.0 closes the connection by default and needs no Host. nginx sends one.
@@ -146,7 +176,8 @@ fn all_request_forms_are_supported() {
 fn pipelined_requests_are_answered_in_order() {
     with_server(HttpOptions::default(), |server| async move {
         let mut client = server.connect().await;
-        let put = "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 44\r\n\r\nHTTP/1.1 431 as a value\r\ncontent-length: 0\r\n\r\n";
+        let put = "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 44\r\n\r\nHTTP/1.1 \
+                   431 as a value\r\ncontent-length: 0\r\n\r\n";
         let get = "GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n";
         client
             .send(format!("{put}{get}HEAD{}{get}P T / HTTP/1.1\r\n\r\n", &get[3..]).as_bytes())

@@ -168,7 +168,8 @@ fn requests_for_unknown_host_names_are_refused() {
         |server| async move {
             let send = async |method: &str, host: &str, origin: &str| {
                 let text = format!(
-                    "{method} /v1/kv/a HTTP/1.1\r\nHost: {host}\r\n{origin}Content-Length: 0\r\nConnection: close\r\n\r\n"
+                    "{method} /v1/kv/a HTTP/1.1\r\nHost: {host}\r\n{origin}Content-Length: \
+                     0\r\nConnection: close\r\n\r\n"
                 );
                 server.connect().await.request(&text).await
             };

@@ -1,4 +1,5 @@
-//! The Redis listener of a real node, where it differs from Redis. `flotilla-harness compare-redis` tests where it does not.
+//! The Redis listener of a real node, where it differs from Redis. `flotilla-harness compare-redis`
+//! tests where it does not.
 
 mod slow_readers;
 
@@ -86,7 +87,8 @@ fn users_need_tls_a_token_and_rights() {
 
         let (mut stranger, mut user) = (open().await, open().await);
         user.expect(&format!(
-            "HELLO 3 -> -NOAUTH\nAUTH other {token} -> -WRONGPASS\nHELLO 2 AUTH shop {token} -> *14"
+            "HELLO 3 -> -NOAUTH\nAUTH other {token} -> -WRONGPASS\nHELLO 2 AUTH shop {token} -> \
+             *14"
         ))
         .await;
         for command in

@@ -67,7 +67,8 @@ impl Server {
         (response.status, String::from_utf8(response.body).expect("text"))
     }
 
-    /// Repeats a request until the response has this status. Only for what takes time; to read a key, use [`Server::read`].
+    /// Repeats a request until the response has this status. Only for what takes time; to read a
+    /// key, use [`Server::read`].
     pub(crate) async fn ask_until(
         &self,
         desired: u16,

@@ -1,7 +1,8 @@
-//! Liveness: after the end of the faults, the cluster converges within a time limit. Each group has one leader and its desired members,
-//! and all its replicas have applied the same entries.
+//! Liveness: after the end of the faults, the cluster converges within a time limit. Each group has
+//! one leader and its desired members, and all its replicas have applied the same entries.
 //!
-//! The simulation calls [`problems`] repeatedly. If there are still problems at the time limit, they are the violation.
+//! The simulation calls [`problems`] repeatedly. If there are still problems at the time limit,
+//! they are the violation.
 
 use super::Violation;
 use flotilla_types::{GroupId, LogIndex, NodeId, ReplicaId, Term};

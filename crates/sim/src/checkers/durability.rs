@@ -1,6 +1,8 @@
-//! Durability: at the end of a run, each acknowledged write exists, unless a later write or delete replaced it.
+//! Durability: at the end of a run, each acknowledged write exists, unless a later write or delete
+//! replaced it.
 //!
-//! Linearizability and the final reads imply this too. But this checker reads the stores, so it also finds losses that a wrong read hides.
+//! Linearizability and the final reads imply this too. But this checker reads the stores, so it
+//! also finds losses that a wrong read hides.
 
 use super::Violation;
 use crate::clients::history::{Answer, Call, KeyNumber, Operation, ValueNumber};

@@ -1,5 +1,5 @@
-//! Exactly once: an increment with an idempotency key takes effect at most once, however often it is repeated. All its answers are equal, and
-//! the total includes each acknowledged increment.
+//! Exactly once: an increment with an idempotency key takes effect at most once, however often it
+//! is repeated. All its answers are equal, and the total includes each acknowledged increment.
 //!
 //! Each increment adds 1. So the returned values show the order of the increments.
 
@@ -114,7 +114,8 @@ pub fn check_totals(operations: &[Operation], counters: &Counters) -> Result<(),
         let total = counters.get(&key).copied().unwrap_or(0);
         if !(least..=most).contains(&total) {
             let detail = format!(
-                "counter {} is {total}; {least} increments were acknowledged, at most {most} can have taken effect",
+                "counter {} is {total}; {least} increments were acknowledged, at most {most} can \
+                 have taken effect",
                 key.0
             );
             return Err(Violation::new(PROPERTY, detail));

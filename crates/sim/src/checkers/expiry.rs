@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub(crate) const PROPERTY: &str = "expiry";
-/// Without clock jumps, a key may expire this much too early. Wall clocks differ by up to 200 ms, and nodes learn the clocks of others with
-/// a delay.
+/// Without clock jumps, a key may expire this much too early. Wall clocks differ by up to 200 ms,
+/// and nodes learn the clocks of others with a delay.
 const EARLY_MAX: Duration = Duration::from_secs(2);
 
 /// A write does not take effect later, because no node accepts a request after its timeout.
@@ -104,7 +104,8 @@ pub fn check_not_early(operations: &[Operation]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks that no read returns a value later than `late_max` after its deadline. Keys do not expire while their shard has no leader.
+/// Checks that no read returns a value later than `late_max` after its deadline. Keys do not expire
+/// while their shard has no leader.
 ///
 /// # Errors
 /// The first value that expired late.

@@ -1,16 +1,18 @@
-//! Linearizability of each key (Herlihy and Wing, 1990): there is an order of its operations, each between its call and its return, in which
-//! all answers are correct.
+//! Linearizability of each key (Herlihy and Wing, 1990): there is an order of its operations, each
+//! between its call and its return, in which all answers are correct.
 //!
-//! The search is the algorithm of Wing and Gong, with Lowe's cache of visited (operations, state) pairs. These rules make it fast and exclude
-//! no valid order:
+//! The search is the algorithm of Wing and Gong, with Lowe's cache of visited (operations, state)
+//! pairs. These rules make it fast and exclude no valid order:
 //! - An operation that changes nothing comes next as soon as its answer is correct.
-//! - Writes with a known version come in the order of the versions, so at most one of them can come next. A version is known from the answer,
-//!   or from a read of the value, which is unique.
-//! - Unknown writes that no read returned can come at any time after their call. Of those with the same condition, only the first one is
-//!   tried. They can only delete the key or give it an unassigned version, so more than two in a row change nothing new.
+//! - Writes with a known version come in the order of the versions, so at most one of them can come
+//!   next. A version is known from the answer, or from a read of the value, which is unique.
+//! - Unknown writes that no read returned can come at any time after their call. Of those with the
+//!   same condition, only the first one is tried. They can only delete the key or give it an
+//!   unassigned version, so more than two in a row change nothing new.
 //!
-//! The search does not trust the versions: they must increase, and each value must have one version. The version of an unknown write that no
-//! read returned is unassigned until an answer contains it.
+//! The search does not trust the versions: they must increase, and each value must have one
+//! version. The version of an unknown write that no read returned is unassigned until an answer
+//! contains it.
 
 use super::Violation;
 use crate::clients::history::{Answer, Call, Guard, KeyNumber, Operation, ValueNumber};
@@ -80,7 +82,8 @@ struct Search<'a> {
     ordered: Vec<usize>,
     /// Number of done puts in `ordered`.
     next_ordered: usize,
-    /// A doubly linked list of the remaining operations, in the order of their calls. The last element is the head.
+    /// A doubly linked list of the remaining operations, in the order of their calls. The last
+    /// element is the head.
     next: Vec<usize>,
     previous: Vec<usize>,
     done: Vec<usize>,

@@ -1,4 +1,5 @@
-//! The properties of every run, one per file. A checker uses only the requests and answers of clients, or the visible state of nodes.
+//! The properties of every run, one per file. A checker uses only the requests and answers of
+//! clients, or the visible state of nodes.
 
 pub mod convergence;
 pub mod durability;
@@ -34,7 +35,8 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The family in which a planted bug shows most often, and the property whose checker must find it. Other violations do not count.
+/// The family in which a planted bug shows most often, and the property whose checker must find it.
+/// Other violations do not count.
 pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
     use PlantedFault::*;
     match fault {

@@ -1,5 +1,5 @@
-//! A group has at most one leader per term (Raft paper, figure 3, "election safety"). The check runs after each turn of each node, so it
-//! also finds leaders that led only briefly.
+//! A group has at most one leader per term (Raft paper, figure 3, "election safety"). The check
+//! runs after each turn of each node, so it also finds leaders that led only briefly.
 
 use super::Violation;
 use flotilla_types::{GroupId, ReplicaId, Term};

@@ -1,6 +1,8 @@
-//! Replicas of a group are equal: at the same applied index they have the same chained hash, and at the end of a run the same rows.
+//! Replicas of a group are equal: at the same applied index they have the same chained hash, and at
+//! the end of a run the same rows.
 //!
-//! Equal hashes show that they applied the same entries. Equal rows show that no data was lost or damaged afterwards.
+//! Equal hashes show that they applied the same entries. Equal rows show that no data was lost or
+//! damaged afterwards.
 
 use super::Violation;
 use bytes::Bytes;
@@ -38,7 +40,8 @@ impl Hashes {
     }
 }
 
-/// The rows of a replica at the end of a run. The keys lack replica id and generation, which differ between replicas.
+/// The rows of a replica at the end of a run. The keys lack replica id and generation, which differ
+/// between replicas.
 #[derive(Clone, Debug)]
 pub struct ReplicaRows {
     pub replica: ReplicaId,

@@ -1,8 +1,9 @@
 //! Strict serializability of transactions over lists.
 //!
-//! Each value is a list to which transactions append their number. So the final lists show which transactions took effect, and in
-//! which order for each key. A read comes after the last item that it saw, and before the next one. A transaction comes after all that
-//! ended before it began. The history is strictly serializable exactly if these constraints have no cycle.
+//! Each value is a list to which transactions append their number. So the final lists show which
+//! transactions took effect, and in which order for each key. A read comes after the last item that
+//! it saw, and before the next one. A transaction comes after all that ended before it began. The
+//! history is strictly serializable exactly if these constraints have no cycle.
 
 use super::Violation;
 use crate::clients::history::Moment;

@@ -1,4 +1,5 @@
-//! The version of a key increases with each change and is never reused, also after a delete. A version always has the same value.
+//! The version of a key increases with each change and is never reused, also after a delete. A
+//! version always has the same value.
 
 use super::Violation;
 use crate::clients::history::{Answer, Call, KeyNumber, Operation, ValueNumber};

@@ -1,7 +1,9 @@
-//! The transactions of clients: transfers, swaps, appends and reads on ten accounts. The harness uses them too.
+//! The transactions of clients: transfers, swaps, appends and reads on ten accounts. The harness
+//! uses them too.
 //!
-//! An account is a list of amounts ([`crate::checkers::serializability`]). New accounts replace the old ones, so that lists stay short.
-//! A lease is a key that expires soon, unless a transaction removes its deadline in time.
+//! An account is a list of amounts ([`crate::checkers::serializability`]). New accounts replace the
+//! old ones, so that lists stay short. A lease is a key that expires soon, unless a transaction
+//! removes its deadline in time.
 
 use crate::checkers::Violation;
 use crate::checkers::serializability::{self, PROPERTY, Record, Seen, balance, item};
@@ -41,7 +43,8 @@ pub struct Bank {
 pub struct Order {
     pub request: Request,
     number: usize,
-    /// The result of an earlier request with the same id, and whether such a request may have taken effect.
+    /// The result of an earlier request with the same id, and whether such a request may have taken
+    /// effect.
     first: Option<TransactionResult>,
     may_have_run: bool,
 }
@@ -164,7 +167,8 @@ impl Bank {
         self.order(request, Vec::new(), now)
     }
 
-    /// A transfer between two or three accounts, whatever their balances are. Sometimes it is in the second branch.
+    /// A transfer between two or three accounts, whatever their balances are. Sometimes it is in
+    /// the second branch.
     pub(crate) fn choose_transfer(&mut self, now: Moment, rng: &mut Rng) -> Order {
         let keys = self.pick(rng.between(2, 3) as usize, rng);
         let operations = keys.into_iter().zip([-1, 1, 0]).flat_map(|(key, amount)| {

@@ -1,12 +1,14 @@
 //! The requests of clients and their answers. Checkers of client-visible properties use only this.
 //!
-//! Keys and values are numbers. [`crate::clients::workload`] derives the bytes from them, and verifies the bytes that nodes return.
+//! Keys and values are numbers. [`crate::clients::workload`] derives the bytes from them, and
+//! verifies the bytes that nodes return.
 
 use std::fmt;
 use std::ops::Add;
 use std::time::Duration;
 
-/// Simulated time since the start of the run, in nanoseconds. The clocks of the nodes can differ from it.
+/// Simulated time since the start of the run, in nanoseconds. The clocks of the nodes can differ
+/// from it.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(pub u64);
 

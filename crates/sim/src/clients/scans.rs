@@ -1,7 +1,7 @@
 //! Scans of clients, and the reads that follow from a page.
 //!
-//! A page is a read of each key in its range: the key has a value, or it does not exist. So the checkers of reads also verify scans.
-//! The order and the limits of a page are verified here.
+//! A page is a read of each key in its range: the key has a value, or it does not exist. So the
+//! checkers of reads also verify scans. The order and the limits of a page are verified here.
 
 use crate::clients::history::{Answer, Call, KeyNumber, Moment, Operation};
 use crate::clients::workload::Workload;

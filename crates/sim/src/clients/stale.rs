@@ -1,4 +1,5 @@
-//! Stale reads of clients. A stale read with a lag is valid if it would be a valid read that started earlier by this lag.
+//! Stale reads of clients. A stale read with a lag is valid if it would be a valid read that
+//! started earlier by this lag.
 
 use crate::clients::history::{Answer, Call, KeyNumber, Moment, Operation};
 use crate::clients::workload::Workload;

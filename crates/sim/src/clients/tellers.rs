@@ -71,7 +71,8 @@ impl World {
         views(self).iter().any(|(_, view)| view.leader == Some(view.replica) && view.prepared > 0)
     }
 
-    /// Call this when faults and load have ended. Locks must end soon. Then many clients compete for the accounts, without a stall.
+    /// Call this when faults and load have ended. Locks must end soon. Then many clients compete
+    /// for the accounts, without a stall.
     pub(crate) fn check_locks(&mut self) {
         let mut since = self.now;
         while self.has_locks() && self.violation.is_none() {

@@ -1,5 +1,6 @@
-//! The requests of clients. Each client sends one request at a time to a random node, waits for the answer or a timeout, pauses, and
-//! sends the next one. There are a few hot keys that all clients use, and many cold ones.
+//! The requests of clients. Each client sends one request at a time to a random node, waits for the
+//! answer or a timeout, pauses, and sends the next one. There are a few hot keys that all clients
+//! use, and many cold ones.
 
 use crate::clients::history::{Answer, Call, Guard, KeyNumber, ValueNumber};
 use bytes::Bytes;

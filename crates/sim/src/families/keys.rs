@@ -1,4 +1,5 @@
-//! The family `keys`: links exist only between nodes that list each other. A node's id stands for its key.
+//! The family `keys`: links exist only between nodes that list each other. A node's id stands for
+//! its key.
 
 use crate::machine::host::Process;
 use crate::machine::network::HostNumber;
@@ -29,8 +30,8 @@ impl World {
             .collect()
     }
 
-    /// As in the server, a node without a control leader gets the control state from a node of `--join` that lists it.
-    /// The operator is assumed to have given it a new join token.
+    /// As in the server, a node without a control leader gets the control state from a node of
+    /// `--join` that lists it. The operator is assumed to have given it a new join token.
     pub(crate) fn ask_seeds(&mut self) {
         let mut copies = Vec::new();
         for [(a, node), (b, seed)] in self.pairs() {

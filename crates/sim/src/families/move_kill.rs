@@ -1,7 +1,8 @@
 //! Observes the move of one replica, and kills nodes at a chosen phase.
 //!
-//! The nodes do not know about this. The phase follows from their control states, log records, store jobs and messages. The victims die
-//! immediately after the phase starts, or a little later, and restart after a while.
+//! The nodes do not know about this. The phase follows from their control states, log records,
+//! store jobs and messages. The victims die immediately after the phase starts, or a little later,
+//! and restart after a while.
 
 use crate::clients::history::Moment;
 use crate::machine::network::HostNumber;
@@ -41,7 +42,8 @@ flotilla_types::listed_enum! {
         JointProposed,
         /// The leader has applied the joint change.
         JointApplied,
-        /// The leader's log has the change that leaves the joint configuration, but has not synced it.
+        /// The leader's log has the change that leaves the joint configuration, but has not synced
+        /// it.
         LeavingJoint,
         /// The leader has applied a configuration without the source.
         SourceRemoved,
@@ -135,7 +137,8 @@ impl MoveKill {
         self.target.map(|(_, replica)| ReplicaKey { group: self.group, replica })
     }
 
-    /// Derives the phase from the state of a node, if it leads the control group or the group whose replica moves.
+    /// Derives the phase from the state of a node, if it leads the control group or the group whose
+    /// replica moves.
     fn observe(&mut self, node: &flotilla_node::Node) {
         let leads = |group: GroupId| {
             node.inspect().find(|view| view.group == group && view.leader == Some(view.replica))

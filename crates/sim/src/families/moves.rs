@@ -1,10 +1,11 @@
-//! Moves of a replica in which nodes die: the source, the target, the control group's leader and the group's leader, in each phase and in
-//! every combination.
+//! Moves of a replica in which nodes die: the source, the target, the control group's leader and
+//! the group's leader, in each phase and in every combination.
 //!
-//! Each case has five machines and two shards under load. Logs are so short that a new replica needs a snapshot of several chunks. An
-//! operator drains a node with a replica of the first shard, and [`crate::families::move_kill`] kills the victims. After they have returned, the
-//! drained node must be empty, and no replica or abandoned snapshot may remain. The checks of any other run apply too. A case in which no
-//! node died fails.
+//! Each case has five machines and two shards under load. Logs are so short that a new replica
+//! needs a snapshot of several chunks. An operator drains a node with a replica of the first shard,
+//! and [`crate::families::move_kill`] kills the victims. After they have returned, the drained node
+//! must be empty, and no replica or abandoned snapshot may remain. The checks of any other run
+//! apply too. A case in which no node died fails.
 
 use crate::campaign::{guarded, in_parallel};
 use crate::checkers::Violation;
@@ -94,7 +95,8 @@ fn scenario(case: &Case, plant: Option<PlantedFault>) -> Scenario {
     scenario
 }
 
-/// Runs one case. If a victim did not exist, because a group had no leader at that time, it tries again with another seed.
+/// Runs one case. If a victim did not exist, because a group had no leader at that time, it tries
+/// again with another seed.
 pub fn run_case(case: &Case, plant: Option<PlantedFault>, lines: Lines) -> CaseOutcome {
     let is_missed = |outcome: &CaseOutcome| {
         outcome.violation.as_ref().is_some_and(|violation| violation.property == NO_VICTIM)
@@ -223,7 +225,8 @@ impl World {
         }
     }
 
-    /// Chooses a node with a replica of the group: the leader with some seeds, a follower with others.
+    /// Chooses a node with a replica of the group: the leader with some seeds, a follower with
+    /// others.
     fn choose_source(&self, seed: u64) -> Option<(String, NodeId)> {
         let mut views: Vec<_> =
             verdict::views(self).into_iter().filter(|(_, view)| view.group == GROUP).collect();

@@ -1,4 +1,5 @@
-//! The family `split`: an operator splits and merges shards all the time, and so do rules with tiny limits.
+//! The family `split`: an operator splits and merges shards all the time, and so do rules with tiny
+//! limits.
 
 use crate::coverage::Capability;
 use crate::verdict::{desired, views};

@@ -1,4 +1,5 @@
-//! A client that takes one backup after the other, and one that restores a backup into another cluster. Both are interrupted anywhere.
+//! A client that takes one backup after the other, and one that restores a backup into another
+//! cluster. Both are interrupted anywhere.
 
 use super::truth::{Keys, Truth, apply, compare};
 use super::{BACKUP, Port};

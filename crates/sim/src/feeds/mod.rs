@@ -1,4 +1,5 @@
-//! Watches, backups and restores. Their clients are tasks, which the world polls when a reply or a timer is due.
+//! Watches, backups and restores. Their clients are tasks, which the world polls when a reply or a
+//! timer is due.
 
 mod backups;
 mod truth;

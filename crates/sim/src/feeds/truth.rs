@@ -1,4 +1,5 @@
-//! All changes that any replica has applied. Watches and backups are compared with them, and in the end the rows.
+//! All changes that any replica has applied. Watches and backups are compared with them, and in the
+//! end the rows.
 
 use crate::clients::history::Moment;
 use crate::machine::threads::read_state;

@@ -1,4 +1,5 @@
-//! Clients that watch a key, a prefix or all keys. They disconnect anywhere, and resume on any node, sometimes with an earlier id.
+//! Clients that watch a key, a prefix or all keys. They disconnect anywhere, and resume on any
+//! node, sometimes with an earlier id.
 
 use super::Port;
 use super::truth::{Keys, Truth, apply, compare};

@@ -1,11 +1,13 @@
 //! A model of a cluster with many nodes and shards, which would be too slow with whole nodes.
 //!
-//! It runs the real control state, the planner ([`plan`]) and the membership steps of the leaders ([`next_step`]). The shards and the reports
-//! of the nodes are modelled in steps of half a second: leaders die during changes, snapshots restart, and reports are late or lost.
+//! It runs the real control state, the planner ([`plan`]) and the membership steps of the leaders
+//! ([`next_step`]). The shards and the reports of the nodes are modelled in steps of half a second:
+//! leaders die during changes, snapshots restart, and reports are late or lost.
 //!
-//! In [`incidents`], nodes join, leave and fail. After each incident, the fleet must converge with few moves. After each change of a shard's
-//! members, a majority of the voters must be up and have the data, unless failures prevent it, and the shard must tolerate as many failures
-//! as before. In [`resharding`], the real [`Resharder`] also splits and merges shards.
+//! In [`incidents`], nodes join, leave and fail. After each incident, the fleet must converge with
+//! few moves. After each change of a shard's members, a majority of the voters must be up and have
+//! the data, unless failures prevent it, and the shard must tolerate as many failures as before. In
+//! [`resharding`], the real [`Resharder`] also splits and merges shards.
 
 pub mod incidents;
 mod migrations;
@@ -436,8 +438,8 @@ impl Fleet {
         problems
     }
 
-    /// The difference between the most and the fewest replicas per node. A zone has at most one replica of each shard. So nodes in zones that
-    /// reach this limit are compared separately.
+    /// The difference between the most and the fewest replicas per node. A zone has at most one
+    /// replica of each shard. So nodes in zones that reach this limit are compared separately.
     fn replicas_spread(&self) -> usize {
         let mut zones: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
         for (node, (replicas, _)) in self.loads() {

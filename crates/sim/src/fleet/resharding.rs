@@ -1,4 +1,5 @@
-//! Scenarios in which the shards of a fleet split and merge by the default rules. Each returns figures with their limits.
+//! Scenarios in which the shards of a fleet split and merge by the default rules. Each returns
+//! figures with their limits.
 
 use super::migrations::Weights;
 use super::{Fleet, STEP};
@@ -69,7 +70,8 @@ fn join_and_leave(seed: u64) -> Vec<Figure> {
     ]
 }
 
-/// Each day has other popular keys, and a node that comes and goes. The limit is that of [`zipf`] for each day.
+/// Each day has other popular keys, and a node that comes and goes. The limit is that of [`zipf`]
+/// for each day.
 fn day_and_night(seed: u64) -> Vec<Figure> {
     let mut fleet = Fleet::with_rules(seed, 8);
     for _ in 0..3 {

@@ -93,7 +93,8 @@ impl Shard {
         }
     }
 
-    /// A leader without a majority steps down. A majority without a leader elects a replica that has the data.
+    /// A leader without a majority steps down. A majority without a leader elects a replica that
+    /// has the data.
     pub(super) fn elect(&mut self, machines: &MachineView, rng: &mut Rng) {
         if !self.membership.is_quorum(|_, node| machines.is_up(node)) {
             self.leader = None;
@@ -142,7 +143,8 @@ impl Shard {
         self.pending = self.pending.take().filter(|_| reached);
     }
 
-    /// Proposes a change. With the nodes that are up now, it must not cost the shard its majority or reduce the number of tolerated failures.
+    /// Proposes a change. With the nodes that are up now, it must not cost the shard its majority
+    /// or reduce the number of tolerated failures.
     pub(super) fn propose(
         &mut self,
         change: MembershipChange,
@@ -170,7 +172,8 @@ impl Shard {
         self.pending = Some((change, rng.between(0, 2)));
     }
 
-    /// One step of a group with a leader: learners receive data, and the proposed change is applied.
+    /// One step of a group with a leader: learners receive data, and the proposed change is
+    /// applied.
     pub(super) fn advance(&mut self, desired: &GroupRecord, machines: &MachineView, rng: &mut Rng) {
         for (replica, node) in self.membership.learners.clone() {
             if self.with_data.contains(&replica) || !machines.is_up(node) {

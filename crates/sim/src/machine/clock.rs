@@ -1,5 +1,5 @@
-//! The two clocks of a machine, as functions of the simulated time: a monotonic clock that can run too fast or too slow, and a wall
-//! clock that can be wrong and jump.
+//! The two clocks of a machine, as functions of the simulated time: a monotonic clock that can run
+//! too fast or too slow, and a wall clock that can be wrong and jump.
 
 use crate::clients::history::Moment;
 use flotilla_node::turn::event::Now;

@@ -1,4 +1,5 @@
-//! The event loop of a simulated node, and the messages that it sends. `server::driver` does the same for a real node.
+//! The event loop of a simulated node, and the messages that it sends. `server::driver` does the
+//! same for a real node.
 
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
@@ -54,7 +55,8 @@ impl World {
         self.queue.push(at, SimEvent::Timer(number, incarnation));
     }
 
-    /// One turn of a node's loop: the node handles all waiting events, then its effects are carried out.
+    /// One turn of a node's loop: the node handles all waiting events, then its effects are carried
+    /// out.
     pub(crate) fn turn(&mut self, number: HostNumber) {
         let host = &mut self.hosts[number];
         let incarnation = host.incarnation;
@@ -68,7 +70,8 @@ impl World {
         for event in running.inbox.drain(..) {
             running.node.handle(event, now);
         }
-        // As in the server, waiting events come first: after a pause, a heartbeat may be among them.
+        // As in the server, waiting events come first: after a pause, a heartbeat may be among
+        // them.
         if running.node.next_timer() <= now.instant {
             running.node.handle(Event::Timer, now);
         }
@@ -172,7 +175,8 @@ impl World {
             );
             let learners = view.membership.learners.keys().collect::<Vec<_>>();
             let text = format!(
-                "n{} {}/{} {:?} in {} of {:?}, voters {voters:?} out {outgoing:?} learners {learners:?}",
+                "n{} {}/{} {:?} in {} of {:?}, voters {voters:?} out {outgoing:?} learners \
+                 {learners:?}",
                 number + 1,
                 view.group,
                 view.replica,
@@ -197,7 +201,8 @@ impl World {
         if reason.starts_with(REMOVED)
             && let Some(asked) = self.hosts[number].removal_requested
         {
-            // The machine becomes a new node with the same name. A late request can still remove it.
+            // The machine becomes a new node with the same name. A late request can still remove
+            // it.
             self.hosts[number].removal_requested =
                 Some(asked).filter(|asked| self.now.since(*asked) < REMOVAL_LATE_MAX);
             self.coverage.capability(Capability::Removal, self.now);

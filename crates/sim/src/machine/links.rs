@@ -15,7 +15,8 @@ pub(crate) const CONNECT_INTERVAL: Duration = Duration::from_millis(100);
 const MESSAGE_CHARS_MAX: usize = 400;
 
 impl World {
-    /// Sends a frame. `group` is set for a large message, which must not overtake earlier messages of its group.
+    /// Sends a frame. `group` is set for a large message, which must not overtake earlier messages
+    /// of its group.
     pub(crate) fn send(&mut self, pipe: Pipe, group: Option<GroupId>, frame: Bytes) {
         let extra = if self.delay.0 > self.now {
             self.rng.network.below(self.delay.1 * 1_000_000 + 1)

@@ -1,8 +1,9 @@
-//! Connections between machines. Each pair has one connection with three streams: for messages, for large messages, which small ones
-//! can overtake, and for the rows of snapshots.
+//! Connections between machines. Each pair has one connection with three streams: for messages, for
+//! large messages, which small ones can overtake, and for the rows of snapshots.
 //!
-//! A stream behaves like TCP: frames arrive in order, or the connection breaks and the remaining frames are lost. A cut delays the
-//! frames of one direction. If it lasts too long, each end closes the connection at its own time.
+//! A stream behaves like TCP: frames arrive in order, or the connection breaks and the remaining
+//! frames are lost. A cut delays the frames of one direction. If it lasts too long, each end closes
+//! the connection at its own time.
 //!
 //! Refused handshakes (wrong cluster, wrong node id) are not simulated.
 
@@ -119,7 +120,8 @@ impl Network {
         Some(peer)
     }
 
-    /// Sends a frame and returns its arrival. Only small frames overtake earlier ones, and only large ones.
+    /// Sends a frame and returns its arrival. Only small frames overtake earlier ones, and only
+    /// large ones.
     pub fn send(
         &mut self,
         pipe: Pipe,

@@ -1,4 +1,5 @@
-//! Starts the node of a machine. It carries out the same steps as the server, with simulated disks and connections.
+//! Starts the node of a machine. It carries out the same steps as the server, with simulated disks
+//! and connections.
 
 use crate::clients::history::Moment;
 use crate::coverage::Capability;
@@ -177,7 +178,8 @@ impl World {
         let NodeData { identity, recovered, stored, .. } = data;
         let now = self.hosts[number].clock.now(self.now);
         let id = identity.node;
-        // The node replaces damaged replicas. That must not hide damage that the simulation did not cause.
+        // The node replaces damaged replicas. That must not hide damage that the simulation did not
+        // cause.
         let flipped = &self.hosts[number].flipped_rows;
         let is_flipped = |key: ReplicaKey| {
             flipped.iter().any(|row| row.key[1..].starts_with(&layout::state_key(key)[1..]))
@@ -222,7 +224,8 @@ impl World {
         self.fail("recovery", format!("n{} does not start: {why}", number + 1));
     }
 
-    /// The node refuses to start because of injected damage. An operator gives it an empty data directory.
+    /// The node refuses to start because of injected damage. An operator gives it an empty data
+    /// directory.
     fn reset(&mut self, number: HostNumber, why: &str) {
         self.trace
             .note(self.now, "given up", &[number as u64], || format!("n{}: {why}", number + 1));
@@ -269,14 +272,16 @@ impl World {
             let expires = self.hosts[member].clock.now(self.now).instant + Duration::from_secs(2);
             self.deliver(member, Event::Request { ticket: Ticket(ticket), request, expires });
         }
-        // It repeats the request until a member accepts it. A repeated request gets the same answer.
+        // It repeats the request until a member accepts it. A repeated request gets the same
+        // answer.
         self.schedule_join(number);
     }
 
     pub(crate) fn join_answered(&mut self, number: HostNumber, reply: &Reply) {
         let state = match reply {
             Reply::Joined { state } => state,
-            // An operator removed it before it knew that it had joined. Its process ends, and the machine becomes a new node.
+            // An operator removed it before it knew that it had joined. Its process ends, and the
+            // machine becomes a new node.
             Reply::Failed(failure)
                 if failure.reason == FailureReason::Forbidden
                     && failure.detail.contains("was removed") =>

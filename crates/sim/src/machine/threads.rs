@@ -1,5 +1,5 @@
-//! The log thread, the apply thread and the reads of a simulated node. Each job takes simulated time, and its result returns as an
-//! event.
+//! The log thread, the apply thread and the reads of a simulated node. Each job takes simulated
+//! time, and its result returns as an event.
 
 use crate::checkers::Violation;
 use crate::coverage::Capability;
@@ -20,7 +20,8 @@ use flotilla_types::{EntryKind, PlantedFault, ReplicaKey};
 use std::time::Duration;
 
 impl World {
-    /// A slow disk must not make the log queue grow without limit. An append or a leader's entry may exceed it.
+    /// A slow disk must not make the log queue grow without limit. An append or a leader's entry
+    /// may exceed it.
     pub(crate) fn check_log_queue(&mut self, number: HostNumber) {
         let Scenario { node, workload, tellers, .. } = &self.scenario;
         let entry_bytes_max = workload.clients as usize * (workload.value_bytes_max + 1_000)
@@ -113,7 +114,8 @@ impl World {
         }
         let Some(running) = host.running() else { return };
         let Some((job, must_sync)) = running.log_busy.take() else { return };
-        // With the planted bug, a node acknowledges most writes before a later sync makes them durable.
+        // With the planted bug, a node acknowledges most writes before a later sync makes them
+        // durable.
         let skips_sync = self.scenario.plant == Some(PlantedFault::AcknowledgeBeforeSync)
             && self.rng.machines.chance(3, 4);
         let mut result = if must_sync && !skips_sync { running.log.sync() } else { Ok(()) };
@@ -190,7 +192,8 @@ impl World {
             return;
         };
         if self.scenario.plant == Some(PlantedFault::AcknowledgeBeforeSync) {
-            // If the store were newer than the log, the node would not start, and the check for lost writes would not run.
+            // If the store were newer than the log, the node would not start, and the check for
+            // lost writes would not run.
             drop(running.log.sync());
         }
         let applied =
@@ -263,8 +266,13 @@ impl World {
                 if self.trace.has_lines() {
                     let (applied, version, keys, hash) =
                         (state.applied.0, state.version, state.keys, state.hash);
-                    self.trace
-                        .add_line(self.now, &format!("applied {replica} {applied}: version {version}, {keys} keys, hash {hash:016x}"));
+                    self.trace.add_line(
+                        self.now,
+                        &format!(
+                            "applied {replica} {applied}: version {version}, {keys} keys, hash \
+                             {hash:016x}"
+                        ),
+                    );
                 }
                 if let Err(violation) =
                     self.hashes.observe(replica.group, replica.replica, state.applied.0, state.hash)

@@ -1,4 +1,5 @@
-//! The process of a leader ends under load. The others learn it from their connections, and do not wait for the election timeout.
+//! The process of a leader ends under load. The others learn it from their connections, and do not
+//! wait for the election timeout.
 
 use super::{leader, seconds};
 use crate::clients::history::Moment;

@@ -1,5 +1,5 @@
-//! Three of five machines are lost permanently. An operator recovers the groups from the remaining replicas, while the remaining
-//! machines lose power repeatedly.
+//! Three of five machines are lost permanently. An operator recovers the groups from the remaining
+//! replicas, while the remaining machines lose power repeatedly.
 
 use super::{request, seconds, three_voters, voters};
 use crate::clients::history::{KeyNumber, Moment};
@@ -55,7 +55,8 @@ impl Test {
         assert_eq!(self.world.violation.as_ref().map(ToString::to_string), None);
     }
 
-    /// Sends a recovery request. Returns the status and the plan, or `None` if the request is refused.
+    /// Sends a recovery request. Returns the status and the plan, or `None` if the request is
+    /// refused.
     fn recover(
         &mut self,
         host: HostNumber,
@@ -158,7 +159,8 @@ fn recover_with_power_cuts(test: &mut Test) {
 }
 
 fn replace_lost_machines(test: &mut Test, hosts: Vec<HostNumber>) {
-    // The lost machines return one by one. Their nodes learn that they were removed, and their data directories are emptied.
+    // The lost machines return one by one. Their nodes learn that they were removed, and their data
+    // directories are emptied.
     for victim in hosts {
         test.world.hosts[victim].removal_requested = Some(test.world.now);
         test.world.schedule(
@@ -283,7 +285,8 @@ fn groups_continue_after_recovery_of_lost_quorum() {
     }
 }
 
-/// The remaining machines are cut off first, so their replicas are from any step of earlier migrations.
+/// The remaining machines are cut off first, so their replicas are from any step of earlier
+/// migrations.
 #[test]
 fn each_slot_has_one_owner_after_recovery_during_migrations() {
     for seed in 0..MIGRATION_SEEDS {
@@ -323,7 +326,8 @@ fn each_slot_has_one_owner_after_recovery_during_migrations() {
     }
 }
 
-/// A full disk stops a split. Then two of three machines are lost, and the last one has a damaged row.
+/// A full disk stops a split. Then two of three machines are lost, and the last one has a damaged
+/// row.
 #[test]
 fn recovered_source_serves_the_keys_that_it_cannot_hand_over() {
     let mut test = Test { world: three_voters(1, None), rng: Rng::new(1), survivors: vec![0, 0] };
@@ -364,7 +368,8 @@ fn recovered_source_serves_the_keys_that_it_cannot_hand_over() {
     }
 }
 
-/// The target of a merge is damaged, so it never begins. Then a write finds damage in the source, which is recovered.
+/// The target of a merge is damaged, so it never begins. Then a write finds damage in the source,
+/// which is recovered.
 #[test]
 fn damaged_target_lets_a_recovered_source_take_its_slots_back() {
     let mut test = Test { world: voters(1, 1, None), rng: Rng::new(1), survivors: vec![0, 0] };

@@ -1,4 +1,5 @@
-//! The only replica of a shard is damaged: a scrub finds the damage, and the node continues but refuses writes.
+//! The only replica of a shard is damaged: a scrub finds the damage, and the node continues but
+//! refuses writes.
 
 use super::request;
 use crate::clients::history::Moment;

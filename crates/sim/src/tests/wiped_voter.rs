@@ -1,5 +1,6 @@
-//! A voter loses its data directory, and then the leader dies. Only these two had the last acknowledged entry.
-//! If the empty node were still a voter, it could elect the third one, which lacks the entry.
+//! A voter loses its data directory, and then the leader dies. Only these two had the last
+//! acknowledged entry. If the empty node were still a voter, it could elect the third one, which
+//! lacks the entry.
 
 use super::{GROUP, leader, request, seconds, three_voters};
 use crate::machine::network::HostNumber;
@@ -30,7 +31,8 @@ fn run(seed: u64, rejoins_first: bool, plant: Option<PlantedFault>) -> Outcome {
     let mut world = three_voters(seed, plant);
     let leads = leader(&world, GROUP).expect("the group has a leader");
     let [wiped, isolated] = [1, 2].map(|step| (leads + step) % 3);
-    // Only the data of the shard is cut off. The control group needs this node to admit the wiped one again.
+    // Only the data of the shard is cut off. The control group needs this node to admit the wiped
+    // one again.
     world.isolated = Some((GROUP, isolated));
     let put = Request::Write(Mutation::put(key(), VALUE));
     let reply = request(&mut world, leads, put, seconds(5));

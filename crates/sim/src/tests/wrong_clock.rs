@@ -1,4 +1,5 @@
-//! A node with a wrong clock transfers its leaderships, and leads again after the clock is corrected.
+//! A node with a wrong clock transfers its leaderships, and leads again after the clock is
+//! corrected.
 
 use crate::machine::network::HostNumber;
 use crate::scenario::{Family, Scenario};

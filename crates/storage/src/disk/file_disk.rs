@@ -81,8 +81,8 @@ impl FileDisk {
         Some((found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize))
     }
 
-    /// Lets the disk write what is only in memory, and waits for the part that it was writing. This is
-    /// not a sync: the content may still be lost.
+    /// Lets the disk write what is only in memory, and waits for the part that it was writing. This
+    /// is not a sync: the content may still be lost.
     #[allow(unsafe_code, reason = "std can only sync a file")]
     pub fn start_writing(&self, file: &DiskFile) -> Result<(), DiskError> {
         let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;

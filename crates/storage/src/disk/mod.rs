@@ -64,7 +64,8 @@ pub enum DiskError {
     #[error("cannot {attempted} {path}: the file system is read-only")]
     ReadOnly { attempted: &'static str, path: String },
     #[error(
-        "cannot {attempted} {path}: permission denied; the data directory must belong to the user of this process"
+        "cannot {attempted} {path}: permission denied; the data directory must belong to the user \
+         of this process"
     )]
     Permission { attempted: &'static str, path: String },
     #[error("{path} is in use by another process")]

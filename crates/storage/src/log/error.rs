@@ -14,21 +14,26 @@ pub enum LogError {
     #[error("the Raft log failed earlier: restart the process")]
     Poisoned,
     #[error(
-        "{file} has log format {found}, but this version only supports formats up to {known}: start a newer version"
+        "{file} has log format {found}, but this version only supports formats up to {known}: \
+         start a newer version"
     )]
     NewerFormat { file: String, found: u32, known: u32 },
     #[error(
-        "{file} is intact, but has a record of another release at byte {offset}: run that release, \
-         or move the file away if a failed start of release 0.1 created it"
+        "{file} is intact, but has a record of another release at byte {offset}: run that \
+         release, or move the file away if a failed start of release 0.1 created it"
     )]
     UnknownRecord { file: String, offset: u64 },
     #[error(
-        "{file} has the name of a log segment, but other content: put the segment back, or, if other nodes have its data, start an empty data directory under this node's name with --join and --replace"
+        "{file} has the name of a log segment, but other content: put the segment back, or, if \
+         other nodes have its data, start an empty data directory under this node's name with \
+         --join and --replace"
     )]
     Foreign { file: String },
     /// The node's identity or the list of its replicas is lost.
     #[error(
-        "the Raft log cannot be recovered: {file} is damaged at byte {offset}: {reason}; put the file back, or, if other nodes have its data, start an empty data directory under this node's name with --join and --replace"
+        "the Raft log cannot be recovered: {file} is damaged at byte {offset}: {reason}; put the \
+         file back, or, if other nodes have its data, start an empty data directory under this \
+         node's name with --join and --replace"
     )]
     Unrecoverable { file: String, offset: u64, reason: String },
     /// Found while entries are moved, or because a file changed during recovery.

@@ -75,8 +75,9 @@ pub struct LogOptions {
     pub segment_count_max: u64,
     /// Up to this many unneeded segments are kept for reuse.
     pub spare_count_max: usize,
-    /// The number of the first segment of a new log, from 1. Each batch has the number of its segment. If clients cannot guess it,
-    /// the values left in a reused file cannot pose as batches.
+    /// The number of the first segment of a new log, from 1. Each batch has the number of its
+    /// segment. If clients cannot guess it, the values left in a reused file cannot pose as
+    /// batches.
     pub first_segment: u64,
     /// A planted bug: recovery truncates at the first invalid batch, even below the sync mark.
     pub cuts_below_sync_mark: bool,

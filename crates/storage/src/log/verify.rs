@@ -14,7 +14,8 @@ use crate::verify::{Audience, FileUse, Finding};
 use std::collections::BTreeMap;
 
 const RESEED: &str = "start the node: it re-seeds the affected replicas from other nodes";
-const REJOIN: &str = "the node cannot start with this log: put the file back, or start an empty data directory under the node's name with --join and --replace";
+const REJOIN: &str = "the node cannot start with this log: put the file back, or start an empty \
+                      data directory under the node's name with --join and --replace";
 const TRUNCATED: &str = "nothing to do: recovery removes it, and it has no acknowledged data";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -37,7 +37,8 @@ pub(super) struct SortedRows {
     count: usize,
 }
 
-/// The part of a key that all rows of a replica's generation share, as numbers. Shorter keys end with zeros.
+/// The part of a key that all rows of a replica's generation share, as numbers. Shorter keys end
+/// with zeros.
 type Prefix = [u64; 3];
 /// The bytes after the prefix. They decide most comparisons, without reading the key.
 type Start = [u64; 4];
@@ -256,7 +257,8 @@ fn numbers<const N: usize>(bytes: &[u8]) -> [u64; N] {
 mod tests {
     use super::*;
 
-    /// Otherwise, a full disk would refuse the checkpoint that frees it, and one hot key would cause checkpoints.
+    /// Otherwise, a full disk would refuse the checkpoint that frees it, and one hot key would
+    /// cause checkpoints.
     #[test]
     fn replaced_rows_do_not_count() {
         let mut rows = Memtable::default();

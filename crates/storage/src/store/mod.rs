@@ -162,10 +162,12 @@ pub type FallibleRowVisitor<'a> =
 
 /// An immutable view of a store.
 pub trait StoreView: Send + Sync + 'static {
-    /// From now on, only rows with this prefix are read. Views that live long then keep less memory and fewer files.
+    /// From now on, only rows with this prefix are read. Views that live long then keep less memory
+    /// and fewer files.
     fn keep_only(&mut self, _prefix: &[u8]) {}
 
-    /// From now on, scans do not fail at a damaged block. They leave out its rows, and those that it may replace.
+    /// From now on, scans do not fail at a damaged block. They leave out its rows, and those that
+    /// it may replace.
     fn skip_damage(&mut self) {}
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;

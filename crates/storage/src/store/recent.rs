@@ -121,7 +121,8 @@ impl<S: StateStore> RecentStore<S> {
             self.engine.write_sorted(&mut rows.rows().map(Row::to_write))
         };
         match written {
-            // Views now read them from the disk, as a scrub must. Single reads still find them by their hash.
+            // Views now read them from the disk, as a scrub must. Single reads still find them by
+            // their hash.
             Ok(()) => self.change().written.sorted = SortedRows::default(),
             Err(StoreError::DiskFull(_)) => self.change().take_back(),
             // Without them, a view would be older than the state.

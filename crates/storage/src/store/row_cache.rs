@@ -1,4 +1,5 @@
-//! Rows that were read from tables. Finding a row in cached blocks costs half as much again as the rest of a get.
+//! Rows that were read from tables. Finding a row in cached blocks costs half as much again as the
+//! rest of a get.
 
 use bytes::Bytes;
 use quick_cache::Weighter;
@@ -9,7 +10,8 @@ const ROW_OVERHEAD: usize = 150;
 /// Longer rows have a block of their own, and would displace many short ones.
 const VALUE_BYTES_MAX: usize = 2 << 10;
 
-/// A row is valid only for the tables that it was read from, so a slow read cannot hide a later checkpoint.
+/// A row is valid only for the tables that it was read from, so a slow read cannot hide a later
+/// checkpoint.
 pub(super) struct RowCache(Cache<Box<[u8]>, (u64, Bytes), RowBytes>);
 
 #[derive(Clone)]

@@ -19,10 +19,12 @@ impl FinishUpgradeArgs {
         let response = self.target.send(&Request::new(Method::POST, path)).await?;
         print_line(match (self.hold, response.status) {
             (true, _) => {
-                "nodes can return to the earlier release until you run `flotilla cluster finish-upgrade`"
+                "nodes can return to the earlier release until you run `flotilla cluster \
+                 finish-upgrade`"
             }
             (false, 202) => {
-                "the upgrade ends as soon as all nodes have confirmed it: see `flotilla cluster status`"
+                "the upgrade ends as soon as all nodes have confirmed it: see `flotilla cluster \
+                 status`"
             }
             (false, _) => {
                 "no upgrade is in progress: all nodes use the formats of the present release"

@@ -75,7 +75,8 @@ enum ClusterCommand {
     RotateCa(rotate_ca::RotateCaArgs),
     /// End an upgrade now. Otherwise, nodes can return to the earlier release for 24 hours.
     FinishUpgrade(finish_upgrade::FinishUpgradeArgs),
-    /// Recover shards that permanently lost a majority of their replicas. Changes nothing without --plan.
+    /// Recover shards that permanently lost a majority of their replicas. Changes nothing without
+    /// --plan.
     Recover(recover::RecoverArgs),
 }
 

@@ -1,4 +1,5 @@
-//! `flotilla cluster recover`: lets groups that permanently lost their quorum continue with the remaining replicas.
+//! `flotilla cluster recover`: lets groups that permanently lost their quorum continue with the
+//! remaining replicas.
 //!
 //! By default, it only shows a plan. `--plan ID` carries out exactly this plan, and fails if the
 //! cluster has changed since. `--yes` does both in one step.
@@ -63,7 +64,8 @@ impl RecoverArgs {
         if self.json { print_json(&response.body) } else { print_line(&next_steps(&task)) }
     }
 
-    /// Repeats the plan until all groups are recovered. The server refuses it if the cluster has changed since.
+    /// Repeats the plan until all groups are recovered. The server refuses it if the cluster has
+    /// changed since.
     async fn carry_out(&self, plan: &str) -> anyhow::Result<Response> {
         let parameters = format!("plan={}", encode_segment(plan.as_bytes()));
         let give_up_at = Instant::now() + RECOVERY_TIME_MAX;
@@ -125,7 +127,9 @@ fn plan_text(task: &RecoveryTask) -> String {
     if !task.lost.is_empty() {
         lines.push(format!("plan {}", task.plan));
         lines.push(format!(
-            "removes {} permanently. Check these machines first: they may be running but unreachable from here. If one runs or can be started, fix that instead. A shard that loses writes may also lose its part of a transaction",
+            "removes {} permanently. Check these machines first: they may be running but \
+             unreachable from here. If one runs or can be started, fix that instead. A shard that \
+             loses writes may also lose its part of a transaction",
             task.removed.join(", ")
         ));
         if !task.unreachable.is_empty() {
@@ -158,38 +162,41 @@ fn results(task: &RecoveryTask) -> Vec<String> {
         };
         groups.entry((&lost.node, nodes, source)).or_default().push(lost);
     }
-    let line = |((node, lost_nodes, source), groups): (
-        (&str, String, Source),
-        Vec<&LostGroupStatus>,
-    )| {
-        let shards: Vec<Option<ShardId>> = groups.iter().map(|lost| lost.shard).collect();
-        let names = group_names(&shards);
-        let replicas = || groups.iter().filter_map(|lost| lost.replica.as_ref());
-        let keys: u64 = replicas().map(|replica| replica.keys).sum();
-        let bytes = HumanBytes(replicas().map(|replica| replica.bytes).sum());
-        match source {
-            Source::Voter => format!(
-                "{names} will use the replica on {node} ({keys} keys, {bytes}); the last writes that only {lost_nodes} received may be lost"
-            ),
-            Source::Learner => format!(
-                "{names} will use the replica on {node} ({keys} keys, {bytes}), which had no vote; writes that it had not received from {lost_nodes} are lost"
-            ),
-            Source::Nothing if shards == [None] => format!(
-                "the control group continues on {node} with the latest copy of its state on any node; its replicas were on {lost_nodes}"
-            ),
-            Source::Nothing => format!(
-                "DATA LOST in {names}: no replica is left ({lost_nodes}); they restart EMPTY on {node}"
-            ),
-        }
-    };
+    let line =
+        |((node, lost_nodes, source), groups): ((&str, String, Source), Vec<&LostGroupStatus>)| {
+            let shards: Vec<Option<ShardId>> = groups.iter().map(|lost| lost.shard).collect();
+            let names = group_names(&shards);
+            let replicas = || groups.iter().filter_map(|lost| lost.replica.as_ref());
+            let keys: u64 = replicas().map(|replica| replica.keys).sum();
+            let bytes = HumanBytes(replicas().map(|replica| replica.bytes).sum());
+            match source {
+                Source::Voter => format!(
+                    "{names} will use the replica on {node} ({keys} keys, {bytes}); the last \
+                     writes that only {lost_nodes} received may be lost"
+                ),
+                Source::Learner => format!(
+                    "{names} will use the replica on {node} ({keys} keys, {bytes}), which had no \
+                     vote; writes that it had not received from {lost_nodes} are lost"
+                ),
+                Source::Nothing if shards == [None] => format!(
+                    "the control group continues on {node} with the latest copy of its state on \
+                     any node; its replicas were on {lost_nodes}"
+                ),
+                Source::Nothing => format!(
+                    "DATA LOST in {names}: no replica is left ({lost_nodes}); they restart EMPTY \
+                     on {node}"
+                ),
+            }
+        };
     groups.into_iter().map(line).collect()
 }
 
 fn next_steps(task: &RecoveryTask) -> String {
     format!(
-        "every group has a quorum again; start new nodes with --join to restore the missing replicas\n\
-         if you deleted users or revoked tokens recently, do it again: the recovery may have undone it\n\
-         do not start {} again: delete their data directories, then run `flotilla cluster status`",
+        "every group has a quorum again; start new nodes with --join to restore the missing \
+         replicas\nif you deleted users or revoked tokens recently, do it again: the recovery may \
+         have undone it\ndo not start {} again: delete their data directories, then run `flotilla \
+         cluster status`",
         if task.removed.is_empty() {
             "the removed nodes".to_owned()
         } else {

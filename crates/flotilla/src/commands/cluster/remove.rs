@@ -13,7 +13,8 @@ pub(super) struct RemoveArgs {
     /// The node is dead and never comes back: remove it at once and replace its replicas.
     #[arg(long, conflicts_with = "allow_degraded")]
     force: bool,
-    /// Accept fewer replicas than desired, such as to shrink from three nodes to two or one. No data is lost.
+    /// Accept fewer replicas than desired, such as to shrink from three nodes to two or one. No
+    /// data is lost.
     #[arg(long)]
     allow_degraded: bool,
     #[command(flatten)]

@@ -1,4 +1,5 @@
-//! `flotilla cluster rotate-ca`: replaces the certificate authority after its private key was stolen.
+//! `flotilla cluster rotate-ca`: replaces the certificate authority after its private key was
+//! stolen.
 
 use crate::commands::{CommandError, Target, print_line};
 use clap::Args;
@@ -25,8 +26,10 @@ impl RotateCaArgs {
             }
             true => {
                 "The cluster has only the new authority. Nodes use it within 10 seconds. Next:
-1. Give all clients the output of `flotilla cluster ca` again. Until then, they still trust the old authority.
-2. For new nodes, run `flotilla cluster join-token`. The earlier join tokens do not work any longer."
+1. Give all clients the output of `flotilla cluster ca` again. Until then, they still trust the \
+                 old authority.
+2. For new nodes, run `flotilla cluster join-token`. The earlier join tokens do not work any \
+                 longer."
             }
         })
     }

@@ -1,4 +1,5 @@
-//! `flotilla cluster status`: shows the health, the nodes, and the moves and migrations in progress.
+//! `flotilla cluster status`: shows the health, the nodes, and the moves and migrations in
+//! progress.
 
 use super::ShowArgs;
 use super::migrations::migration_table;
@@ -85,7 +86,11 @@ fn text(status: &ClusterStatus) -> String {
     lines.extend(status.upgrade.as_ref().map(upgrade_line));
     lines.extend(status.last_backup_ms.map(backup_line));
     if status.rotating_ca {
-        lines.push("the old certificate authority is still valid: retire it with `flotilla cluster rotate-ca --finish`".to_owned());
+        lines.push(
+            "the old certificate authority is still valid: retire it with `flotilla cluster \
+             rotate-ca --finish`"
+                .to_owned(),
+        );
     }
     let open = insecure_nodes(status);
     if !open.is_empty() {
@@ -101,7 +106,10 @@ fn text(status: &ClusterStatus) -> String {
     }
     if status.rebalancing.throttled {
         let rate = ByteSize(status.rebalancing.bytes_per_second);
-        lines.push(format!("each node sends moving replicas at {rate}/s: change it with `flotilla cluster rebalance limit`"));
+        lines.push(format!(
+            "each node sends moving replicas at {rate}/s: change it with `flotilla cluster \
+             rebalance limit`"
+        ));
     }
     if status.shards_planned > status.shards_total {
         lines.push(format!(
@@ -110,7 +118,10 @@ fn text(status: &ClusterStatus) -> String {
         ));
     }
     lines.extend(status.hot_slots.iter().map(|HotSlot { slot, shard, by, percent }| {
-        format!("hot slot {slot} has {percent}% of the {by} of {shard} and cannot be split: use more keys or hash tags")
+        format!(
+            "hot slot {slot} has {percent}% of the {by} of {shard} and cannot be split: use more \
+             keys or hash tags"
+        )
     }));
     let mut parts = vec![
         lines.iter().map(|line| escape_controls(line) + "\n").collect(),
@@ -135,13 +146,21 @@ fn backup_line(point_ms: u64) -> String {
 }
 
 fn upgrade_line(upgrade: &UpgradeStatus) -> String {
-    match upgrade.earlier_release_until_ms.map(|until| Duration::from_millis(until).saturating_sub(now())) {
-        _ if !upgrade.waits_for.is_empty() => format!("the upgrade waits for {}", upgrade.waits_for.join(", ")),
+    match upgrade
+        .earlier_release_until_ms
+        .map(|until| Duration::from_millis(until).saturating_sub(now()))
+    {
+        _ if !upgrade.waits_for.is_empty() => {
+            format!("the upgrade waits for {}", upgrade.waits_for.join(", "))
+        }
         Some(left) => format!(
-            "nodes can return to the earlier release for {}: end the upgrade now with `flotilla cluster finish-upgrade`",
+            "nodes can return to the earlier release for {}: end the upgrade now with `flotilla \
+             cluster finish-upgrade`",
             HumanDuration(left)
         ),
-        None => "nodes can return to the earlier release: end the upgrade with `flotilla cluster finish-upgrade`".to_owned(),
+        None => "nodes can return to the earlier release: end the upgrade with `flotilla cluster \
+                 finish-upgrade`"
+            .to_owned(),
     }
 }
 
@@ -211,7 +230,10 @@ mod tests {
             "{text}"
         );
         assert!(
-            text.contains("MOVE  FROM  TO  PHASE        SENT   OF        LEFT\ns0    -     n2  catching-up  512 B  2.00 KiB  3 seconds"),
+            text.contains(
+                "MOVE  FROM  TO  PHASE        SENT   OF        LEFT\ns0    -     n2  catching-up  \
+                 512 B  2.00 KiB  3 seconds"
+            ),
             "{text}"
         );
         assert!(
@@ -227,7 +249,8 @@ mod tests {
         assert!(text.contains("hot slot 9 has 80% of the load of s0"), "{text}");
         assert_eq!(
             shard_table(&status),
-            "SHARD  SLOTS    DATA   LOAD  LEADER  TERM  REPLICAS\ns0     0-16383  512 B  70    none    4     n1, n2 (learner)\n"
+            "SHARD  SLOTS    DATA   LOAD  LEADER  TERM  REPLICAS\ns0     0-16383  512 B  70    \
+             none    4     n1, n2 (learner)\n"
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Tasks that the cluster performs for an operator, such as draining a node.
 //!
-//! A command repeats its request until the task is done, and shows the progress on a terminal. If the command is interrupted, the cluster
-//! continues the task.
+//! A command repeats its request until the task is done, and shows the progress on a terminal. If
+//! the command is interrupted, the cluster continues the task.
 
 use crate::commands::resume::interruption;
 use crate::commands::{CommandError, Target, print_json, print_line, print_text};
@@ -34,7 +34,8 @@ pub(super) struct TaskArgs {
 }
 
 impl TaskArgs {
-    /// Drains or removes a node. `done` completes the sentence that starts with the name of the node.
+    /// Drains or removes a node. `done` completes the sentence that starts with the name of the
+    /// node.
     pub(super) async fn run_node_task(
         self,
         method: Method,

@@ -1,4 +1,5 @@
-//! `flotilla demo --chaos`: kills and freezes nodes while clients write and read, then reads all keys and prints a verdict.
+//! `flotilla demo --chaos`: kills and freezes nodes while clients write and read, then reads all
+//! keys and prints a verdict.
 
 mod clients;
 
@@ -32,7 +33,8 @@ struct Run {
     bar: ProgressBar,
 }
 
-/// Runs until Ctrl-C, or for `duration`. Fails if a write is lost, a value is wrong, or the cluster does not recover.
+/// Runs until Ctrl-C, or for `duration`. Fails if a write is lost, a value is wrong, or the cluster
+/// does not recover.
 pub(super) async fn run(demo: &mut Demo, duration: Duration) -> Result<ExitCode, CommandError> {
     let clients = Rc::new(Clients::new(demo.nodes.iter().map(|(spec, _)| spec.http).collect()));
     let style = ProgressStyle::with_template("{msg}").expect("a valid template");
@@ -62,7 +64,8 @@ pub(super) async fn run(demo: &mut Demo, duration: Duration) -> Result<ExitCode,
 }
 
 impl Run {
-    /// Kills and freezes the nodes in turn. After each fault, waits until the cluster can lose a node again.
+    /// Kills and freezes the nodes in turn. After each fault, waits until the cluster can lose a
+    /// node again.
     async fn inject_faults(&self, demo: &mut Demo, duration: Duration) -> anyhow::Result<()> {
         let interruption = interruption()?;
         let mut end = pin!(timeout(duration, interruption.notified()));
@@ -135,7 +138,8 @@ impl Run {
         let (gap, faults) =
             (in_ms(gaps.iter().max()), if gaps.len() == 1 { "fault" } else { "faults" });
         format!(
-            "{acknowledged} writes acknowledged, {lost} lost, {wrong} wrong; longest gap {gap} over {} {faults}",
+            "{acknowledged} writes acknowledged, {lost} lost, {wrong} wrong; longest gap {gap} \
+             over {} {faults}",
             gaps.len()
         )
     }

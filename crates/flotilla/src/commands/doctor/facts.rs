@@ -11,7 +11,8 @@ use tokio::task::JoinSet;
 /// What the nodes of a cluster report.
 #[derive(Debug)]
 pub(super) struct Facts {
-    /// As the leader of the control group sees the cluster. If no node reaches it, as one of them does.
+    /// As the leader of the control group sees the cluster. If no node reaches it, as one of them
+    /// does.
     pub(super) status: ClusterStatus,
     /// The members by name, with their responses.
     pub(super) nodes: BTreeMap<String, Result<NodeFacts, ClientError>>,

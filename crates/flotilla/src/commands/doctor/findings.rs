@@ -19,7 +19,8 @@ const DISK_FREE_MIN: f64 = (4_u64 << 30) as f64;
 const MEMORY_AVAILABLE_MIN: f64 = (256 << 20) as f64;
 /// A node needs about 2,000 for its own files. The others are for client connections.
 const FILES_MIN: f64 = 4096.0;
-/// The alert `FlotillaCertificateExpires` has the same limit. Nodes renew their own certificates earlier.
+/// The alert `FlotillaCertificateExpires` has the same limit. Nodes renew their own certificates
+/// earlier.
 const CERTIFICATE_SECONDS_MIN: f64 = 7.0 * 86_400.0;
 /// A finding names at most this many shards.
 const NAMES_MAX: usize = 5;
@@ -83,8 +84,8 @@ pub(super) fn warnings(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     }
     let text = format!(
-        "the API of 0.1 is served by {}: without --host-names, any website can read and write keys \
-         through a visitor's browser",
+        "the API of 0.1 is served by {}: without --host-names, any website can read and write \
+         keys through a visitor's browser",
         names.join(", ")
     );
     let fix = "when your programs are ready, restart each node with `flotilla serve --api 0.2`, \
@@ -132,26 +133,52 @@ impl NodeFacts {
 }
 
 fn nodes(facts: &Facts) -> Judgement {
-    let problem = |(name, response): (&String, &Result<NodeFacts, ClientError>)| {
-        match response {
+    let problem = |(name, response): (&String, &Result<NodeFacts, ClientError>)| match response {
         Ok(node) if node.version().is_some() => None,
-        Ok(_) => Some((format!("{name} is still starting"), "wait until it has read its data; /readyz shows the progress".to_owned())),
-        Err(ClientError::TimedOut { endpoint } | ClientError::HandshakeTimedOut { endpoint }) => Some((
-            format!("{name} accepts connections at {endpoint}, but does not respond: it is frozen or overloaded"),
-            "run `kill -CONT $(pidof flotilla)` on its machine; if this does not help, restart the node".to_owned(),
+        Ok(_) => Some((
+            format!("{name} is still starting"),
+            "wait until it has read its data; /readyz shows the progress".to_owned(),
         )),
-        Err(error) if facts.nodes.keys().any(|other| facts.is_linked(other, name) == Some(true)) => Some((
-            format!("{name} runs, but this machine has no access: {error}"),
-            format!("open this port in the firewall, or restart {name} with an --advertise-http that clients reach"),
-        )),
-        Err(error) => {
-            let time = facts.status.node(name).and_then(|node| node.down_for_ms).map(Duration::from_millis);
-            let state = time.map_or_else(|| "is down".to_owned(), |time| format!("has been down for {}", HumanDuration(time)));
-            let removal = format!("; if its data is lost, run `flotilla cluster remove {name} --force`");
-            let removal = if facts.has_all_leaders() { removal } else { String::new() };
-            Some((format!("{name} {state}: {error}"), format!("start it again with the same flags{removal}")))
+        Err(ClientError::TimedOut { endpoint } | ClientError::HandshakeTimedOut { endpoint }) => {
+            Some((
+                format!(
+                    "{name} accepts connections at {endpoint}, but does not respond: it is frozen \
+                     or overloaded"
+                ),
+                "run `kill -CONT $(pidof flotilla)` on its machine; if this does not help, \
+                 restart the node"
+                    .to_owned(),
+            ))
         }
-    }
+        Err(error)
+            if facts.nodes.keys().any(|other| facts.is_linked(other, name) == Some(true)) =>
+        {
+            Some((
+                format!("{name} runs, but this machine has no access: {error}"),
+                format!(
+                    "open this port in the firewall, or restart {name} with an --advertise-http \
+                     that clients reach"
+                ),
+            ))
+        }
+        Err(error) => {
+            let time = facts
+                .status
+                .node(name)
+                .and_then(|node| node.down_for_ms)
+                .map(Duration::from_millis);
+            let state = time.map_or_else(
+                || "is down".to_owned(),
+                |time| format!("has been down for {}", HumanDuration(time)),
+            );
+            let removal =
+                format!("; if its data is lost, run `flotilla cluster remove {name} --force`");
+            let removal = if facts.has_all_leaders() { removal } else { String::new() };
+            Some((
+                format!("{name} {state}: {error}"),
+                format!("start it again with the same flags{removal}"),
+            ))
+        }
     };
     (
         facts.nodes.iter().filter_map(problem).collect(),
@@ -184,7 +211,8 @@ fn links(facts: &Facts) -> Judgement {
         (
             format!("{a} ({at_a}) and {b} ({at_b}) cannot connect to each other"),
             format!(
-                "open both ports in the firewall, or correct --advertise-peer; test them with {} on {a} and {} on {b}",
+                "open both ports in the firewall, or correct --advertise-peer; test them with {} \
+                 on {a} and {} on {b}",
                 test(&at_b),
                 test(&at_a)
             ),
@@ -208,7 +236,8 @@ fn shards(facts: &Facts) -> Judgement {
         let fix = match facts.nodes.values().all(Result::is_ok) {
             true => "run `flotilla doctor` again in a few seconds: an election may be in progress",
             false => {
-                "start the nodes that are down; if their data is lost, run `flotilla cluster recover`"
+                "start the nodes that are down; if their data is lost, run `flotilla cluster \
+                 recover`"
             }
         };
         (
@@ -271,7 +300,8 @@ fn wall_clocks(facts: &Facts) -> Judgement {
     if clocks.len() < 2 {
         return (Vec::new(), None);
     }
-    // As the nodes do: of an even number of clocks, the earlier one of the two in the middle counts.
+    // As the nodes do: of an even number of clocks, the earlier one of the two in the middle
+    // counts.
     let ((median, median_error), reference) = clocks[(clocks.len() - 1) / 2];
     let problem = |&((ahead, error), name): &((f64, f64), &str)| {
         let difference = ahead - median;
@@ -298,7 +328,8 @@ fn disk_latency(facts: &Facts) -> Judgement {
     let problem = |(name, [time]): &(&str, [f64; 1])| {
         let text = format!("{name} needs {:.0} ms to sync its log", time * 1e3);
         let fix = format!(
-            "run `iostat -x 1` on {name} to see what uses its disk, or move its data directory to a faster one"
+            "run `iostat -x 1` on {name} to see what uses its disk, or move its data directory to \
+             a faster one"
         );
         (*time > SYNC_SECONDS_MAX).then_some((text, fix))
     };
@@ -345,9 +376,9 @@ fn memory(facts: &Facts) -> Judgement {
     let nodes = facts.metrics(["flotilla_memory_available_bytes"]);
     let problem = |(name, [bytes]): &(&str, [f64; 1])| {
         let text = format!("the machine of {name} has {} available", HumanBytes(*bytes as u64));
-        let fix =
-            "stop other programs there, or restart the node with a smaller --store-cache-bytes"
-                .to_owned();
+        let fix = "stop other programs there, or restart the node with a smaller \
+                   --store-cache-bytes"
+            .to_owned();
         (*bytes < MEMORY_AVAILABLE_MIN).then_some((text, fix))
     };
     (
@@ -407,7 +438,8 @@ fn certificates(facts: &Facts) -> Judgement {
             ),
         };
         let fix = format!(
-            "replace the files of --tls-cert and --tls-key on {name}; it reads them again without a restart"
+            "replace the files of --tls-cert and --tls-key on {name}; it reads them again without \
+             a restart"
         );
         (*seconds < CERTIFICATE_SECONDS_MIN).then_some((text, fix))
     };
@@ -430,10 +462,12 @@ fn stored_data(facts: &Facts) -> Judgement {
     let nodes = facts.metrics(["flotilla_damaged_replicas"]);
     let problem = |(name, [count]): &(&str, [f64; 1])| {
         let text = format!(
-            "{name} has {count} damaged replicas, which are replaced when the other nodes have their data"
+            "{name} has {count} damaged replicas, which are replaced when the other nodes have \
+             their data"
         );
         let fix = format!(
-            "start the nodes that are down; to find the damaged files, stop {name} and run `flotilla check --data-dir DIR`"
+            "start the nodes that are down; to find the damaged files, stop {name} and run \
+             `flotilla check --data-dir DIR`"
         );
         (*count > 0.0).then_some((text, fix))
     };

@@ -1,6 +1,7 @@
 //! `flotilla doctor`: asks every node of a running cluster, and prints each problem with its fix.
 //!
-//! [`Facts`] collects the responses, [`findings`] judges them. It only reads, and needs neither a quorum nor all nodes.
+//! [`Facts`] collects the responses, [`findings`] judges them. It only reads, and needs neither a
+//! quorum nor all nodes.
 
 mod facts;
 mod findings;

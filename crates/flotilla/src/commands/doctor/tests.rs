@@ -74,7 +74,10 @@ impl Facts {
         for other in self.nodes.values_mut().flatten() {
             other.metrics.insert(format!("flotilla_link_up{{peer=\"{node}\"}}"), 0.0);
         }
-        self.degrade("2 shards have 2 of 3 replicas: start the nodes that are down, or another one with --join");
+        self.degrade(
+            "2 shards have 2 of 3 replicas: start the nodes that are down, or another one with \
+             --join",
+        );
     }
 
     fn degrade(&mut self, problem: &str) {
@@ -123,14 +126,16 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             |facts| facts.status.nodes[1].plain_links = true,
             &[(
                 "anyone on the network has full access through n2",
-                "give clients tokens and https:// URLs, then restart one node at a time without --insecure",
+                "give clients tokens and https:// URLs, then restart one node at a time without \
+                 --insecure",
             )],
         ),
         (
             |facts| facts.set("n2", "flotilla_link_up{peer=\"n3\"}", 0.0),
             &[(
                 "n2 (10.0.0.2:7071) and n3 (10.0.0.3:7071) cannot connect to each other",
-                "open both ports in the firewall, or correct --advertise-peer; test them with `nc -vz 10.0.0.3 7071` on n2 and `nc -vz 10.0.0.2 7071` on n3",
+                "open both ports in the firewall, or correct --advertise-peer; test them with `nc \
+                 -vz 10.0.0.3 7071` on n2 and `nc -vz 10.0.0.2 7071` on n3",
             )],
         ),
         (
@@ -144,14 +149,16 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             |facts| facts.set("n1", "flotilla_log_sync_recent_seconds", 0.25),
             &[(
                 "n1 needs 250 ms to sync its log",
-                "run `iostat -x 1` on n1 to see what uses its disk, or move its data directory to a faster one",
+                "run `iostat -x 1` on n1 to see what uses its disk, or move its data directory to \
+                 a faster one",
             )],
         ),
         (
             |facts| facts.set("n2", "flotilla_certificate_remaining_seconds", 2.0 * 86_400.0),
             &[(
                 "the certificate of n2 expires in 2 days",
-                "replace the files of --tls-cert and --tls-key on n2; it reads them again without a restart",
+                "replace the files of --tls-cert and --tls-key on n2; it reads them again without \
+                 a restart",
             )],
         ),
         (
@@ -184,14 +191,17 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             |facts| facts.lose("n3", refused),
             &[(
                 "n3 is down: cannot connect to http://10.0.0.3:7070",
-                "start it again with the same flags; if its data is lost, run `flotilla cluster remove n3 --force`",
+                "start it again with the same flags; if its data is lost, run `flotilla cluster \
+                 remove n3 --force`",
             )],
         ),
         (
             |facts| facts.lose("n3", |endpoint| ClientError::TimedOut { endpoint }),
             &[(
-                "n3 accepts connections at http://10.0.0.3:7070, but does not respond: it is frozen or overloaded",
-                "run `kill -CONT $(pidof flotilla)` on its machine; if this does not help, restart the node",
+                "n3 accepts connections at http://10.0.0.3:7070, but does not respond: it is \
+                 frozen or overloaded",
+                "run `kill -CONT $(pidof flotilla)` on its machine; if this does not help, \
+                 restart the node",
             )],
         ),
         (
@@ -211,7 +221,8 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
                 ),
                 (
                     "2 of 2 have no leader and do not serve requests: s0, s1",
-                    "start the nodes that are down; if their data is lost, run `flotilla cluster recover`",
+                    "start the nodes that are down; if their data is lost, run `flotilla cluster \
+                     recover`",
                 ),
             ],
         ),
@@ -226,8 +237,10 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
         (
             |facts| facts.set("n1", "flotilla_damaged_replicas", 2.0),
             &[(
-                "n1 has 2 damaged replicas, which are replaced when the other nodes have their data",
-                "start the nodes that are down; to find the damaged files, stop n1 and run `flotilla check --data-dir DIR`",
+                "n1 has 2 damaged replicas, which are replaced when the other nodes have their \
+                 data",
+                "start the nodes that are down; to find the damaged files, stop n1 and run \
+                 `flotilla check --data-dir DIR`",
             )],
         ),
         (
@@ -255,7 +268,8 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             },
             &[(
                 "n3 runs, but this machine has no access: cannot connect to http://10.0.0.3:7070",
-                "open this port in the firewall, or restart n3 with an --advertise-http that clients reach",
+                "open this port in the firewall, or restart n3 with an --advertise-http that \
+                 clients reach",
             )],
         ),
     ];

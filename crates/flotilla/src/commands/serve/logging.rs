@@ -83,7 +83,8 @@ fn parse_filter(text: &str) -> Result<EnvFilter, String> {
             .contains(&level.to_ascii_lowercase().as_str())
         {
             return Err(format!(
-                "invalid level {level:?}: expected error, warn, info, debug, trace or off, or MODULE=LEVEL"
+                "invalid level {level:?}: expected error, warn, info, debug, trace or off, or \
+                 MODULE=LEVEL"
             ));
         }
     }

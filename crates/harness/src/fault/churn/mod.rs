@@ -1,5 +1,6 @@
-//! Nodes are removed, drained and forced out, and shards split and merge, while other nodes are killed, paused and cut off.
-//! Clients need tokens, and nodes use TLS with certificates that last a minute. When the faults end, the cluster must become balanced.
+//! Nodes are removed, drained and forced out, and shards split and merge, while other nodes are
+//! killed, paused and cut off. Clients need tokens, and nodes use TLS with certificates that last a
+//! minute. When the faults end, the cluster must become balanced.
 
 mod nodes;
 mod operators;
@@ -47,7 +48,8 @@ pub async fn inject(run: &mut FaultRun) -> anyhow::Result<()> {
             nodes::inject(&world, pause_ms_max, rng2)
         )?;
         log("the last fault is over");
-        // A short run may have had a fault during each attempt. The report names what is still missing.
+        // A short run may have had a fault during each attempt. The report names what is still
+        // missing.
         let has_all = async || {
             world.has_counted(&operators::CHANGES) && world.has_counted(&[operators::SPLIT])
         };

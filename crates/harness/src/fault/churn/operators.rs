@@ -1,4 +1,5 @@
-//! Operators that change the membership and the shards while nodes fail. The cluster may refuse a change. An accepted change must be completed or undone.
+//! Operators that change the membership and the shards while nodes fail. The cluster may refuse a
+//! change. An accepted change must be completed or undone.
 
 use super::world::{End, World};
 use crate::operator::{POLL_INTERVAL, merge_path, split_path};
@@ -49,7 +50,8 @@ pub(super) async fn run(world: &World<'_>, pause_ms_max: u64, mut rng: Rng) -> a
     Ok(())
 }
 
-/// Splits and merges shards. It does not wait for them: the cluster must complete them before it is balanced.
+/// Splits and merges shards. It does not wait for them: the cluster must complete them before it is
+/// balanced.
 pub(super) async fn reshard(
     world: &World<'_>,
     pause_ms_max: u64,
@@ -215,7 +217,8 @@ async fn pause_rebalancing(world: &World<'_>, rng: &mut Rng) {
     }
 }
 
-/// Repeats a request until the change is complete, or until it takes too long or is refused for too long.
+/// Repeats a request until the change is complete, or until it takes too long or is refused for too
+/// long.
 async fn request(
     world: &World<'_>,
     node: usize,

@@ -61,7 +61,8 @@ impl<'a> World<'a> {
         self.cluster.borrow().name(node).to_owned()
     }
 
-    /// An operator that does not use this node. A paused node could apply a request later, to a new node of the same name.
+    /// An operator that does not use this node. A paused node could apply a request later, to a new
+    /// node of the same name.
     pub(super) fn operator_without(&self, node: usize) -> Operator {
         let cluster = self.cluster.borrow();
         Operator::new(cluster.addresses_without(node), cluster.token.clone())
@@ -133,7 +134,8 @@ impl<'a> World<'a> {
         Ok(())
     }
 
-    /// Returns why the process of a node ended without a signal, if it did. Reports an unexpected end.
+    /// Returns why the process of a node ended without a signal, if it did. Reports an unexpected
+    /// end.
     pub(super) fn take_end(&self, node: usize) -> Option<End> {
         let mut cluster = self.cluster.borrow_mut();
         if !cluster.has_process(node) || !cluster.has_ended(node) {

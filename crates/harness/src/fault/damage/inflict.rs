@@ -32,7 +32,8 @@ pub(super) enum Kind {
     Truncate,
 }
 
-/// Chooses a file that is not damaged yet. Half of the time, each file has the same probability. Otherwise each used byte has.
+/// Chooses a file that is not damaged yet. Half of the time, each file has the same probability.
+/// Otherwise each used byte has.
 pub(super) fn choose(
     rng: &mut Rng,
     files: &[Target],
@@ -67,7 +68,8 @@ pub(super) fn choose(
     Some(Damage { target: target.clone(), offset: rng.below(length), kind })
 }
 
-/// Files that are checked together: after damage in one file of the store, the others may not be checked.
+/// Files that are checked together: after damage in one file of the store, the others may not be
+/// checked.
 fn unit(file: &Path) -> &Path {
     file.ancestors().find(|above| above.ends_with("store")).unwrap_or(file)
 }

@@ -6,7 +6,8 @@ use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The batch at the end of the Raft log of a stopped node. It states that everything before it is synced.
+/// The batch at the end of the Raft log of a stopped node. It states that everything before it is
+/// synced.
 const SEAL_BYTES: u64 = 32;
 
 /// How `flotilla check` handled a damage.

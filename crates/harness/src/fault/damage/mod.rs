@@ -1,7 +1,9 @@
-//! Flips bits and truncates files in the data directory of one node after the other, stopped or running.
+//! Flips bits and truncates files in the data directory of one node after the other, stopped or
+//! running.
 //!
-//! `flotilla check` must find the damage or show that it is in unused space. No node may serve damaged data, and the node must get its
-//! data back from the others. A node that ends is started again. If it asks for `--replace`, it gets that and an empty directory.
+//! `flotilla check` must find the damage or show that it is in unused space. No node may serve
+//! damaged data, and the node must get its data back from the others. A node that ends is started
+//! again. If it asks for `--replace`, it gets that and an empty directory.
 
 mod inflict;
 mod judge;
@@ -186,7 +188,8 @@ impl Counts {
         }
     }
 
-    /// Starts the node until it continues to run, and waits until all groups have all their voters again.
+    /// Starts the node until it continues to run, and waits until all groups have all their voters
+    /// again.
     async fn recover(&mut self, run: &mut FaultRun, victim: usize) -> anyhow::Result<()> {
         let name = run.cluster.name(victim).to_owned();
         for attempt in 1..=STARTS_MAX {
@@ -229,7 +232,8 @@ impl Counts {
     }
 }
 
-/// Waits until every group, also the control group, has had all its voters for some time. Fails if the damaged node ends.
+/// Waits until every group, also the control group, has had all its voters for some time. Fails if
+/// the damaged node ends.
 async fn wait_complete(run: &mut FaultRun, victim: usize) -> anyhow::Result<()> {
     let (deadline, mut since) = (Instant::now() + START_TIME_MAX, None);
     loop {

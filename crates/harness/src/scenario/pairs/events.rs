@@ -1,4 +1,5 @@
-//! What operators and faults do to a cluster. Each event lasts from `begin` to `end`, and fails if it has no effect.
+//! What operators and faults do to a cluster. Each event lasts from `begin` to `end`, and fails if
+//! it has no effect.
 
 use super::site::{BALLAST_KEYS, BALLAST_VALUE_BYTES, NODES, Site};
 use crate::cluster::{Cluster, START_TIME_MAX, loopback_specs};

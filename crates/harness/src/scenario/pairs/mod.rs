@@ -1,6 +1,8 @@
-//! Two events at the same time, on a cluster with TLS and users, while a witness uses all features of clients (docs/testing.md).
+//! Two events at the same time, on a cluster with TLS and users, while a witness uses all features
+//! of clients (docs/testing.md).
 //!
-//! Each pair gets a new cluster. The first event begins, the second one begins, and they end in reverse order.
+//! Each pair gets a new cluster. The first event begins, the second one begins, and they end in
+//! reverse order.
 
 mod events;
 mod site;

@@ -157,7 +157,8 @@ impl Site {
         self.wait_started(node).await
     }
 
-    /// Waits until the node checks credentials, or has ended on a full disk. It is not ready before its slow copies end.
+    /// Waits until the node checks credentials, or has ended on a full disk. It is not ready before
+    /// its slow copies end.
     pub(super) async fn wait_started(&mut self, node: usize) -> anyhow::Result<()> {
         let mut client = NodeClient::new(self.cluster.spec(node).http, START_TIME_MAX);
         let is_done = async || {

@@ -1,8 +1,9 @@
 //! Handles operator requests: to drain and remove nodes, to move a leader, to pause rebalancing.
 //!
-//! The control group's leader decides on each request by the control state and the latest reports. It refuses a request that would lose
-//! data, a quorum or failover, and names the reason and the next step. Otherwise it proposes one command, and the planner and
-//! the leaders do the work. A request names the desired state, so repeating it is safe and shows the progress.
+//! The control group's leader decides on each request by the control state and the latest reports.
+//! It refuses a request that would lose data, a quorum or failover, and names the reason and the
+//! next step. Otherwise it proposes one command, and the planner and the leaders do the work. A
+//! request names the desired state, so repeating it is safe and shows the progress.
 //!
 //! Requests are decided one at a time: two that are safe alone may not be safe together.
 
@@ -27,7 +28,8 @@ pub(super) struct OperatorRequests {
     waiting: VecDeque<(Option<Waiter>, AdminRequest)>,
     /// The command of the first request.
     proposed: Option<(LogIndex, Term)>,
-    /// The client of the last request that needed a command. Its request is not new when it is decided again.
+    /// The client of the last request that needed a command. Its request is not new when it is
+    /// decided again.
     proposer: Option<ReplyTo>,
 }
 
@@ -76,7 +78,8 @@ impl OperatorRequests {
         }
     }
 
-    /// The command of the first request was proposed, or this node does not lead the control group any more.
+    /// The command of the first request was proposed, or this node does not lead the control group
+    /// any more.
     pub(super) fn handle_proposed(&mut self, at: Option<(LogIndex, Term)>, turn: &mut Turn) {
         self.proposed = at;
         if at.is_none() {
@@ -115,7 +118,8 @@ impl OperatorRequests {
         self.decide(control, reports, cx, turn);
     }
 
-    /// Answers requests whose time ran out, and all of them if this node does not lead the control group any more.
+    /// Answers requests whose time ran out, and all of them if this node does not lead the control
+    /// group any more.
     pub(super) fn expire(
         &mut self,
         control: &ControlGroup,

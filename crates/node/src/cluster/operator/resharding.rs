@@ -36,7 +36,8 @@ impl Review<'_> {
         let start = slot.unwrap_or(owned.start.midpoint(owned.end));
         if start <= owned.start || start >= owned.end {
             return Err(refusal(format!(
-                "shard {} has the slots {owned}: a new shard must begin at one of them, except the first",
+                "shard {} has the slots {owned}: a new shard must begin at one of them, except \
+                 the first",
                 shard.0
             )));
         }

@@ -1,5 +1,5 @@
-//! Decides on an operator request by the control state and the latest reports. Pure functions: [`super::OperatorRequests`]
-//! carries the decisions out.
+//! Decides on an operator request by the control state and the latest reports. Pure functions:
+//! [`super::OperatorRequests`] carries the decisions out.
 
 use crate::cluster::plan_limits;
 use crate::cluster::reports::Reports;
@@ -152,7 +152,8 @@ impl<'a> Review<'a> {
         }
         if let Some(seconds) = down {
             return Err(refusal(format!(
-                "{name} has been down for {seconds} s: start it to drain it first, or use --force if it is permanently lost"
+                "{name} has been down for {seconds} s: start it to drain it first, or use --force \
+                 if it is permanently lost"
             )));
         }
         let plan = self.can_empty(node, name)?;
@@ -169,7 +170,8 @@ impl<'a> Review<'a> {
         let (node, state) = self.find_member(name)?;
         if state.is_leaving() {
             return Err(refusal(format!(
-                "{name} is being removed: cancel that with `flotilla cluster drain {name} --undo` first"
+                "{name} is being removed: cancel that with `flotilla cluster drain {name} --undo` \
+                 first"
             )));
         }
         if state == NodeState::Draining {
@@ -252,7 +254,8 @@ impl<'a> Review<'a> {
             ),
         };
         Err(format!(
-            "without {name}, {up} for {replicas} replicas: {weakened} groups would lose their failover; {next_step}"
+            "without {name}, {up} for {replicas} replicas: {weakened} groups would lose their \
+             failover; {next_step}"
         ))
     }
 
@@ -281,7 +284,8 @@ impl<'a> Review<'a> {
             stuck.join(", ")
         };
         Err(refusal(format!(
-            "{} groups ({names}) have no majority without {name}: start it or another node with these replicas. If they are permanently lost, see `flotilla cluster recover`",
+            "{} groups ({names}) have no majority without {name}: start it or another node with \
+             these replicas. If they are permanently lost, see `flotilla cluster recover`",
             stuck.len()
         )))
     }
@@ -407,7 +411,8 @@ impl<'a> Review<'a> {
                 learners: record.learners.iter().map(|member| member.node).collect(),
                 preferred_leader: Some(leader),
             };
-        // The planner would undo a change that leaves the leaders unbalanced. So another shard goes the other way first.
+        // The planner would undo a change that leaves the leaders unbalanced. So another shard goes
+        // the other way first.
         let shards = || control.groups.iter().filter(|(group, _)| **group != GroupId::CONTROL);
         let preferring = |node: NodeId| {
             shards().filter(|(_, record)| record.preferred_leader == Some(node)).count()
@@ -568,8 +573,9 @@ impl<'a> Review<'a> {
     }
 }
 
-/// Whether a group continues with these nodes alone: as its leader reported it, and with the desired voters, which it may have by
-/// now. A leader that works towards an older record may have any members by now.
+/// Whether a group continues with these nodes alone: as its leader reported it, and with the
+/// desired voters, which it may have by now. A leader that works towards an older record may have
+/// any members by now.
 fn continues_with(
     record: &GroupRecord,
     report: &GroupReport,

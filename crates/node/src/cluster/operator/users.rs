@@ -24,12 +24,14 @@ impl Review<'_> {
                 format!("unknown user {name}: it does not exist, or is already deleted"),
             )),
             AdminAction::RetireAuthority if control.authorities.len() < 2 => Some(refusal(
-                "no rotation is in progress: it is already finished, or `flotilla cluster rotate-ca` must start it first",
+                "no rotation is in progress: it is already finished, or `flotilla cluster \
+                 rotate-ca` must start it first",
             )),
             AdminAction::RetireAuthority => {
                 let (_, away) = control.members().find(|(node, _)| !self.cx.is_reachable(*node))?;
                 Some(refusal(format!(
-                    "{} is unreachable and would keep trusting the old authority: start or remove it",
+                    "{} is unreachable and would keep trusting the old authority: start or remove \
+                     it",
                     away.profile.name
                 )))
             }

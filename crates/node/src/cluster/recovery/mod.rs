@@ -1,11 +1,13 @@
 //! Groups that lost their quorum permanently (decision 17).
 //!
-//! A node that gets an operator's request asks all nodes that it is connected to for their [`Inventory`]. So it needs no quorum and no
-//! leader. [`plan`] computes what is left and the replica that each group continues with. The operator reviews the plan and
-//! passes its id back. The plan then becomes one command of the control group. If that group lost its quorum too, the node with its
-//! last replica applies the command.
+//! A node that gets an operator's request asks all nodes that it is connected to for their
+//! [`Inventory`]. So it needs no quorum and no leader. [`plan`] computes what is left and the
+//! replica that each group continues with. The operator reviews the plan and passes its id back.
+//! The plan then becomes one command of the control group. If that group lost its quorum too, the
+//! node with its last replica applies the command.
 //!
-//! From then on the control state has the desired replicas, and each node creates its own, also after a restart.
+//! From then on the control state has the desired replicas, and each node creates its own, also
+//! after a restart.
 
 pub mod plan;
 
@@ -97,7 +99,8 @@ impl Surveys {
     ) {
         let has_others = cx.control.members().count() > 1;
         if has_others && cx.now.instant.saturating_since(cx.started) < LINKS_SETTLE {
-            let detail = "this node has just started and is still connecting to the others: try again in a few seconds";
+            let detail = "this node has just started and is still connecting to the others: try \
+                          again in a few seconds";
             return turn.refuse(waiter.to, FailureReason::NoQuorum, detail);
         }
         if self.open.len() >= SURVEYS_MAX {
@@ -186,7 +189,8 @@ impl OpenSurvey {
         if let Some((hidden, by)) = plan.reached_elsewhere.first_key_value() {
             let (hidden, by) = (cx.control.name_of(*hidden), cx.control.name_of(*by));
             return refusal(format!(
-                "{hidden} does not answer this node, but it answers {by}: send the request to {by}, or repair the network first"
+                "{hidden} does not answer this node, but it answers {by}: send the request to \
+                 {by}, or repair the network first"
             ));
         }
         let task = recovery_task(&plan, &self.found, cx);
@@ -208,7 +212,8 @@ impl OpenSurvey {
                     task.plan
                 ),
                 None => format!(
-                    "a recovery may lose data: review the plan with dry_run=true, then pass plan={}",
+                    "a recovery may lose data: review the plan with dry_run=true, then pass \
+                     plan={}",
                     task.plan
                 ),
             });
@@ -282,7 +287,8 @@ pub(crate) fn handle_order(order: Bytes, cx: &Context, turn: &mut Turn) {
         }
     };
     let Some(ControlOrder { voter, from, copy }) = control else {
-        // If the command is lost, the operator repeats the request. The epochs in it prevent it from being applied twice.
+        // If the command is lost, the operator repeats the request. The epochs in it prevent it
+        // from being applied twice.
         return turn.follow_ups.push(FollowUp::Propose { command, proposer: Proposer::Recovery });
     };
     match ControlState::decode(copy) {

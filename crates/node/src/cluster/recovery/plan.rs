@@ -1,11 +1,12 @@
-//! Plans a recovery: finds the groups that lost their quorum, and the replica that each one continues with. A pure function of the
-//! inventories of the nodes that answer.
+//! Plans a recovery: finds the groups that lost their quorum, and the replica that each one
+//! continues with. A pure function of the inventories of the nodes that answer.
 //!
-//! A group has a quorum if its replicas that are left are one, by the configuration of the replica that has applied most.
-//! Otherwise the voter with the longest log is chosen, by term, then index, as in an election among the replicas that are left. A
-//! damaged voter may have lost entries that it voted for, so it counts no more than a learner. Learners and damaged voters are chosen
-//! only if no undamaged voter is left, again by the longest log. Acknowledged writes that no remaining replica has are lost. Which
-//! ones is not known.
+//! A group has a quorum if its replicas that are left are one, by the configuration of the replica
+//! that has applied most. Otherwise the voter with the longest log is chosen, by term, then index,
+//! as in an election among the replicas that are left. A damaged voter may have lost entries that
+//! it voted for, so it counts no more than a learner. Learners and damaged voters are chosen only
+//! if no undamaged voter is left, again by the longest log. Acknowledged writes that no remaining
+//! replica has are lost. Which ones is not known.
 
 use crate::control::{
     ControlState, GroupRecord, HeldReplica, Inventory, NodeState, RecoveredGroup, Recovery,
@@ -16,7 +17,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The epoch of a recovered control state exceeds all known ones by this. Lost nodes may have had later control states.
+/// The epoch of a recovered control state exceeds all known ones by this. Lost nodes may have had
+/// later control states.
 pub(crate) const EPOCH_MARGIN: u64 = 1 << 20;
 
 /// The inventories of the nodes that answer.
@@ -24,7 +26,8 @@ pub type Survey = BTreeMap<NodeId, Inventory>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryPlan {
-    /// Members that do not answer and had a replica in a group that lost its quorum. They are removed permanently.
+    /// Members that do not answer and had a replica in a group that lost its quorum. They are
+    /// removed permanently.
     pub gone: BTreeSet<NodeId>,
     /// Other members that do not answer. No group needs them.
     pub absent: BTreeSet<NodeId>,

@@ -1,4 +1,5 @@
-//! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view` builds it from the parts of the node.
+//! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view`
+//! builds it from the parts of the node.
 
 mod json;
 
@@ -13,7 +14,8 @@ use flotilla_types::{ClusterId, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// The response of `GET /v1/cluster`. Clients also read the responses of older nodes, so a new field needs a default.
+/// The response of `GET /v1/cluster`. Clients also read the responses of older nodes, so a new
+/// field needs a default.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClusterStatus {
     pub cluster_id: ClusterId,
@@ -89,7 +91,8 @@ pub struct NodeStatus {
     pub state: Cow<'static, str>,
     /// Null if it is not down.
     pub down_for_ms: Option<u64>,
-    /// Why it should not lead: slow-disk, stands-still, disk-full, shutting-down, wrong-clock, damaged-store or stuck-store; null if it may.
+    /// Why it should not lead: slow-disk, stands-still, disk-full, shutting-down, wrong-clock,
+    /// damaged-store or stuck-store; null if it may.
     #[serde(rename = "unfit")]
     pub degraded: Option<Cow<'static, str>>,
     /// Replicas on it, without the control group's.
@@ -207,7 +210,8 @@ impl ClusterStatus {
         self.nodes.iter().find(|node| node.name == name)
     }
 
-    /// Whether all members are up, and each shard has a leader and all its replicas. No replica moves.
+    /// Whether all members are up, and each shard has a leader and all its replicas. No replica
+    /// moves.
     pub fn is_settled(&self) -> bool {
         self.authoritative
             && self.health.shards_incomplete == 0

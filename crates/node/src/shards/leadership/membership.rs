@@ -1,7 +1,7 @@
 //! Moves the groups that this node leads to their desired members and leader.
 //!
-//! The control state has the desired members, each group's Raft configuration the actual ones. No progress is stored: a new leader
-//! continues where the last one stopped.
+//! The control state has the desired members, each group's Raft configuration the actual ones. No
+//! progress is stored: a new leader continues where the last one stopped.
 
 use crate::control::{GroupRecord, Step, next_step};
 use crate::shards::Shards;
@@ -62,8 +62,8 @@ impl Shards {
                     && replica.group.is_caught_up(id)
                     && has_settled()
             };
-            // With a control state that is older than its election, this leader could add a replica that an earlier leader has
-            // removed, and that its node is deleting.
+            // With a control state that is older than its election, this leader could add a replica
+            // that an earlier leader has removed, and that its node is deleting.
             if !is_current && confirmed.is_none_or(|at| at <= replica.leads_since) {
                 continue;
             }
@@ -97,9 +97,9 @@ impl Shards {
         }
     }
 
-    /// Members that have left are deleted only when a quorum of the others has the new membership as committed on its disk.
-    /// Otherwise, restarted voters would wait for votes of deleted replicas. A later entry shows it, since it is synced with the
-    /// commit index.
+    /// Members that have left are deleted only when a quorum of the others has the new membership
+    /// as committed on its disk. Otherwise, restarted voters would wait for votes of deleted
+    /// replicas. A later entry shows it, since it is synced with the commit index.
     fn mark_membership(&mut self, group: GroupId, cx: &Context) {
         let (Some(replica), Some(record)) =
             (self.replicas.get_mut(&group), cx.control.groups.get(&group))

@@ -18,14 +18,15 @@ const TRANSFER_COOLDOWN: Duration = Duration::from_secs(4);
 const LOST_LEADER_GRACE: Duration = Duration::from_millis(100);
 /// It repeats its campaign for this long.
 const CAMPAIGN_TIME_MAX: Duration = Duration::from_secs(2);
-/// Groups without a leader for this long are logged. By then, leaders have noticed too that they lost their quorum, so one line has all
-/// groups.
+/// Groups without a leader for this long are logged. By then, leaders have noticed too that they
+/// lost their quorum, so one line has all groups.
 const OUTAGE_TIME: Duration = Duration::from_secs(4);
 /// A node does not sleep if a key expires within this time.
 const EXPIRY_SOON_MS: u64 = 1_000;
 
 impl Replica {
-    /// Forgets the leader if its process has ended, and returns its node. A replica with a leader grants no votes.
+    /// Forgets the leader if its process has ended, and returns its node. A replica with a leader
+    /// grants no votes.
     pub(crate) fn forget_dead_leader(&mut self, cx: &Context) -> Option<NodeId> {
         self.campaign_at.take()?;
         let lost = self.leader_node().filter(|lost| !cx.peers.is_linked(*lost))?;
@@ -86,7 +87,8 @@ impl Shards {
             self.watches.wake_shard(group, &self.replicas);
         }
         if leader == Some(me) {
-            // The heartbeats of all groups go out in the same tick, which saves frames and wake-ups.
+            // The heartbeats of all groups go out in the same tick, which saves frames and
+            // wake-ups.
             let interval = cx.config.group.heartbeat_ticks;
             if let Some(replica) = self.replicas.get_mut(&group) {
                 replica.ticks_to_skip = (interval - self.ticks % interval) % interval;
@@ -113,7 +115,8 @@ impl Shards {
         }
     }
 
-    /// The voter that should lead a group instead of this node: one that can lead before others, then the one with the longest log.
+    /// The voter that should lead a group instead of this node: one that can lead before others,
+    /// then the one with the longest log.
     pub(super) fn best_successor(
         &self,
         group: GroupId,
@@ -149,8 +152,8 @@ impl Shards {
             .any(|replica| replica.is_leader() && replica.group.membership().voters.len() > 1)
     }
 
-    /// Followers do not wait for a leader whose process has ended. They forget it, and one of them campaigns, a different one for each
-    /// group. Pre-votes and votes decide as always.
+    /// Followers do not wait for a leader whose process has ended. They forget it, and one of them
+    /// campaigns, a different one for each group. Pre-votes and votes decide as always.
     pub(super) fn replace_dead_leaders(&mut self, cx: &Context) {
         let me = cx.me;
         for (group, replica) in self.replicas.iter_mut() {
@@ -182,12 +185,14 @@ impl Shards {
         }
     }
 
-    /// Whether the groups led here send their heartbeats in this tick. Other regular messages then need no wake-up of their own.
+    /// Whether the groups led here send their heartbeats in this tick. Other regular messages then
+    /// need no wake-up of their own.
     pub(crate) fn is_heartbeat_tick(&self, cx: &Context) -> bool {
         self.ticks.is_multiple_of(cx.config.group.heartbeat_ticks)
     }
 
-    /// The ticks that an idle node may sleep through: those before the next heartbeat, if all is well and no key expires.
+    /// The ticks that an idle node may sleep through: those before the next heartbeat, if all is
+    /// well and no key expires.
     pub(crate) fn idle_ticks(&self, cx: &Context) -> usize {
         let interval = cx.config.group.heartbeat_ticks;
         let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
@@ -270,9 +275,11 @@ impl Shards {
 
     // ---- outages ----
 
-    /// Logs one line, however many groups lose their leader at once, and another one when all have a leader again.
+    /// Logs one line, however many groups lose their leader at once, and another one when all have
+    /// a leader again.
     ///
-    /// Every node logs what it sees itself, so the log of any running node has it, also without a quorum.
+    /// Every node logs what it sees itself, so the log of any running node has it, also without a
+    /// quorum.
     pub(super) fn report_outages(&mut self, cx: &Context, turn: &mut Turn) {
         let desired = self
             .replicas
@@ -315,7 +322,8 @@ impl Shards {
             ),
         };
         turn.notify(Notice::error(format!(
-            "{replicas} on this node ({}) {have} no leader, so shards do not serve unless other nodes have a quorum: {next}",
+            "{replicas} on this node ({}) {have} no leader, so shards do not serve unless other \
+             nodes have a quorum: {next}",
             names(&groups)
         )));
     }

@@ -1,7 +1,8 @@
 //! Drives the migrations of the shards that this node leads (decision 28).
 //!
-//! A leader sends one request at a time, to its own shard or to the source. The state of the shard and the control state show the
-//! next one, so a new leader just continues, and any request may fail.
+//! A leader sends one request at a time, to its own shard or to the source. The state of the shard
+//! and the control state show the next one, so a new leader just continues, and any request may
+//! fail.
 
 pub(crate) mod ownership;
 pub(crate) mod slot_stats;
@@ -22,11 +23,13 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
-/// After a full or damaged disk. Each try reads a page, and uses up the rate limit that moves need to repair or free the disk.
+/// After a full or damaged disk. Each try reads a page, and uses up the rate limit that moves need
+/// to repair or free the disk.
 const DISK_PAUSE: Duration = Duration::from_secs(1);
 /// Between two tries to release. Each can delay writes.
 const RELEASE_PAUSE: Duration = Duration::from_secs(2);
-/// While the node has clients, a shard rests twice as long as its last page took, but not longer than this.
+/// While the node has clients, a shard rests twice as long as its last page took, but not longer
+/// than this.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 /// What a leader remembers between two requests.
@@ -107,7 +110,8 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
         )
     };
     match (&own.phase, layout.migration_of(shard)) {
-        // It cannot load pages. If the source has released the slots, they have no owner until the abort.
+        // It cannot load pages. If the source has released the slots, they have no owner until the
+        // abort.
         _ if let Some(migration) = incoming(replica, cx).filter(|_| !replica.accepts_writes()) => {
             Some(page(migration.source.group(), Phase::Aborted(migration), 0))
         }
@@ -260,7 +264,8 @@ impl Shards {
                         (Some((page.serial + 1, pace)), migrator.copied_bytes + bytes);
                 }
                 if page.end == PageEnd::Restart {
-                    let line = "a split or merge starts over: if this repeats, raise --watch-history-bytes on all nodes";
+                    let line = "a split or merge starts over: if this repeats, raise \
+                                --watch-history-bytes on all nodes";
                     turn.notify(Notice::warning(line).of_group(*group));
                 }
                 migrator.send(step(*group, MigrationStep::Load(page)), cx, turn);

@@ -1,4 +1,5 @@
-//! Which requests a replica serves while its slots change, and the pages that it serves to the target of a migration.
+//! Which requests a replica serves while its slots change, and the pages that it serves to the
+//! target of a migration.
 
 use crate::protocol::keyspace::even_range;
 use crate::protocol::migration::{
@@ -26,13 +27,15 @@ const HOLD_TIME: Duration = Duration::from_millis(200);
 const DOUBLINGS_MAX: u32 = 5;
 /// How long requests wait for a release or an opening that was asked for.
 const SWITCH_TIME_MAX: Duration = Duration::from_secs(5);
-/// Changes must leave the history before it drops them, so a page has this many times more space for them than for rows.
+/// Changes must leave the history before it drops them, so a page has this many times more space
+/// for them than for rows.
 const CHANGES_FACTOR: usize = 8;
 const CHANGES_MAX: usize = 50_000;
 /// After this many pages in a row that did not have space for all changes, writes wait.
 const FULL_PAGES_MAX: u32 = 4;
 
-/// Lets requests for the moving slots wait in the lock queue. It only saves retries: the state machine checks the slots again.
+/// Lets requests for the moving slots wait in the lock queue. It only saves retries: the state
+/// machine checks the slots again.
 #[derive(Debug, Default)]
 pub(crate) struct Hold {
     until: Instant,
@@ -65,7 +68,8 @@ impl Hold {
     }
 
     fn note_page(&mut self, serial: u64, is_full: bool, now: Instant) {
-        // The target has not loaded the last page, perhaps because its disk is full. Then it does not help if writes wait.
+        // The target has not loaded the last page, perhaps because its disk is full. Then it does
+        // not help if writes wait.
         if std::mem::replace(&mut self.serial, serial) == serial {
             return;
         }
@@ -154,7 +158,8 @@ impl Replica {
                 end,
             })))
         };
-        // A copy could take long, or fail on a full or damaged disk. But a source that restarted empty has nothing to serve.
+        // A copy could take long, or fail on a full or damaged disk. But a source that restarted
+        // empty has nothing to serve.
         let wants_slots_back = if own.is_recovered {
             own.last_change != Position(0)
         } else {

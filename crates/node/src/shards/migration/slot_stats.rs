@@ -1,4 +1,5 @@
-//! How the requests and the bytes of a shard are spread over its slots. Only its leader measures that, to choose the border of a split.
+//! How the requests and the bytes of a shard are spread over its slots. Only its leader measures
+//! that, to choose the border of a split.
 
 use crate::protocol::report::Median;
 use flotilla_types::Key;

@@ -1,11 +1,13 @@
 //! Replicas whose log records or rows are damaged (decision 19).
 //!
-//! 1. The replica stops. If only some rows are unreadable, it continues, but does not lead. The node reports it. Its log records and
-//!    rows stay on disk.
-//! 2. The control group's leader replaces it by a new replica on the same node, as soon as the other undamaged voters are a quorum
-//!    of the group's applied configuration. Until then, its data may still be needed.
+//! 1. The replica stops. If only some rows are unreadable, it continues, but does not lead. The
+//!    node reports it. Its log records and rows stay on disk.
+//! 2. The control group's leader replaces it by a new replica on the same node, as soon as the
+//!    other undamaged voters are a quorum of the group's applied configuration. Until then, its
+//!    data may still be needed.
 //! 3. The node retires the old replica: a tombstone in the log ensures that it never votes again.
-//! 4. When the group runs without the old replica, the new one has the data. Only then the old rows are deleted.
+//! 4. When the group runs without the old replica, the new one has the data. Only then the old rows
+//!    are deleted.
 
 use crate::control::{HeldReplica, PlacementStatus};
 use crate::shards::Shards;
@@ -119,7 +121,8 @@ impl Damaged {
         self.replicas.keys().copied()
     }
 
-    /// The rows of a retired replica are deleted once the log job `job` is on disk and the control group allows it.
+    /// The rows of a retired replica are deleted once the log job `job` is on disk and the control
+    /// group allows it.
     pub(crate) fn keep_rows(&mut self, key: ReplicaKey, job: u64, remains: Option<Remains>) {
         self.retired.insert(key, Retired { job, remains });
     }
@@ -157,7 +160,8 @@ impl Shards {
         turn: &mut Turn,
     ) {
         let line = format!(
-            "{key} is damaged and stopped: {reason}; it is replaced as soon as enough other replicas have its data"
+            "{key} is damaged and stopped: {reason}; it is replaced as soon as enough other \
+             replicas have its data"
         );
         turn.notify(Notice::error(line).of_replica(key));
         self.dismiss(key, turn);
@@ -190,7 +194,8 @@ impl Shards {
         }
     }
 
-    /// A read found a damaged row. The replica continues with the rows that it can read, and lets another one lead.
+    /// A read found a damaged row. The replica continues with the rows that it can read, and lets
+    /// another one lead.
     pub(crate) fn handle_damaged_rows(
         &mut self,
         key: ReplicaKey,
@@ -207,7 +212,8 @@ impl Shards {
         let leads = replica.is_leader();
         if !self.damaged.contains(key) {
             let line = format!(
-                "{key} has damaged rows: {detail}; it is replaced as soon as enough other replicas have its data"
+                "{key} has damaged rows: {detail}; it is replaced as soon as enough other \
+                 replicas have its data"
             );
             turn.notify(Notice::error(line).of_replica(key));
             self.damaged.replicas.insert(key, None);
@@ -218,13 +224,15 @@ impl Shards {
         }
     }
 
-    /// Retires a replica that may have lost votes or entries, or differs from the majority, and reports it.
+    /// Retires a replica that may have lost votes or entries, or differs from the majority, and
+    /// reports it.
     pub(in crate::shards) fn retire_damaged(&mut self, key: ReplicaKey, turn: &mut Turn) {
         self.retire(key, turn);
         self.damaged.replicas.insert(key, None);
     }
 
-    /// Removes a replica permanently: it never votes again. [`Shards::delete_retired_rows`] deletes its rows later.
+    /// Removes a replica permanently: it never votes again. [`Shards::delete_retired_rows`] deletes
+    /// its rows later.
     pub(in crate::shards) fn retire(&mut self, key: ReplicaKey, turn: &mut Turn) {
         let running = || {
             self.replicas
@@ -243,8 +251,8 @@ impl Shards {
         self.dismiss(key, turn);
     }
 
-    /// The control state is current. Replicas that should be here and are not in the log may have been hidden by damage, and may
-    /// have voted: they never run again.
+    /// The control state is current. Replicas that should be here and are not in the log may have
+    /// been hidden by damage, and may have voted: they never run again.
     pub(crate) fn replace_hidden_replicas(&mut self, cx: &Context, turn: &mut Turn) {
         if !std::mem::take(&mut self.may_hide_replicas) {
             return;
@@ -273,7 +281,8 @@ impl Shards {
         self.log.push(LogRecord::HiddenReplicas(false));
     }
 
-    /// Retires the damaged replicas that the control group has replaced, including those that look intact after a restart.
+    /// Retires the damaged replicas that the control group has replaced, including those that look
+    /// intact after a restart.
     pub(in crate::shards) fn retire_replaced(&mut self, cx: &Context, turn: &mut Turn) {
         let running = self.replicas.values().map(|replica| replica.key);
         let running =
@@ -289,7 +298,8 @@ impl Shards {
         }
     }
 
-    /// Deletes rows of retired replicas whose tombstone is on disk and whose group runs without them.
+    /// Deletes rows of retired replicas whose tombstone is on disk and whose group runs without
+    /// them.
     pub(in crate::shards) fn delete_retired_rows(&mut self, cx: &Context, turn: &mut Turn) {
         let synced = self.log.synced_job();
         let is_source = |key: &ReplicaKey| {

@@ -1,7 +1,8 @@
 //! Replaces replicas that differ from the others.
 //!
-//! A group's leader compares hashes of the same log index: digests of all applied entries, and hashes of the stored rows (`scrub`).
-//! A replica that differs from a majority of the voters is replaced. Without a majority, the group refuses writes.
+//! A group's leader compares hashes of the same log index: digests of all applied entries, and
+//! hashes of the stored rows (`scrub`). A replica that differs from a majority of the voters is
+//! replaced. Without a majority, the group refuses writes.
 
 use crate::protocol::message::PeerMessage;
 use crate::shards::Shards;
@@ -103,7 +104,8 @@ impl Shards {
             Comparison::Undecided => {
                 if !std::mem::replace(&mut replica.diverged, true) {
                     let line = format!(
-                        "{group}: its replicas differ at {index} and no majority agrees; its writes are refused"
+                        "{group}: its replicas differ at {index} and no majority agrees; its \
+                         writes are refused"
                     );
                     turn.notify(Notice::error(line).of_group(group));
                 }

@@ -1,11 +1,14 @@
 //! Makes the last replica of a group its only voter, under a new replica id (decision 17).
 //!
-//! 1. The old replica stops. All entries after its applied index are kept: they may have been acknowledged, even if no majority is
-//!    known to have them. Membership changes among them become empty entries, because the new configuration has one voter.
-//! 2. The store applies these entries, and turns the state of the old replica into that of the new one, in one durable write. A crash
-//!    before this write leaves the group as it was, a crash after it leaves the recovered group.
-//! 3. The log records the new replica and the tombstone of the old one, in one write. If the process ends before that, the next start
-//!    finds the new state and the old log, and repeats this step.
+//! 1. The old replica stops. All entries after its applied index are kept: they may have been
+//!    acknowledged, even if no majority is known to have them. Membership changes among them become
+//!    empty entries, because the new configuration has one voter.
+//! 2. The store applies these entries, and turns the state of the old replica into that of the new
+//!    one, in one durable write. A crash before this write leaves the group as it was, a crash
+//!    after it leaves the recovered group.
+//! 3. The log records the new replica and the tombstone of the old one, in one write. If the
+//!    process ends before that, the next start finds the new state and the old log, and repeats
+//!    this step.
 
 use crate::control::Inventory;
 use crate::shards::Shards;
@@ -111,7 +114,8 @@ impl Shards {
         self.begin_recovery(to, from, Some(control), cx, turn);
     }
 
-    /// Begins a recovery if the old replica is here and installs no snapshot. Otherwise, the next call tries again.
+    /// Begins a recovery if the old replica is here and installs no snapshot. Otherwise, the next
+    /// call tries again.
     fn begin_recovery(
         &mut self,
         to: ReplicaKey,

@@ -1,11 +1,13 @@
-//! Scrubs compare the stored rows of a shard's replicas, one shard after the other (decision 13). They find rows that were lost or changed
-//! without a write.
+//! Scrubs compare the stored rows of a shard's replicas, one shard after the other (decision 13).
+//! They find rows that were lost or changed without a write.
 //!
-//! The leader proposes a mark. Each replica opens a view of its rows at the mark's log index, hashes them in small steps on the apply
-//! thread, and sends the hash to the leader. All scrubs of a node together read at most `NodeConfig::scrub_bytes_per_second`. The
-//! leader compares the hashes as in `divergence`. It does not wait for replicas that are cut off or cannot take part.
+//! The leader proposes a mark. Each replica opens a view of its rows at the mark's log index,
+//! hashes them in small steps on the apply thread, and sends the hash to the leader. All scrubs of
+//! a node together read at most `NodeConfig::scrub_bytes_per_second`. The leader compares the
+//! hashes as in `divergence`. It does not wait for replicas that are cut off or cannot take part.
 //!
-//! A node leads one scrub at a time. Nothing is stored: after a restart or an election, the shard is scrubbed later.
+//! A node leads one scrub at a time. Nothing is stored: after a restart or an election, the shard
+//! is scrubbed later.
 
 use super::divergence::{Comparison, compare};
 use crate::protocol::message::PeerMessage;
@@ -27,7 +29,8 @@ const MARK_TIME_MAX: Duration = Duration::from_secs(10);
 /// Other replicas may take this many times as long as the leader, plus `ANSWER_WITHIN`.
 const TIME_FACTOR: u32 = 4;
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// The first scrub of a new leader, and the next one after an incomplete scrub, follow after the interval divided by this.
+/// The first scrub of a new leader, and the next one after an incomplete scrub, follow after the
+/// interval divided by this.
 const SOON: u32 = 8;
 
 /// The views of this node that are read one after the other.
@@ -240,8 +243,8 @@ impl Shards {
         self.answer_scrub(key, index, hash, cx, turn);
     }
 
-    /// Rows of this replica are damaged or missing. It is replaced if a majority of other replicas exists. Otherwise, the right rows are not
-    /// known, and it refuses writes.
+    /// Rows of this replica are damaged or missing. It is replaced if a majority of other replicas
+    /// exists. Otherwise, the right rows are not known, and it refuses writes.
     fn handle_scrub_damage(
         &mut self,
         key: ReplicaKey,
@@ -264,7 +267,8 @@ impl Shards {
             round.worst = Some(ScrubResult::Undecided);
         }
         let line = format!(
-            "{key} is damaged, and there is no majority to replace it from; while it leads, writes are refused: {detail}"
+            "{key} is damaged, and there is no majority to replace it from; while it leads, \
+             writes are refused: {detail}"
         );
         turn.notify(Notice::error(line).of_replica(key));
         self.answer_scrub(key, index, None, cx, turn);

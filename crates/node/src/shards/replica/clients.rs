@@ -72,8 +72,8 @@ struct Proposed {
     waiters: Vec<Option<Waiter>>,
 }
 
-/// Invariant: `proposed` rises in term, and in index within a term. A later term can begin at an earlier index, where another
-/// leader replaced this one's entries.
+/// Invariant: `proposed` rises in term, and in index within a term. A later term can begin at an
+/// earlier index, where another leader replaced this one's entries.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     /// Writes to propose at the end of this turn.
@@ -184,10 +184,12 @@ impl Clients {
         }
     }
 
-    /// Answers the clients of entries that were proposed before `end`, in the order of terms, then indexes, and have no result.
+    /// Answers the clients of entries that were proposed before `end`, in the order of terms, then
+    /// indexes, and have no result.
     ///
-    /// The state machine has applied an entry of `end`'s term, and terms never fall along a log. So entries of earlier terms that
-    /// were not applied never will be. After a snapshot, it is unknown which entries up to its index were applied.
+    /// The state machine has applied an entry of `end`'s term, and terms never fall along a log. So
+    /// entries of earlier terms that were not applied never will be. After a snapshot, it is
+    /// unknown which entries up to its index were applied.
     pub(crate) fn settle_superseded(
         &mut self,
         end: (Term, LogIndex),
@@ -270,7 +272,8 @@ impl Clients {
         }
     }
 
-    /// The replica leaves this node. Its leader, if there is one, gets the requests that were not proposed.
+    /// The replica leaves this node. Its leader, if there is one, gets the requests that were not
+    /// proposed.
     pub(crate) fn dismiss(mut self, group: GroupId, turn: &mut Turn) {
         self.route_pending(group, turn);
         self.confirmed_reads.drain(..).for_each(|(_, read)| read.route(group, turn));

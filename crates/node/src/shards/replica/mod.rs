@@ -1,4 +1,5 @@
-//! One member of a Raft group: the Raft state, the clients that wait for it, and the position of its state machine.
+//! One member of a Raft group: the Raft state, the clients that wait for it, and the position of
+//! its state machine.
 
 pub(crate) mod clients;
 pub(crate) mod table;
@@ -29,7 +30,8 @@ use flotilla_types::{Instant, LogIndex, NodeId, PlantedFault, ReplicaId, Replica
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// A replica that has sent nothing for this long does not answer its leader: more than two election timeouts.
+/// A replica that has sent nothing for this long does not answer its leader: more than two election
+/// timeouts.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
 
 /// The last message that a leader got from another replica.
@@ -90,7 +92,8 @@ impl Load {
 
 /// One member of a Raft group. Invariants:
 /// - While `install` is set, no `Ready` is taken from the Raft group.
-/// - `synced_wait` is the number of the last log job with records of this replica. It is 0 if all of them are on disk.
+/// - `synced_wait` is the number of the last log job with records of this replica. It is 0 if all
+///   of them are on disk.
 pub(crate) struct Replica {
     pub(crate) key: ReplicaKey,
     pub(crate) group: Group,
@@ -131,7 +134,8 @@ pub(crate) struct Replica {
     pub(crate) asked_if_removed: Option<Instant>,
     /// When this replica should campaign, because its leader's process has ended.
     pub(crate) campaign_at: Option<Instant>,
-    /// Skipped by a new leader, so that its heartbeats go out with those of the other groups led here.
+    /// Skipped by a new leader, so that its heartbeats go out with those of the other groups led
+    /// here.
     pub(crate) ticks_to_skip: usize,
     pub(crate) freshness: Freshness,
     /// The last messages of the other replicas to this leader.
@@ -153,7 +157,8 @@ pub(crate) struct Replica {
     // Damage.
     /// It differs from other replicas, and they may be right: it serves nothing.
     pub(crate) diverged: bool,
-    /// Some rows are damaged, and no other replica has them. The others can be read, but a write could stop the replica.
+    /// Some rows are damaged, and no other replica has them. The others can be read, but a write
+    /// could stop the replica.
     pub(crate) is_read_only: bool,
 }
 
@@ -326,8 +331,9 @@ impl Replica {
         }
     }
 
-    /// The index up to which all other replicas that answer this leader have its log. `None` if it has not heard any.
-    /// Replicas that need a snapshot do not count. On followers, the end of the log: only a leader sends entries.
+    /// The index up to which all other replicas that answer this leader have its log. `None` if it
+    /// has not heard any. Replicas that need a snapshot do not count. On followers, the end of the
+    /// log: only a leader sends entries.
     pub(crate) fn matched_by_others(&self, now: Instant) -> Option<LogIndex> {
         if !self.is_leader() {
             return Some(self.group.last_index());
@@ -343,7 +349,8 @@ impl Replica {
             .min()
     }
 
-    /// The index up to which all other members have this leader's log, also members that are down. On followers, the end of the log.
+    /// The index up to which all other members have this leader's log, also members that are down.
+    /// On followers, the end of the log.
     pub(crate) fn matched_by_all(&self) -> LogIndex {
         let others =
             self.group.membership().members().into_keys().filter(|id| *id != self.key.replica);
@@ -367,8 +374,8 @@ impl Replica {
             .map(|heard| heard.at)
     }
 
-    /// The term, if this replica is a voter and so confirms the leader of that term. A learner does not: it may have replaced a
-    /// voter that took part in a later election.
+    /// The term, if this replica is a voter and so confirms the leader of that term. A learner does
+    /// not: it may have replaced a voter that took part in a later election.
     pub(crate) fn voter_term(&self) -> Option<Term> {
         let is_voter = self.group.membership().role_of(self.key.replica) == Some(Role::Voter);
         is_voter.then(|| self.group.term())
@@ -378,7 +385,8 @@ impl Replica {
         self.group.role() == RaftRole::Leader
     }
 
-    /// Whether a configuration change is in progress. A new leader does not know yet whether earlier ones were committed.
+    /// Whether a configuration change is in progress. A new leader does not know yet whether
+    /// earlier ones were committed.
     pub(crate) fn change_pending(&self) -> bool {
         self.change_at.is_some() || self.group.has_pending_change()
     }

@@ -4,7 +4,8 @@ use super::Replica;
 use flotilla_types::GroupId;
 use std::ops::Index;
 
-/// A write looks up its replica dozens of times. Group ids are small and dense, so they are the positions.
+/// A write looks up its replica dozens of times. Group ids are small and dense, so they are the
+/// positions.
 #[derive(Default)]
 pub(crate) struct Replicas {
     slots: Vec<Option<(GroupId, Box<Replica>)>>,

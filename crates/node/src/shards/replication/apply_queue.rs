@@ -1,7 +1,8 @@
 //! Committed entries that wait for the apply thread.
 //!
-//! If a client or a configuration change waits for an entry, the entry is sent in the turn that committed it. The other entries of
-//! followers wait until the next tick: so many small runs become one batch of the store, with one state row per group.
+//! If a client or a configuration change waits for an entry, the entry is sent in the turn that
+//! committed it. The other entries of followers wait until the next tick: so many small runs become
+//! one batch of the store, with one state row per group.
 
 use crate::state_machine::GroupApply;
 use flotilla_types::ReplicaKey;

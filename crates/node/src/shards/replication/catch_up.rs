@@ -156,8 +156,8 @@ impl Shards {
                 replica.admit_waiting(&mut self.scans, cx, turn);
                 self.dirty.insert(*group);
             } else if replica.is_slowed() {
-                let line = "writes are slowed until a new replica has caught up: \
-                            `flotilla cluster rebalance limit` sets the speed of its snapshot";
+                let line = "writes are slowed until a new replica has caught up: `flotilla \
+                            cluster rebalance limit` sets the speed of its snapshot";
                 turn.notify(Notice::warning(line).of_group(*group));
             }
         }

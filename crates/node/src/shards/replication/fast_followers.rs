@@ -1,5 +1,6 @@
-//! A busy node sends new entries only to the followers that a quorum needs (decision 23). The others get them in one batch with
-//! the next heartbeat, or as soon as a commit is late. Raft sees nothing but a delayed message.
+//! A busy node sends new entries only to the followers that a quorum needs (decision 23). The
+//! others get them in one batch with the next heartbeat, or as soon as a commit is late. Raft sees
+//! nothing but a delayed message.
 
 use crate::shards::Shards;
 use crate::turn::Context;
@@ -7,7 +8,8 @@ use flotilla_types::NodeId;
 
 #[derive(Debug, Default)]
 pub(crate) struct FastFollowers {
-    /// In the order of their first acknowledgement since all followers were last brought up to date.
+    /// In the order of their first acknowledgement since all followers were last brought up to
+    /// date.
     nodes: Vec<NodeId>,
     /// Proposed since the last tick.
     writes: usize,
@@ -45,7 +47,8 @@ impl Shards {
         }
     }
 
-    /// Brings all followers up to date. They all get the next entries too, and their answers show which ones are fast.
+    /// Brings all followers up to date. They all get the next entries too, and their answers show
+    /// which ones are fast.
     pub(in crate::shards) fn send_deferred(&mut self) {
         if self.fast_followers.nodes.is_empty() {
             return;

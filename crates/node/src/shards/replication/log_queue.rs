@@ -121,7 +121,8 @@ impl LogQueue {
         replica.synced_wait <= self.synced
     }
 
-    /// Holds something back until this turn's job is on disk, or the last one with records of the replica.
+    /// Holds something back until this turn's job is on disk, or the last one with records of the
+    /// replica.
     pub(crate) fn hold(&mut self, replica: &mut Replica, with_records: bool, held: Held) {
         if with_records {
             replica.synced_wait = self.next_job();

@@ -1,7 +1,9 @@
-//! Passes what Raft has ready to the log, to other nodes and to the apply thread, and their results back to Raft.
+//! Passes what Raft has ready to the log, to other nodes and to the apply thread, and their results
+//! back to Raft.
 //!
-//! All groups' records of one turn go into one log job. Messages that acknowledge or vote wait until it is synced. A `Ready` with
-//! nothing to write is sent at once, unless an earlier one of its group is still being written.
+//! All groups' records of one turn go into one log job. Messages that acknowledge or vote wait
+//! until it is synced. A `Ready` with nothing to write is sent at once, unless an earlier one of
+//! its group is still being written.
 
 use super::log_queue::{ENTRY_OVERHEAD, Held};
 use crate::protocol::message::PeerMessage;
@@ -73,7 +75,8 @@ impl Shards {
         self.persist_ready(group, ready, cx, turn);
     }
 
-    /// Writes the records of a `Ready`, and holds its acknowledgements and votes back until they are on disk.
+    /// Writes the records of a `Ready`, and holds its acknowledgements and votes back until they
+    /// are on disk.
     fn persist_ready(&mut self, group: GroupId, ready: Ready, cx: &Context, turn: &mut Turn) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let (key, number) = (replica.key, ready.number);
@@ -204,7 +207,8 @@ impl Shards {
         {
             self.fast_followers.note_needed_ack(from);
         }
-        // It refuses the candidate, which lacks some of its entries. Without a third voter, no other can win.
+        // It refuses the candidate, which lacks some of its entries. Without a third voter, no
+        // other can win.
         if let Some(end) = candidate_end
             && replica.group.leader().is_none()
             && end < replica.group.end()
@@ -235,8 +239,9 @@ impl Shards {
         }
     }
 
-    /// Purges entries from memory and log that the store has synced. The log keeps entries that other replicas lack: without a limit
-    /// while all groups together are small, and fewer the larger they are. A replica that lacks purged entries gets a snapshot.
+    /// Purges entries from memory and log that the store has synced. The log keeps entries that
+    /// other replicas lack: without a limit while all groups together are small, and fewer the
+    /// larger they are. A replica that lacks purged entries gets a snapshot.
     pub(in crate::shards) fn handle_persisted(
         &mut self,
         indexes: &BTreeMap<ReplicaKey, LogIndex>,

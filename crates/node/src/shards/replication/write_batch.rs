@@ -1,6 +1,8 @@
-//! On a busy node, new writes wait for the previous batch, so that more of them share a sync and a message (decision 24).
+//! On a busy node, new writes wait for the previous batch, so that more of them share a sync and a
+//! message (decision 24).
 //!
-//! They wait until that batch is applied, the log must sync another leader's entries anyway, or the next tick comes.
+//! They wait until that batch is applied, the log must sync another leader's entries anyway, or the
+//! next tick comes.
 
 use crate::shards::Shards;
 use crate::turn::Context;

@@ -1,4 +1,5 @@
-//! Positions of scans for Redis clients, whose cursors are numbers. The shard's leader keeps them, so a scan can continue on any node.
+//! Positions of scans for Redis clients, whose cursors are numbers. The shard's leader keeps them,
+//! so a scan can continue on any node.
 
 use crate::protocol::transaction::CURSOR_BITS;
 use flotilla_types::{GroupId, Key, Slots};
@@ -14,7 +15,8 @@ pub(crate) struct Cursors {
 }
 
 impl Cursors {
-    /// `number` begins at random, so cursors of other leaders do not match. Returns a cursor other than 0.
+    /// `number` begins at random, so cursors of other leaders do not match. Returns a cursor other
+    /// than 0.
     pub(crate) fn save(&mut self, group: GroupId, position: (Slots, Key), number: u64) -> u64 {
         let cursor = 1 + number % ((1 << CURSOR_BITS) - 1);
         self.positions.insert((group, cursor), position);

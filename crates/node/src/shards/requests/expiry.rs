@@ -1,7 +1,9 @@
-//! Deletes expired keys. The leader of a shard deletes them through the log, in batches. These entries also move the shard's clock
-//! past the deadlines, so that keys expire in shards without writes.
+//! Deletes expired keys. The leader of a shard deletes them through the log, in batches. These
+//! entries also move the shard's clock past the deadlines, so that keys expire in shards without
+//! writes.
 //!
-//! The apply thread finds the keys. The leader asks it at the next deadline that it knows, and after its election.
+//! The apply thread finds the keys. The leader asks it at the next deadline that it knows, and
+//! after its election.
 
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
@@ -10,7 +12,8 @@ use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
 use flotilla_types::{Change, GroupId, Key, LogIndex, Mutation, ReplicaKey, Timestamp};
 
-/// A read-only shard deletes no keys. It only advances its clock, in steps, so that they still expire.
+/// A read-only shard deletes no keys. It only advances its clock, in steps, so that they still
+/// expire.
 const CLOCK_STEP_MS: u64 = 1_000;
 /// A shard that is ahead and has deadlines stores its clock this often, because the next leader
 /// continues from there.

@@ -1,12 +1,14 @@
 //! How old the data of a stale read can be (`Flotilla-Lag-Ms`).
 //!
-//! With their heartbeats, leaders send the commit indexes of their groups, in one message per node ([`LeaderCommits`]). Raft's own
-//! heartbeats do not suffice: their commit index never exceeds the follower's log. A replica that has applied such an index has all
-//! data that was committed when the leader read the index.
+//! With their heartbeats, leaders send the commit indexes of their groups, in one message per node
+//! ([`LeaderCommits`]). Raft's own heartbeats do not suffice: their commit index never exceeds the
+//! follower's log. A replica that has applied such an index has all data that was committed when
+//! the leader read the index.
 //!
-//! The follower must know that time on its own clock, and messages can be late, because processes can pause for minutes. So
-//! followers answer with their clock, and the leader adds a lower bound of that clock to its next message. The answers also show a
-//! leader until when its followers knew no later leader.
+//! The follower must know that time on its own clock, and messages can be late, because processes
+//! can pause for minutes. So followers answer with their clock, and the leader adds a lower bound
+//! of that clock to its next message. The answers also show a leader until when its followers knew
+//! no later leader.
 
 use crate::protocol::message::{LeaderCommit, LeaderCommits, PeerMessage};
 use crate::shards::Shards;
@@ -40,8 +42,8 @@ impl Freshness {
     }
 }
 
-/// An upper bound of the age of a replica's data. A replica that has heard no leader since the process started cannot know it: its
-/// data may be from 1970.
+/// An upper bound of the age of a replica's data. A replica that has heard no leader since the
+/// process started cannot know it: its data may be from 1970.
 pub(crate) fn lag_ms(replica: &Replica, key: &Key, cx: &Context) -> u64 {
     // A prepared transaction may be acknowledged already.
     let holder = replica.locks.holder(key).filter(|holder| holder.is_prepared);
@@ -110,7 +112,8 @@ impl Shards {
             for (follower, node) in
                 replica.group.membership().members().into_iter().filter(|(_, node)| *node != cx.me)
             {
-                // Even an empty message is sent. With five voters, nothing is confirmed until another follower has answered one.
+                // Even an empty message is sent. With five voters, nothing is confirmed until
+                // another follower has answered one.
                 let groups = commits.entry(node).or_default();
                 let Some(confirmed) = confirmed_at(replica, cx.now.instant, Some(follower)) else {
                     continue;

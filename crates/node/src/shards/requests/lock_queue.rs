@@ -1,6 +1,8 @@
-//! Every write and confirmed read passes the lock table here. If a transaction has one of its keys, it waits in the leader's memory.
+//! Every write and confirmed read passes the lock table here. If a transaction has one of its keys,
+//! it waits in the leader's memory.
 //!
-//! Only prepares take locks. They never overtake an earlier request for the same key, so nothing starves.
+//! Only prepares take locks. They never overtake an earlier request for the same key, so nothing
+//! starves.
 
 use super::locks::Holder;
 use super::scan::ScanParts;
@@ -123,7 +125,8 @@ impl Obstacle<'_> {
             }
             Obstacle::Holder(Holder { stuck_on: Some(group), .. }) => {
                 format!(
-                    "a key is locked by a transaction that waits for {group}, which has no leader: see `flotilla cluster status`"
+                    "a key is locked by a transaction that waits for {group}, which has no \
+                     leader: see `flotilla cluster status`"
                 )
             }
             Obstacle::Holder(Holder { participants, .. }) => {
@@ -280,7 +283,8 @@ impl Replica {
                 .locks
                 .holder_in_slots(slots)
                 .filter(|_| !cx.config.has_fault(PlantedFault::ReleaseIgnoresLocks)),
-            // A get is confirmed and up to date, so it can go before any transaction that is not prepared here.
+            // A get is confirmed and up to date, so it can go before any transaction that is not
+            // prepared here.
             Waiting::Request(_, Request::Get { key }) => self.locks.holder(key).filter(|holder| {
                 holder.is_prepared && !cx.config.has_fault(PlantedFault::ReadIgnoresLock)
             }),

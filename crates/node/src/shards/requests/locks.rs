@@ -1,4 +1,5 @@
-//! The lock table of a replica: the keys of prepared transactions, and of those that its leader is about to prepare.
+//! The lock table of a replica: the keys of prepared transactions, and of those that its leader is
+//! about to prepare.
 //!
 //! The rows of the state machine define the locks. This is a copy for the node's loop.
 
@@ -118,7 +119,8 @@ impl Locks {
         }
     }
 
-    /// The state machine has changed a transaction. Before that, the replica was last current at `current_at`.
+    /// The state machine has changed a transaction. Before that, the replica was last current at
+    /// `current_at`.
     pub(crate) fn update(
         &mut self,
         id: TransactionId,
@@ -185,7 +187,8 @@ impl Locks {
 }
 
 impl Shards {
-    /// Has the open transactions of the shards led here finished: by their coordinator, or else by this node.
+    /// Has the open transactions of the shards led here finished: by their coordinator, or else by
+    /// this node.
     pub(in crate::shards) fn watch_transactions(&mut self, cx: &Context, turn: &mut Turn) {
         let old = self
             .replicas

@@ -59,7 +59,8 @@ impl Shards {
         })
     }
 
-    /// Why a put of the key would be refused now, if this node leads its shard and has no space on its disk.
+    /// Why a put of the key would be refused now, if this node leads its shard and has no space on
+    /// its disk.
     pub(crate) fn refusal_of_put(&self, key: &Key, cx: &Context) -> Option<Failure> {
         let leads = self.replicas.get(&cx.group_of(key)).is_some_and(|replica| replica.is_leader());
         (leads && self.has_full_disk())
@@ -141,8 +142,8 @@ impl Shards {
                 if (is_confirmed || cx.config.has_fault(PlantedFault::ReadFromFormerLeader))
                     && replica.may_serve_reads(cx)
                 {
-                    // The forwarding node's voter was in our term after the request began. Together we are a quorum, so no
-                    // leadership check is needed.
+                    // The forwarding node's voter was in our term after the request began. Together
+                    // we are a quorum, so no leadership check is needed.
                     return replica.read_at(
                         replica.group.commit(),
                         read,
@@ -191,7 +192,8 @@ impl Shards {
         })
     }
 
-    /// Why a write cannot be accepted now. Large writes are refused earlier, so that they leave space for small ones.
+    /// Why a write cannot be accepted now. Large writes are refused earlier, so that they leave
+    /// space for small ones.
     fn refusal_of_write(
         &self,
         group: GroupId,
@@ -207,7 +209,8 @@ impl Shards {
         let aborts = request.migration_step().is_some_and(MigrationStep::aborts);
         let releases_locks = matches!(request, Request::Step(_, step) if matches!(**step, Step::Resolve(..) | Step::Forget(_) | Step::Fence(_)));
         if !(replica.accepts_writes() || aborts || (releases_locks && !replica.diverged)) {
-            let detail = "the shard's replicas differ or are damaged and no majority agrees, so writes are refused: see `flotilla cluster status`";
+            let detail = "the shard's replicas differ or are damaged and no majority agrees, so \
+                          writes are refused: see `flotilla cluster status`";
             return Some((FailureReason::Damaged, detail));
         }
         // Steps that end transactions release locks and memory.
@@ -215,13 +218,15 @@ impl Shards {
             return None;
         }
         if request.needs_time() && cx.time() == Timestamp(0) {
-            let detail = "this node has just started and does not know the time of a majority yet: try again shortly";
+            let detail = "this node has just started and does not know the time of a majority \
+                          yet: try again shortly";
             return Some((FailureReason::NoQuorum, detail));
         }
         if self.is_store_stuck(cx) {
             return Some((
                 FailureReason::Damaged,
-                "the store of the shard's leader is damaged and accepts no writes: see `flotilla cluster status`",
+                "the store of the shard's leader is damaged and accepts no writes: see `flotilla \
+                 cluster status`",
             ));
         }
         if self.log_is_full || (self.disk_is_low && request.needs_room()) {

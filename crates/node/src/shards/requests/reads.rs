@@ -1,7 +1,9 @@
-//! Linearizable reads. The leader of a shard may have been replaced without notice, so it first confirms with a quorum that it
-//! still leads. One round of messages does this for all groups of this node with waiting reads. There are no leases.
+//! Linearizable reads. The leader of a shard may have been replaced without notice, so it first
+//! confirms with a quorum that it still leads. One round of messages does this for all groups of
+//! this node with waiting reads. There are no leases.
 //!
-//! A round covers only reads that arrived before it began. `flotilla_consensus::LeadershipChecks` counts the answers.
+//! A round covers only reads that arrived before it began. `flotilla_consensus::LeadershipChecks`
+//! counts the answers.
 
 use super::scan::ScanParts;
 use crate::protocol::message::PeerMessage;

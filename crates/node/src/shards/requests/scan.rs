@@ -1,7 +1,9 @@
-//! Serves this node's part of a scan: the shards that another node, or this one, expects it to lead.
+//! Serves this node's part of a scan: the shards that another node, or this one, expects it to
+//! lead.
 //!
-//! Each shard waits for a leadership check, for the apply thread and for locks, and gets a view of that moment. Then all shards are
-//! read at once. The asking node gets the shards that this node cannot serve back, and asks for them elsewhere.
+//! Each shard waits for a leadership check, for the apply thread and for locks, and gets a view of
+//! that moment. Then all shards are read at once. The asking node gets the shards that this node
+//! cannot serve back, and asks for them elsewhere.
 
 use super::reads::Reads;
 use crate::protocol::scan::{PageFill, ScanChunk, ScanPart, ScanRequest};

@@ -1,4 +1,5 @@
-//! Writes: from the clients of a shard to an entry of its Raft log, and from the applied entry back to them.
+//! Writes: from the clients of a shard to an entry of its Raft log, and from the applied entry back
+//! to them.
 
 use crate::shards::Shards;
 use crate::shards::replication::log_queue::ENTRY_OVERHEAD;
@@ -15,7 +16,8 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        // Shards without a quorum must not fill the memory, nor stop the others. So each has a share.
+        // Shards without a quorum must not fill the memory, nor stop the others. So each has a
+        // share.
         let share = cx.config.unapplied_bytes_max / self.replicas.len().max(1);
         let is_crowded = self.proposed_bytes > cx.config.unapplied_bytes_max;
         let Some(replica) =
@@ -66,7 +68,8 @@ impl Shards {
         }
     }
 
-    /// Passes committed entries to the apply thread, each membership change with the configuration that results.
+    /// Passes committed entries to the apply thread, each membership change with the configuration
+    /// that results.
     pub(in crate::shards) fn queue_apply(
         &mut self,
         group: GroupId,

@@ -1,10 +1,12 @@
 //! Receives and installs snapshots.
 //!
-//! The rows go into a new generation that no read uses yet. The log records `Installing`, the store switches generations, and the
-//! log records `Installed`. Each step is durable before the next one starts. Only then does the replica acknowledge the snapshot.
+//! The rows go into a new generation that no read uses yet. The log records `Installing`, the store
+//! switches generations, and the log records `Installed`. Each step is durable before the next one
+//! starts. Only then does the replica acknowledge the snapshot.
 //!
-//! Clients come first: while the node serves them, it asks for the next chunk only after a rest of twice the time that the last
-//! one took to be stored. So moves get at most a third of the store's time.
+//! Clients come first: while the node serves them, it asks for the next chunk only after a rest of
+//! twice the time that the last one took to be stored. So moves get at most a third of the store's
+//! time.
 
 use crate::protocol::message::PeerMessage;
 use crate::shards::Shards;
@@ -20,7 +22,8 @@ use flotilla_types::{GroupId, Instant, LogIndex, NodeId, ReplicaKey};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// While the node serves clients, it rests after each chunk for this many times the time that the chunk took.
+/// While the node serves clients, it rests after each chunk for this many times the time that the
+/// chunk took.
 const RESTS_PER_CHUNK: u32 = 2;
 const REST_MAX: Duration = Duration::from_secs(1);
 
@@ -43,7 +46,8 @@ pub(crate) struct Install {
     /// The state of the snapshot.
     pub(crate) state: ReplicaState,
     pub(crate) record: InstallRecord,
-    /// The `Ready` that contained the snapshot. Its entries and messages wait until the snapshot is installed.
+    /// The `Ready` that contained the snapshot. Its entries and messages wait until the snapshot is
+    /// installed.
     pub(crate) ready: Ready,
 }
 
@@ -82,7 +86,8 @@ impl Shards {
         if replica.install.is_some() {
             return turn.send(from, refusal);
         }
-        // The rest of the disk is for the log and for deletes. A replica that lags may need a snapshot to learn of them.
+        // The rest of the disk is for the log and for deletes. A replica that lags may need a
+        // snapshot to learn of them.
         let (first, lacks_space) = (
             number == 0,
             group != GroupId::CONTROL
@@ -233,7 +238,8 @@ impl Shards {
         }
     }
 
-    /// The store has switched to the snapshot's generation. The log must record that before the snapshot is acknowledged.
+    /// The store has switched to the snapshot's generation. The log must record that before the
+    /// snapshot is acknowledged.
     pub(in crate::shards) fn handle_snapshot_installed(
         &mut self,
         key: ReplicaKey,

@@ -1,8 +1,9 @@
 //! Sends snapshots to followers that lack purged entries.
 //!
-//! The sender opens a view of its rows, offers Raft the view's index, and sends the rows in chunks. It reads the next chunk while
-//! the receiver stores the last one, so a transfer takes two chunks of memory. Raft's own snapshot message travels with the last
-//! chunk: the receiver's Raft must not get it before all rows are there. Each transfer is reported to Raft exactly once.
+//! The sender opens a view of its rows, offers Raft the view's index, and sends the rows in chunks.
+//! It reads the next chunk while the receiver stores the last one, so a transfer takes two chunks
+//! of memory. Raft's own snapshot message travels with the last chunk: the receiver's Raft must not
+//! get it before all rows are there. Each transfer is reported to Raft exactly once.
 
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Sending;
@@ -23,7 +24,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(5);
 /// A full or stuck receiver refuses each try, and tries use up the rate limit.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// The rows of an incomplete snapshot are deleted if no chunk arrives for this long. Throttled senders are faster.
+/// The rows of an incomplete snapshot are deleted if no chunk arrives for this long. Throttled
+/// senders are faster.
 const INCOMING_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node serves clients if it did something for one within this time.
 const SERVING_FOR: Duration = Duration::from_millis(200);
@@ -33,7 +35,8 @@ const SERVING_FOR: Duration = Duration::from_millis(200);
 pub(crate) struct Transfers {
     outgoing: BTreeMap<u64, Outgoing>,
     rate_limit: RateLimit,
-    /// Until when a replica gets no snapshot, because the last one failed. Raft asks again with each heartbeat.
+    /// Until when a replica gets no snapshot, because the last one failed. Raft asks again with
+    /// each heartbeat.
     paused: BTreeMap<(GroupId, ReplicaId), Instant>,
     /// The snapshots that arrived recently. Their receivers do not answer while they install them.
     delivered: Vec<(GroupId, ReplicaId, LogIndex, Instant)>,
@@ -124,7 +127,8 @@ impl Transfers {
         }
     }
 
-    /// The oldest index of a group's snapshots in flight. The receiver needs all later entries of the log.
+    /// The oldest index of a group's snapshots in flight. The receiver needs all later entries of
+    /// the log.
     pub(crate) fn oldest_index(&self, group: GroupId) -> Option<LogIndex> {
         let sent =
             self.outgoing.values().filter_map(|o| Some((o.source.group, o.position.as_ref()?.0)));
@@ -292,7 +296,8 @@ impl Shards {
         }
     }
 
-    /// Sends the acknowledgements whose rest is over. Waiting for a tick would limit a transfer to one chunk per tick.
+    /// Sends the acknowledgements whose rest is over. Waiting for a tick would limit a transfer to
+    /// one chunk per tick.
     pub(crate) fn resume_transfers(&mut self, cx: &Context, turn: &mut Turn) {
         let rested: Vec<_> = self
             .transfers

@@ -17,7 +17,8 @@ use flotilla_types::{Entry, EntryKind, Mutation, Timestamp};
 const RECOVERED: ReplicaKey = ReplicaKey { replica: ReplicaId(9), ..SHARD };
 
 impl TestShards {
-    /// Ends a turn. Returns the replicas whose rows it deletes and creates, and the number of its log job.
+    /// Ends a turn. Returns the replicas whose rows it deletes and creates, and the number of its
+    /// log job.
     fn store_jobs(&mut self) -> (Vec<ReplicaKey>, Vec<ReplicaKey>, Option<u64>) {
         let effects = self.flush();
         let (mut deleted, mut created) = (Vec::new(), Vec::new());
@@ -47,7 +48,8 @@ impl TestShards {
         control
     }
 
-    /// Recovers the shard on this node, from a replica here or empty. Returns whether the store gets the job.
+    /// Recovers the shard on this node, from a replica here or empty. Returns whether the store
+    /// gets the job.
     fn recover(&mut self, from: Option<ReplicaId>) -> bool {
         let mut control = self.cx.control.clone();
         let record = control.groups.get_mut(&SHARD.group).expect("genesis creates it");
@@ -360,7 +362,8 @@ fn rows_of_recovered_replica_are_not_deleted_with_its_source() {
     );
 }
 
-/// A scrub of an only replica finds that the store has fewer keys than were written. The missing keys are not known.
+/// A scrub of an only replica finds that the store has fewer keys than were written. The missing
+/// keys are not known.
 #[test]
 fn only_replica_that_lost_rows_does_not_report_keys_as_absent() {
     let only = Member { replica: SHARD.replica, node: NodeId(1) };

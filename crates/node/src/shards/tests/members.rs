@@ -100,7 +100,8 @@ fn replica_with_damaged_rows_hands_over() {
     assert!(test.shard().group.is_transferring());
 }
 
-/// An earlier leader may have removed a replica that an older control state has, and its node may be deleting it.
+/// An earlier leader may have removed a replica that an older control state has, and its node may
+/// be deleting it.
 #[test]
 fn members_change_only_by_control_state_confirmed_since_election() {
     let changes = |confirmed| {

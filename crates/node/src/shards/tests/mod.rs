@@ -165,7 +165,8 @@ impl TestShards {
         std::mem::take(&mut self.turn.effects)
     }
 
-    /// Runs turns until the log is synced. Returns the number of entries in each append to each node.
+    /// Runs turns until the log is synced. Returns the number of entries in each append to each
+    /// node.
     fn turn(&mut self) -> BTreeMap<NodeId, Vec<usize>> {
         let mut sent: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
         loop {

@@ -18,7 +18,8 @@ fn unsent_append_is_sent_again() {
 
 #[test]
 fn log_keeps_entries_for_slow_followers_within_its_limit() {
-    // The first index after the purge of entries up to 7, by the entries that each follower has accepted.
+    // The first index after the purge of entries up to 7, by the entries that each follower has
+    // accepted.
     let purged_of = |shards: u32, keep_bytes: usize, accepted_up_to: &[(u64, u64)], later: u64| {
         let mut test = TestShards::leading(shards, keep_bytes);
         (0..4).for_each(|_| drop(test.propose(1000)));
@@ -173,7 +174,8 @@ fn incomplete_snapshot_is_deleted_after_its_sender_stopped() {
     assert!(is_deleted(61));
 }
 
-/// A later leader was elected without this one. The voter's pre-vote request for the next election does not confirm this leader.
+/// A later leader was elected without this one. The voter's pre-vote request for the next election
+/// does not confirm this leader.
 #[test]
 fn voter_of_later_term_does_not_confirm_leader() {
     let mut test = TestShards::leading(1, 1 << 20);

@@ -1,7 +1,9 @@
-//! Answers watch requests from the histories, and keeps those that wait. Fast and slow clients take the same path.
+//! Answers watch requests from the histories, and keeps those that wait. Fast and slow clients take
+//! the same path.
 //!
-//! While a request waits, this node leads all its shards, and none of their changes has matched. So when it wakes, its positions can
-//! move to the ends of the histories. It must wake before either stops being true.
+//! While a request waits, this node leads all its shards, and none of their changes has matched. So
+//! when it wakes, its positions can move to the ends of the histories. It must wake before either
+//! stops being true.
 
 pub(crate) mod history;
 
@@ -20,13 +22,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 const REQUESTS_MAX: usize = 200_000;
-/// The work of one turn. The rest waits for the next one, so that other clients are served in between.
+/// The work of one turn. The rest waits for the next one, so that other clients are served in
+/// between.
 const TURN_ANSWERS_MAX: u32 = 25;
 const TURN_BYTES_MAX: usize = 1 << 20;
 const TURN_CHANGES_MAX: usize = 10_000;
 /// A request itself costs as much as looking at this many changes.
 const REQUEST_CHANGES: usize = 40;
-/// Each answer costs some node a write to a socket. At this pace, thousands of them do not queue up before other requests.
+/// Each answer costs some node a write to a socket. At this pace, thousands of them do not queue up
+/// before other requests.
 const ANSWER_INTERVAL: Duration = Duration::from_micros(60);
 /// Memory of a run besides its bytes.
 const RUN_OVERHEAD: usize = 128;

@@ -1,4 +1,5 @@
-//! Records the changes of keys for watches. They are copied into runs, so that they cost few allocations and keep no entry alive.
+//! Records the changes of keys for watches. They are copied into runs, so that they cost few
+//! allocations and keep no entry alive.
 
 use super::evaluate::Stored;
 use super::write::Write;

@@ -20,7 +20,8 @@ pub(crate) enum Effect {
     Set(Option<Stored>),
 }
 
-/// A write gets `version`. The value of `before` must be loaded if the mutation [rewrites](Mutation::rewrites_value) it.
+/// A write gets `version`. The value of `before` must be loaded if the mutation
+/// [rewrites](Mutation::rewrites_value) it.
 pub(crate) fn evaluate(
     mutation: &Mutation,
     before: Option<&Stored>,

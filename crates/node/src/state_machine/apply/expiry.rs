@@ -1,11 +1,13 @@
 //! Finds expired keys with an index of all deadlines.
 //!
-//! A key expires when the clock of its shard reaches the deadline. This clock is replicated and only log entries advance
-//! it, so all replicas agree and a new leader cannot bring a key back. From then on the key counts as missing, but its rows
-//! stay until the leader deletes them through the log.
+//! A key expires when the clock of its shard reaches the deadline. This clock is replicated and
+//! only log entries advance it, so all replicas agree and a new leader cannot bring a key back.
+//! From then on the key counts as missing, but its rows stay until the leader deletes them through
+//! the log.
 //!
-//! [`Applier::find_expired`] continues where the last call stopped. Otherwise it would scan the tombstones of deleted index
-//! rows again. This position is not stored: after a restart, the search starts at the beginning.
+//! [`Applier::find_expired`] continues where the last call stopped. Otherwise it would scan the
+//! tombstones of deleted index rows again. This position is not stored: after a restart, the search
+//! starts at the beginning.
 
 use super::entry_applier::EntryApplier;
 use super::{Applier, ApplyError, LoadedReplica};
@@ -25,7 +27,8 @@ const DEADLINE_BYTES: usize = 8;
 /// A position in the index.
 pub(crate) type Place = (Timestamp, Key);
 
-/// The progress of the search. Invariant: `found` contains all deadlines before `from`, unless they were passed over.
+/// The progress of the search. Invariant: `found` contains all deadlines before `from`, unless they
+/// were passed over.
 #[derive(Debug, Default)]
 pub(crate) struct ExpirySweep {
     from: Option<Place>,
@@ -109,7 +112,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
 }
 
 impl<S: StateStore> Applier<S> {
-    /// Stops finding the keys that the shard's clock has passed, for a shard that cannot delete them. A restart finds them again.
+    /// Stops finding the keys that the shard's clock has passed, for a shard that cannot delete
+    /// them. A restart finds them again.
     pub fn pass_over_expired(&mut self, replica: ReplicaKey) {
         if let Some(live) = self.replicas.get_mut(&replica) {
             let (sweep, clock) = (&mut live.expiry, live.state.clock);
@@ -121,8 +125,8 @@ impl<S: StateStore> Applier<S> {
         }
     }
 
-    /// Finds keys that have expired at this clock or at the shard's clock, earliest deadline first. Keys that are not deleted
-    /// yet are found again. The inner error describes a damaged row.
+    /// Finds keys that have expired at this clock or at the shard's clock, earliest deadline first.
+    /// Keys that are not deleted yet are found again. The inner error describes a damaged row.
     pub fn find_expired(
         &mut self,
         replica: ReplicaKey,
@@ -161,7 +165,8 @@ impl<S: StateStore> Applier<S> {
 }
 
 impl LoadedReplica {
-    /// Searches for more keys if all found ones are deleted or locked. Returns the earliest deadline after them.
+    /// Searches for more keys if all found ones are deleted or locked. Returns the earliest
+    /// deadline after them.
     fn go_through_index<S: StateStore>(
         &mut self,
         store: &S,

@@ -1,4 +1,5 @@
-//! Adds numbers as Redis does on x86-64: with 80 bits. It calculates in software, so replicas on any processor agree.
+//! Adds numbers as Redis does on x86-64: with 80 bits. It calculates in software, so replicas on
+//! any processor agree.
 
 use flotilla_types::WriteRefusal;
 use rustc_apfloat::ieee::X87DoubleExtended;
@@ -26,7 +27,8 @@ pub(crate) fn is_long(text: &[u8]) -> bool {
             .is_some_and(|at| text.len() - at > 4)
 }
 
-/// The syntax of `strtold`. The library gets only well-formed numbers, because a panic here would stop all replicas.
+/// The syntax of `strtold`. The library gets only well-formed numbers, because a panic here would
+/// stop all replicas.
 fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
     let text = std::str::from_utf8(text)
         .ok()

@@ -1,11 +1,12 @@
 //! Stores the results of requests with an `Idempotency-Key`.
 //!
-//! The table is part of the replicated state, so it survives restarts, snapshots and leader changes. Entries are compared
-//! with it when they are applied. The applier caches the table, because the results of the current job are not in the
-//! store yet.
+//! The table is part of the replicated state, so it survives restarts, snapshots and leader
+//! changes. Entries are compared with it when they are applied. The applier caches the table,
+//! because the results of the current job are not in the store yet.
 //!
-//! A result is kept for at least [`RETENTION_MS`] of the shard's clock. Each later entry deletes a limited number of old
-//! results. A full table refuses new ids: if it dropped a result early, a repeated request would be applied twice.
+//! A result is kept for at least [`RETENTION_MS`] of the shard's clock. Each later entry deletes a
+//! limited number of old results. A full table refuses new ids: if it dropped a result early, a
+//! repeated request would be applied twice.
 
 use super::entry_applier::EntryApplier;
 use super::{EntryError, LoadedReplica, StopReason};
@@ -25,11 +26,13 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// The minimum time for which a result is kept.
 pub const RETENTION_MS: u64 = 15 * 60 * 1000;
-/// The most results per shard. They take about 40 MiB of memory per replica, and 24 MiB in the store.
+/// The most results per shard. They take about 40 MiB of memory per replica, and 24 MiB in the
+/// store.
 pub const RECORDS_MAX: usize = 1 << 18;
 /// The most bytes in the results of one transaction in one shard.
 pub(crate) const RESULT_BYTES_MAX: usize = 64 << 10;
-/// The table is full when the results of transactions have this many bytes. Those that are already prepared still add theirs.
+/// The table is full when the results of transactions have this many bytes. Those that are already
+/// prepared still add theirs.
 const TABLE_BYTES_MAX: usize = 32 << 20;
 /// A record besides the results of a transaction.
 const RECORD_BYTES: usize = 64;
@@ -67,11 +70,13 @@ pub(crate) enum Recorded {
     Transaction(Box<[u8]>),
 }
 
-/// The results of a transaction by slot, because a repeated request may find its keys in other shards.
+/// The results of a transaction by slot, because a repeated request may find its keys in other
+/// shards.
 #[derive(BorshSerialize, BorshDeserialize)]
 struct Results {
     succeeded: bool,
-    /// Also has the slots of checks, and of the branch that did not run. `None` stands for all slots.
+    /// Also has the slots of checks, and of the branch that did not run. `None` stands for all
+    /// slots.
     by_slot: BTreeMap<Option<u16>, VecDeque<OperationResult>>,
 }
 
@@ -176,7 +181,8 @@ impl IdempotencyTable {
         Some(record)
     }
 
-    /// The rows for some slots from a time on, and the time of the rest. A page ends between two times: new ids are in no order.
+    /// The rows for some slots from a time on, and the time of the rest. A page ends between two
+    /// times: new ids are in no order.
     pub(crate) fn export(
         &self,
         slots: Slots,
@@ -195,7 +201,8 @@ impl IdempotencyTable {
         (rows, None)
     }
 
-    /// Whether too many records share this timestamp. That happens when the clock stalls after a jump.
+    /// Whether too many records share this timestamp. That happens when the clock stalls after a
+    /// jump.
     fn is_crowded(&self, at: Timestamp) -> bool {
         self.latest > (at, BYTES_PER_TIME_MAX)
     }
@@ -239,7 +246,8 @@ impl IdempotencyTable {
     }
 }
 
-/// Distinguishes requests with the same id. It is stored, so the encoding of a mutation must not change.
+/// Distinguishes requests with the same id. It is stored, so the encoding of a mutation must not
+/// change.
 pub(crate) fn fingerprint(mutation: &Mutation) -> u128 {
     let mut bytes = BytesMut::with_capacity(mutation.encoded_bytes());
     mutation.encode(&mut bytes);
@@ -285,7 +293,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 source,
             })
         })?;
-        // The source's clock may be ahead. Later exports must find every new record at or after their last time.
+        // The source's clock may be ahead. Later exports must find every new record at or after
+        // their last time.
         live.state.clock = live.state.clock.max(record.at);
         self.put_record(live, id, record);
         Ok(())

@@ -1,8 +1,10 @@
-//! Turns committed entries into rows. The [`Applier`] runs on the apply thread, because the store may block.
+//! Turns committed entries into rows. The [`Applier`] runs on the apply thread, because the store
+//! may block.
 //!
-//! A job contains entries of several replicas and becomes one store batch: all row writes, and the state row of each
-//! replica with its applied index. So after a crash, the applied index always matches the data. Mutations see earlier
-//! mutations of the same job through an overlay, because the batch is not in the store yet.
+//! A job contains entries of several replicas and becomes one store batch: all row writes, and the
+//! state row of each replica with its applied index. So after a crash, the applied index always
+//! matches the data. Mutations see earlier mutations of the same job through an overlay, because
+//! the batch is not in the store yet.
 //!
 //! There are three kinds of failure:
 //! - A mutation without effect has a result that says so.
@@ -172,7 +174,8 @@ impl StateMachineFaults {
 pub struct Applier<S: StateStore> {
     pub(crate) store: S,
     pub(crate) replicas: BTreeMap<ReplicaKey, LoadedReplica>,
-    /// Generations whose rows will be deleted. Includes those being installed: a crash ends the installation.
+    /// Generations whose rows will be deleted. Includes those being installed: a crash ends the
+    /// installation.
     pub(crate) dead: BTreeSet<(ReplicaKey, u32)>,
     pub(crate) installing: BTreeMap<(ReplicaKey, u32), Incoming>,
     /// The next row to delete in the first dead generation.
@@ -195,14 +198,16 @@ pub(crate) struct LoadedReplica {
     pub(crate) state: ReplicaState,
     pub(crate) prefix: [u8; GENERATION_PREFIX_BYTES],
     pub(crate) stopped: Option<StopReason>,
-    /// Cached rows. If the replica stopped, the table may be ahead of the store, but then nothing reads it.
+    /// Cached rows. If the replica stopped, the table may be ahead of the store, but then nothing
+    /// reads it.
     pub(crate) idempotency: IdempotencyTable,
     pub(crate) expiry: ExpirySweep,
     pub(crate) creations: Creations,
     marked_term: Term,
 }
 
-/// The parts of the state that an entry may change. They are restored if the entry cannot be applied.
+/// The parts of the state that an entry may change. They are restored if the entry cannot be
+/// applied.
 struct Counters {
     version: Version,
     clock: Timestamp,
@@ -248,7 +253,8 @@ impl LoadedReplica {
 }
 
 impl<S: StateStore> Applier<S> {
-    /// Loads the state of every replica. Replicas with damaged rows are in [`Applier::damaged`] instead.
+    /// Loads the state of every replica. Replicas with damaged rows are in [`Applier::damaged`]
+    /// instead.
     pub fn open(
         store: S,
         faults: StateMachineFaults,
@@ -282,8 +288,8 @@ impl<S: StateStore> Applier<S> {
         Ok((applier, replicas))
     }
 
-    /// Replicas whose rows were damaged when the store was opened. They must be replaced. Their rows stay in the store
-    /// until [`Applier::destroy`].
+    /// Replicas whose rows were damaged when the store was opened. They must be replaced. Their
+    /// rows stay in the store until [`Applier::destroy`].
     pub fn damaged(&self) -> &[(ReplicaKey, String)] {
         &self.damaged
     }
@@ -508,7 +514,8 @@ impl<S: StateStore> Applier<S> {
                 result.marked_digest = live.state.marked_digest;
             }
             if is_mark || *work.written_bytes > limits.batch_bytes {
-                // Write everything up to this entry and nothing after it, so that the view of a scrub is at this index.
+                // Write everything up to this entry and nothing after it, so that the view of a
+                // scrub is at this index.
                 work.writer.put_own(&layout::state_key(replica), |out| live.state.encode_into(out));
                 work.writer.batch.keep_last_of_each_key();
                 self.store.write(std::mem::take(&mut work.writer.batch))?;

@@ -9,7 +9,8 @@ use crate::protocol::watch::Position;
 use flotilla_storage::store::StateStore;
 use flotilla_types::{PlantedFault, RequestId};
 
-/// A backup has no results of idempotent requests. Until they would be forgotten, a retry could take effect twice.
+/// A backup has no results of idempotent requests. Until they would be forgotten, a retry could
+/// take effect twice.
 const RETRY_WINDOW_MS: u64 = 15 * 60 * 1_000;
 
 impl<S: StateStore> EntryApplier<'_, S> {
@@ -68,7 +69,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
             .and(point.0.saturating_add(RETRY_WINDOW_MS).checked_sub(live.state.clock.0))?
             .div_ceil(1_000);
         let detail = format!(
-            "a restore has dropped the records of Idempotency-Key: such requests work again in {seconds} s"
+            "a restore has dropped the records of Idempotency-Key: such requests work again in \
+             {seconds} s"
         );
         Some(Reply::Failed(Failure::not_applied(
             FailureReason::Restored(seconds.try_into().unwrap_or(u32::MAX)),

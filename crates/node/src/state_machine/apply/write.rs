@@ -1,6 +1,7 @@
 //! Reads and writes the rows of one key while entries are applied.
 //!
-//! An earlier mutation of the same job may have changed the key. Such changes are in the overlay, all others in the store.
+//! An earlier mutation of the same job may have changed the key. Such changes are in the overlay,
+//! all others in the store.
 
 use super::entry_applier::EntryApplier;
 use super::evaluate::{Effect, Stored, evaluate};
@@ -14,7 +15,8 @@ use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, Row
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{Change, Key, Mutation, MutationResult, PlantedFault, Timestamp, Version};
 
-/// The effect of a mutation. Version and clock are those of its evaluation: a transaction writes later.
+/// The effect of a mutation. Version and clock are those of its evaluation: a transaction writes
+/// later.
 pub(crate) struct Write {
     pub(crate) key: Key,
     pub(crate) before: Option<KeyHead>,

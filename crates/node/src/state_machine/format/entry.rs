@@ -1,7 +1,8 @@
-//! The data of a shard's log entry: the leader's clock and a batch of mutations and steps of transactions (docs/formats.md,
-//! "Entries and mutations").
+//! The data of a shard's log entry: the leader's clock and a batch of mutations and steps of
+//! transactions (docs/formats.md, "Entries and mutations").
 //!
-//! A replica stops at an unknown mutation. If it skipped the mutation, it would differ from the others.
+//! A replica stops at an unknown mutation. If it skipped the mutation, it would differ from the
+//! others.
 
 use crate::protocol::transaction::Step;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -40,7 +41,8 @@ pub struct Mutations {
 }
 
 impl MutationBatch {
-    /// Appends a mutation. Returns false if the entry has no room for it; an empty entry takes any mutation.
+    /// Appends a mutation. Returns false if the entry has no room for it; an empty entry takes any
+    /// mutation.
     pub fn push(&mut self, mutation: &Mutation) -> bool {
         self.add(mutation.encoded_bytes(), mutation.rewrites_value(), |out| mutation.encode(out))
     }
@@ -53,7 +55,8 @@ impl MutationBatch {
         self.add(step.bytes(), rewrites, |out| out.write_value(&(STEP, step)))
     }
 
-    /// The rows of an entry must fit into memory together, so it has at most one item that may rewrite large values.
+    /// The rows of an entry must fit into memory together, so it has at most one item that may
+    /// rewrite large values.
     fn add(&mut self, bytes: usize, rewrites: bool, encode: impl FnOnce(&mut BytesMut)) -> bool {
         if self.count > 0
             && (self.count >= ENTRY_KEYS_MAX

@@ -1,7 +1,8 @@
 //! Builds rows with their checksums, and chains the digest over them.
 //!
-//! The digest covers relative keys and values. They are the same on all replicas, unlike the prefix, which contains the
-//! replica's id. Each row write updates the digest, so it does not depend on how entries are combined into jobs.
+//! The digest covers relative keys and values. They are the same on all replicas, unlike the
+//! prefix, which contains the replica's id. Each row write updates the digest, so it does not
+//! depend on how entries are combined into jobs.
 
 pub use crate::protocol::migration::KeyHead;
 use crate::state_machine::apply::changes::Recorder;
@@ -85,7 +86,8 @@ impl KeyHead {
     }
 }
 
-/// The relative key of a chunk row, without its kind. It is unique: rows of the same length have keys of the same length.
+/// The relative key of a chunk row, without its kind. It is unique: rows of the same length have
+/// keys of the same length.
 pub(crate) fn chunk_rest(key: &Key, number: u32) -> Vec<u8> {
     let mut rest = Vec::with_capacity(key.as_bytes().len() + 4);
     rest.extend_from_slice(key.as_bytes());
@@ -147,7 +149,8 @@ impl RowWriter {
         hash
     }
 
-    /// Writes a key and its value, and deletes unused chunks of the previous value. Returns the new digest.
+    /// Writes a key and its value, and deletes unused chunks of the previous value. Returns the new
+    /// digest.
     pub(crate) fn put_key(
         &mut self,
         prefix: &[u8; GENERATION_PREFIX_BYTES],
@@ -225,8 +228,8 @@ impl RowWriter {
         self.put_row(prefix, RowKind::Control, name, (value, &[]), hash)
     }
 
-    /// Writes a row that is not a data row. Its checksum covers the whole key. It is not part of the digest, because it
-    /// differs between replicas.
+    /// Writes a row that is not a data row. Its checksum covers the whole key. It is not part of
+    /// the digest, because it differs between replicas.
     pub(crate) fn put_own(&mut self, key: &[u8], encode: impl FnOnce(&mut BytesMut)) {
         make_room(&mut self.buffer, key.len() + CHECKSUM_BYTES + OWN_BYTES_USUAL);
         self.buffer.put_slice(key);

@@ -1,7 +1,8 @@
 //! Converts the rows of a replica to chunks, and back (docs/formats.md, "Snapshot chunks").
 //!
-//! A [`SnapshotReader`] reads the rows from a view, so its memory is limited to one chunk. Rows keep their checksums, which
-//! are verified at both ends. The receiver accepts each chunk once and in order. The last one has the number of rows.
+//! A [`SnapshotReader`] reads the rows from a view, so its memory is limited to one chunk. Rows
+//! keep their checksums, which are verified at both ends. The receiver accepts each chunk once and
+//! in order. The last one has the number of rows.
 
 use super::state::ReplicaState;
 use crate::state_machine::maintenance::generation::decode_state;
@@ -110,8 +111,8 @@ impl<V: StoreView> SnapshotReader<V> {
         self.finished
     }
 
-    /// Returns `None` after the last chunk. A chunk has at least one row, and is not much longer than `bytes_max`. Fails at a
-    /// damaged row, so that damage does not spread.
+    /// Returns `None` after the last chunk. A chunk has at least one row, and is not much longer
+    /// than `bytes_max`. Fails at a damaged row, so that damage does not spread.
     pub fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, StoreError> {
         if self.finished {
             return Ok(None);
@@ -217,7 +218,8 @@ impl Incoming {
                 if (rows, bytes) != (self.totals.rows, self.totals.bytes) {
                     let Totals { rows: found, bytes: found_bytes, .. } = self.totals;
                     let what = format!(
-                        "received {found} rows with {found_bytes} bytes, expected {rows} with {bytes}"
+                        "received {found} rows with {found_bytes} bytes, expected {rows} with \
+                         {bytes}"
                     );
                     return Err(ChunkError::Incomplete(what));
                 }

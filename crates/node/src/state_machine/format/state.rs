@@ -12,8 +12,8 @@ use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{LogIndex, Membership, ReplicaId, ReplicaKey, Term, Timestamp, Version};
 use std::sync::Arc;
 
-/// The logs of a new cluster start after this entry. It stands for the first state, so that later replicas start from a
-/// snapshot.
+/// The logs of a new cluster start after this entry. It stands for the first state, so that later
+/// replicas start from a snapshot.
 pub const GENESIS_START: (LogIndex, Term) = (LogIndex(1), Term(1));
 /// Replicas compare their digests at multiples of this index.
 pub const DIGEST_EVERY: u64 = 256;
@@ -22,16 +22,16 @@ const FORMAT: u8 = 3;
 /// Of a shard that has taken part in a migration.
 const FORMAT_WITH_SLOTS: u8 = 4;
 
-/// Invariants: `generation` <= `generation_highest`. All replicas with the same applied index have the same state, except for
-/// `generation`, `generation_highest` and `filed_under`.
+/// Invariants: `generation` <= `generation_highest`. All replicas with the same applied index have
+/// the same state, except for `generation`, `generation_highest` and `filed_under`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaState {
     /// The generation of the current rows on this node.
     pub generation: u32,
     /// The highest generation that was ever started on this node.
     pub generation_highest: u32,
-    /// The replica id under which the current rows are stored; `None`: its own. A recovery sets it when the replica takes
-    /// over the rows of another one. The next installed snapshot resets it.
+    /// The replica id under which the current rows are stored; `None`: its own. A recovery sets it
+    /// when the replica takes over the rows of another one. The next installed snapshot resets it.
     pub filed_under: Option<ReplicaId>,
     /// The last applied entry.
     pub applied: (LogIndex, Term),

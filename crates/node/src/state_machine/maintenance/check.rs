@@ -1,8 +1,9 @@
 //! Verifies the rows of a closed store, one by one in key order.
 //!
-//! Each row must have a valid checksum and encoding. The rows of each replica must match the counters in its state. Keys and
-//! chunks, keys and deadlines, and current and dead generations must match each other. The digest cannot be verified,
-//! because it depends on the order of all writes.
+//! Each row must have a valid checksum and encoding. The rows of each replica must match the
+//! counters in its state. Keys and chunks, keys and deadlines, and current and dead generations
+//! must match each other. The digest cannot be verified, because it depends on the order of all
+//! writes.
 //!
 //! The check keeps a few dozen bytes in memory for each long value of the current replica.
 
@@ -47,7 +48,8 @@ struct Generation {
     bytes: u64,
     long: BTreeMap<Bytes, Long>,
     control: Vec<(RowKey, Bytes)>,
-    /// The sum over the deadlines of all keys, minus the sum over the index. It must be 0 at the end.
+    /// The sum over the deadlines of all keys, minus the sum over the index. It must be 0 at the
+    /// end.
     deadlines: u64,
 }
 
@@ -100,7 +102,8 @@ impl RowCheck {
                 report(
                     Some(replica),
                     format!(
-                        "{rows} rows of generation {generation}, which is neither current nor listed as dead"
+                        "{rows} rows of generation {generation}, which is neither current nor \
+                         listed as dead"
                     ),
                 );
             }

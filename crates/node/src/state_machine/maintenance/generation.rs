@@ -1,7 +1,8 @@
 //! Creates, installs and deletes all rows of a replica.
 //!
-//! A generation is in the list of dead generations from before its first row until the store switches to it. So after a
-//! crash at any point, one generation is current and the other one is dead. No other state has to be restored.
+//! A generation is in the list of dead generations from before its first row until the store
+//! switches to it. So after a crash at any point, one generation is current and the other one is
+//! dead. No other state has to be restored.
 
 use crate::control::{ControlState, RowKey};
 use crate::state_machine::apply::idempotency::IdempotencyTable;
@@ -221,7 +222,8 @@ impl<S: StateStore> Applier<S> {
         let live = LoadedReplica::new(replica, state, IdempotencyTable::default());
         let generation = (replica, live.state.generation);
         if self.dead.contains(&generation) {
-            // Before a crash, the store created the replica but the log did not, so it was destroyed at the restart.
+            // Before a crash, the store created the replica but the log did not, so it was
+            // destroyed at the restart.
             self.clear(generation.0, generation.1)?;
             writer
                 .batch
@@ -245,12 +247,14 @@ impl<S: StateStore> Applier<S> {
         Ok(())
     }
 
-    /// Deletes the state of a replica. Its data rows are deleted later. Does nothing if the replica does not exist.
+    /// Deletes the state of a replica. Its data rows are deleted later. Does nothing if the replica
+    /// does not exist.
     pub fn destroy(&mut self, replica: ReplicaKey) -> Result<(), ApplyError> {
         self.check()?;
         let generations = match self.replicas.get(&replica) {
             Some(live) => vec![live.state.filing(replica)],
-            // The state is damaged, so the generations are unknown. A recovered replica may use one of them.
+            // The state is damaged, so the generations are unknown. A recovered replica may use one
+            // of them.
             None => {
                 let is_used = |filing: &Filing| {
                     self.replicas.iter().any(|(key, live)| live.state.filing(*key) == *filing)
@@ -294,7 +298,8 @@ impl<S: StateStore> Applier<S> {
         }
     }
 
-    /// Starts to install a snapshot as a new generation. First deletes rows of an earlier attempt, which can take long.
+    /// Starts to install a snapshot as a new generation. First deletes rows of an earlier attempt,
+    /// which can take long.
     pub fn begin_install(
         &mut self,
         replica: ReplicaKey,
@@ -322,8 +327,8 @@ impl<S: StateStore> Applier<S> {
         Ok(())
     }
 
-    /// Writes the rows of the next chunk. An invalid chunk or a full disk aborts the installation: once Raft has the whole snapshot,
-    /// only a restart could undo it.
+    /// Writes the rows of the next chunk. An invalid chunk or a full disk aborts the installation:
+    /// once Raft has the whole snapshot, only a restart could undo it.
     pub fn install_rows(
         &mut self,
         replica: ReplicaKey,
@@ -345,8 +350,8 @@ impl<S: StateStore> Applier<S> {
         }
     }
 
-    /// Switches to the new generation and to the state of the snapshot, durably and in one batch. Returns the new state. An
-    /// incomplete snapshot aborts the installation.
+    /// Switches to the new generation and to the state of the snapshot, durably and in one batch.
+    /// Returns the new state. An incomplete snapshot aborts the installation.
     pub fn finish_install(
         &mut self,
         replica: ReplicaKey,
@@ -397,8 +402,8 @@ impl<S: StateStore> Applier<S> {
         self.installing.remove(&(replica, generation));
     }
 
-    /// Deletes up to `rows_max` rows of dead generations and returns whether there are more. Skips generations with damaged
-    /// rows.
+    /// Deletes up to `rows_max` rows of dead generations and returns whether there are more. Skips
+    /// generations with damaged rows.
     pub fn sweep(&mut self, rows_max: usize) -> Result<bool, ApplyError> {
         self.check()?;
         let Some(generation) = self.next_to_sweep() else { return Ok(false) };

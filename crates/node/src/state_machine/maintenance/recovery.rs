@@ -1,7 +1,9 @@
-//! Restarts a group that lost its quorum (decision 17): its last replica, or an empty one, becomes the only voter.
+//! Restarts a group that lost its quorum (decision 17): its last replica, or an empty one, becomes
+//! the only voter.
 //!
-//! This is one store batch. The rows stay where they are, and the state of the new replica refers to them. So the size of
-//! the shard does not matter, and after a crash either the old or the new replica exists.
+//! This is one store batch. The rows stay where they are, and the state of the new replica refers
+//! to them. So the size of the shard does not matter, and after a crash either the old or the new
+//! replica exists.
 
 use super::generation;
 use crate::control::{ControlAnswer, ControlCommand, ControlState};
@@ -19,11 +21,13 @@ use flotilla_types::{
 };
 use std::sync::Arc;
 
-/// Added to the version counter of a recovered shard, because the lost nodes may have used higher versions. At a million
-/// writes per second, this is enough for twelve days. 2^53 versions are enough for thousands of recoveries.
+/// Added to the version counter of a recovered shard, because the lost nodes may have used higher
+/// versions. At a million writes per second, this is enough for twelve days. 2^53 versions are
+/// enough for thousands of recoveries.
 pub const VERSION_MARGIN: u64 = 1 << 40;
 
-/// Each recovery raises the next replica id by at least 2^20. So the higher bits count the recoveries.
+/// Each recovery raises the next replica id by at least 2^20. So the higher bits count the
+/// recoveries.
 pub(crate) const REPLICA_MARGIN_BITS: u32 = 20;
 
 #[derive(Debug)]
@@ -33,7 +37,8 @@ pub struct RecoveryJob {
     pub node: NodeId,
     /// The replica on the same node whose rows it takes over; `None`: it starts empty.
     pub from: Option<ReplicaKey>,
-    /// The rest of the old replica's log, without membership changes. Part of it may be applied already.
+    /// The rest of the old replica's log, without membership changes. Part of it may be applied
+    /// already.
     pub entries: Vec<Entry>,
     pub now: Timestamp,
     /// `None` if no shard was ever split.
@@ -52,8 +57,8 @@ pub struct NextControlState {
 }
 
 impl<S: StateStore> Applier<S> {
-    /// Creates the new replica and removes the old one, durably. An inner error is the reason why that is impossible. Then
-    /// nothing was written, and the applier must not be used again.
+    /// Creates the new replica and removes the old one, durably. An inner error is the reason why
+    /// that is impossible. Then nothing was written, and the applier must not be used again.
     pub fn recover(
         &mut self,
         job: RecoveryJob,
@@ -104,7 +109,8 @@ impl<S: StateStore> Applier<S> {
                         }
                     }
                 }
-                // No better replica is left. Continue without the entry that needs a damaged row, and without later ones.
+                // No better replica is left. Continue without the entry that needs a damaged row,
+                // and without later ones.
                 Some(StopReason::Damaged(_)) => {
                     entries.retain(|entry| entry.index <= applied.applied.0)
                 }
@@ -158,7 +164,8 @@ impl<S: StateStore> Applier<S> {
             ReplicaState { applied: GENESIS_START, ..ReplicaState::new(Membership::default()) };
         let mut state = first_state(blank, to, node);
         assign(&mut state, to, assignment, now);
-        // The target of a migration may have the only copy of the moving slots. It must not start over.
+        // The target of a migration may have the only copy of the moving slots. It must not start
+        // over.
         state.ownership.last_change = Position(0);
         match control.map(|control| after_recovery(None, &control)).transpose() {
             Ok(control) => state.control = control,
@@ -170,7 +177,8 @@ impl<S: StateStore> Applier<S> {
     }
 }
 
-/// The plan does not know entries that no node has applied. These can take its replica ids or remove its voters.
+/// The plan does not know entries that no node has applied. These can take its replica ids or
+/// remove its voters.
 fn may_block_recovery(entry: &Entry) -> bool {
     matches!(
         ControlCommand::decode(converted::content(&entry.data)),
@@ -178,7 +186,8 @@ fn may_block_recovery(entry: &Entry) -> bool {
     )
 }
 
-/// An empty replica does not know the highest version of its shard, but its id counts the recoveries.
+/// An empty replica does not know the highest version of its shard, but its id counts the
+/// recoveries.
 fn version_floor(replica: ReplicaId) -> u64 {
     (replica.0 >> REPLICA_MARGIN_BITS).saturating_mul(VERSION_MARGIN).min(VERSION_FLOOR_MAX)
 }
@@ -188,7 +197,8 @@ fn versions_until(now: Timestamp) -> u64 {
     now.0.saturating_mul(1_000).min(VERSION_FLOOR_MAX / 4 * 3)
 }
 
-/// Above the versions of all shards, also of lost ones. `replica` is an id from after the last recovery.
+/// Above the versions of all shards, also of lost ones. `replica` is an id from after the last
+/// recovery.
 pub(crate) fn unused_version(replica: ReplicaId, now: Timestamp) -> Version {
     Version(version_floor(replica) + versions_until(now))
 }

@@ -1,11 +1,12 @@
 //! Hashes all rows of a replica at one log index, to compare them between replicas.
 //!
-//! The leader appends a scrub mark to the shard's log. Each replica opens a view directly after it applies the mark, so all
-//! replicas hash their rows at the same index. Each step also verifies the checksums of the rows, and the last one compares
-//! the number of keys with the state. Only the comparison between replicas finds other lost rows.
+//! The leader appends a scrub mark to the shard's log. Each replica opens a view directly after it
+//! applies the mark, so all replicas hash their rows at the same index. Each step also verifies the
+//! checksums of the rows, and the last one compares the number of keys with the state. Only the
+//! comparison between replicas finds other lost rows.
 //!
-//! An open view delays compactions, so their number is limited, and a new view of a replica replaces its old one. Views do
-//! not survive a restart. Then the leader appends a new mark.
+//! An open view delays compactions, so their number is limited, and a new view of a replica
+//! replaces its old one. Views do not survive a restart. Then the leader appends a new mark.
 
 use crate::state_machine::apply::{Applier, ApplyError};
 use crate::state_machine::format::state::ReplicaState;

@@ -1,9 +1,11 @@
 //! Reads single keys, on any thread.
 //!
-//! Reads of several rows use a view of the store. So they never mix the chunks of two values, and never see part of a batch.
+//! Reads of several rows use a view of the store. So they never mix the chunks of two values, and
+//! never see part of a batch.
 //!
-//! The caller passes the current generation. During the read, a snapshot may replace that generation, the replica may be removed,
-//! or the key may move. Then rows are missing. So a caller that finds no key must check [`is_in_force`].
+//! The caller passes the current generation. During the read, a snapshot may replace that
+//! generation, the replica may be removed, or the key may move. Then rows are missing. So a caller
+//! that finds no key must check [`is_in_force`].
 
 use crate::state_machine::format::rows::{KeyHead, chunk_rest};
 use crate::state_machine::format::state::ReplicaState;
@@ -59,7 +61,8 @@ pub fn is_in_force<S: StateStore>(
         .is_some_and(|state| state.ownership.keeps(key)))
 }
 
-/// The shard's clock if the generation is current in this view. Then the view contains all of its rows.
+/// The shard's clock if the generation is current in this view. Then the view contains all of its
+/// rows.
 pub(crate) fn clock_in_force(
     view: &dyn StoreView,
     replica: ReplicaKey,

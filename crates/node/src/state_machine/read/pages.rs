@@ -1,6 +1,7 @@
 //! Reads the pages of watches, backups and migrations.
 //!
-//! The apply thread takes a view, and a scan thread reads its rows. So a cold disk or a long run of deleted rows does not delay writes.
+//! The apply thread takes a view, and a scan thread reads its rows. So a cold disk or a long run of
+//! deleted rows does not delay writes.
 
 use super::scan::{Row, SharedView, Source, range_after};
 use crate::protocol::migration::{Copied, Pace, Page, PageEnd};

@@ -1,6 +1,7 @@
 //! Reads a key range of several shards in order, each through its view of the store.
 //!
-//! It reads a few rows ahead in each shard and merges them. Values in chunks are read only when their key is returned.
+//! It reads a few rows ahead in each shard and merges them. Values in chunks are read only when
+//! their key is returned.
 
 use super::key::{clock_in_force, read_chunks};
 use crate::protocol::request::{Failure, FailureReason};
@@ -35,7 +36,8 @@ impl fmt::Debug for SharedView {
     }
 }
 
-/// A scan of some shards on this node. All entries that were committed before the request are applied.
+/// A scan of some shards on this node. All entries that were committed before the request are
+/// applied.
 #[derive(Clone, Debug)]
 pub struct ScanJob {
     /// Returned with the result.
@@ -216,7 +218,8 @@ impl<'a> Source<'a> {
         Ok((keys, listed))
     }
 
-    /// Visits the rows of some slots until the budget is used. Skipped rows count too. `visit` returns the cost beyond the row itself.
+    /// Visits the rows of some slots until the budget is used. Skipped rows count too. `visit`
+    /// returns the cost beyond the row itself.
     pub(crate) fn walk(
         &self,
         mut budget: usize,

@@ -1,4 +1,5 @@
-//! Runs the checks and operations of a transaction without writing. Reads, votes and commits all use this, so they agree.
+//! Runs the checks and operations of a transaction without writing. Reads, votes and commits all
+//! use this, so they agree.
 
 use crate::protocol::transaction::{Part, ShardReply, Vote};
 use crate::state_machine::apply::entry_applier::EntryApplier;
@@ -16,7 +17,8 @@ use flotilla_types::{
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-/// Bytes of old values that one branch may copy. A small request could otherwise need any amount of memory.
+/// Bytes of old values that one branch may copy. A small request could otherwise need any amount of
+/// memory.
 const REWRITTEN_BYTES_MAX: u64 = 256 << 20;
 /// A sum of numbers with many digits takes as long as copying this many bytes.
 const LONG_FLOAT_BYTES: u64 = 8 << 20;
@@ -63,8 +65,8 @@ pub(crate) fn rewritten_bytes(mutation: &Mutation, present: Option<&Stored>) -> 
     }
 }
 
-/// For each hash of a key, an index after which no such key was created. It shows that a key was absent all the time between two
-/// reads, even if they use different replicas.
+/// For each hash of a key, an index after which no such key was created. It shows that a key was
+/// absent all the time between two reads, even if they use different replicas.
 #[derive(Debug)]
 pub(crate) struct Creations(Box<[LogIndex; CREATION_BUCKETS]>);
 

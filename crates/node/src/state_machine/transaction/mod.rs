@@ -1,7 +1,7 @@
 //! Applies the steps of transactions to one shard (decision 25).
 //!
-//! While a transaction is prepared, none of its keys changes. It commits with the clock and the versions of its prepare, so its effects
-//! match the results that the client already has.
+//! While a transaction is prepared, none of its keys changes. It commits with the clock and the
+//! versions of its prepare, so its effects match the results that the client already has.
 
 pub(crate) mod draft;
 pub mod open;
@@ -30,7 +30,8 @@ pub(crate) fn locked() -> Reply {
 fn refusal_of_results(part: &Part, results: &[OperationResult]) -> Option<Reply> {
     part.transaction.request_id?;
     let fits = results.iter().map(OperationResult::bytes).sum::<usize>() <= RESULT_BYTES_MAX;
-    let detail = "with an Idempotency-Key, the results of a shard are limited to 64 KiB: read large values separately";
+    let detail = "with an Idempotency-Key, the results of a shard are limited to 64 KiB: read \
+                  large values separately";
     (!fits).then(|| Reply::Failed(Failure::not_applied(FailureReason::TooLarge, detail)))
 }
 
@@ -171,7 +172,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
         Ok(Reply::Shard(ShardReply::Prepared(vote)))
     }
 
-    /// A forgotten transaction looks like an aborted one, so late decisions may contradict earlier ones. They change nothing.
+    /// A forgotten transaction looks like an aborted one, so late decisions may contradict earlier
+    /// ones. They change nothing.
     fn resolve(
         &mut self,
         live: &mut LoadedReplica,

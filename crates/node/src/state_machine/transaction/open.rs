@@ -1,4 +1,5 @@
-//! The transactions that a shard has prepared or committed and not forgotten, and their rows (docs/formats.md, "Transactions").
+//! The transactions that a shard has prepared or committed and not forgotten, and their rows
+//! (docs/formats.md, "Transactions").
 
 use super::draft::Start;
 use crate::protocol::transaction::{Prepare, TransactionId};
@@ -15,7 +16,8 @@ use std::sync::Arc;
 /// Follows the coordinator in the key of the row that fences it.
 const FENCE_ROW: u64 = 0;
 
-/// Invariant: `locked` and `request_ids` are those of the prepared transactions, and each belongs to only one.
+/// Invariant: `locked` and `request_ids` are those of the prepared transactions, and each belongs
+/// to only one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenTransactions {
     /// Each with the number of its rows.

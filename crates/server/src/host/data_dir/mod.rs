@@ -94,7 +94,8 @@ impl DataDir {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let mut found =
                     fs::read_dir(path).map_err(failed("list the data directory", path))?;
-                // An interrupted start may have left a temporary marker. A new volume has `lost+found`.
+                // An interrupted start may have left a temporary marker. A new volume has
+                // `lost+found`.
                 let ours = |entry: &fs::DirEntry| {
                     entry.path() == temporary(&marker) || entry.file_name() == "lost+found"
                 };
@@ -130,7 +131,8 @@ impl DataDir {
                 .and_then(|()| write_durably(path, &marker, marker_text(self.format).as_bytes()))
                 .map_err(failed("write", &marker))?;
         }
-        // It has all keys, and the private key of the cluster's authority. A mounted volume may have another owner.
+        // It has all keys, and the private key of the cluster's authority. A mounted volume may
+        // have another owner.
         let is_public = || fs::metadata(path).is_ok_and(|metadata| metadata.mode() & 0o001 != 0);
         if fs::set_permissions(path, Permissions::from_mode(0o700)).is_err() && is_public() {
             tracing::warn!(
@@ -146,7 +148,8 @@ impl DataDir {
         self.format
     }
 
-    /// Allows formats up to `format`. Releases that do not support it refuse to start here from now on.
+    /// Allows formats up to `format`. Releases that do not support it refuse to start here from now
+    /// on.
     ///
     /// # Errors
     /// If the marker file cannot be written.
@@ -193,7 +196,8 @@ impl DataDir {
         StoreFailure { path: self.path.join("store-suspect") }
     }
 
-    /// Moves the damaged store to another directory. The move is durable, and the next store starts empty.
+    /// Moves the damaged store to another directory. The move is durable, and the next store starts
+    /// empty.
     ///
     /// # Errors
     /// If the move fails.
@@ -215,7 +219,8 @@ impl DataDir {
         ignore_absent(fs::remove_dir_all(self.aside()))
     }
 
-    /// Keeps all stores that were set aside until an operator deletes them. Returns their directory.
+    /// Keeps all stores that were set aside until an operator deletes them. Returns their
+    /// directory.
     ///
     /// # Errors
     /// If they cannot be moved.
@@ -246,8 +251,8 @@ impl DataDir {
     }
 }
 
-/// A note that the store failed. The engine may read a damaged block again whenever it merges tables, so the next start verifies the
-/// whole store first.
+/// A note that the store failed. The engine may read a damaged block again whenever it merges
+/// tables, so the next start verifies the whole store first.
 #[derive(Clone, Debug)]
 pub struct StoreFailure {
     path: PathBuf,
@@ -334,7 +339,8 @@ fn temporary(marker: &Path) -> PathBuf {
     marker.with_extension("new")
 }
 
-/// Syncs the names of `path` and of the directories above it, up to the mount point. This process or a killed one may have created them.
+/// Syncs the names of `path` and of the directories above it, up to the mount point. This process
+/// or a killed one may have created them.
 fn sync_parents(path: &Path) -> io::Result<()> {
     let path = path.canonicalize()?;
     let device = path.metadata()?.dev();
@@ -364,14 +370,12 @@ pub(crate) fn write_durably(directory: &Path, path: &Path, content: &[u8]) -> io
 
 fn advice(error: &io::Error) -> String {
     match error.kind() {
-        ErrorKind::PermissionDenied => {
-            "permission denied; the data directory must belong to the user of this process"
-                .to_owned()
-        }
-        ErrorKind::ReadOnlyFilesystem => {
-            "the file system is read-only; mount it for writing, or use another data directory"
-                .to_owned()
-        }
+        ErrorKind::PermissionDenied => "permission denied; the data directory must belong to the \
+                                        user of this process"
+            .to_owned(),
+        ErrorKind::ReadOnlyFilesystem => "the file system is read-only; mount it for writing, or \
+                                          use another data directory"
+            .to_owned(),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
             "the disk is full; free some space and start again".to_owned()
         }

@@ -1,5 +1,5 @@
-//! The routes of operators: drain and remove nodes, move leaders, split and merge shards, rebalance, record a backup, recover,
-//! rotate the certificate authority, finish an upgrade.
+//! The routes of operators: drain and remove nodes, move leaders, split and merge shards,
+//! rebalance, record a backup, recover, rotate the certificate authority, finish an upgrade.
 
 use super::unexpected;
 use crate::http::request::HttpRequest;

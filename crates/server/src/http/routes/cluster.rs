@@ -13,7 +13,8 @@ use flotilla_types::Outcome;
 use hyper::StatusCode;
 use std::time::Duration;
 
-/// If the control group's leader does not answer a request for the status in this time, the node shows its own view.
+/// If the control group's leader does not answer a request for the status in this time, the node
+/// shows its own view.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn status<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {

@@ -1,7 +1,7 @@
 //! `DELETE /v1/kv`: deletes the keys of a range.
 //!
-//! Each key is deleted by an ordinary write, so the whole is not atomic. If it fails, the response has the number of
-//! deleted keys.
+//! Each key is deleted by an ordinary write, so the whole is not atomic. If it fails, the response
+//! has the number of deleted keys.
 
 use super::scan::{PAGE_BYTES_MAX, STREAM_ITEMS_MAX, fetch_page};
 use crate::http::HttpServer;

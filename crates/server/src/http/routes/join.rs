@@ -95,7 +95,8 @@ fn name_taken(holder: NodeId, alive: bool) -> Problem {
         format!("node {holder} has this name and is up: choose another name")
     } else {
         format!(
-            "node {holder} has this name and is not up: start with --replace to remove it and join in its place, or choose another name"
+            "node {holder} has this name and is not up: start with --replace to remove it and \
+             join in its place, or choose another name"
         )
     };
     Problem::new(ErrorCode::NameTaken, detail)

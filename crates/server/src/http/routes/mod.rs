@@ -32,7 +32,8 @@ use flotilla_feed::FeedError;
 use flotilla_node::protocol::request::Reply;
 use flotilla_types::{Outcome, WriteRefusal};
 
-/// Calls the function of `route`. Rare routes are boxed, which keeps the future of requests for one key small.
+/// Calls the function of `route`. Rare routes are boxed, which keeps the future of requests for one
+/// key small.
 pub(super) async fn respond<B: Backend>(
     route: Route<'_>,
     request: &HttpRequest<'_, B>,
@@ -137,7 +138,8 @@ fn refusal_problem(refusal: WriteRefusal) -> Problem {
     }
 }
 
-/// The response to a failure, or to a reply of the wrong kind, which is a bug. `outcome` belongs to the latter.
+/// The response to a failure, or to a reply of the wrong kind, which is a bug. `outcome` belongs to
+/// the latter.
 fn unexpected(reply: Reply, outcome: Outcome) -> Response {
     match reply {
         Reply::Failed(failure) => Response::failure(failure),

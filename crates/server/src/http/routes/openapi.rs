@@ -41,7 +41,8 @@ mod tests {
         Route::of(&method.to_uppercase().parse().expect("a method"), path)
     }
 
-    /// Enumerates the routes. The match makes sure that a new route is added here, and so must be documented.
+    /// Enumerates the routes. The match makes sure that a new route is added here, and so must be
+    /// documented.
     fn after(route: Route<'_>) -> Option<Route<'static>> {
         Some(match route {
             Route::KvGet(_) => Route::KvPut("x"),
@@ -103,7 +104,8 @@ mod tests {
             for method in METHODS {
                 let route = route(method, &path);
                 if item.get(method).is_none() {
-                    // A key may end in `/incr`. The other methods of this path belong to `/v1/kv/{key}`.
+                    // A key may end in `/incr`. The other methods of this path belong to
+                    // `/v1/kv/{key}`.
                     let of_other_path = template.ends_with("/incr")
                         && matches!(route, Route::KvGet(_) | Route::KvPut(_) | Route::KvDelete(_));
                     let Route::WrongMethod(allow) = route else {

@@ -1,8 +1,8 @@
 //! `GET /v1/kv`: one page as JSON, or a stream of lines.
 //!
-//! A stream requests its next page when the client has read the last one. So a slow client costs the memory of one page,
-//! and nothing on the nodes. If a page fails, the last line contains the error and the body ends without its final
-//! chunk, so that the client cannot take it for complete.
+//! A stream requests its next page when the client has read the last one. So a slow client costs
+//! the memory of one page, and nothing on the nodes. If a page fails, the last line contains the
+//! error and the body ends without its final chunk, so that the client cannot take it for complete.
 
 use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};

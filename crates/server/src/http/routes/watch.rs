@@ -25,7 +25,8 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-/// Events are written together up to this size. So small ones need no space among the unread replies.
+/// Events are written together up to this size. So small ones need no space among the unread
+/// replies.
 const PART_BYTES: usize = 4 << 10;
 const CROWDED_PAUSE: Duration = Duration::from_millis(50);
 
@@ -79,7 +80,8 @@ pub(super) async fn watch<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Re
     Ok(Response::stream(EVENT_STREAM, Box::new(events).step()))
 }
 
-/// The rest of a stream. After any failure it simply ends: the client resumes, and gets the error as a status.
+/// The rest of a stream. After any failure it simply ends: the client resumes, and gets the error
+/// as a status.
 struct Events<B> {
     server: Rc<HttpServer<B>>,
     caller: Rc<Caller>,

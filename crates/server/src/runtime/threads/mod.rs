@@ -1,7 +1,8 @@
-//! Threads for work that can block: syncs of the log, writes to the store, slow reads. Each takes jobs from a queue and posts
-//! the results to the loop's mailbox.
+//! Threads for work that can block: syncs of the log, writes to the store, slow reads. Each takes
+//! jobs from a queue and posts the results to the loop's mailbox.
 //!
-//! With a [`Watch`], the loop sees how long the current job of a thread takes. If a disk hangs, the process must end.
+//! With a [`Watch`], the loop sees how long the current job of a thread takes. If a disk hangs, the
+//! process must end.
 
 mod files;
 mod log;
@@ -113,8 +114,9 @@ pub(crate) fn lower_priority() {
     unsafe { libc::nice(NICENESS) };
 }
 
-/// Starts a thread. If it panics, the node stops, because the thread's state is unknown. `flotilla serve` has already ended in its
-/// panic hook then, but tests run nodes without that hook.
+/// Starts a thread. If it panics, the node stops, because the thread's state is unknown.
+/// `flotilla serve` has already ended in its panic hook then, but tests run nodes without that
+/// hook.
 pub(crate) fn spawn(
     name: &'static str,
     mailbox: Arc<Mailbox>,

@@ -72,7 +72,8 @@ impl<S: StateStore> Readers<S> {
         Readers { store, unread, jobs, scans, threads, pace: Pace::default() }
     }
 
-    /// Runs a read and returns its reply, with the damage that it found. On a thread, both go to the mailbox instead.
+    /// Runs a read and returns its reply, with the damage that it found. On a thread, both go to
+    /// the mailbox instead.
     pub(crate) fn run(&mut self, job: ReadJob) -> Option<(Reply, Option<StoreEvent>)> {
         if self.pace.use_threads {
             self.jobs.push_all([job]);

@@ -1,5 +1,5 @@
-//! The apply thread runs the jobs of the store in order. It merges consecutive apply jobs, so that they share one batch. Checkpoints and
-//! merges of tables have a thread each.
+//! The apply thread runs the jobs of the store in order. It merges consecutive apply jobs, so that
+//! they share one batch. Checkpoints and merges of tables have a thread each.
 
 use super::{Watch, Worker, lower_priority, spawn};
 use crate::host::clock::Clock;
@@ -129,7 +129,9 @@ impl<S: StateStore> Background<S> {
                         self.failure.note(&detail);
                         self.post(StoreEvent::TableDamaged, mailbox);
                         return tracing::error!(
-                            "a table of the state store is damaged, so tables are not merged any more: restart this node, which then verifies the store and replaces damaged data from its log or from other nodes: {detail}"
+                            "a table of the state store is damaged, so tables are not merged any \
+                             more: restart this node, which then verifies the store and replaces \
+                             damaged data from its log or from other nodes: {detail}"
                         );
                     }
                     Err(error) => {

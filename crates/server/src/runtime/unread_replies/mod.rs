@@ -1,7 +1,7 @@
 //! Limits the memory of large replies that clients have not read yet.
 //!
-//! A reply counts from when it is read from the store until its last byte is written to the socket. Small replies do not count,
-//! because the number of connections is limited.
+//! A reply counts from when it is read from the store until its last byte is written to the socket.
+//! Small replies do not count, because the number of connections is limited.
 
 mod budget;
 

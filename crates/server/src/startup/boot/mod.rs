@@ -123,7 +123,8 @@ pub(crate) async fn start_up(
                     .and_then(|()| data_dir.store_failure().clear())
                     .map_err(failed)?;
                 tracing::error!(
-                    "the state store is damaged and set aside: {damage}; its replicas are replaced from the log and from other nodes"
+                    "the state store is damaged and set aside: {damage}; its replicas are \
+                     replaced from the log and from other nodes"
                 );
                 boot.store_discarded();
             }
@@ -132,7 +133,9 @@ pub(crate) async fn start_up(
     };
     if let Some(damage) = &data.store_damage {
         tracing::error!(
-            "the state store is damaged, and stays in use because the cluster needs its data: {damage}; restart this node when all shards serve without it, or restore a backup into a new cluster"
+            "the state store is damaged, and stays in use because the cluster needs its data: \
+             {damage}; restart this node when all shards serve without it, or restore a backup \
+             into a new cluster"
         );
     } else if let Err(error) = data_dir.store_failure().clear() {
         tracing::warn!("cannot remove the note that the store has failed: {error}");
@@ -214,7 +217,8 @@ fn check_join(config: &ServerConfig, profile: &NodeProfile) -> Result<(), Server
     Ok(())
 }
 
-/// Asks the nodes of `--join` for their cluster. A single node also tries its token: it may have created a cluster by mistake.
+/// Asks the nodes of `--join` for their cluster. A single node also tries its token: it may have
+/// created a cluster by mistake.
 async fn find_cluster(
     config: &ServerConfig,
     key: &NodeKey,
@@ -239,8 +243,8 @@ async fn find_cluster(
     }
 }
 
-/// Refuses to start a member with the address of another cluster in `--join`, with addresses that the others cannot reach, or from a
-/// copy of a data directory whose node runs.
+/// Refuses to start a member with the address of another cluster in `--join`, with addresses that
+/// the others cannot reach, or from a copy of a data directory whose node runs.
 async fn check_cluster(
     seen: Option<ClusterInfo>,
     data_dir: &DataDir,
@@ -253,7 +257,9 @@ async fn check_cluster(
         seen.as_ref().filter(|seen| seen.cluster != cluster)
     {
         return Err(ServerError::Mismatch(format!(
-            "data directory {path} belongs to cluster {cluster}, but {target} of --join belongs to cluster {other}: correct --join, or use an empty data directory to join that cluster"
+            "data directory {path} belongs to cluster {cluster}, but {target} of --join belongs \
+             to cluster {other}: correct --join, or use an empty data directory to join that \
+             cluster"
         )));
     }
     let last_control = identity.last_control().ok().flatten();
@@ -262,7 +268,8 @@ async fn check_cluster(
         .iter()
         .flat_map(|state| state.members())
         .filter(|(node, _)| *node != identity.node);
-    // If all nodes move to other addresses, the recorded addresses of the others may still be loopback.
+    // If all nodes move to other addresses, the recorded addresses of the others may still be
+    // loopback.
     let conflict = LoopbackConflict::find(&own, others.map(|(_, record)| &record.profile));
     if let Some(conflict) = conflict.filter(|conflict| conflict.node() == own.name) {
         return Err(ServerError::Mismatch(conflict.to_string()));
@@ -278,7 +285,8 @@ async fn check_cluster(
     {
         if peer::runs_at(&address, cluster, identity.node).await {
             return Err(ServerError::Mismatch(format!(
-                "data directory {path} is a copy: its node runs at {address}, and two nodes with one id would lose data; use an empty data directory to join as another node"
+                "data directory {path} is a copy: its node runs at {address}, and two nodes with \
+                 one id would lose data; use an empty data directory to join as another node"
             )));
         }
     }
@@ -318,7 +326,8 @@ fn log_options(limits: &Limits) -> Result<LogOptions, ServerError> {
     let secret = random_bytes()
         .map_err(|source| ServerError::System { attempted: "read random bytes", source })?;
     let first_segment = (u64::from_le_bytes(secret) >> 17 << 16) + 1;
-    // A purge frees several segments at once, and writes wait while one is deleted or created. So all are kept while there is space.
+    // A purge frees several segments at once, and writes wait while one is deleted or created. So
+    // all are kept while there is space.
     let spare_count_max = segment_count_max as usize;
     Ok(LogOptions { segment_count_max, spare_count_max, first_segment, ..usual })
 }

@@ -31,7 +31,8 @@ pub const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 /// Limit of one join request: more than its own timeout of 10 s.
 const JOIN_REQUEST_TIME_MAX: Duration = Duration::from_secs(12);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// With `--replace`, the old node may have stopped only a moment ago. The cluster has this time to notice it.
+/// With `--replace`, the old node may have stopped only a moment ago. The cluster has this time to
+/// notice it.
 const REPLACE_WAIT_MAX: Duration = Duration::from_secs(15);
 /// Limit of all requests of a node that already has data, without the lookups of names.
 const FIND_TIME_MAX: Duration = Duration::from_secs(2);
@@ -62,8 +63,8 @@ impl Seeds {
         Ok(Seeds::new(config.http_addr, &config.join, config.join_token.as_ref(), authorities))
     }
 
-    /// For a member, which proves its key. It trusts only the present authorities: the one in its token may have been stolen and
-    /// retired. It sends the token only if it has lost its key.
+    /// For a member, which proves its key. It trusts only the present authorities: the one in its
+    /// token may have been stolen and retired. It sends the token only if it has lost its key.
     pub(crate) fn for_member(
         config: &ServerConfig,
         key: &NodeKey,
@@ -169,7 +170,8 @@ enum Failure {
     Refused(String),
 }
 
-/// Asks the seeds in turn until one of them adds the node to its cluster. Sets `progress` to the last failure.
+/// Asks the seeds in turn until one of them adds the node to its cluster. Sets `progress` to the
+/// last failure.
 ///
 /// # Errors
 /// If one refuses permanently and no other accepts, none is a node, or `limit` passes.
@@ -347,11 +349,13 @@ impl Seeds {
         None
     }
 
-    /// Whether the control group's leader soon reports that all shards serve while this node is down.
+    /// Whether the control group's leader soon reports that all shards serve while this node is
+    /// down.
     pub(crate) async fn serve_without(&self, node: NodeId) -> bool {
         let request = Request::new(Method::GET, "/v1/cluster?timeout=1s");
         let ask = async {
-            // The cluster may be waiting for this node. So only members that have just noticed its loss get more time.
+            // The cluster may be waiting for this node. So only members that have just noticed its
+            // loss get more time.
             let (began, mut is_loss_recent) = (Instant::now(), false);
             while is_loss_recent || began.elapsed() < ASK_TIME_MIN {
                 let mut round = self.round();
@@ -395,7 +399,8 @@ impl Seeds {
                 Failure::NotANode(format!("{target} is not an HTTP server"))
             }
             ClientError::Disconnected { endpoint, .. } => Failure::Temporary(format!(
-                "{endpoint} closed the connection: use the --http-addr of that node, not its --peer-addr"
+                "{endpoint} closed the connection: use the --http-addr of that node, not its \
+                 --peer-addr"
             )),
             ClientError::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData => {
                 let reason = source.to_string().replace("unexpected error: ", "");
@@ -498,12 +503,14 @@ mod tests {
             (
                 request(),
                 response("404 Not Found", "nginx"),
-                "TARGET is not a Flotilla node (status 404): pass a member's HTTP address (its --http-addr) to --join",
+                "TARGET is not a Flotilla node (status 404): pass a member's HTTP address (its \
+                 --http-addr) to --join",
             ),
             (
                 request(),
                 "SSH-2.0-OpenSSH_9.9\r\n".to_owned(),
-                "TARGET is not an HTTP server: pass a member's HTTP address (its --http-addr) to --join",
+                "TARGET is not an HTTP server: pass a member's HTTP address (its --http-addr) to \
+                 --join",
             ),
             (
                 request(),

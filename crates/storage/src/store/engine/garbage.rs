@@ -1,6 +1,7 @@
 //! Frees the space of deleted rows (docs/decisions/0029-garbage.md).
 //!
-//! The engine merges tables by their size. Tombstones are small, so they may never reach the rows that they delete.
+//! The engine merges tables by their size. Tombstones are small, so they may never reach the rows
+//! that they delete.
 
 use super::samples::Samples;
 use super::tables::Tables;
@@ -19,7 +20,8 @@ const SAMPLED_TABLES_MAX: u64 = 32;
 const NEGLIGIBLE_TABLE_PART: u64 = 64;
 /// No other merge runs meanwhile. With more remaining rows, writes would have to wait for it.
 const REWRITTEN_BYTES_MAX: u64 = 16 << 30;
-/// With less free space, any delete starts a merge of all tables. It is slightly more than a node needs to accept puts.
+/// With less free space, any delete starts a merge of all tables. It is slightly more than a node
+/// needs to accept puts.
 const LOW_FREE_BYTES: u64 = 300 << 20;
 const LOW_FREE_PART: u64 = 7;
 
@@ -42,13 +44,14 @@ struct Garbage {
     bytes_min: u64,
 }
 
-/// For mostly deleted tables, a key in their range that still had a row. It saves reading them again.
+/// For mostly deleted tables, a key in their range that still had a row. It saves reading them
+/// again.
 #[derive(Default)]
 struct Survivors(BTreeMap<TableId, UserKey>);
 
 impl Engine {
-    /// Drops a table whose rows are all deleted. If there is none and no other merge is due, may merge all tables. Returns whether
-    /// it freed anything.
+    /// Drops a table whose rows are all deleted. If there is none and no other merge is due, may
+    /// merge all tables. Returns whether it freed anything.
     pub(super) fn collect_garbage(
         &self,
         findings: &mut Findings,
@@ -132,7 +135,8 @@ impl Engine {
 }
 
 impl Survivors {
-    /// Whether the table's key range is empty, and stays empty once the tables inside it are dropped.
+    /// Whether the table's key range is empty, and stays empty once the tables inside it are
+    /// dropped.
     fn is_dead(&mut self, table: &Table, tables: &Tables) -> Result<bool, StoreError> {
         let range = &table.metadata.key_range;
         let end = [&**range.max(), &[0]].concat();

@@ -39,7 +39,8 @@ use tables::Tables;
 pub use closed::ClosedStore;
 pub use tables::EngineView;
 
-/// Reads look into all runs. With more of them, a write waits for the merge, but only one pause per run: a merge can take minutes.
+/// Reads look into all runs. With more of them, a write waits for the merge, but only one pause per
+/// run: a merge can take minutes.
 const RUNS_SLOW: usize = 64;
 const SLOW_PAUSE: Duration = Duration::from_millis(100);
 const PAUSES_MAX: usize = 100;
@@ -50,7 +51,8 @@ const RUNS_END: usize = 255;
 const MERGE_FREE_BYTES_MIN: u64 = 64 << 20;
 const MERGE_FREE_PART_MIN: u64 = 32;
 const TABLES: &str = "tables";
-/// The disk writes each part of this size at once. Otherwise the sync at the end of a table would block those of the Raft log.
+/// The disk writes each part of this size at once. Otherwise the sync at the end of a table would
+/// block those of the Raft log.
 const PART_BYTES: usize = 1 << 20;
 /// The number of the current list of tables, and its checksum.
 const CURRENT: &str = "current";
@@ -76,7 +78,8 @@ struct Engine {
     rows: RowCache,
     merging: Mutex<Merging>,
     writing: Mutex<()>,
-    /// Tables that are listed or that views still use. Dropping the last reference deletes the file, which readers must not wait for.
+    /// Tables that are listed or that views still use. Dropping the last reference deletes the
+    /// file, which readers must not wait for.
     held: Mutex<BTreeMap<TableId, Arc<Table>>>,
     /// Each write and merge reads it, so that no other tables than theirs are unfinished.
     unfinished: RwLock<()>,
@@ -140,7 +143,8 @@ impl EngineStore {
             (SequenceNumberCounter::new(1), SequenceNumberCounter::new(1));
         let tree = Config::new(directory, next_write.clone(), next_number.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes.0 / 8 * 5)))
-            // The cache refuses large blocks, the more cores the sooner. Each read would load a whole index again.
+            // The cache refuses large blocks, the more cores the sooner. Each read would load a
+            // whole index again.
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true))
             .with_compaction_filter_factory(Some(Arc::new(MergeWatch {
@@ -201,7 +205,8 @@ impl Engine {
         }
     }
 
-    /// Whether disk and memory have the same list of tables. After an error, a new one may be in force only on the disk.
+    /// Whether disk and memory have the same list of tables. After an error, a new one may be in
+    /// force only on the disk.
     fn is_list_in_force(&self) -> bool {
         loop {
             let in_memory = self.tree.current_version().id();

@@ -1,7 +1,7 @@
 //! Our own list of tables, which all reads use.
 //!
-//! The engine locks its list while it syncs and deletes files. And while one of its snapshots is open, it keeps every table that was
-//! written since, which can be many times the data.
+//! The engine locks its list while it syncs and deletes files. And while one of its snapshots is
+//! open, it keeps every table that was written since, which can be many times the data.
 
 use super::gaps::{Direction, Gaps, Span, Streak};
 use super::{Engine, is_damage, store_error};
@@ -157,7 +157,8 @@ impl Tables {
         let runs = self.runs.iter().filter(|_| from < to).map(|run| {
             let (bounds, has_skipped) = (bounds.clone(), Rc::clone(&has_skipped));
             overlapping(run, from, to).iter().flat_map(move |table| {
-                // After an error, the table continues with its next block. It has no more blocks than rows.
+                // After an error, the table continues with its next block. It has no more blocks
+                // than rows.
                 let (mut skips, has_skipped) = (
                     0..if self.skips_damage { table.metadata.item_count } else { 0 },
                     Rc::clone(&has_skipped),

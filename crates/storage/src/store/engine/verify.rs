@@ -1,4 +1,5 @@
-//! Compares the files of the store with their checksums. The engine trusts its list of tables and may panic if the list is damaged.
+//! Compares the files of the store with their checksums. The engine trusts its list of tables and
+//! may panic if the list is damaged.
 
 use super::{CURRENT, EngineStore, TABLES};
 use crate::disk::{Disk, DiskError, FileDisk};
@@ -8,7 +9,8 @@ use lsm_tree::{AbstractTree, Table};
 use std::path::Path;
 use xxhash_rust::xxh3::Xxh3;
 
-const RESEED: &str = "start the node: it replaces the data from its log or from other nodes if it can, and otherwise serves what it can read";
+const RESEED: &str = "start the node: it replaces the data from its log or from other nodes if it \
+                      can, and otherwise serves what it can read";
 
 impl EngineStore {
     /// Compares all files with their checksums. Fails if one is damaged.

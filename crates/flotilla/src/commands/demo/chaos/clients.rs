@@ -1,7 +1,8 @@
 //! Clients that write and read, and check each value.
 //!
-//! Each key has one writer, which writes 1, 2, 3 and so on, and reads each value back before it writes the next one. So a read must
-//! return at least the last value that was acknowledged when the read began, and at most the last one that was sent.
+//! Each key has one writer, which writes 1, 2, 3 and so on, and reads each value back before it
+//! writes the next one. So a read must return at least the last value that was acknowledged when
+//! the read began, and at most the last one that was sent.
 
 use anyhow::{Context, anyhow, ensure};
 use flotilla_client::NodeClient;
@@ -152,7 +153,8 @@ impl Clients {
                 node = self.connect(number + failures);
             }
             if result == Err(Outcome::Unknown) {
-                // That write may still be applied at any time. So the writer continues with another key of the same shard.
+                // That write may still be applied at any time. So the writer continues with another
+                // key of the same shard.
                 *key += KEY_COUNT;
             }
             sleep(THINK_TIME).await;
@@ -229,12 +231,14 @@ impl Expected {
         }
     }
 
-    /// Checks the result of a read. `oldest` is from the time when the read began. `found` is `None` if the value is not a number.
+    /// Checks the result of a read. `oldest` is from the time when the read began. `found` is
+    /// `None` if the value is not a number.
     fn check(&mut self, oldest: u64, found: Option<u64>) -> Option<Problem> {
         match found {
             Some(found) if found < oldest => Some(Problem::Lost),
             Some(found) if found <= self.newest => {
-                // Later reads must not return an older value, even if the outcome of the write is unknown.
+                // Later reads must not return an older value, even if the outcome of the write is
+                // unknown.
                 self.oldest = self.oldest.max(found);
                 None
             }

@@ -9,7 +9,8 @@ fn profile(name: &str) -> NodeProfile {
     NodeProfile::new(name, "", &format!("{name}:1"))
 }
 
-/// Five nodes, and two shards beside the control group, each with voters 10g+1 to 10g+3 on nodes 1 to 3.
+/// Five nodes, and two shards beside the control group, each with voters 10g+1 to 10g+3 on nodes 1
+/// to 3.
 fn control() -> ControlState {
     let mut control = ControlState::genesis(ClusterId(7), NodeId(1), profile("n1"), 2, 3);
     for node in 2..=5 {
@@ -79,7 +80,8 @@ fn group_with_majority_is_not_recovered() {
 #[test]
 fn longest_log_of_undamaged_voter_is_kept() {
     let mut survey = survey(&[(1, vec![held(1, 1, 3, 90)]), (4, vec![])]);
-    // A learner further on than the last voter: it may have what was never agreed on, and it never had a vote.
+    // A learner further on than the last voter: it may have what was never agreed on, and it never
+    // had a vote.
     let learner = |last| {
         let mut learner = held(1, 1, 4, last);
         learner.key.replica = ReplicaId(77);
@@ -102,7 +104,8 @@ fn longest_log_of_undamaged_voter_is_kept() {
     let kept = lost(&survey).kept.unwrap();
     assert_eq!((kept.replica, kept.is_voter), (ReplicaId(77), false), "no voter is left");
 
-    // Of five voters two are left; the shorter log of the later term is what an election would take.
+    // Of five voters two are left; the shorter log of the later term is what an election would
+    // take.
     let five = Membership::of_voters((1..=5).map(|node| member(1, node)));
     let of_five =
         |node, term, last| HeldReplica { membership: five.clone(), ..held(1, node, term, last) };
@@ -174,7 +177,8 @@ fn id_depends_only_on_decisions() {
 #[test]
 fn recovered_control_state_has_all_remaining_replicas() {
     let mut survey = survey(&[(1, vec![held(0, 1, 3, 20), held(1, 1, 3, 20)]), (4, vec![])]);
-    // Shard 1 is whole: it moved to nodes 1 and 4 by a command that the control group lost. Nothing is left of shard 2.
+    // Shard 1 is whole: it moved to nodes 1 and 4 by a command that the control group lost. Nothing
+    // is left of shard 2.
     let moved = Membership {
         voters: [(ReplicaId(11), NodeId(1))].into(),
         learners: [(ReplicaId(150), NodeId(4))].into(),

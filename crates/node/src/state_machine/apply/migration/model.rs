@@ -1,14 +1,17 @@
-//! Checks the rules of a migration in every reachable state of a model: a range with two keys migrates there and back.
+//! Checks the rules of a migration in every reachable state of a model: a range with two keys
+//! migrates there and back.
 //!
-//! The model allows more than the program does. A step that was ever due can arrive at any later time, and a source can release
-//! at any time. A history can expire, and a shard can be recovered from any of its earlier states or from nothing.
-//! A damaged target can abort after the release; that counts as a recovery.
-//! It assumes that serials never repeat, and that a recovery and an undo skip all used versions. It has no sizes, transactions or watches.
+//! The model allows more than the program does. A step that was ever due can arrive at any later
+//! time, and a source can release at any time. A history can expire, and a shard can be recovered
+//! from any of its earlier states or from nothing. A damaged target can abort after the release;
+//! that counts as a recovery. It assumes that serials never repeat, and that a recovery and an undo
+//! skip all used versions. It has no sizes, transactions or watches.
 
 use std::collections::BTreeMap;
 
 const KEYS: u8 = 2;
-/// Shard 0 is the source of the first migration, shard 1 of the second. Each restart adds 2. Odd epochs are for recoveries.
+/// Shard 0 is the source of the first migration, shard 1 of the second. Each restart adds 2. Odd
+/// epochs are for recoveries.
 const NUMBERS: [u8; 2] = [2, 10];
 const VERSION_MARGIN: u8 = 16;
 
@@ -79,7 +82,8 @@ struct Shard {
     own: Replica,
     /// A replica that has stopped following.
     old: Option<Replica>,
-    /// In flight, with the present serial. Pages with other serials have no effect, so the model drops them.
+    /// In flight, with the present serial. Pages with other serials have no effect, so the model
+    /// drops them.
     page: Option<Page>,
     version: u8,
     history_start: u8,
@@ -96,7 +100,8 @@ struct State {
     writes_left: u8,
     recoveries_left: u8,
     last_written: u8,
-    /// The report that ends the stage, if it was sent with the present epochs: whether the shard names the release.
+    /// The report that ends the stage, if it was sent with the present epochs: whether the shard
+    /// names the release.
     report: Option<bool>,
     shards: [Shard; 2],
 }
@@ -133,7 +138,8 @@ impl Shard {
         (self.history_start, self.history) = (self.version, Vec::new());
     }
 
-    /// The results of `Replica::read_page` for all budgets. Listed rows can be newer than the position.
+    /// The results of `Replica::read_page` for all budgets. Listed rows can be newer than the
+    /// position.
     fn pages(&self, target: Replica, bug: Option<Bug>) -> Vec<Page> {
         let is_released = self.own.released == target.number;
         let serves =
@@ -408,7 +414,8 @@ impl State {
     }
 }
 
-/// Returns the number of states, or a state that is not safe or cannot end without another recovery.
+/// Returns the number of states, or a state that is not safe or cannot end without another
+/// recovery.
 fn search(
     writes_left: u8,
     recoveries_left: u8,

@@ -1,9 +1,9 @@
 //! `POST /v1/batch`: each write becomes one request to the node. Gets may share one.
 //!
-//! Operations on the same key run in order, those on different keys in parallel. The operations that arrive in one turn
-//! of a shard's leader share one Raft entry. After a write with an unknown outcome, the batch does not write that key
-//! again, because the first write may still be applied. With an `Idempotency-Key`, a refused write stops them too: a retry would apply it
-//! after them.
+//! Operations on the same key run in order, those on different keys in parallel. The operations
+//! that arrive in one turn of a shard's leader share one Raft entry. After a write with an unknown
+//! outcome, the batch does not write that key again, because the first write may still be applied.
+//! With an `Idempotency-Key`, a refused write stops them too: a retry would apply it after them.
 
 mod gets;
 
@@ -146,7 +146,8 @@ impl<B: Backend> Batch<B> {
         for (place, op) in chain {
             let result = match stopped_by {
                 Some(code) if op.is_write() => {
-                    let detail = "not tried, because an earlier write of this key in the batch failed or has an unknown outcome";
+                    let detail = "not tried, because an earlier write of this key in the batch \
+                                  failed or has an unknown outcome";
                     failed(Problem::new(code, detail), Some(Outcome::NotApplied))
                 }
                 _ => self.run_one(place, op).await,
@@ -190,8 +191,8 @@ impl<B: Backend> Batch<B> {
     async fn send_until(&self, request: Request, deadline: Instant) -> Reply {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            let detail = "the batch ran out of time before this operation started: \
-                          give a longer ?timeout=, or send the rest again";
+            let detail = "the batch ran out of time before this operation started: give a longer \
+                          ?timeout=, or send the rest again";
             return Reply::Failed(Failure::not_applied(FailureReason::Timeout, detail));
         }
         let permit = self.permit.borrow_mut().split(request.bytes());
