@@ -123,3 +123,20 @@ impl PlantedFault {
         matches!(self, PlantedFault::RowLost | PlantedFault::RowChanged)
     }
 }
+
+/// Runs `$wrong` if the simulation has planted the [`PlantedFault`] named `$bug`.
+///
+/// `$holder` is any value with a method `has_fault(PlantedFault) -> bool`. Use the macro as a
+/// statement of its own: without that statement, the code must be the correct code.
+///
+/// ```text
+/// planted_bug!(cx, ReadBeforeOwnTermEntry, return true);
+/// ```
+#[macro_export]
+macro_rules! planted_bug {
+    ($holder:expr, $bug:ident, $wrong:expr) => {
+        if $crate::PlantedFault::ENABLED && $holder.has_fault($crate::PlantedFault::$bug) {
+            $wrong;
+        }
+    };
+}

@@ -19,7 +19,8 @@ use crate::protocol::transaction::TransactionId;
 use crate::turn::effect::{Effects, Notice, ReplyTo, Waiter};
 use crate::turn::event::Now;
 use flotilla_types::{
-    GroupId, Instant, Key, LogIndex, Membership, NodeId, ReplicaKey, Slots, Term, Timestamp,
+    GroupId, Instant, Key, LogIndex, Membership, NodeId, PlantedFault, ReplicaKey, Slots, Term,
+    Timestamp,
 };
 use std::sync::Arc;
 
