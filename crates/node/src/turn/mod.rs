@@ -44,6 +44,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// For `planted_bug!`.
+    pub(crate) fn has_fault(&self, fault: PlantedFault) -> bool {
+        self.config.has_fault(fault)
+    }
+
     pub(crate) fn group_of(&self, key: &Key) -> GroupId {
         self.slots.shard_of(key).group()
     }
