@@ -26,6 +26,7 @@ mod coordinator;
 #[cfg(test)]
 mod fixtures;
 pub mod fuzzing;
+pub mod memory;
 pub mod node;
 mod peers;
 pub mod placement;
@@ -39,6 +40,7 @@ pub mod turn;
 pub use boot::check::StartError;
 pub use config::NodeConfig;
 pub use coordinator::RETURNED_BYTES_MAX;
+pub use memory::{MemoryBudget, MemorySettings};
 pub use node::Node;
 pub use protocol::message::PeerMessage;
 pub use protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};

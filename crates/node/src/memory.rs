@@ -1,0 +1,184 @@
+//! Divides the memory of a node among its parts (docs/decisions/0037-memory-budget.md).
+//!
+//! Each part gets a fixed fraction of the budget, up to a size beyond which it gains nothing. The
+//! caches get the remainder. Parts never borrow from each other, so the simulation can check them.
+//!
+//! A share can be smaller than one value. A queue therefore accepts an item of any size while it is
+//! below its share, and exceeds the share by at most that item.
+
+use flotilla_types::VALUE_BYTES_DEFAULT_MAX;
+
+const MIB: usize = 1 << 20;
+/// The smallest budget with which a node starts.
+pub const BUDGET_BYTES_MIN: usize = 96 * MIB;
+/// Until a checkpoint is durable, memory holds its entries and those of the next one.
+const ENTRY_CHECKPOINTS: usize = 2;
+/// The store has two layers of recent rows, each of up to one and a half checkpoints.
+const ROW_CHECKPOINTS: usize = 3;
+
+/// The budget, and the parts that an operator has set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemorySettings {
+    pub total_bytes: usize,
+    pub value_bytes_max: usize,
+    /// Also sets the share of replies.
+    pub request_bytes: Option<usize>,
+    pub unapplied_bytes: Option<usize>,
+    pub link_bytes: Option<usize>,
+    pub history_bytes: Option<usize>,
+    pub cache_bytes: Option<usize>,
+}
+
+/// The shares of the parts. Each is for the whole node, with all its replicas, peers and threads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryBudget {
+    pub total_bytes: usize,
+    /// A checkpoint is due when applied entries or recent rows reach this size.
+    pub checkpoint_bytes: usize,
+    /// Entries that are kept after their checkpoint, for followers that lag.
+    pub retained_bytes: usize,
+    /// Entries that wait for the apply thread.
+    pub unapplied_bytes: usize,
+    /// Entries that the log has not synced.
+    pub unsynced_bytes: usize,
+    /// Requests that wait in the shards: for a proposal, a lock or the end of a transaction.
+    pub waiting_bytes: usize,
+    /// Recent changes, for watches, backups and migrations.
+    pub history_bytes: usize,
+    /// The results of requests with an idempotency key.
+    pub idempotency_bytes: usize,
+    /// The bodies of client requests in flight.
+    pub request_bytes: usize,
+    /// Replies, from the read in the store until the write to the socket.
+    pub reply_bytes: usize,
+    /// Messages to and from other nodes.
+    pub link_bytes: usize,
+    /// The buffers of client connections.
+    pub connection_bytes: usize,
+    /// The caches of rows and blocks.
+    pub cache_bytes: usize,
+}
+
+impl MemorySettings {
+    pub fn new(total_bytes: usize) -> MemorySettings {
+        MemorySettings {
+            total_bytes,
+            value_bytes_max: VALUE_BYTES_DEFAULT_MAX,
+            request_bytes: None,
+            unapplied_bytes: None,
+            link_bytes: None,
+            history_bytes: None,
+            cache_bytes: None,
+        }
+    }
+
+    /// Accepts any total, so that the simulation can reach the limits with little data.
+    pub fn divide(&self) -> MemoryBudget {
+        let total_bytes = self.total_bytes;
+        let share = |divisor: usize, mib_max: usize| (total_bytes / divisor).min(mib_max * MIB);
+        // With less, each large value would make watches and migrations start over.
+        let history_bytes = share(10, 128).max(2 * self.value_bytes_max);
+        let request_bytes = self.request_bytes.unwrap_or(share(20, 256));
+        let mut budget = MemoryBudget {
+            total_bytes,
+            checkpoint_bytes: share(20, 64),
+            retained_bytes: share(10, 256),
+            unapplied_bytes: self.unapplied_bytes.unwrap_or(share(40, 64)),
+            unsynced_bytes: share(40, 64),
+            waiting_bytes: share(40, 64),
+            history_bytes: self.history_bytes.unwrap_or(history_bytes),
+            idempotency_bytes: share(32, 512),
+            request_bytes,
+            reply_bytes: request_bytes,
+            link_bytes: self.link_bytes.unwrap_or(share(32, 256)),
+            connection_bytes: share(16, 512),
+            cache_bytes: 0,
+        };
+        // For the program, merges and the allocator.
+        let reserve = total_bytes / 10;
+        let remainder = (total_bytes - reserve).saturating_sub(budget.assigned_bytes());
+        budget.cache_bytes = self.cache_bytes.unwrap_or(remainder.max(total_bytes / 16));
+        budget
+    }
+}
+
+impl MemoryBudget {
+    /// The division of `total_bytes` with default settings.
+    pub fn of(total_bytes: usize) -> MemoryBudget {
+        MemorySettings::new(total_bytes).divide()
+    }
+
+    /// All Raft entries in memory.
+    pub fn entry_bytes(&self) -> usize {
+        let applied_bytes = ENTRY_CHECKPOINTS * self.checkpoint_bytes + self.retained_bytes;
+        self.unapplied_bytes.saturating_add(self.unsynced_bytes + applied_bytes)
+    }
+
+    /// Both layers of recent rows.
+    pub fn row_bytes(&self) -> usize {
+        ROW_CHECKPOINTS * self.checkpoint_bytes
+    }
+
+    /// The size of a table. With larger tables, each small checkpoint would rewrite a large level.
+    pub fn table_bytes(&self) -> usize {
+        self.checkpoint_bytes.max(8 * MIB)
+    }
+
+    /// The sum of all shares. Only an operator's settings can raise it above the total.
+    pub fn assigned_bytes(&self) -> usize {
+        let shares = [
+            self.entry_bytes(),
+            self.row_bytes(),
+            self.waiting_bytes,
+            self.history_bytes,
+            self.idempotency_bytes,
+            self.request_bytes,
+            self.reply_bytes,
+            self.link_bytes,
+            self.connection_bytes,
+            self.cache_bytes,
+        ];
+        shares.into_iter().fold(0, usize::saturating_add)
+    }
+}
+
+/// For tests and tools: each queue has its largest share, and the caches are small.
+impl Default for MemoryBudget {
+    fn default() -> MemoryBudget {
+        MemorySettings { cache_bytes: Some(128 * MIB), ..MemorySettings::new(16 << 30) }.divide()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_use_nine_tenths_of_any_budget() {
+        for total in (BUDGET_BYTES_MIN..64 << 30).step_by(37 * MIB) {
+            let budget = MemoryBudget::of(total);
+            assert_eq!(budget.assigned_bytes(), total - total / 10, "{budget:?}");
+            assert!(budget.history_bytes >= 2 * VALUE_BYTES_DEFAULT_MAX, "{budget:?}");
+        }
+    }
+
+    #[test]
+    fn larger_part_takes_from_the_caches() {
+        let settings = MemorySettings::new(1000 * MIB);
+        let usual = settings.divide();
+        let history_bytes = usual.history_bytes + 50 * MIB;
+        let cache_bytes = usual.cache_bytes - 50 * MIB;
+        let changed = MemorySettings { history_bytes: Some(history_bytes), ..settings }.divide();
+        assert_eq!(changed, MemoryBudget { history_bytes, cache_bytes, ..usual });
+    }
+
+    #[test]
+    fn parts_beyond_the_budget_leave_a_small_cache() {
+        let huge = Some(usize::MAX);
+        let usual = MemorySettings::new(160 * MIB);
+        let budget =
+            MemorySettings { request_bytes: huge, unapplied_bytes: huge, ..usual }.divide();
+        assert_eq!(budget.cache_bytes, 10 * MIB);
+        assert_eq!(budget.assigned_bytes(), usize::MAX);
+    }
+}
