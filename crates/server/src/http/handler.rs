@@ -10,7 +10,6 @@ use super::route::{Route, RouteKind};
 use super::routes;
 use crate::listener::audit::AuditLine;
 use crate::listener::node::Backend;
-use crate::metrics::add;
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_types::Outcome;
 use http_body_util::Either;
@@ -119,7 +118,7 @@ pub(super) async fn respond<B: Backend>(
         began.elapsed(),
     );
     // A stream counts its own bytes, and ends its connection.
-    add(&server.metrics.body_bytes_out, response.sent_length(&parts.method).unwrap_or(0));
+    server.metrics.count_bytes_out(response.sent_length(&parts.method).unwrap_or(0));
     connection.progress_ms.set(server.connections.now_ms.get());
     connection.phase.set(Phase::Head);
     response

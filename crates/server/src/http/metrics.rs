@@ -1,7 +1,7 @@
 //! Metrics of the HTTP server.
 
 use super::route::RouteKind;
-use crate::metrics::{Exposition, Histogram, MetricKind, MetricValue, Sample, increment};
+use crate::metrics::{Exposition, Histogram, MetricKind, MetricValue, Sample, add, increment};
 use crate::redis::RedisMetrics;
 use hyper::StatusCode;
 use std::cell::Cell;
@@ -73,6 +73,14 @@ impl HttpMetrics {
         };
         increment(&self.requests[route as usize][end]);
         self.durations[route as usize].record(took);
+    }
+
+    pub(super) fn count_bytes_in(&self, bytes: u64) {
+        add(&self.body_bytes_in, bytes);
+    }
+
+    pub(super) fn count_bytes_out(&self, bytes: u64) {
+        add(&self.body_bytes_out, bytes);
     }
 
     pub(super) fn totals(&self) -> Totals {

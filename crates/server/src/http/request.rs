@@ -9,7 +9,6 @@ use super::response::problem_of;
 use super::route::{Route, RouteKind};
 use super::routes::not_built;
 use crate::listener::node::Backend;
-use crate::metrics::add;
 use crate::runtime::admission::Permit;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -187,7 +186,7 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         self.connection.phase.set(Phase::Node);
         let (bytes, permit) = read?;
         self.permit.set(permit);
-        add(&self.server.metrics.body_bytes_in, bytes.len() as u64);
+        self.server.metrics.count_bytes_in(bytes.len() as u64);
         Ok(bytes)
     }
 

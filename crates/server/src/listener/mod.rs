@@ -1,5 +1,6 @@
 //! What the HTTP and Redis listeners share.
 
+pub mod access;
 pub(crate) mod audit;
 pub mod bind;
 pub(crate) mod node;

@@ -12,7 +12,9 @@ use crate::runtime::unread_replies::UnreadReplies;
 use crate::tls::Certificate;
 use flotilla_feed::{Gateway, Pending};
 use flotilla_node::Node;
+use flotilla_node::control::ControlState;
 use flotilla_node::protocol::keyspace::SlotMap;
+use flotilla_node::protocol::message::PeerMessage;
 use flotilla_node::protocol::request::{Reply, Request};
 use flotilla_node::turn::event::{Event, Ticket};
 use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Timestamp};
@@ -82,6 +84,12 @@ impl NodeHandle {
     /// Calls `f` with the node, between two turns of the loop.
     pub fn with_node<T>(&self, f: impl FnOnce(&mut Node) -> T) -> T {
         f(&mut self.0.node.borrow_mut())
+    }
+
+    /// Passes a control state to the node as if the member `from` had sent it.
+    pub fn receive_control_copy(&self, from: NodeId, state: &ControlState) {
+        let messages = vec![PeerMessage::ControlCopy(state.encode())];
+        self.0.inbox.push(Event::Messages { from, messages });
     }
 
     pub fn admission(&self) -> &Admission {

@@ -3,8 +3,8 @@
 use super::admin;
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
+use crate::listener::access::JOIN_TOKEN_LIFETIME;
 use crate::listener::node::Backend;
-use crate::startup::first_access::JOIN_TOKEN_LIFETIME;
 use bytes::Bytes;
 use flotilla_api::http::parse_duration;
 use flotilla_api::{ErrorCode, Problem};
