@@ -91,6 +91,9 @@ pub struct Options {
     /// The binary of the previous release, from which upgrades start (`pairs`).
     #[arg(long, value_name = "FILE")]
     pub previous: Option<PathBuf>,
+    /// Also measure this build of Flotilla, under its file name (`compare-etcd`). Can be repeated.
+    #[arg(long, value_name = "FILE")]
+    pub other: Vec<PathBuf>,
     /// Save screenshots here (`dashboard`).
     #[arg(long, value_name = "DIR")]
     pub screenshots: Option<PathBuf>,

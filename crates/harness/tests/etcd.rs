@@ -13,7 +13,7 @@ use flotilla_harness::scenario::compare_etcd::{Api, Store};
 async fn only_successful_calls_count() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let etcd = Servers::etcd(directory.path()).await.expect("etcd starts");
-    let store = Store { name: "etcd", api: Api::Grpc, addresses: etcd.addresses.clone() };
+    let store = Store::new("etcd", Api::Grpc, &etcd.addresses);
     let send = async |is_put, value_bytes| {
         let options = Options { value_bytes, ..Options::parse_from(["flotilla-harness"]) };
         let mut client = EtcdGrpc::new(&store.plan(&options, 0, 1), store.addresses[0]);

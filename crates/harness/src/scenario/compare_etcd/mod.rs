@@ -4,7 +4,7 @@
 pub mod grpc;
 pub mod servers;
 
-use crate::cluster::{Cluster, loopback_specs};
+use crate::cluster::{Cluster, loopback_specs, redis_specs};
 use crate::options::{Options, RunContext};
 use crate::plot;
 use crate::progress::log;
@@ -28,9 +28,9 @@ pub enum Api {
 }
 
 pub struct Store {
-    pub name: &'static str,
-    pub api: Api,
-    pub addresses: Vec<SocketAddr>,
+    name: String,
+    api: Api,
+    addresses: Vec<SocketAddr>,
 }
 
 pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
@@ -43,37 +43,48 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
     let redis = Servers::redis("redis-server", directory).await?;
     let valkey = Servers::redis("valkey-server", directory).await?;
     let kvrocks = Servers::kvrocks(directory).await?;
-    let mut cluster = Cluster::start(binary, loopback_specs(directory, 3)?).await?;
-    let stores = [
-        Store { name: "Flotilla", api: Api::Http, addresses: cluster.addresses() },
-        Store { name: "etcd", api: Api::Grpc, addresses: etcd.addresses.clone() },
-        Store { name: "Redis", api: Api::Redis, addresses: redis.addresses.clone() },
-        Store { name: "Valkey", api: Api::Redis, addresses: valkey.addresses.clone() },
-        Store { name: "Kvrocks", api: Api::Redis, addresses: kvrocks.addresses.clone() },
+    let cluster = Cluster::start(binary, redis_specs(directory, 3)?).await?;
+    let resp_addresses: Vec<_> =
+        (0..cluster.size()).filter_map(|node| cluster.spec(node).resp).collect();
+    let mut stores = vec![
+        Store::new("Flotilla", Api::Http, &cluster.addresses()),
+        Store::new("Flotilla as Redis", Api::Redis, &resp_addresses),
+        Store::new("etcd", Api::Grpc, &etcd.addresses),
+        Store::new("Redis", Api::Redis, &redis.addresses),
+        Store::new("Valkey", Api::Redis, &valkey.addresses),
+        Store::new("Kvrocks", Api::Redis, &kvrocks.addresses),
     ];
-    let mut processes = BTreeSet::new();
-    for store in &stores {
-        store.preload(options).await.context(store.name)?;
-        processes.extend(listening_processes(&store.addresses));
+    let mut clusters = vec![cluster];
+    for (number, binary) in options.other.iter().enumerate() {
+        let directory = directory.join(format!("other-{number}"));
+        std::fs::create_dir(&directory)?;
+        let cluster = Cluster::start(binary, loopback_specs(&directory, 3)?).await?;
+        let name = binary.file_name().unwrap_or_default().to_string_lossy();
+        stores.push(Store::new(&name, Api::Http, &cluster.addresses()));
+        clusters.push(cluster);
+    }
+    compare(&stores, options, report).await?;
+    for cluster in &mut clusters {
+        report.add_faults(cluster.stop());
+    }
+    Ok(())
+}
+
+/// Measures all stores under each load, and compares the first with the others.
+async fn compare(stores: &[Store], options: &Options, report: &mut Report) -> anyhow::Result<()> {
+    for store in stores {
+        store.preload(options).await.context(store.name.clone())?;
     }
     let mut groups = Vec::new();
     for (workload, read_percent) in [("put", 0), ("get", 100)] {
         for connections in CONNECTIONS {
             let name = format!("{workload}, {connections} connections");
-            let mut runs = stores.each_ref().map(|_| Vec::new());
-            let mut turns: Vec<_> = stores.iter().zip(&mut runs).collect();
-            for _ in 0..options.rounds {
-                for (store, runs) in &mut turns {
-                    wait_idle(&processes).await;
-                    let plan = store.plan(options, read_percent, connections);
-                    let run = store.measure(plan).await.context(store.name)?;
-                    log(format!("{name}: {} {:.0} op/s", store.name, run.operations_per_s));
-                    runs.push(run);
-                }
-                turns.reverse();
-            }
-            let rates = runs.each_ref().map(|runs| median(runs, |run| run.operations_per_s));
-            for (store, rate) in stores.iter().zip(rates).skip(1) {
+            log(&name);
+            let plan = |store: &Store| store.plan(options, read_percent, connections);
+            let runs = take_turns(stores, options.rounds, plan).await?;
+            let rates: Vec<f64> =
+                runs.iter().map(|runs| median(runs, |run| run.operations_per_s)).collect();
+            for (store, rate) in stores.iter().zip(&rates).skip(1) {
                 let ratio = (100.0 * rates[0] / rate).round() / 100.0;
                 report.figure(format!("{name}: times {}", store.name), ratio);
             }
@@ -84,14 +95,38 @@ pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()
         }
     }
     if let Some(file) = &options.plot {
-        let labels = stores.each_ref().map(Store::label);
-        std::fs::write(file, plot::bars("Requests per second", labels, &groups))?;
+        let labels: Vec<String> = stores.iter().map(Store::label).collect();
+        std::fs::write(file, plot::bars("Requests per second", &labels, &groups))?;
     }
-    report.add_faults(cluster.stop());
     Ok(())
 }
 
+/// Returns the runs of each store. Every other round has the reverse order.
+async fn take_turns(
+    stores: &[Store],
+    rounds: usize,
+    plan: impl Fn(&Store) -> LoadPlan,
+) -> anyhow::Result<Vec<Vec<LoadReport>>> {
+    let processes = stores.iter().flat_map(|store| listening_processes(&store.addresses)).collect();
+    let mut runs: Vec<_> = stores.iter().map(|_| Vec::new()).collect();
+    let mut turns: Vec<_> = stores.iter().zip(&mut runs).collect();
+    for _ in 0..rounds {
+        for (store, runs) in &mut turns {
+            wait_idle(&processes).await;
+            let run = store.measure(plan(store)).await.context(store.name.clone())?;
+            log(format!("{}: {:.0} op/s", store.name, run.operations_per_s));
+            runs.push(run);
+        }
+        turns.reverse();
+    }
+    Ok(runs)
+}
+
 impl Store {
+    pub fn new(name: &str, api: Api, addresses: &[SocketAddr]) -> Store {
+        Store { name: name.to_owned(), api, addresses: addresses.to_vec() }
+    }
+
     pub fn plan(&self, options: &Options, read_percent: u8, connections: usize) -> LoadPlan {
         LoadPlan {
             targets: self.addresses.clone(),
