@@ -7,7 +7,7 @@
 #![expect(clippy::disallowed_methods, reason = "it writes files")]
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -218,25 +218,48 @@ fn image(binary: &Path, files: &Path, version: &str) -> Result<String> {
         fs::rename(content, blobs.join(&sum))?;
         Ok((sum, bytes))
     };
-    let json = |name: &str, text: String| -> Result<PathBuf> {
-        fs::write(files.join(name), text)?;
-        Ok(files.join(name))
+    let json_blob = |content: Value| {
+        fs::write(files.join("blob"), content.to_string())?;
+        blob(&files.join("blob"))
     };
     let (layer, layer_bytes) = blob(&files.join("layer"))?;
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
-    let config = format!(
-        r#"{{"architecture":"{architecture}","os":"linux","rootfs":{{"type":"layers","diff_ids":["sha256:{layer}"]}},"config":{{"User":"65532:65532","Entrypoint":["/flotilla"],"Cmd":["serve"],"Env":["FLOTILLA_DATA_DIR=/var/lib/flotilla","FLOTILLA_HTTP_ADDR=0.0.0.0:7070","FLOTILLA_PEER_ADDR=0.0.0.0:7071"],"Volumes":{{"/var/lib/flotilla":{{}}}}}}}}"#
-    );
-    let (config, config_bytes) = blob(&json("config", config)?)?;
-    let oci = "application/vnd.oci.image";
-    let manifest = format!(
-        r#"{{"schemaVersion":2,"mediaType":"{oci}.manifest.v1+json","config":{{"mediaType":"{oci}.config.v1+json","digest":"sha256:{config}","size":{config_bytes}}},"layers":[{{"mediaType":"{oci}.layer.v1.tar","digest":"sha256:{layer}","size":{layer_bytes}}}]}}"#
-    );
-    let (manifest, manifest_bytes) = blob(&json("manifest", manifest)?)?;
-    let index = format!(
-        r#"{{"schemaVersion":2,"manifests":[{{"mediaType":"{oci}.manifest.v1+json","digest":"sha256:{manifest}","size":{manifest_bytes},"annotations":{{"org.opencontainers.image.ref.name":"flotilla:{version}","io.containerd.image.name":"docker.io/library/flotilla:{version}"}}}}]}}"#
-    );
-    fs::write(directory.join("index.json"), index)?;
+    let (config, config_bytes) = json_blob(json!({
+        "architecture": architecture,
+        "os": "linux",
+        "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{layer}")] },
+        "config": {
+            "User": "65532:65532",
+            "Entrypoint": ["/flotilla"],
+            "Cmd": ["serve"],
+            "Env": [
+                "FLOTILLA_DATA_DIR=/var/lib/flotilla",
+                "FLOTILLA_HTTP_ADDR=0.0.0.0:7070",
+                "FLOTILLA_PEER_ADDR=0.0.0.0:7071",
+            ],
+            "Volumes": { "/var/lib/flotilla": {} },
+        },
+    }))?;
+    let descriptor = |kind: &str, sum: &str, bytes: u64| {
+        json!({
+            "mediaType": format!("application/vnd.oci.image.{kind}"),
+            "digest": format!("sha256:{sum}"),
+            "size": bytes,
+        })
+    };
+    let (manifest, manifest_bytes) = json_blob(json!({
+        "schemaVersion": 2,
+        "mediaType": "application/vnd.oci.image.manifest.v1+json",
+        "config": descriptor("config.v1+json", &config, config_bytes),
+        "layers": [descriptor("layer.v1.tar", &layer, layer_bytes)],
+    }))?;
+    let mut manifest = descriptor("manifest.v1+json", &manifest, manifest_bytes);
+    manifest["annotations"] = json!({
+        "org.opencontainers.image.ref.name": format!("flotilla:{version}"),
+        "io.containerd.image.name": format!("docker.io/library/flotilla:{version}"),
+    });
+    let index = json!({ "schemaVersion": 2, "manifests": [manifest] });
+    fs::write(directory.join("index.json"), index.to_string())?;
     fs::write(directory.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
     let image = format!("flotilla-{version}-image.tar");
     run_in(files, Command::new("tar").args(["--sort=name", "-cf", &image, "-C", "image", "."]))?;

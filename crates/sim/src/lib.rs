@@ -5,12 +5,10 @@
 //! the same run, so each failure can be repeated.
 //!
 //! - [`scenario`] selects the settings of a seed, and [`campaign`] runs seeds.
-//! - [`world`] has the queue of events. `start_up`, `event_loop` and `threads` run a node, `links`
-//!   and [`network`] connect nodes, `clients` sends requests, `injection` injects faults, and
-//!   `verdict` ends a run.
-//! - [`bank`] has the transactions that `tellers` send.
+//! - [`world`] has the queue of events. `injection` injects faults, and `verdict` ends a run.
+//! - [`machine`] runs and connects the nodes. [`clients`] and `feeds` send requests.
 //! - [`checkers`] has one property per file.
-//! - [`moves`] kills nodes during replica moves, and [`fleet`] runs the planner with many modelled
+//! - [`families`] concentrate on one feature, and [`fleet`] runs the planner with many modelled
 //!   nodes.
 
 pub mod campaign;

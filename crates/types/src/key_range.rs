@@ -122,14 +122,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_hold_what_they_say(prefix in prop::collection::vec(250u8..=255, 0..3), key in prop::collection::vec(250u8..=255, 1..4)) {
+        fn ranges_hold_what_they_say(
+            prefix in prop::collection::vec(250u8..=255, 0..3),
+            key in prop::collection::vec(250u8..=255, 1..4),
+        ) {
             prop_assert_eq!(KeyRange::of_prefix(&prefix).contains(&key), key.starts_with(&prefix));
             let whole = KeyRange::of_prefix(&prefix);
             prop_assert!(!whole.behind(&key).contains(&key) && !whole.before(&key).contains(&key));
         }
 
         #[test]
-        fn one_slot_is_the_slot_of_every_key(start in "[{}ab]{0,6}", end in "[{}ab]{0,6}", key in "[{}ab]{1,8}") {
+        fn one_slot_is_the_slot_of_every_key(
+            start in "[{}ab]{0,6}",
+            end in "[{}ab]{0,6}",
+            key in "[{}ab]{1,8}",
+        ) {
             let range = KeyRange { start: start.into(), end: Some(end.into()) };
             let key = Key::new(key).expect("a key");
             if let Some(slot) = range.slot() && range.contains(key.as_bytes()) {

@@ -13,8 +13,14 @@ macro_rules! listed_enum {
 
             /// `PowerCut` has the name `power-cut`.
             pub fn name(self) -> String {
-                let with_dash = |letter: char| letter.is_uppercase().then_some('-').into_iter().chain(letter.to_lowercase());
-                format!("{self:?}").chars().flat_map(with_dash).skip(1).collect()
+                let mut name = String::new();
+                for letter in format!("{self:?}").chars() {
+                    if letter.is_uppercase() && !name.is_empty() {
+                        name.push('-');
+                    }
+                    name.push(letter.to_ascii_lowercase());
+                }
+                name
             }
         }
     };

@@ -128,7 +128,8 @@ impl Mutation {
 
     /// Whether it copies the old value, however large that is.
     pub fn rewrites_value(&self) -> bool {
-        matches!(&self.change, Change::Edit(edit) if matches!(**edit, Edit::Splice { .. } | Edit::SetDeadline { .. }))
+        let Change::Edit(edit) = &self.change else { return false };
+        matches!(**edit, Edit::Splice { .. } | Edit::SetDeadline { .. })
     }
 
     /// Whether it changes only the deadline.
@@ -383,7 +384,8 @@ mod tests {
             kind in 0..6,
             value in proptest::collection::vec(any::<u8>(), 0..40),
             number: i64,
-            condition in (any_match(), any_match()).prop_map(|(if_match, if_none_match)| Condition { if_match, if_none_match }),
+            condition in (any_match(), any_match())
+                .prop_map(|(if_match, if_none_match)| Condition { if_match, if_none_match }),
             request_id: Option<u128>,
         ) -> Mutation {
             let key = Key::new(key).expect("1 to 20 bytes");
@@ -414,7 +416,9 @@ mod tests {
         }
 
         #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
+        fn decoding_arbitrary_bytes_does_not_panic(
+            bytes in proptest::collection::vec(any::<u8>(), 0..60),
+        ) {
             let _ = Mutation::decode(&mut Reader::new(bytes.into()));
         }
     }

@@ -61,10 +61,11 @@ pub(super) fn batch(input: &[u8]) {
     const VALUE_BYTES_MAX: usize = 64 << 10;
     let _ = parse_transaction(input, VALUE_BYTES_MAX);
     let Ok(ops) = parse_batch(input, VALUE_BYTES_MAX) else { return };
-    let puts: Vec<BatchOp> = ops
-        .into_iter()
-        .filter(|op| matches!(op, BatchOp::Write(m) if m.condition.is_always() && matches!(m.change, Change::Put { ttl: None, .. })))
-        .collect();
+    let is_plain_put = |op: &BatchOp| {
+        let BatchOp::Write(write) = op else { return false };
+        write.condition.is_always() && matches!(write.change, Change::Put { ttl: None, .. })
+    };
+    let puts: Vec<BatchOp> = ops.into_iter().filter(is_plain_put).collect();
     let mut json = b"{\"ops\":[".to_vec();
     for (number, op) in puts.iter().enumerate() {
         let BatchOp::Write(Mutation { key, change: Change::Put { value, .. }, .. }) = op else {
@@ -81,8 +82,10 @@ pub(super) fn batch(input: &[u8]) {
 pub(super) fn batch_seeds() -> Vec<Vec<u8>> {
     seeds(&[
         r#"{"ops":[]}"#,
-        r#"{"if":[{"key":"a","version":1}],"then":[{"delete":{"key":"a"}}],"else":[{"get":{"key":"a"}}]}"#,
-        r#"{"ops":[{"put":{"key":"a","value":"1"}},{"get":{"key":"a"}},{"delete":{"key":"b","if_version":0}}]}"#,
+        r#"{"if":[{"key":"a","version":1}],"then":[{"delete":{"key":"a"}}],
+            "else":[{"get":{"key":"a"}}]}"#,
+        r#"{"ops":[{"put":{"key":"a","value":"1"}},{"get":{"key":"a"}},
+            {"delete":{"key":"b","if_version":0}}]}"#,
         r#"{"ops":[{"put":{"key_b64":"/w==","value_b64":"AAE=","ttl_ms":30000,"if_version":42}}]}"#,
     ])
 }

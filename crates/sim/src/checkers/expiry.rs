@@ -118,7 +118,10 @@ pub fn check_not_late(operations: &[Operation], late_max: Duration) -> Result<()
             },
         );
         let ends: BTreeMap<ValueNumber, Moment> = ends.collect();
-        let late = |read: &&&Operation| matches!(read.answer, Answer::Value { value, .. } if ends.get(&value).is_some_and(|end| read.invoked > *end));
+        let late = |read: &&&Operation| {
+            let Answer::Value { value, .. } = read.answer else { return false };
+            ends.get(&value).is_some_and(|end| read.invoked > *end)
+        };
         if let Some(read) = operations.iter().find(late) {
             return Err(Violation::new(PROPERTY, format!("expired late: {read}")));
         }

@@ -102,7 +102,8 @@ impl Workload {
 
     /// Whether the request is an increment with several answers.
     pub fn is_repeated(&self, call: Call) -> bool {
-        matches!(call, Call::Increment { id } if self.incremented.get(&id).is_some_and(|count| *count > 1))
+        let Call::Increment { id } = call else { return false };
+        self.incremented.get(&id).is_some_and(|count| *count > 1)
     }
 
     pub fn key(number: KeyNumber) -> Key {

@@ -248,7 +248,10 @@ impl World {
                 let Some((_, target)) = kill.target else { return };
                 for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Membership) {
                     let Ok(change) = MembershipChange::decode(entry.data.clone()) else { continue };
-                    let promotes = |step: &MemberStep| matches!(step, MemberStep::AddVoter(member) if member.replica == target);
+                    let promotes = |step: &MemberStep| match step {
+                        MemberStep::AddVoter(member) => member.replica == target,
+                        _ => false,
+                    };
                     if change.steps.iter().any(promotes) {
                         kill.phase_started(Phase::JointProposed);
                     } else if change.steps.is_empty() {
