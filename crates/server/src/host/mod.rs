@@ -1,5 +1,6 @@
 //! What a node needs from its machine: clocks, files, limits and signals.
 
+pub mod async_thread;
 pub mod clock;
 pub mod data_dir;
 pub(crate) mod disk_space;
