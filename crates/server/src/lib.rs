@@ -24,10 +24,8 @@ pub mod runtime;
 pub mod startup;
 mod tls;
 
-pub use config::{ConfigError, LogFormat, ServerConfig, Settings};
-pub use listener::audit::AuditTarget;
+pub use config::{AuditTarget, CertificateFiles, ConfigError, LogFormat, ServerConfig, Settings};
 pub use runtime::handle::NodeHandle;
 pub use startup::local_access::LocalNode;
 pub use startup::loopback::is_loopback;
 pub use startup::{ServerError, Started, run, serve_blocking};
-pub use tls::CertificateFiles;

@@ -7,6 +7,7 @@ pub(crate) mod disk_space;
 pub(crate) mod file_limit;
 pub mod output;
 pub mod process;
+pub(crate) mod random;
 pub(crate) mod route;
 pub mod signals;
 pub(crate) mod superseded;

@@ -4,7 +4,6 @@
 //! take over at the next restart of the other process, with old votes and an old log.
 
 use crate::host::data_dir::write_durably;
-use crate::startup::ServerError;
 use std::path::Path;
 
 const NOTE: &str = "superseded";
@@ -23,16 +22,16 @@ pub(crate) fn record(data_dir: &Path, reason: &str) -> String {
 }
 
 /// Refuses a directory that has the note.
-pub(crate) fn check(data_dir: &Path) -> Result<(), ServerError> {
+pub(crate) fn check(data_dir: &Path) -> Result<(), String> {
     let note = data_dir.join(NOTE);
     if !note.exists() {
         return Ok(());
     }
-    Err(ServerError::Mismatch(format!(
+    Err(format!(
         "data directory {} is outdated, because the cluster has used a copy with the same node \
          id: join with an empty data directory, and add --replace if that copy is gone; to start \
          anyway and risk the loss of writes, delete {}",
         data_dir.display(),
         note.display()
-    )))
+    ))
 }

@@ -2,7 +2,7 @@
 //!
 //! - [`exposition`]: writes the format
 //! - [`counter`]: counters and histograms that other threads can read
-//! - `node` and [`process`]: the metrics of a node and of its process
+//! - `process`: the metrics of the process; `runtime::metrics` has those of the node
 //!
 //! Only one thread changes a counter, so counting needs no lock and no atomic addition. Counters of
 //! the node's thread are plain `Cell`s. docs/metrics.md lists all metrics, and a test compares it
@@ -10,9 +10,8 @@
 
 pub mod counter;
 pub mod exposition;
+pub(crate) mod process;
 
-pub(crate) use crate::host::process::resident_bytes;
-pub(crate) use crate::runtime::metrics::write_node_metrics;
 pub use counter::{Counter, Histogram};
 pub use exposition::{CONTENT_TYPE, Exposition, MetricKind, MetricValue, Sample};
 

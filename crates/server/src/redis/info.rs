@@ -5,7 +5,7 @@
 //! served, so the listener never redirects.
 
 use super::RedisServer;
-use crate::metrics::resident_bytes;
+use crate::host::process::resident_bytes;
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, ServerCall, Value};
 use flotilla_node::control::NodeState;

@@ -57,14 +57,6 @@ const REFUSALS_MAX: usize = 64;
 /// The error code of Redis for a disk that it cannot write to.
 const DISK_FULL: &str = "MISCONF";
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RedisConfig {
-    pub address: SocketAddr,
-    /// The default is the address of the listener.
-    pub advertised: Option<String>,
-    pub requires_tls: bool,
-}
-
 /// The state that all connections share.
 struct RedisServer {
     node: NodeHandle,

@@ -3,8 +3,7 @@
 //! The number of time series does not grow with load: the label `peer` has one value per member.
 //! There are no metrics per shard, which would be too many series. `/v1/cluster` shows shards.
 
-use crate::host::process;
-use crate::metrics::{Exposition, MetricKind, MetricValue, Sample};
+use crate::metrics::{Exposition, MetricKind, MetricValue, Sample, process};
 use crate::peer::LinkStats;
 use crate::runtime::admission::Admission;
 use crate::runtime::handle::{DriverStats, NodeHandle};

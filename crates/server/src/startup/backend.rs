@@ -1,10 +1,12 @@
 //! Connects the HTTP server with the node, also while the node starts.
 
+use crate::host::process::resident_bytes;
 use crate::http::Backend;
 use crate::http::{join_tokens_json, users_json};
-use crate::metrics::{Exposition, resident_bytes, write_node_metrics};
+use crate::metrics::Exposition;
 use crate::runtime::admission::Permit;
 use crate::runtime::handle::NodeHandle;
+use crate::runtime::metrics::write_node_metrics;
 use crate::startup::first_access::new_join_token;
 use crate::startup::loopback::LoopbackConflict;
 use crate::startup::progress::StartProgress;

@@ -1,6 +1,6 @@
 //! Gives the user who creates a cluster the first token, and a token for the next nodes.
 
-use crate::host::data_dir::random_bytes;
+use crate::host::random::random_bytes;
 use crate::runtime::handle::NodeHandle;
 use flotilla_api::Token;
 use flotilla_node::protocol::access::{Rights, TokenHash};

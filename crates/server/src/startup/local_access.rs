@@ -6,7 +6,8 @@
 //! token.
 
 use crate::config::ServerConfig;
-use crate::host::data_dir::{DataDir, random_bytes};
+use crate::host::data_dir::DataDir;
+use crate::host::random::random_bytes;
 use crate::tls::NodeKey;
 use flotilla_api::Token;
 use flotilla_client::Authorities;

@@ -15,9 +15,10 @@ use crate::config::{ConfigError, ServerConfig, Settings};
 use crate::convert::ConvertError;
 use crate::error::chain;
 use crate::host::clock::Clock;
-use crate::host::data_dir::{self, DataDir, DataDirError};
+use crate::host::data_dir::{DataDir, DataDirError};
 use crate::host::disk_space::DiskSpace;
 use crate::host::file_limit;
+use crate::host::random::random;
 use crate::host::superseded;
 use crate::host::systemd;
 use crate::http::{self, Api01, HttpOptions};
@@ -168,7 +169,7 @@ pub async fn run(
             &advertised(&config.advertise_peer, peer_address),
         )
     };
-    let mut rng = data_dir::random()
+    let mut rng = random()
         .map_err(|source| ServerError::System { attempted: "read /dev/urandom", source })?;
     let clock = Clock::default();
 
@@ -198,7 +199,7 @@ pub async fn run(
     // A new cluster has the highest format. Another one may have an earlier one.
     let new_format = if config.join.is_empty() { config.formats.max } else { config.formats.min };
     let mut data_dir = DataDir::find(&config.data_dir, config.formats, new_format)?;
-    superseded::check(&config.data_dir)?;
+    superseded::check(&config.data_dir).map_err(ServerError::Mismatch)?;
     let api_01 = Api01::choose(&config, &data_dir);
     let options = HttpOptions {
         api_01: api_01.clone(),

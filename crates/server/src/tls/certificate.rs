@@ -2,7 +2,8 @@
 //! create none.
 
 use super::client_key::AnyClient;
-use super::{CertificateFiles, TlsError, provider};
+use super::{TlsError, provider};
+use crate::config::CertificateFiles;
 use crate::runtime::handle::NodeHandle;
 use crate::startup::local_access::LocalAccess;
 use crate::tls::Acceptor;

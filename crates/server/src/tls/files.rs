@@ -1,17 +1,10 @@
 //! The certificate that a user supplies with `--tls-cert` and `--tls-key`.
 
 use super::TlsError;
+use crate::config::CertificateFiles;
 use flotilla_client::key_files;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
-use std::path::PathBuf;
-
-/// A certificate of the user, in PEM or DER files.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertificateFiles {
-    pub certificate: PathBuf,
-    pub private_key: PathBuf,
-}
 
 impl CertificateFiles {
     pub(super) fn read(&self, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {

@@ -11,7 +11,6 @@ mod socket;
 pub(crate) use acceptor::Acceptor;
 pub(crate) use certificate::{Certificate, maintain, new_authority, to_pem};
 pub(crate) use client_key::{client_key, hash_of_node_key};
-pub use files::CertificateFiles;
 pub(crate) use node_key::NodeKey;
 pub(crate) use socket::Socket;
 

@@ -15,12 +15,10 @@
 //! ```
 
 mod conversion;
-
 use crate::tls::{NodeKey, TlsError};
 use flotilla_node::protocol::request::Formats;
-use flotilla_types::Rng;
 use std::fs::{self, File, Permissions, TryLockError};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -306,24 +304,6 @@ fn ignore_absent(done: io::Result<()>) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         done => done,
     }
-}
-
-/// A generator with a seed from the operating system, for ids that must be unique.
-///
-/// # Errors
-/// If /dev/urandom cannot be read.
-pub fn random() -> io::Result<Rng> {
-    Ok(Rng::new(u64::from_le_bytes(random_bytes()?)))
-}
-
-/// Random bytes for secrets.
-///
-/// # Errors
-/// If /dev/urandom cannot be read.
-pub(crate) fn random_bytes<const COUNT: usize>() -> io::Result<[u8; COUNT]> {
-    let mut bytes = [0; COUNT];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(bytes)
 }
 
 fn marker_text(format: u32) -> String {

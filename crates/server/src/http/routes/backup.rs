@@ -2,7 +2,7 @@
 
 use super::admin::rate_of;
 use super::feed_problem;
-use crate::host::data_dir::random_bytes;
+use crate::host::random::random_bytes;
 use crate::http::HttpServer;
 use crate::http::access::{Caller, forbidden};
 use crate::http::request::HttpRequest;

@@ -1,7 +1,7 @@
 //! `/v1/users`: the users, their rights and their tokens.
 
 use super::admin;
-use crate::host::data_dir::random_bytes;
+use crate::host::random::random_bytes;
 use crate::http::request::HttpRequest;
 use crate::http::request_body::RequestBody;
 use crate::http::response::Response;

@@ -5,7 +5,8 @@ mod inspection;
 
 use crate::config::{Limits, REPLICAS_DEFAULT, SHARDS_DEFAULT, ServerConfig};
 use crate::error::chain;
-use crate::host::data_dir::{DataDir, DataDirError, random_bytes};
+use crate::host::data_dir::{DataDir, DataDirError};
+use crate::host::random::random_bytes;
 use crate::host::route::leads_to;
 use crate::peer;
 use crate::startup::ServerError;
