@@ -49,6 +49,7 @@ use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
 use surplus::Surplus;
@@ -58,7 +59,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 /// The state that all connections share.
 struct HttpServer<B> {
     backend: Rc<B>,
-    admission: Rc<Admission>,
+    admission: Arc<Admission>,
     options: HttpOptions,
     metrics: HttpMetrics,
     recent: RecentStats,
@@ -81,7 +82,7 @@ struct HttpServer<B> {
 pub async fn serve<B: Backend>(
     listener: impl Into<Listener>,
     backend: Rc<B>,
-    admission: Rc<Admission>,
+    admission: Arc<Admission>,
     options: HttpOptions,
     shutdown: impl Future<Output = ()>,
 ) {

@@ -9,7 +9,7 @@ use http_body_util::{Either, Full};
 use hyper::body::{Body, Incoming};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 
 /// Bodies up to this size are copied out of the read buffer, so that a stored value does not keep
@@ -52,7 +52,7 @@ impl RequestBody {
     pub(super) async fn read(
         &mut self,
         bytes_max: usize,
-        admission: &Rc<Admission>,
+        admission: &Arc<Admission>,
         connection: &ConnectionState,
     ) -> Result<(Bytes, Option<Permit>), Problem> {
         if self.is_read {

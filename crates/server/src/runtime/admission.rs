@@ -4,8 +4,8 @@
 //! disconnects before.
 
 use flotilla_node::protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
-use std::cell::Cell;
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 #[derive(Clone, Copy, Debug)]
 pub struct AdmissionLimits {
@@ -17,48 +17,49 @@ pub struct AdmissionLimits {
 #[derive(Debug)]
 pub struct Admission {
     limits: AdmissionLimits,
-    requests: Cell<usize>,
-    bytes: Cell<usize>,
-    refused: Cell<u64>,
+    requests: AtomicUsize,
+    bytes: AtomicUsize,
+    refused: AtomicU64,
     /// Each place has a reference.
-    places: Rc<()>,
+    places: Arc<()>,
 }
 
 /// An open connection. It counts until this is dropped.
 #[derive(Debug)]
 pub struct Place {
-    _counted: Rc<()>,
+    _counted: Arc<()>,
 }
 
 /// A request in flight. It counts until this is dropped.
 #[derive(Debug)]
 pub struct Permit {
-    admission: Rc<Admission>,
+    admission: Arc<Admission>,
     bytes: usize,
 }
 
 impl Admission {
-    pub fn new(limits: AdmissionLimits) -> Rc<Admission> {
-        Rc::new(Admission {
+    pub fn new(limits: AdmissionLimits) -> Arc<Admission> {
+        Arc::new(Admission {
             limits,
-            requests: Cell::new(0),
-            bytes: Cell::new(0),
-            refused: Cell::new(0),
-            places: Rc::default(),
+            requests: AtomicUsize::new(0),
+            bytes: AtomicUsize::new(0),
+            refused: AtomicU64::new(0),
+            places: Arc::default(),
         })
     }
 
     /// Counts a connection, unless there are `connections_max` already.
     pub fn connect(&self, connections_max: usize) -> Option<Place> {
-        (Rc::strong_count(&self.places) <= connections_max)
-            .then(|| Place { _counted: Rc::clone(&self.places) })
+        let place = Place { _counted: Arc::clone(&self.places) };
+        let connections = Arc::strong_count(&self.places) - 1;
+        (connections <= connections_max).then_some(place)
     }
 
     /// Counts a request with its whole body.
     ///
     /// # Errors
     /// If there is no space for it.
-    pub fn admit_bytes(self: &Rc<Self>, bytes: usize) -> Result<Permit, Failure> {
+    pub fn admit_bytes(self: &Arc<Self>, bytes: usize) -> Result<Permit, Failure> {
         let mut permit = self.admit()?;
         permit.grow(bytes).map(|()| permit)
     }
@@ -68,8 +69,8 @@ impl Admission {
     ///
     /// # Errors
     /// If they do not fit.
-    pub fn hold(self: &Rc<Self>, bytes: usize) -> Result<Permit, Failure> {
-        if self.bytes.get() > self.limits.bytes_max / 2 {
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> Result<Permit, Failure> {
+        if self.bytes.load(Relaxed) > self.limits.bytes_max / 2 {
             Err(self.refusal())
         } else {
             self.admit_bytes(bytes)
@@ -80,12 +81,14 @@ impl Admission {
     ///
     /// # Errors
     /// If there are too many requests.
-    pub fn admit(self: &Rc<Self>) -> Result<Permit, Failure> {
-        if self.requests.get() >= self.limits.requests_max {
+    pub fn admit(self: &Arc<Self>) -> Result<Permit, Failure> {
+        let other_requests = self.requests.fetch_add(1, Relaxed);
+        let permit = Permit { admission: Arc::clone(self), bytes: 0 };
+        if other_requests >= self.limits.requests_max {
+            drop(permit);
             return Err(self.refusal());
         }
-        self.requests.set(self.requests.get() + 1);
-        Ok(Permit { admission: Rc::clone(self), bytes: 0 })
+        Ok(permit)
     }
 
     /// Checks the length of a body that the client has not sent yet. The length does not count,
@@ -94,22 +97,22 @@ impl Admission {
     /// # Errors
     /// If there is no space for the body now.
     pub fn check_length(&self, bytes: u64) -> Result<(), Failure> {
-        self.check(usize::try_from(bytes).unwrap_or(usize::MAX), self.bytes.get())
+        self.check(usize::try_from(bytes).unwrap_or(usize::MAX), self.bytes.load(Relaxed))
     }
 
     /// The number of requests in flight.
     pub fn requests(&self) -> usize {
-        self.requests.get()
+        self.requests.load(Relaxed)
     }
 
     /// The bytes of their bodies.
     pub fn bytes(&self) -> usize {
-        self.bytes.get()
+        self.bytes.load(Relaxed)
     }
 
     /// The number of refused requests.
     pub fn refused(&self) -> u64 {
-        self.refused.get()
+        self.refused.load(Relaxed)
     }
 
     /// Large requests may use only the first half of the space, so that they do not block small
@@ -122,8 +125,9 @@ impl Admission {
     }
 
     fn refusal(&self) -> Failure {
-        self.refused.set(self.refused.get() + 1);
-        let (requests, bytes) = (self.requests.get(), self.bytes.get());
+        self.refused.fetch_add(1, Relaxed);
+        let requests = self.requests();
+        let bytes = self.bytes();
         let detail = format!(
             "this node already has {requests} requests with {bytes} bytes in progress: try again \
              later"
@@ -138,9 +142,10 @@ impl Permit {
     /// # Errors
     /// If there is no space for them.
     pub fn grow(&mut self, bytes: usize) -> Result<(), Failure> {
-        self.admission.check(self.bytes + bytes, self.admission.bytes.get() - self.bytes)?;
+        self.admission
+            .check(self.bytes + bytes, self.admission.bytes.load(Relaxed) - self.bytes)?;
         self.bytes += bytes;
-        self.admission.bytes.set(self.admission.bytes.get() + bytes);
+        self.admission.bytes.fetch_add(bytes, Relaxed);
         Ok(())
     }
 
@@ -158,8 +163,10 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.admission.requests.set(self.admission.requests.get() - 1);
-        self.admission.bytes.set(self.admission.bytes.get() - self.bytes);
+        self.admission.requests.fetch_sub(1, Relaxed);
+        if self.bytes > 0 {
+            self.admission.bytes.fetch_sub(self.bytes, Relaxed);
+        }
     }
 }
 

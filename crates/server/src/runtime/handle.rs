@@ -38,7 +38,7 @@ pub(crate) struct Shared {
     pub(crate) tickets: RefCell<Tickets>,
     pub(crate) is_stopped: Cell<bool>,
     pub(crate) clock: Clock,
-    pub(crate) admission: Rc<Admission>,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) links: Links,
     pub(crate) unread: UnreadReplies,
     pub(crate) stats: Cell<DriverStats>,

@@ -211,7 +211,7 @@ pub async fn run(
     let serving = http::serve(
         http_listener,
         Rc::clone(&backend),
-        Rc::clone(&admission),
+        Arc::clone(&admission),
         options.clone(),
         http_closed,
     );

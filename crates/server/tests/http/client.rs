@@ -5,6 +5,7 @@ use flotilla_server::http::{HttpOptions, serve};
 use flotilla_server::runtime::admission::{Admission, AdmissionLimits};
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -14,7 +15,7 @@ use tokio::task::{JoinHandle, LocalSet};
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     pub(crate) node: Rc<FakeNode>,
-    pub(crate) admission: Rc<Admission>,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) shutdown: Rc<Notify>,
     pub(crate) task: JoinHandle<()>,
 }
@@ -73,7 +74,7 @@ pub(crate) fn with_limits<F: Future<Output = ()>>(
 }
 
 impl Server {
-    async fn start(admission: Rc<Admission>, options: HttpOptions) -> Server {
+    async fn start(admission: Arc<Admission>, options: HttpOptions) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (node, shutdown) = (Rc::new(FakeNode::default()), Rc::new(Notify::new()));
