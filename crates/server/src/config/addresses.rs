@@ -1,6 +1,6 @@
 //! Checks the addresses in the settings, and finds the defaults of the others.
 
-use super::{ConfigError, invalid};
+use super::{ConfigError, HTTP_PORT, PEER_PORT, RedisConfig, Settings, invalid};
 use crate::host::route::source_address;
 use flotilla_api::secret;
 use flotilla_client::{Endpoint, look_up};
@@ -8,20 +8,93 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
+/// The addresses where a node listens, and those that it advertises.
+pub(super) struct Addresses {
+    pub(super) http: SocketAddr,
+    pub(super) peer: SocketAddr,
+    pub(super) advertised_http: Option<String>,
+    pub(super) advertised_peer: Option<String>,
+    pub(super) redis: Option<RedisConfig>,
+    pub(super) aliases: Aliases,
+}
+
+impl Addresses {
+    pub(super) fn check(settings: &Settings, join: &[Endpoint]) -> Result<Addresses, ConfigError> {
+        let routes = Routes::to(join);
+        let mut aliases = Aliases::new();
+        let http = match &settings.http_addr {
+            Some(text) => address("--http-addr", text, &mut aliases)?,
+            None => SocketAddr::new(routes.default_host(), HTTP_PORT),
+        };
+        let peer = match &settings.peer_addr {
+            Some(text) => address("--peer-addr", text, &mut aliases)?,
+            None => SocketAddr::new(http.ip(), PEER_PORT),
+        };
+        if http == peer && http.port() != 0 {
+            return invalid("--peer-addr", peer, "an address other than --http-addr");
+        }
+        let given = settings.advertise_http.clone();
+        let advertised_http = advertised("--advertise-http", given, "--http-addr", http, &routes)?;
+        let given = settings.advertise_peer.clone();
+        let advertised_peer = advertised("--advertise-peer", given, "--peer-addr", peer, &routes)?;
+        let redis = check_redis(settings, &[http, peer], &routes, &mut aliases)?;
+        Ok(Addresses { http, peer, advertised_http, advertised_peer, redis, aliases })
+    }
+
+    /// The names of `--host-names`, and those in the addresses.
+    pub(super) fn host_names(&self, settings: &Settings) -> Result<Vec<String>, ConfigError> {
+        let mut names = settings.host_names.clone().unwrap_or_default();
+        if let Some(name) = names.iter().find(|name| !is_host_name(name)) {
+            let expected = "host names without a port, such as kv.example.com, separated by commas";
+            return invalid("--host-names", name, expected);
+        }
+        let addresses = [&settings.http_addr, &self.advertised_http, &self.advertised_peer];
+        for address in addresses.into_iter().flatten() {
+            let has_name = address.parse::<SocketAddr>().is_err();
+            if has_name && let Some((host, _)) = address.rsplit_once(':') {
+                names.push(host.to_owned());
+            }
+        }
+        Ok(names)
+    }
+}
+
+fn check_redis(
+    settings: &Settings,
+    taken: &[SocketAddr],
+    routes: &Routes,
+    aliases: &mut Aliases,
+) -> Result<Option<RedisConfig>, ConfigError> {
+    let given = settings.advertise_resp.clone();
+    let Some(text) = &settings.resp_addr else {
+        return match given {
+            Some(given) => invalid("--advertise-resp", given, "--resp-addr too"),
+            None => Ok(None),
+        };
+    };
+    let address = address("--resp-addr", text, aliases)?;
+    if address.port() != 0 && taken.contains(&address) {
+        let expected = "an address other than --http-addr and --peer-addr";
+        return invalid("--resp-addr", address, expected);
+    }
+    let advertised = advertised("--advertise-resp", given, "--resp-addr", address, routes)?;
+    Ok(Some(RedisConfig { address, advertised, requires_tls: !settings.allows_plain(address) }))
+}
+
 /// This machine's addresses on the routes to the members of `--join`. Names are looked up at most
 /// once, and only if a default depends on them.
-pub(super) struct Routes<'a> {
+struct Routes<'a> {
     join: &'a [Endpoint],
     sources: OnceCell<Vec<IpAddr>>,
 }
 
 impl Routes<'_> {
-    pub(super) fn to(join: &[Endpoint]) -> Routes<'_> {
+    fn to(join: &[Endpoint]) -> Routes<'_> {
         Routes { join, sources: OnceCell::new() }
     }
 
     /// Where a node listens by default.
-    pub(super) fn default_host(&self) -> IpAddr {
+    fn default_host(&self) -> IpAddr {
         let usual = Ipv4Addr::LOCALHOST.into();
         match self.sources().first() {
             // Commands look for a node on the usual loopback address.
@@ -61,7 +134,7 @@ fn sources_to(target: &Endpoint) -> Vec<IpAddr> {
 pub type Aliases = BTreeMap<SocketAddr, Vec<IpAddr>>;
 
 /// The address of a listener. Adds its aliases.
-pub(super) fn address(
+fn address(
     setting: &'static str,
     text: &str,
     aliases: &mut Aliases,
@@ -86,7 +159,7 @@ pub(super) fn address(
 
 /// The advertised HOST:PORT. By default, a node that listens on all addresses uses the one that
 /// routes to the members of `--join`, or to other networks.
-pub(super) fn advertised(
+fn advertised(
     setting: &'static str,
     given: Option<String>,
     bound_setting: &'static str,
@@ -128,7 +201,7 @@ fn is_host_and_port(text: &str) -> bool {
 }
 
 /// A token is not a name: a lookup would send it to the resolver.
-pub(super) fn is_host_name(name: &str) -> bool {
+fn is_host_name(name: &str) -> bool {
     let is_invalid = |c: char| c.is_control() || ":/@ ".contains(c);
     !name.is_empty() && !name.contains(is_invalid) && secret::find(name).is_none()
 }

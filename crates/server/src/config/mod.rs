@@ -5,29 +5,25 @@
 
 mod addresses;
 mod file;
+mod limits;
 mod settings;
 
 pub use addresses::Aliases;
+pub use limits::Limits;
 pub use settings::{Api, LogFormat, Settings};
 
 use crate::host::data_dir::DataDir;
-use addresses::{Routes, address, advertised, is_host_name, join_target};
+use addresses::{Addresses, join_target};
 use file::read_token;
 use flotilla_api::Token;
 use flotilla_api::secret::{self, Secret};
 use flotilla_client::Endpoint;
 use flotilla_node::protocol::request::Formats;
-use flotilla_types::ByteSize;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The log and the connections between nodes support values up to this size.
-const VALUE_BYTES_CEILING: u64 = 64 << 20;
-/// Some segments.
-const LOG_BYTES_MIN: u64 = 256 << 20;
-const SCRUB_BYTES_CEILING: u64 = 1 << 40;
 const NAME_BYTES_MAX: usize = 63;
 pub(crate) const HTTP_PORT: u16 = 7070;
 const PEER_PORT: u16 = 7071;
@@ -92,23 +88,6 @@ pub struct ServerConfig {
     /// How long the certificates of the cluster's authority are valid. Shorter in tests.
     pub certificate_lifetime: Duration,
     pub limits: Limits,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    pub value_bytes_max: ByteSize,
-    pub requests_max: usize,
-    pub request_bytes_max: ByteSize,
-    pub http_connections_max: usize,
-    /// Above this limit, writes are refused.
-    pub unapplied_bytes_max: ByteSize,
-    /// At this size, old entries are compacted.
-    pub log_bytes_max: ByteSize,
-    pub link_bytes_max: ByteSize,
-    pub store_cache_bytes: ByteSize,
-    /// 0 turns scrubs off.
-    pub scrub_bytes_per_second: ByteSize,
-    pub watch_history_bytes: ByteSize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,129 +157,35 @@ impl Settings {
     /// # Errors
     /// At the first invalid setting.
     pub fn check(self) -> Result<ServerConfig, ConfigError> {
-        let data_dir = self
-            .data_dir
-            .filter(|dir| !dir.as_os_str().is_empty())
-            .unwrap_or_else(default_data_dir);
-        if let Some(name) = &self.name {
-            check_name("--name", name)?;
-        }
-        if let Some(name) = &self.first_node {
-            check_name("--first-node", name)?;
-        }
-        let zone = self.zone.unwrap_or_else(|| "default".to_owned());
-        check_name("--zone", &zone)?;
-        let join = self
-            .join
-            .unwrap_or_default()
-            .iter()
-            .map(|url| join_target(url))
-            .collect::<Result<Vec<Endpoint>, _>>()?;
-        let routes = Routes::to(&join);
-        let mut aliases = Aliases::new();
-        let http_addr = match &self.http_addr {
-            Some(text) => address("--http-addr", text, &mut aliases)?,
-            None => SocketAddr::new(routes.default_host(), HTTP_PORT),
-        };
-        let peer_addr = match &self.peer_addr {
-            Some(text) => address("--peer-addr", text, &mut aliases)?,
-            None => SocketAddr::new(http_addr.ip(), PEER_PORT),
-        };
-        if http_addr == peer_addr && http_addr.port() != 0 {
-            return invalid("--peer-addr", peer_addr, "an address other than --http-addr");
-        }
-        let is_insecure = self.insecure.unwrap_or(false);
-        let is_open = |address: SocketAddr| is_insecure || address.ip().is_loopback();
-        let require_credentials = self.require_credentials.unwrap_or(false) || !is_open(http_addr);
+        let data_dir = self.data_dir_or_default();
         let has_data = DataDir::marker(&data_dir).exists();
-        let token = self.join_token.as_deref();
-        let (join_token, join_token_error) =
-            match token.map(read_token).transpose().map_err(ConfigError::JoinToken) {
-                // The file may be deleted after the join.
-                Err(error) if has_data && token.is_some_and(|text| text.starts_with('@')) => {
-                    (None, Some(error))
-                }
-                token => (token?, None),
-            };
-        if join.iter().any(Endpoint::is_tls)
-            && !join_token.as_ref().is_some_and(Token::is_for_join)
-            && !has_data
-        {
+        self.check_names()?;
+        let join = self.join_targets()?;
+        let addresses = Addresses::check(&self, &join)?;
+        let (join_token, join_token_error) = self.read_join_token(has_data)?;
+        let needs_token = !has_data && join.iter().any(Endpoint::is_tls);
+        if needs_token && !join_token.as_ref().is_some_and(Token::is_for_join) {
             return Err(ConfigError::NoJoinToken);
         }
-        let advertise_http =
-            advertised("--advertise-http", self.advertise_http, "--http-addr", http_addr, &routes)?;
-        let advertise_peer =
-            advertised("--advertise-peer", self.advertise_peer, "--peer-addr", peer_addr, &routes)?;
-        let redis = match (
-            self.resp_addr
-                .as_deref()
-                .map(|text| address("--resp-addr", text, &mut aliases))
-                .transpose()?,
-            self.advertise_resp,
-        ) {
-            (Some(address), _)
-                if address.port() != 0 && [http_addr, peer_addr].contains(&address) =>
-            {
-                return invalid(
-                    "--resp-addr",
-                    address,
-                    "an address other than --http-addr and --peer-addr",
-                );
-            }
-            (Some(address), given) => {
-                let advertised =
-                    advertised("--advertise-resp", given, "--resp-addr", address, &routes)?;
-                Some(RedisConfig { address, advertised, requires_tls: !is_open(address) })
-            }
-            (None, Some(given)) => return invalid("--advertise-resp", given, "--resp-addr too"),
-            (None, None) => None,
-        };
-        let mut host_names = self.host_names.unwrap_or_default();
-        let sets_host_names = !host_names.is_empty();
-        if let Some(name) = host_names.iter().find(|name| !is_host_name(name)) {
-            return invalid(
-                "--host-names",
-                name,
-                "host names without a port, such as kv.example.com, separated by commas",
-            );
-        }
-        let addresses = [&self.http_addr, &advertise_http, &advertise_peer].into_iter().flatten();
-        let names = addresses
-            .filter(|address| address.parse::<SocketAddr>().is_err())
-            .filter_map(|address| address.rsplit_once(':'));
-        host_names.extend(names.map(|(host, _)| host.to_owned()));
-        let shards =
-            self.shards.map(|shards| in_range("--shards", shards, 1, 16_384)).transpose()?;
-        let replicas =
-            self.replicas.map(|replicas| in_range("--replicas", replicas, 1, 7)).transpose()?;
-        if let Some(replicas) = replicas.filter(|replicas| replicas % 2 == 0) {
-            return invalid(
-                "--replicas",
-                replicas,
-                "an odd number, because an even one does not survive more failures",
-            );
-        }
-        let audit_log = match self.audit_log {
-            Some(file) if file.as_os_str() == "-" => AuditTarget::StandardOutput,
-            file => AuditTarget::File(file.unwrap_or_else(|| data_dir.join("audit.log"))),
-        };
-        let value_bytes_max =
-            size("--value-bytes-max", self.value_bytes_max, 8 << 20, 1, VALUE_BYTES_CEILING)?;
-        // Otherwise, each large value would make watches and migrations start over.
-        let history_bytes_min = (2 * value_bytes_max.0).max(1 << 20);
+        self.check_new_cluster()?;
+        let requires_tls = !self.allows_plain(addresses.http);
+        let require_credentials = requires_tls || self.require_credentials.unwrap_or(false);
+        let lifetime = self.certificate_lifetime.as_deref().unwrap_or("30d");
+
         let config = ServerConfig {
-            audit_log,
+            limits: Limits::check(&self)?,
+            audit_log: self.audit_target(&data_dir),
+            host_names: addresses.host_names(&self)?,
+            accepts_plain_links: self.allows_plain(addresses.peer) && !require_credentials,
             data_dir,
             name: self.name,
-            http_addr,
-            peer_addr,
-            aliases,
-            advertise_http,
-            advertise_peer,
-            redis,
-            host_names,
-            sets_host_names,
+            http_addr: addresses.http,
+            peer_addr: addresses.peer,
+            aliases: addresses.aliases,
+            advertise_http: addresses.advertised_http,
+            advertise_peer: addresses.advertised_peer,
+            redis: addresses.redis,
+            sets_host_names: self.host_names.is_some_and(|names| !names.is_empty()),
             api: self.api,
             join,
             first_node: self.first_node,
@@ -308,88 +193,80 @@ impl Settings {
             join_token_error,
             certificate: certificate_files(self.tls_cert, self.tls_key)?,
             require_credentials,
-            requires_tls: !is_open(http_addr),
-            accepts_plain_links: is_open(peer_addr) && !require_credentials,
+            requires_tls,
             prints_secrets: false,
             replace: self.replace.unwrap_or(false),
-            shards,
-            replicas,
-            zone,
+            shards: self.shards,
+            replicas: self.replicas,
+            zone: self.zone.unwrap_or_else(|| "default".to_owned()),
             weight: in_range("--weight", self.weight.unwrap_or(100), 1, WEIGHT_MAX)?,
             replace_after: replace_after(self.replace_after.as_deref().unwrap_or("5m"))?,
             formats: Formats::SUPPORTED,
-            certificate_lifetime: certificate_lifetime(
-                self.certificate_lifetime.as_deref().unwrap_or("30d"),
-            )?,
-            limits: Limits {
-                value_bytes_max,
-                requests_max: in_range(
-                    "--requests-max",
-                    self.requests_max.unwrap_or(16_384),
-                    1,
-                    1 << 20,
-                )?,
-                request_bytes_max: size(
-                    "--request-bytes-max",
-                    self.request_bytes_max,
-                    256 << 20,
-                    1 << 20,
-                    u64::MAX,
-                )?,
-                http_connections_max: in_range(
-                    "--http-connections-max",
-                    self.http_connections_max.unwrap_or(16_384),
-                    1,
-                    1 << 20,
-                )?,
-                unapplied_bytes_max: size(
-                    "--unapplied-bytes-max",
-                    self.unapplied_bytes_max,
-                    64 << 20,
-                    1 << 20,
-                    u64::MAX,
-                )?,
-                log_bytes_max: size(
-                    "--log-bytes-max",
-                    self.log_bytes_max,
-                    512 << 20,
-                    LOG_BYTES_MIN,
-                    u64::MAX,
-                )?,
-                link_bytes_max: size(
-                    "--link-bytes-max",
-                    self.link_bytes_max,
-                    64 << 20,
-                    1 << 20,
-                    u64::MAX,
-                )?,
-                store_cache_bytes: size(
-                    "--store-cache-bytes",
-                    self.store_cache_bytes,
-                    128 << 20,
-                    1 << 20,
-                    u64::MAX,
-                )?,
-                scrub_bytes_per_second: size(
-                    "--scrub-bytes-per-second",
-                    self.scrub_bytes_per_second,
-                    8 << 20,
-                    0,
-                    SCRUB_BYTES_CEILING,
-                )?,
-                watch_history_bytes: size(
-                    "--watch-history-bytes",
-                    self.watch_history_bytes,
-                    128 << 20,
-                    history_bytes_min,
-                    u64::MAX,
-                )?,
-            },
+            certificate_lifetime: certificate_lifetime(lifetime)?,
         };
         if config.join.is_empty() && !has_data {
             config.check_may_create()?;
         }
         Ok(config)
+    }
+
+    fn data_dir_or_default(&self) -> PathBuf {
+        match &self.data_dir {
+            Some(dir) if !dir.as_os_str().is_empty() => dir.clone(),
+            _ => default_data_dir(),
+        }
+    }
+
+    fn check_names(&self) -> Result<(), ConfigError> {
+        let names =
+            [("--name", &self.name), ("--first-node", &self.first_node), ("--zone", &self.zone)];
+        for (setting, name) in names {
+            if let Some(name) = name {
+                check_name(setting, name)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn join_targets(&self) -> Result<Vec<Endpoint>, ConfigError> {
+        self.join.iter().flatten().map(|url| join_target(url)).collect()
+    }
+
+    /// Returns the token, or an error that only matters if the node has to join.
+    fn read_join_token(
+        &self,
+        has_data: bool,
+    ) -> Result<(Option<Token>, Option<ConfigError>), ConfigError> {
+        let Some(given) = &self.join_token else { return Ok((None, None)) };
+        match read_token(given).map_err(ConfigError::JoinToken) {
+            Ok(token) => Ok((Some(token), None)),
+            // The file may be deleted after the join.
+            Err(error) if has_data && given.starts_with('@') => Ok((None, Some(error))),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn check_new_cluster(&self) -> Result<(), ConfigError> {
+        in_range("--shards", self.shards.unwrap_or(SHARDS_DEFAULT), 1, 16_384)?;
+        let replicas = in_range("--replicas", self.replicas.unwrap_or(REPLICAS_DEFAULT), 1, 7)?;
+        if replicas.is_multiple_of(2) {
+            let expected = "an odd number, because an even one does not survive more failures";
+            return invalid("--replicas", replicas, expected);
+        }
+        Ok(())
+    }
+
+    /// Whether a listener at `address` may accept connections without TLS.
+    fn allows_plain(&self, address: SocketAddr) -> bool {
+        self.insecure.unwrap_or(false) || address.ip().is_loopback()
+    }
+
+    fn audit_target(&self, data_dir: &Path) -> AuditTarget {
+        match &self.audit_log {
+            Some(file) if file.as_os_str() == "-" => AuditTarget::StandardOutput,
+            Some(file) => AuditTarget::File(file.clone()),
+            None => AuditTarget::File(data_dir.join("audit.log")),
+        }
     }
 }
 
@@ -440,11 +317,10 @@ fn certificate_files(
 
 fn default_data_dir() -> PathBuf {
     let is_root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
-    let home = std::env::var_os("HOME").filter(|_| !is_root);
-    home.map_or_else(
-        || "/var/lib/flotilla".into(),
-        |home| PathBuf::from(home).join(".local/share/flotilla"),
-    )
+    match std::env::var_os("HOME") {
+        Some(home) if !is_root => PathBuf::from(home).join(".local/share/flotilla"),
+        _ => PathBuf::from("/var/lib/flotilla"),
+    }
 }
 
 fn replace_after(text: &str) -> Result<Option<Duration>, ConfigError> {
@@ -474,23 +350,6 @@ fn in_range<T: PartialOrd + ToString + Copy>(
 ) -> Result<T, ConfigError> {
     let expected = || format!("a number from {} to {}", min.to_string(), max.to_string());
     if value < min || value > max { invalid(setting, value, expected()) } else { Ok(value) }
-}
-
-fn size(
-    setting: &'static str,
-    given: Option<ByteSize>,
-    default: u64,
-    min: u64,
-    max: u64,
-) -> Result<ByteSize, ConfigError> {
-    let size = given.unwrap_or(ByteSize(default));
-    if size.0 < min {
-        return invalid(setting, size, format!("at least {}", ByteSize(min)));
-    }
-    if size.0 > max {
-        return invalid(setting, size, format!("at most {}", ByteSize(max)));
-    }
-    Ok(size)
 }
 
 #[cfg(test)]

@@ -58,7 +58,8 @@ pub struct Settings {
     pub first_node: Option<String>,
     /// Allow plain connections without credentials on addresses other than loopback. Only for
     /// trusted networks.
-    #[arg(long, env = "FLOTILLA_INSECURE", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(long, env = "FLOTILLA_INSECURE", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub insecure: Option<bool>,
     /// Certificate of the HTTP API, with its chain, as PEM. By default, the cluster's own authority
     /// issues one.
@@ -73,13 +74,15 @@ pub struct Settings {
     pub certificate_lifetime: Option<String>,
     /// Refuse requests without credentials also on loopback. Create users with
     /// `flotilla user create`.
-    #[arg(long, env = "FLOTILLA_REQUIRE_CREDENTIALS", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(long, env = "FLOTILLA_REQUIRE_CREDENTIALS", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub require_credentials: Option<bool>,
     /// Token for --join, from `flotilla cluster join-token`. @FILE reads it from a file.
     #[arg(long, value_name = "TOKEN", env = "FLOTILLA_JOIN_TOKEN", hide_env_values = true)]
     pub join_token: Option<String>,
     /// Join as a new node and remove the dead node with the same name.
-    #[arg(long, env = "FLOTILLA_REPLACE", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new())]
+    #[arg(long, env = "FLOTILLA_REPLACE", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = BoolishValueParser::new())]
     pub replace: Option<bool>,
     /// Number of shards of a new cluster, and its minimum [default: 6].
     #[arg(long, env = "FLOTILLA_SHARDS")]
@@ -135,7 +138,8 @@ pub struct Settings {
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_STORE_CACHE_BYTES", help_heading = LIMITS)]
     pub store_cache_bytes: Option<ByteSize>,
     /// Bytes per second that the scrub reads to compare replicas; 0 turns it off [default: 8MiB].
-    #[arg(long, value_name = "SIZE", env = "FLOTILLA_SCRUB_BYTES_PER_SECOND", help_heading = LIMITS)]
+    #[arg(long, value_name = "SIZE", env = "FLOTILLA_SCRUB_BYTES_PER_SECOND")]
+    #[arg(help_heading = LIMITS)]
     pub scrub_bytes_per_second: Option<ByteSize>,
     /// Memory for recent changes. Watches, backups and splits that fall further behind start over
     /// [default: 128MiB].

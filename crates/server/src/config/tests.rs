@@ -1,5 +1,6 @@
 use super::*;
 use clap::{Args, FromArgMatches};
+use flotilla_types::ByteSize;
 
 fn settings(change: impl FnOnce(&mut Settings)) -> Settings {
     let mut settings = Settings::default();
