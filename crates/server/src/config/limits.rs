@@ -1,6 +1,7 @@
 //! Checks the limits of the process, and sets their defaults.
 
-use super::{ConfigError, Settings, in_range, invalid};
+use super::{ConfigError, Settings, in_range, invalid, memory};
+use flotilla_node::memory::{BUDGET_BYTES_MIN, MemoryBudget};
 use flotilla_types::{ByteSize, VALUE_BYTES_DEFAULT_MAX};
 
 const MIB: u64 = 1 << 20;
@@ -11,9 +12,12 @@ const LOG_BYTES_MIN: u64 = 256 << 20;
 const SCRUB_BYTES_CEILING: u64 = 1 << 40;
 const COUNT_DEFAULT: usize = 16_384;
 const COUNT_MAX: usize = 1 << 20;
+/// The memory of a connection with small requests.
+const CONNECTION_BYTES: usize = 8 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
+    pub memory: MemoryBudget,
     pub value_bytes_max: ByteSize,
     pub requests_max: usize,
     pub request_bytes_max: ByteSize,
@@ -34,19 +38,22 @@ impl Limits {
         let value_bytes_max =
             settings.value_bytes_max.unwrap_or(byte_size(VALUE_BYTES_DEFAULT_MAX));
         check_sizes(settings, value_bytes_max)?;
+        let memory = memory::budget(settings, value_bytes_max)?;
+        let connections_default = COUNT_DEFAULT.min(memory.connection_bytes / CONNECTION_BYTES);
         let requests = settings.requests_max.unwrap_or(COUNT_DEFAULT);
-        let connections = settings.http_connections_max.unwrap_or(COUNT_DEFAULT);
+        let connections = settings.http_connections_max.unwrap_or(connections_default);
         Ok(Limits {
+            memory,
             value_bytes_max,
             requests_max: in_range("--requests-max", requests, 1, COUNT_MAX)?,
             http_connections_max: in_range("--http-connections-max", connections, 1, COUNT_MAX)?,
             log_bytes_max: settings.log_bytes_max.unwrap_or(ByteSize(512 * MIB)),
             scrub_bytes_per_second: settings.scrub_bytes_per_second.unwrap_or(ByteSize(8 * MIB)),
-            request_bytes_max: settings.request_bytes_max.unwrap_or(ByteSize(256 * MIB)),
-            unapplied_bytes_max: settings.unapplied_bytes_max.unwrap_or(ByteSize(64 * MIB)),
-            link_bytes_max: settings.link_bytes_max.unwrap_or(ByteSize(64 * MIB)),
-            store_cache_bytes: settings.store_cache_bytes.unwrap_or(ByteSize(128 * MIB)),
-            watch_history_bytes: settings.watch_history_bytes.unwrap_or(ByteSize(128 * MIB)),
+            request_bytes_max: byte_size(memory.request_bytes),
+            unapplied_bytes_max: byte_size(memory.unapplied_bytes),
+            link_bytes_max: byte_size(memory.link_bytes),
+            store_cache_bytes: byte_size(memory.cache_bytes),
+            watch_history_bytes: byte_size(memory.history_bytes),
         })
     }
 }
@@ -55,6 +62,7 @@ fn check_sizes(settings: &Settings, value_bytes_max: ByteSize) -> Result<(), Con
     // With less, each large value would make watches and migrations start over.
     let history_bytes_min = value_bytes_max.0.saturating_mul(2).max(MIB);
     let sizes = [
+        ("--memory-bytes", settings.memory_bytes, BUDGET_BYTES_MIN as u64..=u64::MAX),
         ("--value-bytes-max", settings.value_bytes_max, 1..=VALUE_BYTES_CEILING),
         ("--request-bytes-max", settings.request_bytes_max, MIB..=u64::MAX),
         ("--unapplied-bytes-max", settings.unapplied_bytes_max, MIB..=u64::MAX),
@@ -76,6 +84,6 @@ fn check_sizes(settings: &Settings, value_bytes_max: ByteSize) -> Result<(), Con
     Ok(())
 }
 
-fn byte_size(bytes: usize) -> ByteSize {
+pub(super) fn byte_size(bytes: usize) -> ByteSize {
     ByteSize(bytes as u64)
 }

@@ -6,10 +6,12 @@
 mod addresses;
 mod file;
 mod limits;
+mod memory;
 mod settings;
 
 pub use addresses::Aliases;
 pub use limits::Limits;
+pub use memory::default_memory_bytes;
 pub use settings::{Api, LogFormat, Settings};
 
 use crate::host::data_dir::DataDir;
@@ -19,6 +21,7 @@ use flotilla_api::Token;
 use flotilla_api::secret::{self, Secret};
 use flotilla_client::Endpoint;
 use flotilla_node::protocol::request::Formats;
+use flotilla_types::ByteSize;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -31,6 +34,11 @@ const PEER_PORT: u16 = 7071;
 pub const SHARDS_DEFAULT: u32 = 6;
 /// Replicas of each shard of a new cluster.
 pub const REPLICAS_DEFAULT: u32 = 3;
+const THREADS_MAX: usize = 64;
+/// The loop of the node cannot keep more threads busy.
+const THREADS_DEFAULT_MAX: usize = 8;
+/// Each thread has its own heap, so a small container on a large machine gets few of them.
+const BUDGET_BYTES_PER_THREAD: usize = 64 << 20;
 const WEIGHT_MAX: u32 = 1_000_000;
 /// Long enough to restart a node.
 const REPLACE_AFTER_MIN: Duration = Duration::from_secs(10);
@@ -87,6 +95,8 @@ pub struct ServerConfig {
     pub formats: Formats,
     /// How long the certificates of the cluster's authority are valid. Shorter in tests.
     pub certificate_lifetime: Duration,
+    /// Threads that serve connections. With 1, the loop of the node serves them.
+    pub threads: usize,
     pub limits: Limits,
 }
 
@@ -133,6 +143,11 @@ pub enum ConfigError {
          token from `flotilla cluster join-token`"
     )]
     NotFirstNode(String),
+    #[error(
+        "the memory limit of this container or service is {limit}: raise it to at least \
+         {needed}, or set --memory-bytes 96MiB and keep the load low"
+    )]
+    LowMemory { limit: ByteSize, needed: ByteSize },
 }
 
 impl ServerConfig {
@@ -170,10 +185,13 @@ impl Settings {
         self.check_new_cluster()?;
         let requires_tls = !self.allows_plain(addresses.http);
         let require_credentials = requires_tls || self.require_credentials.unwrap_or(false);
+        let limits = Limits::check(&self)?;
+        let threads = self.threads.unwrap_or_else(|| default_threads(&limits));
         let lifetime = self.certificate_lifetime.as_deref().unwrap_or("30d");
 
         let config = ServerConfig {
-            limits: Limits::check(&self)?,
+            limits,
+            threads: in_range("--threads", threads, 1, THREADS_MAX)?,
             audit_log: self.audit_target(&data_dir),
             host_names: addresses.host_names(&self)?,
             accepts_plain_links: self.allows_plain(addresses.peer) && !require_credentials,
@@ -321,6 +339,12 @@ fn default_data_dir() -> PathBuf {
         Some(home) if !is_root => PathBuf::from(home).join(".local/share/flotilla"),
         _ => PathBuf::from("/var/lib/flotilla"),
     }
+}
+
+fn default_threads(limits: &Limits) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let affordable = limits.memory.total_bytes / BUDGET_BYTES_PER_THREAD;
+    (cores / 2).min(affordable).clamp(1, THREADS_DEFAULT_MAX)
 }
 
 fn replace_after(text: &str) -> Result<Option<Duration>, ConfigError> {

@@ -113,28 +113,35 @@ pub struct Settings {
     /// File of the audit log; - means standard output [default: audit.log in the data directory].
     #[arg(long, value_name = "FILE", env = "FLOTILLA_AUDIT_LOG")]
     pub audit_log: Option<PathBuf>,
+    /// Memory that the node divides among its caches and queues, at least 96MiB [default: 60% of
+    /// the cgroup's limit, or 25% of the machine].
+    #[arg(long, value_name = "SIZE", env = "FLOTILLA_MEMORY_BYTES", help_heading = LIMITS)]
+    pub memory_bytes: Option<ByteSize>,
+    /// Number of threads that serve connections [default: half of the cores, at most 8].
+    #[arg(long, value_name = "COUNT", env = "FLOTILLA_THREADS", help_heading = LIMITS)]
+    pub threads: Option<usize>,
     /// Maximum size of a value [default: 8MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_VALUE_BYTES_MAX", help_heading = LIMITS)]
     pub value_bytes_max: Option<ByteSize>,
     /// Maximum number of requests in flight [default: 16384].
     #[arg(long, value_name = "COUNT", env = "FLOTILLA_REQUESTS_MAX", help_heading = LIMITS)]
     pub requests_max: Option<usize>,
-    /// Maximum bytes of requests in flight [default: 256MiB].
+    /// Maximum bytes of requests in flight [default: from --memory-bytes].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_REQUEST_BYTES_MAX", help_heading = LIMITS)]
     pub request_bytes_max: Option<ByteSize>,
-    /// Maximum number of HTTP and Redis connections [default: 16384].
+    /// Maximum number of HTTP and Redis connections [default: from --memory-bytes].
     #[arg(long, value_name = "COUNT", env = "FLOTILLA_HTTP_CONNECTIONS_MAX", help_heading = LIMITS)]
     pub http_connections_max: Option<usize>,
-    /// Maximum committed bytes that are not applied yet [default: 64MiB].
+    /// Maximum committed bytes that are not applied yet [default: from --memory-bytes].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_UNAPPLIED_BYTES_MAX", help_heading = LIMITS)]
     pub unapplied_bytes_max: Option<ByteSize>,
     /// Size of the Raft log at which old entries are purged [default: 512MiB].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_LOG_BYTES_MAX", help_heading = LIMITS)]
     pub log_bytes_max: Option<ByteSize>,
-    /// Maximum bytes queued for one node [default: 64MiB].
+    /// Maximum bytes queued for all other nodes [default: from --memory-bytes].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_LINK_BYTES_MAX", help_heading = LIMITS)]
     pub link_bytes_max: Option<ByteSize>,
-    /// Size of the cache for stored rows and blocks [default: 128MiB].
+    /// Size of the cache for stored rows and blocks [default: from --memory-bytes].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_STORE_CACHE_BYTES", help_heading = LIMITS)]
     pub store_cache_bytes: Option<ByteSize>,
     /// Bytes per second that the scrub reads to compare replicas; 0 turns it off [default: 8MiB].
@@ -142,7 +149,7 @@ pub struct Settings {
     #[arg(help_heading = LIMITS)]
     pub scrub_bytes_per_second: Option<ByteSize>,
     /// Memory for recent changes. Watches, backups and splits that fall further behind start over
-    /// [default: 128MiB].
+    /// [default: from --memory-bytes].
     #[arg(long, value_name = "SIZE", env = "FLOTILLA_WATCH_HISTORY_BYTES", help_heading = LIMITS)]
     pub watch_history_bytes: Option<ByteSize>,
 }

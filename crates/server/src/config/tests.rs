@@ -1,6 +1,5 @@
 use super::*;
 use clap::{Args, FromArgMatches};
-use flotilla_types::ByteSize;
 
 fn settings(change: impl FnOnce(&mut Settings)) -> Settings {
     let mut settings = Settings::default();
@@ -148,6 +147,8 @@ fn errors_name_the_setting() {
         error(|s| s.name = Some("a b".to_owned()))
             .starts_with("invalid --name \"a b\": expected 1 to 63 letters")
     );
+    assert!(error(|s| s.memory_bytes = Some(ByteSize(95 << 20))).contains("at least 96MiB"));
+    assert!(error(|s| s.threads = Some(0)).contains("--threads"));
     assert!(error(|s| s.replicas = Some(2)).contains("odd"));
     assert!(error(|s| s.host_names = Some(vec!["db1:7070".to_owned()])).contains("without a port"));
     assert!(error(|s| s.shards = Some(0)).contains("--shards"));

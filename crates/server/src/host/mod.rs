@@ -5,6 +5,7 @@ pub mod clock;
 pub mod data_dir;
 pub(crate) mod disk_space;
 pub(crate) mod file_limit;
+pub(crate) mod memory;
 pub mod output;
 pub mod process;
 pub(crate) mod random;

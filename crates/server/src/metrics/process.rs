@@ -1,6 +1,7 @@
 //! Metrics of the process, with the usual names of Prometheus clients.
 
 use crate::host::file_limit;
+use crate::host::memory::HostMemory;
 use crate::host::process::{cpu_time, open_files, size_of};
 use crate::metrics::{Exposition, MetricKind, MetricValue, Sample};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -35,15 +36,10 @@ pub(crate) fn write(exposition: &mut Exposition, since: SystemTime) {
             files,
         ));
     }
-    if let Some(bytes) = std::fs::read_to_string("/proc/meminfo")
-        .ok()
-        .and_then(|memory| size_of(&memory, "MemAvailable:"))
-    {
-        exposition.sample(&Sample::gauge(
-            "flotilla_memory_available_bytes",
-            "Memory of the machine that programs can still use.",
-            bytes,
-        ));
+    let memory = HostMemory::read();
+    if let Some(bytes) = memory.available_bytes {
+        let help = "Memory that programs can still use on the machine and in the node's cgroup.";
+        exposition.sample(&Sample::gauge("flotilla_memory_available_bytes", help, bytes));
     }
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return };
     let sizes = [

@@ -20,10 +20,12 @@ const LISTEN_AFTER: Duration = Duration::from_millis(250);
 pub(crate) async fn check(settings: Settings) -> Result<ServerConfig, ConfigError> {
     let unchecked = settings.clone();
     let checking = tokio::task::spawn_blocking(move || unchecked.check());
-    tokio::select! {
-        checked = checking => checked.expect("it neither panics nor is aborted"),
+    let config = tokio::select! {
+        checked = checking => checked.expect("it neither panics nor is aborted")?,
         never = report_progress(settings) => match never {},
-    }
+    };
+    config.limits.log_memory();
+    Ok(config)
 }
 
 async fn report_progress(settings: Settings) -> Infallible {
