@@ -22,6 +22,10 @@ pub struct Histogram {
 }
 
 impl Counter {
+    pub fn increment(&self) {
+        self.add(1);
+    }
+
     pub fn add(&self, count: u64) {
         self.set(self.get().wrapping_add(count));
     }
@@ -44,6 +48,14 @@ impl Histogram {
             .unwrap_or(BUCKET_MICROS_MAX.len());
         self.buckets[bucket].add(1);
         self.sum_nanos.add(nanos);
+    }
+
+    /// Adds the counts of `other`.
+    pub fn add(&self, other: &Histogram) {
+        for (own, other) in self.buckets.iter().zip(&other.buckets) {
+            own.add(other.get());
+        }
+        self.sum_nanos.add(other.sum_nanos.get());
     }
 
     pub fn sum(&self) -> Duration {

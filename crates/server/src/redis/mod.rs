@@ -38,7 +38,6 @@ use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_types::{Operation, OperationResult, Outcome, Rng, Transaction, TransactionResult};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;

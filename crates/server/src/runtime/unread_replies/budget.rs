@@ -31,6 +31,10 @@ impl Budget {
         Budget { used: Arc::default(), bytes_max }
     }
 
+    pub(crate) fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
     pub(crate) fn used(&self) -> usize {
         self.used.load(Relaxed)
     }

@@ -13,15 +13,38 @@ use flotilla_node::{Event, ReplyTo, StoreEvent};
 
 /// Clones share the counts.
 #[derive(Clone, Debug)]
-pub(crate) struct UnreadReplies {
+pub struct UnreadReplies {
+    /// Values that were read for gets.
     pub(crate) reads: Budget,
     /// Watches repeat their requests, so slow ones use all the space that they can get.
     pub(crate) watches: Budget,
+    /// HTTP responses to scans, batches and transactions.
+    pub(crate) responses: Budget,
+    /// Encoded events of watches.
+    pub(crate) events: Budget,
+    /// Blocks of backups and restores.
+    pub(crate) blocks: Budget,
+    /// Encoded replies to Redis clients.
+    pub(crate) redis_replies: Budget,
+    /// Commands that wait behind these replies.
+    pub(crate) redis_backlogs: Budget,
+    /// The buffers of connections beyond their minimum.
+    pub(crate) buffers: Budget,
 }
 
 impl UnreadReplies {
-    pub(crate) fn new(bytes_max: usize) -> UnreadReplies {
-        UnreadReplies { reads: Budget::new(bytes_max), watches: Budget::new(bytes_max / 2) }
+    /// `bytes_max` is the share of replies in the memory budget.
+    pub fn new(bytes_max: usize) -> UnreadReplies {
+        UnreadReplies {
+            reads: Budget::new(bytes_max),
+            watches: Budget::new(bytes_max / 2),
+            responses: Budget::new(bytes_max),
+            events: Budget::new(bytes_max / 2),
+            blocks: Budget::new(bytes_max / 2),
+            redis_replies: Budget::new(bytes_max),
+            redis_backlogs: Budget::new(bytes_max),
+            buffers: Budget::new(bytes_max),
+        }
     }
 
     /// Counts a reply that another thread has read. The loop counts those to local clients.
