@@ -221,7 +221,8 @@ enum BatchError {
 impl ImportPlan {
     async fn send_until_done(mut self, mut puts: Vec<Put>) -> anyhow::Result<ImportCount> {
         let mut count = ImportCount::default();
-        let (mut retry_interval, mut last_success) = (RETRY_INTERVAL_MIN, Instant::now());
+        let mut retry_interval = RETRY_INTERVAL_MIN;
+        let mut last_success = Instant::now();
         loop {
             let attempted = puts.len();
             let failure = match self.send_once(&mut puts, &mut count).await {
@@ -230,7 +231,8 @@ impl ImportPlan {
                 Err(BatchError::Temporary(error)) => error,
             };
             if puts.len() < attempted {
-                (retry_interval, last_success) = (RETRY_INTERVAL_MIN, Instant::now());
+                retry_interval = RETRY_INTERVAL_MIN;
+                last_success = Instant::now();
             }
             count.repeated += puts.len() as u64;
             if last_success.elapsed() > self.retry_for {
@@ -286,7 +288,8 @@ impl ImportPlan {
                 puts.len()
             )));
         }
-        let (mut failed, mut failure): (Vec<Put>, _) = (Vec::new(), None);
+        let mut failed: Vec<Put> = Vec::new();
+        let mut failure = None;
         // If a line of a key failed, its later lines must follow in the next attempt.
         let mut failed_keys: BTreeSet<Vec<u8>> = BTreeSet::new();
         for (put, result) in puts.drain(..).zip(response.results) {
@@ -364,7 +367,8 @@ mod tests {
     }
 
     fn import(endpoint: Endpoint, only_absent: bool) -> Import {
-        let (timeout, retry_for) = (Duration::from_secs(20), Duration::from_secs(60));
+        let timeout = Duration::from_secs(20);
+        let retry_for = Duration::from_secs(60);
         Import::new(
             ImportPlan {
                 endpoints: vec![endpoint],
@@ -407,7 +411,8 @@ mod tests {
             assert_eq!(bodies[0], bodies[1], "a batch without a response is sent again");
             assert_eq!(
                 bodies[2],
-                "{\"ops\":[\n{\"put\":{\"key\":\"a\",\"value\":\"1\"}},\n{\"put\":{\"key\":\"a\",\"value\":\"2\"}}]}\n"
+                "{\"ops\":[\n{\"put\":{\"key\":\"a\",\"value\":\"1\"}},\n\
+                 {\"put\":{\"key\":\"a\",\"value\":\"2\"}}]}\n"
             );
         });
     }

@@ -55,7 +55,8 @@ impl NodeSpec {
         peer: SocketAddr,
         join: Vec<SocketAddr>,
     ) -> NodeSpec {
-        let (data_dir, output) = (dir.join(name), dir.join(format!("{name}.output")));
+        let data_dir = dir.join(name);
+        let output = dir.join(format!("{name}.output"));
         NodeSpec {
             name: name.to_owned(),
             data_dir,

@@ -75,7 +75,8 @@ impl Scan {
                 .saturating_sub(self.waiting_since.get_or_insert_with(Instant::now).elapsed());
             match self.read(time_left).await {
                 Ok(Some(item)) => {
-                    (self.waiting_since, self.has_warned) = (None, false);
+                    self.waiting_since = None;
+                    self.has_warned = false;
                     self.continue_after(&item.key);
                     return Ok(Some(item));
                 }

@@ -35,7 +35,8 @@ pub(crate) struct BackupArgs {
     /// The file, or - for standard output. It gets its name only when it is complete.
     file: PathBuf,
     /// Limit the speed. Must be above the cluster's write rate.
-    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = |text: &str| parse_move_rate(text).map(|_| text.to_owned()))]
+    #[arg(long, value_name = "SIZE", default_value = "64MiB")]
+    #[arg(value_parser = |text: &str| parse_move_rate(text).map(|_| text.to_owned()))]
     bytes_per_second: String,
     /// How long to retry after losing the node.
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "60s")]
@@ -66,7 +67,10 @@ pub(super) fn progress_bar(length: Option<u64>, message: &'static str) -> Progre
 
 pub(super) fn describe(what: &str, (end, bytes): &(End, u64), json: bool) -> String {
     if json {
-        return serde_json::json!({"keys": end.keys, "bytes": bytes, "restore_point_ms": end.point.0}).to_string();
+        return serde_json::json!({
+            "keys": end.keys, "bytes": bytes, "restore_point_ms": end.point.0,
+        })
+        .to_string();
     }
     // Later years have no such format.
     let point =
@@ -162,7 +166,9 @@ impl BackupArgs {
             let partial = create_partial(directory).with_context(context)?;
             let interruption = interruption()?;
             let (end, bytes) = tokio::select! {
-                () = interruption.notified() => return Err(anyhow!("interrupted: no backup was written").into()),
+                () = interruption.notified() => {
+                    return Err(anyhow!("interrupted: no backup was written").into());
+                }
                 written = self.write(&mut nodes, &partial) => written?,
             };
             // Typing `backup` instead of `restore` must not destroy the last copy of the data.
@@ -200,8 +206,9 @@ impl BackupArgs {
 
     /// Returns the end of the backup, and its size.
     async fn write(&self, nodes: &mut Failover, mut out: impl Write) -> anyhow::Result<(End, u64)> {
-        let (mut reader, mut from, bar) =
-            (BlockReader::default(), String::new(), progress_bar(None, "starting"));
+        let mut reader = BlockReader::default();
+        let mut from = String::new();
+        let bar = progress_bar(None, "starting");
         let mut empty_blocks = 0;
         loop {
             let request = Request::new(

@@ -18,10 +18,12 @@ pub(crate) struct BenchArgs {
     #[arg(value_enum, default_value = "mixed")]
     workload: Workload,
     /// Percentage of reads in a mixed workload.
-    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u8).range(0..=100))]
+    #[arg(long, value_name = "PERCENT", default_value_t = 50)]
+    #[arg(value_parser = clap::value_parser!(u8).range(0..=100))]
     read_percent: u8,
     /// Connections, spread over the endpoints.
-    #[arg(long, short = 'c', default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, short = 'c', default_value_t = 64)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     connections: u16,
     /// Send this many requests per second (open loop). By default, each connection waits for its
     /// last response.
@@ -37,7 +39,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1s")]
     warmup: Duration,
     /// Number of keys.
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    #[arg(long, default_value_t = 100_000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
     /// Distribution of requests over keys.
     #[arg(long, value_enum, default_value = "uniform")]
@@ -54,7 +57,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "IP:PORT,...", value_delimiter = ',')]
     redis: Vec<SocketAddr>,
     /// Redis commands that a connection sends before it reads their replies.
-    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "redis", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "redis")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=1000))]
     pipeline: u16,
     /// Do not write all keys before a workload with reads.
     #[arg(long)]
@@ -170,7 +174,7 @@ impl BenchArgs {
             value_bytes: self.value_size.0 as usize,
             leaders,
             token: endpoints[0].token().cloned(),
-            authorities: self.target.authorities().filter(|_| endpoints[0].is_tls()),
+            authorities: if endpoints[0].is_tls() { self.target.authorities() } else { None },
             seed: self.seed,
         })
     }

@@ -148,7 +148,8 @@ impl Report {
                     .into());
             }
         };
-        let (file, length) = (marker.display().to_string(), bytes.len() as u64);
+        let file = marker.display().to_string();
+        let length = bytes.len() as u64;
         self.file(FileUse { file: file.clone(), bytes: length, bytes_used: length });
         if DataDir::parse_marker(&bytes).is_none() {
             let what =
@@ -230,7 +231,8 @@ impl Report {
         recovered: Option<&Recovered>,
     ) -> Option<CheckedRows> {
         let store_name = dir.display().to_string();
-        let (mut check, mut counts) = (RowCheck::default(), BTreeMap::<_, u32>::new());
+        let mut check = RowCheck::default();
+        let mut counts = BTreeMap::<_, u32>::new();
         let mut report_row = |report: &mut Report, replica: Option<_>, what: String| {
             let count = counts.entry(replica).or_default();
             *count += 1;
@@ -275,7 +277,9 @@ impl Report {
         let differing = compare(recovered, &stored)
             .into_iter()
             .filter(|(replica, _)| !rows.damaged.contains(replica));
-        differing.for_each(|(replica, what)| report_row(self, Some(replica), what));
+        for (replica, what) in differing {
+            report_row(self, Some(replica), what);
+        }
         Some(rows)
     }
 
@@ -285,7 +289,8 @@ impl Report {
             rows.map_or((None, None), |rows| (Some(rows.rows), Some(rows.keys)));
         if self.json {
             let line = json!({
-                "kind": "summary", "files": self.files, "bytes": self.bytes, "log_batches": log.batches, "log_records": log.records,
+                "kind": "summary", "files": self.files, "bytes": self.bytes,
+                "log_batches": log.batches, "log_records": log.records,
                 "rows": row_count, "keys": key_count, "notes": self.notes, "damages": self.damages,
             });
             return print_line(&line.to_string());
@@ -343,9 +348,16 @@ impl Audience for Report {
         *(if finding.weight == Weight::Note { &mut self.notes } else { &mut self.damages }) += 1;
         self.unreadable += u64::from(finding.weight == Weight::Refused);
         let Finding { weight, file, bytes, what, advice } = finding;
-        let advice = self.damage_advice.filter(|_| weight == Weight::Damage).unwrap_or(advice);
+        let advice = match self.damage_advice {
+            Some(for_damage) if weight == Weight::Damage => for_damage,
+            _ => advice,
+        };
         let line = if self.json {
-            json!({ "kind": kind, "file": file, "from": bytes.start, "to": bytes.end, "what": what, "advice": advice }).to_string()
+            json!({
+                "kind": kind, "file": file, "from": bytes.start, "to": bytes.end, "what": what,
+                "advice": advice,
+            })
+            .to_string()
         } else {
             let place = match bytes.end {
                 0 => String::new(),

@@ -38,7 +38,8 @@ pub(crate) struct DemoArgs {
     #[arg(long)]
     chaos: bool,
     /// How long to run with --chaos.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "1m", requires = "chaos")]
+    #[arg(long, value_name = "TIME")]
+    #[arg(value_parser = parse_duration, default_value = "1m", requires = "chaos")]
     duration: Duration,
 }
 
@@ -61,19 +62,7 @@ impl DemoArgs {
         let mut stop = std::pin::pin!(flotilla_server::host::signals::signal_received()?);
         let temporary = match &self.dir {
             Some(dir) => {
-                std::fs::create_dir_all(dir)
-                    .with_context(|| format!("cannot create {}", dir.display()))?;
-                let is_empty = std::fs::read_dir(dir)
-                    .with_context(|| format!("cannot read {}", dir.display()))?
-                    .next()
-                    .is_none();
-                if !is_empty && !addresses_file(dir).exists() {
-                    return Err(anyhow!(
-                        "{} has files that are not from a demo: use a new or empty directory",
-                        dir.display()
-                    )
-                    .into());
-                }
+                prepare_directory(dir)?;
                 None
             }
             None => Some(
@@ -93,7 +82,9 @@ impl DemoArgs {
         if self.chaos {
             let code = chaos::run(&mut demo, self.duration).await?;
             demo.stop();
-            if let Some(temporary) = temporary.filter(|_| code != ExitCode::SUCCESS) {
+            if let Some(temporary) = temporary
+                && code != ExitCode::SUCCESS
+            {
                 warn(format!(
                     "the data and the output of the nodes are in {}",
                     temporary.keep().display()
@@ -108,7 +99,9 @@ impl DemoArgs {
         }
         demo.stop();
         let restarted = demo.restarted();
-        if let Some(temporary) = temporary.filter(|_| !restarted.is_empty()) {
+        if let Some(temporary) = temporary
+            && !restarted.is_empty()
+        {
             let dir = temporary.keep();
             warn(format!(
                 "{} is still running: stop it, then delete {}",
@@ -118,6 +111,22 @@ impl DemoArgs {
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Creates the directory of `--dir`, or checks that it belongs to a demo.
+fn prepare_directory(dir: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let is_empty = std::fs::read_dir(dir)
+        .with_context(|| format!("cannot read {}", dir.display()))?
+        .next()
+        .is_none();
+    if !is_empty && !addresses_file(dir).exists() {
+        return Err(anyhow!(
+            "{} has files that are not from a demo: use a new or empty directory",
+            dir.display()
+        ));
+    }
+    Ok(())
 }
 
 impl Demo {

@@ -23,7 +23,9 @@ fn collect(command: &clap::Command, known: &mut Vec<String>) {
             .get_arguments()
             .filter_map(|argument| Some(argument.get_env()?.to_string_lossy().into_owned())),
     );
-    command.get_subcommands().for_each(|command| collect(command, known));
+    for subcommand in command.get_subcommands() {
+        collect(subcommand, known);
+    }
 }
 
 /// Kubernetes sets `FLOTILLA_SERVICE_HOST`, `FLOTILLA_PORT` and others in every pod if there is a

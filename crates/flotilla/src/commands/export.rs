@@ -91,7 +91,11 @@ async fn report_gaps(search: GapSearch) -> anyhow::Result<()> {
         gaps = search.run() => gaps,
     };
     match gaps {
-        Ok(gaps) => gaps.into_iter().for_each(warn),
+        Ok(gaps) => {
+            for gap in gaps {
+                warn(gap);
+            }
+        }
         Err(error) => warn(format!("the export is written, but its gaps are unknown: {error:#}")),
     }
     Ok(())
@@ -133,7 +137,8 @@ fn open_partial(
     request: &mut ScanRequest,
 ) -> anyhow::Result<File> {
     let known = load::<ExportState>(state_path)?;
-    match known.filter(|_| partial.exists()) {
+    let resumable = if partial.exists() { known } else { None };
+    match resumable {
         Some(known) if known != *state => {
             bail!(
                 "{} has other keys or belongs to another cluster: delete it and {} to start again",
@@ -241,8 +246,8 @@ mod tests {
     #[test]
     fn export_continues_after_last_complete_line() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (partial, state_path) =
-            (dir.path().join("x.partial"), dir.path().join("x.partial.export"));
+        let partial = dir.path().join("x.partial");
+        let state_path = dir.path().join("x.partial.export");
         let state = |start: &str| ExportState {
             cluster_id: ClusterId(1),
             prefix: Vec::new(),

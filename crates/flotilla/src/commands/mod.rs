@@ -149,7 +149,8 @@ pub(crate) struct Target {
     pub(crate) timeout: Duration,
     /// Token of a user, if the cluster requires credentials. Prefer the variable: other users of
     /// this machine can see flags.
-    #[arg(long, value_name = "TOKEN", env = "FLOTILLA_TOKEN", hide_env_values = true, value_parser = Token::unchecked)]
+    #[arg(long, value_name = "TOKEN", env = "FLOTILLA_TOKEN", hide_env_values = true)]
+    #[arg(value_parser = Token::unchecked)]
     pub(crate) token: Option<Token>,
     /// Certificate authority of the cluster, for https://HOST:PORT. Every node has the file at
     /// /ca.pem.

@@ -60,8 +60,8 @@ impl RestoreArgs {
         if can_repeat {
             self.open("verifying")?.verify()?;
         }
-        let (nodes, interruption) =
-            (Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?, interruption()?);
+        let nodes = Failover::new(&self.target, STALL_TIME_MAX, self.retry_for).await?;
+        let interruption = interruption()?;
         let has_sent = Cell::new(false);
         let result = tokio::select! {
             () = interruption.notified() => Err(anyhow!("interrupted")),

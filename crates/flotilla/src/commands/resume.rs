@@ -57,8 +57,8 @@ pub(super) fn remove(path: &Path) -> anyhow::Result<()> {
 
 /// Notifies at the first Ctrl-C or SIGTERM. The second one ends the process.
 pub(super) fn interruption() -> anyhow::Result<Rc<Notify>> {
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let notify = Rc::new(Notify::new());
     let notified = notify.clone();
     tokio::task::spawn_local(async move {

@@ -90,7 +90,8 @@ fn announce(started: &Started) {
         StartKind::JoinedCluster => "has joined cluster",
         StartKind::Restarted => "has restarted with the data of cluster",
     };
-    let (http, peer) = (&started.advertised_http, &started.advertised_peer);
+    let http = &started.advertised_http;
+    let peer = &started.advertised_peer;
     let data_dir = printable::message(&started.data_dir.to_string_lossy());
     let scheme = if started.requires_tls { "https" } else { "http" };
     let mut lines = vec![
@@ -112,15 +113,18 @@ fn announce(started: &Started) {
     output::STDOUT.push(lines.join("\n") + "\n");
 }
 
+const MORE_NODES: &str = "Start two more nodes to survive the loss of one.";
 const JOIN_ADVICE: &str = "On this machine, `flotilla cluster join-token` lets other nodes join, \
                            and `flotilla user create` adds users.";
 
 /// How to start the second node: a command that works as printed.
 fn next_node(started: &Started, data_dir: &str) -> String {
-    let (http, peer) = (&started.advertised_http, &started.advertised_peer);
+    let http = &started.advertised_http;
+    let peer = &started.advertised_peer;
     // The default data directory depends on the user.
     let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
-    let (http_port, peer_port) = (started.http.port(), started.peer.port());
+    let http_port = started.http.port();
+    let peer_port = started.peer.port();
     let token = match &started.first_access {
         Some(access) => format!(" --require-credentials --join-token {}", access.join.as_str()),
         None if started.requires_credentials => return JOIN_ADVICE.to_owned(),
@@ -131,15 +135,16 @@ fn next_node(started: &Started, data_dir: &str) -> String {
             let free = free_addresses(2, http_port.checked_add(2)).unwrap_or_default();
             let port = |at: usize, usual: u16| free.get(at).map_or(usual, |address| address.port());
             format!(
-                "Start two more nodes to survive the loss of one. The next one, on this machine:\n  \
-                 flotilla serve --data-dir {data_dir}-2 --http-addr 127.0.0.1:{} --peer-addr 127.0.0.1:{} --join http://{http}{token}",
+                "{MORE_NODES} The next one, on this machine:\n  \
+                 flotilla serve --data-dir {data_dir}-2 --http-addr 127.0.0.1:{} \
+                 --peer-addr 127.0.0.1:{} --join http://{http}{token}",
                 port(0, http_port.saturating_add(2)),
                 port(1, peer_port.saturating_add(2))
             )
         }
         (false, false) if started.requires_tls => match &started.first_access {
             Some(FirstAccess { join, .. }) => format!(
-                "Start two more nodes to survive the loss of one. Within 24 hours, on each of two other machines:\n  \
+                "{MORE_NODES} Within 24 hours, on each of two other machines:\n  \
                  {sudo}flotilla serve --join https://{http} --join-token {}",
                 join.as_str()
             ),
@@ -148,8 +153,9 @@ fn next_node(started: &Started, data_dir: &str) -> String {
         (false, false) => {
             let any = if started.http.is_ipv6() { "[::]" } else { "0.0.0.0" };
             format!(
-                "Start two more nodes to survive the loss of one. On each of two other machines:\n  \
-                 flotilla serve --data-dir {data_dir} --http-addr {any}:{http_port} --peer-addr {any}:{peer_port} --insecure --join http://{http}{token}"
+                "{MORE_NODES} On each of two other machines:\n  \
+                 flotilla serve --data-dir {data_dir} --http-addr {any}:{http_port} \
+                 --peer-addr {any}:{peer_port} --insecure --join http://{http}{token}"
             )
         }
         (http_is_local, _) => {
@@ -159,7 +165,8 @@ fn next_node(started: &Started, data_dir: &str) -> String {
                 ("--peer-addr", "--http-addr")
             };
             format!(
-                "Nodes on other machines cannot join: {flag} is on loopback and {other} is not. Start this node with both on the same address."
+                "Nodes on other machines cannot join: {flag} is on loopback and {other} is not. \
+                 Start this node with both on the same address."
             )
         }
     }

@@ -80,7 +80,10 @@ impl UserArgs {
                          covers all keys",
                     );
                 }
-                let user = json!({"name": name, "admin": admin, "read": read, "write": write, "certificate": read_certificate(cert)?});
+                let user = json!({
+                    "name": name, "admin": admin, "read": read, "write": write,
+                    "certificate": read_certificate(cert)?,
+                });
                 print_token(
                     &target,
                     Request::new(Method::POST, "/v1/users").body(user.to_string()),

@@ -71,27 +71,28 @@ impl WatchArgs {
         let request = Request::new(Method::GET, path)
             .header("last-event-id", self.from.clone().unwrap_or_default())
             .endless();
-        let (mut stream, mut received) = (nodes.client().stream(&request).await?, Vec::new());
+        let mut stream = nodes.client().stream(&request).await?;
+        let mut received = Vec::new();
         while let Some(part) = stream.next().await? {
             let searched = received.len().saturating_sub(1);
             received.extend_from_slice(&part);
             let Some(end) = memchr::memmem::rfind(&received[searched..], b"\n\n") else { continue };
-            let (events, mut lines, mut is_degraded) = (
-                String::from_utf8(received.drain(..searched + end + 2).collect())?,
-                String::new(),
-                false,
-            );
+            let events = String::from_utf8(received.drain(..searched + end + 2).collect())?;
+            let mut lines = String::new();
+            let mut is_degraded = false;
             for event in events.split_terminator("\n\n").filter(|event| !event.starts_with(':')) {
                 let field = |name| {
                     event.lines().find_map(|line| line.strip_prefix(name)).context("invalid event")
                 };
-                let (name, data, id) = (field("event: ")?, field("data: ")?, field("id: ")?);
-                lines.extend(
-                    self.line(name, data, id)?
-                        .map(|line| line.trim_end_matches('\n').to_owned() + "\n"),
-                );
-                (self.from, is_degraded) =
-                    (Some(id.to_owned()), is_degraded || (name == "progress" && data != "{}"));
+                let name = field("event: ")?;
+                let data = field("data: ")?;
+                let id = field("id: ")?;
+                if let Some(line) = self.line(name, data, id)? {
+                    lines.push_str(line.trim_end_matches('\n'));
+                    lines.push('\n');
+                }
+                self.from = Some(id.to_owned());
+                is_degraded |= name == "progress" && data != "{}";
             }
             stdout().write_all(lines.as_bytes())?;
             nodes.note_progress();

@@ -107,7 +107,8 @@ mod tests {
     #[test]
     fn zipfian_prefers_few_keys() {
         let hottest = |distribution| {
-            let (chooser, mut rng) = (KeyChooser::new(1000, distribution), Rng::new(1));
+            let chooser = KeyChooser::new(1000, distribution);
+            let mut rng = Rng::new(1);
             let mut counts = vec![0u32; 1000];
             for _ in 0..100_000 {
                 counts[chooser.choose(&mut rng) as usize] += 1;

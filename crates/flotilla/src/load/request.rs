@@ -45,12 +45,10 @@ impl Requests {
                 get: template(format!("*2\r\n$3\r\nGET\r\n${key_bytes}\r\n"), b"\r\n".into()),
             },
             Protocol::Transactions => {
-                let (start, end) = (
-                    r#"{"put":{"key":""#,
-                    format!(
-                        r#"","value":"{}"}}}}"#,
-                        &BASE64_STANDARD.encode(&value)[..value_bytes]
-                    ),
+                let start = r#"{"put":{"key":""#;
+                let end = format!(
+                    r#"","value":"{}"}}}}"#,
+                    &BASE64_STANDARD.encode(&value)[..value_bytes]
                 );
                 let length = r#"{"then":[,]}"#.len() + 2 * (start.len() + key_bytes + end.len());
                 let head = format!(
@@ -97,7 +95,8 @@ impl Requests {
 /// Faster than [`key_of`].
 fn append_key(buffer: &mut Vec<u8>, number: u64) {
     let mut digits = *b"bench/000000000000";
-    let (mut rest, mut at) = (number, digits.len());
+    let mut rest = number;
+    let mut at = digits.len();
     while rest > 0 && at > 6 {
         at -= 1;
         digits[at] = b'0' + (rest % 10) as u8;

@@ -87,7 +87,8 @@ pub async fn run_over<T: Transport>(
     });
     let tally = Rc::new(Tally::new());
     let start = Instant::now();
-    let (measure_from, end) = (start + plan.warmup, start + plan.warmup + plan.duration);
+    let measure_from = start + plan.warmup;
+    let end = start + plan.warmup + plan.duration;
     let pace = plan.rate_per_s.map(|rate| Rc::new(Pace::new(start, rate)));
     let processes = listening_processes(&plan.targets);
     let mut rng = Rng::new(plan.seed);
@@ -114,8 +115,9 @@ pub async fn run_over<T: Transport>(
         .run_until(async {
             tokio::time::sleep_until(measure_from.into()).await;
             tally.measuring.set(true);
-            let (measured_from, servers_before, client_before) =
-                (Instant::now(), processor_times(&processes), own_processor_time());
+            let measured_from = Instant::now();
+            let servers_before = processor_times(&processes);
+            let client_before = own_processor_time();
             let threads_before = thread_times(&processes);
             // The load does not wait for these responses.
             let counts_before = tokio::task::spawn_local({
@@ -195,8 +197,9 @@ pub async fn preload_over<T: Transport>(
     let local = LocalSet::new();
     let tasks: Vec<_> = (0..plan.connections.min(plan.key_count as usize))
         .map(|index| {
-            let (target, next, key_count) =
-                (plan.targets[index % plan.targets.len()], next.clone(), plan.key_count);
+            let target = plan.targets[index % plan.targets.len()];
+            let next = next.clone();
+            let key_count = plan.key_count;
             let mut transport = T::new(plan, target);
             local.spawn_local(async move {
                 let mut connection = transport

@@ -50,7 +50,8 @@ impl Demo {
 #[test]
 fn commands_work_on_demo_cluster() {
     let demo = Demo::start(3);
-    let (first, last) = (demo.urls[0].clone(), demo.urls[2].clone());
+    let first = demo.urls[0].clone();
+    let last = demo.urls[2].clone();
     let all = demo.urls.join(",");
 
     let (code, version, _) = flotilla(&["put", "a key/ä", "hello", "--endpoint", &first]);
@@ -115,7 +116,8 @@ fn commands_work_on_demo_cluster() {
         "{code} {error}"
     );
 
-    let claim = r#"{"if":[{"key":"x","exists":false}],"then":[{"put":{"key":"x","value":"1"}},{"delete":{"key":"y"}}]}"#;
+    let claim = r#"{"if":[{"key":"x","exists":false}],"then":[{"put":{"key":"x","value":"1"}},
+      {"delete":{"key":"y"}}]}"#;
     for (code, start) in [(0, r#"{"succeeded":true"#), (1, r#"{"succeeded":false"#)] {
         let output = flotilla(&["txn", claim, "--endpoint", &last]);
         assert!(output.0 == code && output.1.starts_with(start), "{output:?}");

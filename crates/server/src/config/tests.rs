@@ -33,7 +33,8 @@ fn sample_file_has_all_settings_with_defaults() {
     let sample = file::parse_settings(text).expect("valid settings");
     let defaults = settings(|s| {
         s.data_dir = Some("/var/lib/flotilla".into());
-        (s.shards, s.replicas) = (Some(SHARDS_DEFAULT), Some(REPLICAS_DEFAULT));
+        s.shards = Some(SHARDS_DEFAULT);
+        s.replicas = Some(REPLICAS_DEFAULT);
     });
     assert_eq!(sample.check(), defaults.check());
 }

@@ -10,8 +10,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// # Errors
 /// If signals cannot be caught.
 pub fn signal_received() -> std::io::Result<impl Future<Output = ()>> {
-    let (mut terminate, mut interrupt) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => {}

@@ -17,7 +17,8 @@ pub(crate) fn write(exposition: &mut Exposition, since: SystemTime) {
     if let Some(time) =
         std::fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(cpu_time)
     {
-        let (name, help) = ("process_cpu_seconds_total", "User and system CPU time.");
+        let name = "process_cpu_seconds_total";
+        let help = "User and system CPU time.";
         exposition.sample(&Sample {
             name,
             help,

@@ -51,14 +51,9 @@ impl FirstAccess {
 /// authority.
 pub(crate) async fn new_join_token(handle: &NodeHandle) -> io::Result<Token> {
     loop {
-        if let Some(authority) =
-            handle.with_node(|node| node.control().authorities.first().cloned())
-        {
-            return Ok(Token::for_join(
-                &authority.certificate,
-                handle.with_node(|node| node.control().epoch),
-                random_bytes()?,
-            ));
+        let authority = handle.read_control(|control| control.authorities.first().cloned());
+        if let Some(authority) = authority {
+            return Ok(Token::for_join(&authority.certificate, handle.epoch(), random_bytes()?));
         }
         sleep(RETRY_INTERVAL).await;
     }

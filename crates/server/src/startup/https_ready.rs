@@ -23,8 +23,8 @@ pub(crate) async fn wait(
     while Instant::now() < deadline {
         let has_certificate = certificate.remaining().is_some();
         let commands_work = has_authorities.as_deref().is_none_or(Cell::get);
-        let needs_quorum = handle.with_node(|node| {
-            node.control().authorities.is_empty() && node.control().members().count() > 1
+        let needs_quorum = handle.read_control(|control| {
+            control.authorities.is_empty() && control.members().count() > 1
         });
         if (has_certificate && commands_work) || needs_quorum {
             return;

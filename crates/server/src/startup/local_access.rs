@@ -41,7 +41,10 @@ pub(crate) struct LocalAccess {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("commands on this machine need a token, because {} cannot be written: {source}", path.display())]
+#[error(
+    "commands on this machine need a token, because {} cannot be written: {source}",
+    path.display()
+)]
 pub(crate) struct LocalAccessError {
     path: PathBuf,
     source: io::Error,
@@ -57,11 +60,8 @@ impl LocalAccess {
         let file = directory.join(file_name(listener));
         let create = || {
             let token = Token::new(random_bytes()?);
-            let url = format!(
-                "{}://{}",
-                if config.requires_tls { "https" } else { "http" },
-                reachable(listener)
-            );
+            let scheme = if config.requires_tls { "https" } else { "http" };
+            let url = format!("{scheme}://{}", reachable(listener));
             DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
             let key_file = std::path::absolute(DataDir::key_file(&config.data_dir))?;
             let node =
@@ -91,12 +91,13 @@ impl LocalAccess {
         self.has_authorities.set(true);
         if self.node.authorities.as_deref() != Some(authorities) {
             self.node.authorities = Some(authorities.to_owned());
-            if let Err(error) = self.node.write(&self.file).map(|locked| self.locked = locked) {
-                tracing::warn!(
+            match self.node.write(&self.file) {
+                Ok(locked) => self.locked = locked,
+                Err(error) => tracing::warn!(
                     "commands on this machine cannot use HTTPS, because {} cannot be written: \
                      {error}",
                     self.file.display()
-                );
+                ),
             }
         }
     }

@@ -27,24 +27,15 @@ impl<'a> LoopbackConflict<'a> {
             for ((flag, address), (_, other_address)) in
                 addresses(node).into_iter().zip(addresses(other))
             {
-                let (own, theirs) = ((&*node.name, address), (&*other.name, other_address));
-                match (is_loopback(address), is_loopback(other_address)) {
-                    (true, false) => {
-                        return Some(LoopbackConflict {
-                            flag,
-                            on_loopback: own,
-                            elsewhere: theirs,
-                        });
-                    }
-                    (false, true) => {
-                        return Some(LoopbackConflict {
-                            flag,
-                            on_loopback: theirs,
-                            elsewhere: own,
-                        });
-                    }
-                    _ => {}
-                }
+                let own = (&*node.name, address);
+                let theirs = (&*other.name, other_address);
+                let (on_loopback, elsewhere) =
+                    match (is_loopback(address), is_loopback(other_address)) {
+                        (true, false) => (own, theirs),
+                        (false, true) => (theirs, own),
+                        _ => continue,
+                    };
+                return Some(LoopbackConflict { flag, on_loopback, elsewhere });
             }
         }
         None

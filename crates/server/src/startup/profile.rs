@@ -8,101 +8,142 @@ use crate::startup::join::Seeds;
 use crate::tls::NodeKey;
 use flotilla_api::Token;
 use flotilla_node::control::ControlState;
-use flotilla_node::protocol::message::PeerMessage;
 use flotilla_node::protocol::request::{JoinRequest, NodeProfile, Reply, Request};
-use flotilla_node::turn::event::Event;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_TIME_MAX: Duration = Duration::from_secs(5);
 
+struct Reporter {
+    handle: NodeHandle,
+    profile: NodeProfile,
+    config: ServerConfig,
+    key: NodeKey,
+    data_dir: DataDir,
+    has_warned_of_mark: bool,
+    has_asked_for_token: bool,
+}
+
 /// Runs until the node stops.
 pub(crate) async fn report(
     handle: NodeHandle,
-    mut profile: NodeProfile,
+    profile: NodeProfile,
     config: ServerConfig,
     key: NodeKey,
-    mut data_dir: DataDir,
+    data_dir: DataDir,
 ) {
-    let id = handle.with_node(|node| node.id());
-    let is_lost = || handle.with_node(|node| node.view().is_lost());
-    let (mut has_warned, mut has_asked_for_token) = (false, false);
+    let mut reporter = Reporter {
+        handle,
+        profile,
+        config,
+        key,
+        data_dir,
+        has_warned_of_mark: false,
+        has_asked_for_token: false,
+    };
     loop {
-        // After a return to the earlier release, the cluster may still expect a format that this
-        // one cannot read.
-        let data_format =
-            handle.with_node(|node| node.view().data_format()).min(config.formats.max);
-        if data_dir.format() < data_format {
-            let marking =
-                tokio::task::spawn_blocking(move || (data_dir.raise_format(data_format), data_dir));
-            let marked;
-            (marked, data_dir) = marking.await.expect("it neither panics nor is aborted");
-            profile.data_format = data_dir.format();
-            if let Err(error) = marked
-                && !std::mem::replace(&mut has_warned, true)
-            {
-                tracing::warn!("the upgrade waits for this node: {error}");
-            }
-        }
-        let has_changed = handle.with_node(|node| {
-            node.control().nodes.get(&id).is_some_and(|record| record.profile != profile)
-        });
-        let request = || JoinRequest { id, profile: profile.clone(), replace: false, token: None };
+        reporter.mark_data_format().await;
+        let has_changed = reporter.has_changed();
         // All addresses may have changed, or all nodes that this one knows may have been replaced.
-        if has_changed || is_lost() {
-            let seeds = handle.with_node(|node| Seeds::for_member(&config, &key, node.control()));
-            let states = seeds.introduce(&request()).await;
-            let epoch = handle.with_node(|node| node.control().epoch);
-            let is_genuine = |state: &&ControlState| {
-                !seeds.use_tls()
-                    || config
-                        .join_token
-                        .as_ref()
-                        .is_some_and(|token| is_trusted_state(token, state, epoch))
-            };
-            let is_unknown =
-                |(member, _)| handle.with_node(|node| !node.control().nodes.contains_key(&member));
-            // A link proves more, so the state of a seed is the last resort.
-            if let Some(state) = states
-                .iter()
-                .filter(is_genuine)
-                .max_by_key(|state| state.epoch)
-                .filter(|_| is_lost())
-                && let Some((member, _)) = state.members().find(|(member, _)| *member != id)
-            {
-                handle.0.inbox.push(Event::Messages {
-                    from: member,
-                    messages: vec![PeerMessage::ControlCopy(state.encode())],
-                });
-            } else if is_lost()
-                && states.iter().flat_map(ControlState::members).any(is_unknown)
-                && !std::mem::replace(&mut has_asked_for_token, true)
-            {
-                tracing::warn!(
-                    "--join reports members that this node does not know: if it stays cut off, \
-                     restart it with a new --join-token from `flotilla cluster join-token`"
-                );
-            }
+        if has_changed || reporter.handle.is_lost() {
+            reporter.contact_seeds().await;
         }
-        if has_changed {
-            match handle.request(Request::Join(request()), None, REPORT_TIME_MAX).await {
-                Reply::Joined { .. } => {
-                    tracing::info!("the cluster has this node's new addresses and formats")
-                }
-                Reply::NameTaken { holder, .. } => {
-                    return tracing::error!(
-                        "node {holder} now has the name {}: this node cannot report its new \
-                         addresses",
-                        profile.name
-                    );
-                }
-                other => tracing::debug!(
-                    ?other,
-                    "the cluster does not accept this node's new addresses yet"
-                ),
-            }
+        if has_changed && reporter.send_profile().await.is_break() {
+            return;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+impl Reporter {
+    async fn mark_data_format(&mut self) {
+        // After a return to the earlier release, the cluster may still expect a format that this
+        // one cannot read.
+        let format = self.handle.data_format().min(self.config.formats.max);
+        if self.data_dir.format() >= format {
+            return;
+        }
+        let mut data_dir = self.data_dir.clone();
+        let marking =
+            tokio::task::spawn_blocking(move || (data_dir.raise_format(format), data_dir));
+        let (marked, data_dir) = marking.await.expect("it neither panics nor is aborted");
+        self.profile.data_format = data_dir.format();
+        self.data_dir = data_dir;
+        if let Err(error) = marked
+            && !self.has_warned_of_mark
+        {
+            self.has_warned_of_mark = true;
+            tracing::warn!("the upgrade waits for this node: {error}");
+        }
+    }
+
+    fn has_changed(&self) -> bool {
+        let id = self.handle.id();
+        self.handle.read_control(|control| {
+            control.nodes.get(&id).is_some_and(|record| record.profile != self.profile)
+        })
+    }
+
+    fn request(&self) -> JoinRequest {
+        JoinRequest {
+            id: self.handle.id(),
+            profile: self.profile.clone(),
+            replace: false,
+            token: None,
+        }
+    }
+
+    async fn contact_seeds(&mut self) {
+        let handle = &self.handle;
+        let seeds =
+            handle.read_control(|control| Seeds::for_member(&self.config, &self.key, control));
+        let states = seeds.introduce(&self.request()).await;
+        // A link proves more, so the state of a seed is the last resort.
+        if !handle.is_lost() {
+            return;
+        }
+        let is_genuine = |state: &&ControlState| {
+            let token = self.config.join_token.as_ref();
+            !seeds.use_tls()
+                || token.is_some_and(|token| is_trusted_state(token, state, handle.epoch()))
+        };
+        if let Some(state) = states.iter().filter(is_genuine).max_by_key(|state| state.epoch)
+            && let Some((member, _)) = state.members().find(|(member, _)| *member != handle.id())
+        {
+            handle.receive_control_copy(member, state);
+            return;
+        }
+        let is_unknown =
+            |(member, _)| handle.read_control(|control| !control.nodes.contains_key(&member));
+        let has_unknown_members = states.iter().flat_map(ControlState::members).any(is_unknown);
+        if has_unknown_members && !self.has_asked_for_token {
+            self.has_asked_for_token = true;
+            tracing::warn!(
+                "--join reports members that this node does not know: if it stays cut off, \
+                 restart it with a new --join-token from `flotilla cluster join-token`"
+            );
+        }
+    }
+
+    /// Breaks if no later attempt can succeed.
+    async fn send_profile(&self) -> ControlFlow<()> {
+        match self.handle.request(Request::Join(self.request()), None, REPORT_TIME_MAX).await {
+            Reply::Joined { .. } => {
+                tracing::info!("the cluster has this node's new addresses and formats");
+            }
+            Reply::NameTaken { holder, .. } => {
+                tracing::error!(
+                    "node {holder} now has the name {}: this node cannot report its new addresses",
+                    self.profile.name
+                );
+                return ControlFlow::Break(());
+            }
+            other => {
+                tracing::debug!(?other, "the cluster does not accept this node's new addresses yet")
+            }
+        }
+        ControlFlow::Continue(())
     }
 }
 

@@ -227,15 +227,24 @@ mod tests {
 
     #[test]
     fn groups_with_same_result_share_a_line() {
-        let replica = |voter, keys: u64, bytes: u64| json!({"voter": voter, "keys": keys, "bytes": bytes, "term": 2, "index": 9, "agreed": 9});
-        let group = |shard: u64, replica: serde_json::Value| json!({"shard": shard, "node": "n1", "keeps": replica, "gone": ["n2", "n3"]});
+        let replica = |voter, keys: u64, bytes: u64| {
+            json!({
+                "voter": voter, "keys": keys, "bytes": bytes, "term": 2, "index": 9, "agreed": 9,
+            })
+        };
+        let group = |shard: u64, replica: serde_json::Value| {
+            json!({
+                "shard": shard, "node": "n1", "keeps": replica, "gone": ["n2", "n3"],
+            })
+        };
         let mut lost: Vec<_> = (0..61).map(|shard| group(shard, replica(true, 10, 1024))).collect();
         lost.push(group(61, replica(false, 1, 2)));
         lost.push(group(62, json!(null)));
         lost.push(group(63, json!(null)));
-        let text = text(
-            json!({"plan": "00ff", "gone": ["n2", "n3"], "absent": ["n9"], "whole": 1, "under_way": [], "lost": lost}),
-        );
+        let text = text(json!({
+            "plan": "00ff", "gone": ["n2", "n3"], "absent": ["n9"], "whole": 1,
+            "under_way": [], "lost": lost,
+        }));
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 7, "{text}");
         assert!(lines[1].starts_with("removes n2, n3 permanently."), "{text}");
@@ -257,12 +266,17 @@ mod tests {
 
     #[test]
     fn plan_without_lost_groups_has_one_line() {
-        let healthy = json!({"plan": "00", "gone": [], "absent": ["n3"], "whole": 65, "under_way": [], "lost": []});
+        let healthy = json!({
+            "plan": "00", "gone": [], "absent": ["n3"], "whole": 65, "under_way": [], "lost": [],
+        });
         assert_eq!(
             text(healthy),
             "every group has a quorum: nothing to recover (not reachable: n3)\n"
         );
-        let in_progress = json!({"plan": "00", "gone": [], "absent": [], "whole": 1, "under_way": [null, 3], "lost": []});
+        let in_progress = json!({
+            "plan": "00", "gone": [], "absent": [], "whole": 1, "under_way": [null, 3],
+            "lost": [],
+        });
         assert_eq!(text(in_progress), "the control group, s3 are being recovered\n");
     }
 }

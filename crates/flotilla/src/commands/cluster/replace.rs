@@ -31,7 +31,8 @@ impl ReplaceArgs {
         let state = |name: &str| {
             status.node(name).map(|node| &*node.state).ok_or_else(|| anyhow!("unknown node {name}"))
         };
-        let (old_state, new_state) = (state(&old)?, state(&new)?);
+        let old_state = state(&old)?;
+        let new_state = state(&new)?;
         if !matches!(new_state, "up" | "joining") {
             return Err(anyhow!(
                 "{new} is {new_state} and cannot receive replicas: start it with --join first"

@@ -24,7 +24,8 @@ pub(super) fn shard_table(status: &ClusterStatus) -> String {
         let [first, last] = shard.slots;
         let replicas: Vec<String> = shard.replicas.iter().map(replica).collect();
         let leader = shard.leader.clone().unwrap_or_else(|| "none".to_owned());
-        let (bytes, load) = (HumanBytes(shard.bytes).to_string(), cell(shard.load));
+        let bytes = HumanBytes(shard.bytes).to_string();
+        let load = cell(shard.load);
         vec![
             shard.id.to_string(),
             format!("{first}-{last}"),

@@ -21,7 +21,9 @@ pub(super) fn short_table<const N: usize>(
 ) -> String {
     let mut shown = vec![header(names)];
     shown.extend(rows.by_ref().take(SHORT_ROWS_MAX));
-    shown.extend((rows.len() > 0).then(|| vec![format!("and {} more", rows.len())]));
+    if rows.len() > 0 {
+        shown.push(vec![format!("and {} more", rows.len())]);
+    }
     if shown.len() > 1 { table(&shown) } else { String::new() }
 }
 

@@ -105,7 +105,8 @@ impl TaskArgs {
     ) -> Result<Response, ClientError> {
         let dry_run = if self.dry_run { "dry_run=true&" } else { "" };
         let request = Request::new(method, format!("{path}?{dry_run}{parameters}"));
-        let (mut give_up_at, mut was_accepted) = (Instant::now() + self.target.timeout, false);
+        let mut give_up_at = Instant::now() + self.target.timeout;
+        let mut was_accepted = false;
         loop {
             match self.target.client().send(&request).await {
                 Ok(response) if response.status == 202 && !self.no_wait && !self.dry_run => {
@@ -165,7 +166,8 @@ impl Progress {
     fn show(&mut self, response: &Response) {
         let Ok(task) = serde_json::from_slice::<NodeTask>(&response.body) else { return };
         if task.replicas_left > self.replicas_max {
-            (self.replicas_max, self.start) = (task.replicas_left, Instant::now());
+            self.replicas_max = task.replicas_left;
+            self.start = Instant::now();
         }
         for warning in &task.warnings {
             if !self.warnings.contains(warning) {

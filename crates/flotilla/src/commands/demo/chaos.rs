@@ -69,9 +69,11 @@ impl Run {
     async fn inject_faults(&self, demo: &mut Demo, duration: Duration) -> anyhow::Result<()> {
         let interruption = interruption()?;
         let mut end = pin!(timeout(duration, interruption.notified()));
-        let (client, node_count) = (demo.client(), demo.nodes.len());
+        let client = demo.client();
+        let node_count = demo.nodes.len();
         for number in 0.. {
-            let (round, index) = (number / node_count, number % node_count);
+            let round = number / node_count;
+            let index = number % node_count;
             let (spec, process) = &mut demo.nodes[index];
             let process = process.as_mut().expect("only `Demo::watch` removes processes");
             ensure!(
@@ -122,8 +124,8 @@ impl Run {
 
     /// The gap is from the last fault.
     fn progress(&self) -> String {
-        let (acknowledged, lost) =
-            (HumanCount(self.clients.acknowledged()), self.clients.count(Problem::Lost));
+        let acknowledged = HumanCount(self.clients.acknowledged());
+        let lost = self.clients.count(Problem::Lost);
         let text = format!(
             "{acknowledged} acknowledged, {lost} lost, longest gap {}",
             in_ms(self.clients.gaps().last())
@@ -133,10 +135,12 @@ impl Run {
     }
 
     fn verdict(&self) -> String {
-        let (acknowledged, gaps) = (HumanCount(self.clients.acknowledged()), self.clients.gaps());
-        let (lost, wrong) = (self.clients.count(Problem::Lost), self.clients.count(Problem::Wrong));
-        let (gap, faults) =
-            (in_ms(gaps.iter().max()), if gaps.len() == 1 { "fault" } else { "faults" });
+        let acknowledged = HumanCount(self.clients.acknowledged());
+        let gaps = self.clients.gaps();
+        let lost = self.clients.count(Problem::Lost);
+        let wrong = self.clients.count(Problem::Wrong);
+        let gap = in_ms(gaps.iter().max());
+        let faults = if gaps.len() == 1 { "fault" } else { "faults" };
         format!(
             "{acknowledged} writes acknowledged, {lost} lost, {wrong} wrong; longest gap {gap} \
              over {} {faults}",

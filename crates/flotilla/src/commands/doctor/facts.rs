@@ -39,8 +39,7 @@ impl Facts {
         // The local token is valid only on its own node.
         let member = target
             .local_node()
-            .filter(|_| target.token.is_none())
-            .and_then(|node| node.as_member());
+            .and_then(|node| if target.token.is_none() { node.as_member() } else { None });
         // A view may be old, so others can have more members.
         loop {
             let members = views

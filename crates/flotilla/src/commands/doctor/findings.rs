@@ -62,11 +62,10 @@ const OTHERS: [Check; 7] = [
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let run = |(check, judge): &Check| {
         let (problems, healthy) = judge(facts);
-        let healthy =
-            healthy.filter(|_| problems.is_empty()).map(|text| Finding { check, text, fix: None });
-        let problems =
-            problems.into_iter().map(|(text, fix)| Finding { check, text, fix: Some(fix) });
-        problems.chain(healthy).collect::<Vec<_>>()
+        if problems.is_empty() {
+            return Vec::from_iter(healthy.map(|text| Finding { check, text, fix: None }));
+        }
+        problems.into_iter().map(|(text, fix)| Finding { check, text, fix: Some(fix) }).collect()
     };
     let mut findings: Vec<Finding> = CAUSES.iter().flat_map(run).collect();
     if findings.iter().all(|finding| finding.fix.is_none()) {
@@ -203,7 +202,8 @@ fn links(facts: &Facts) -> Judgement {
         facts.is_linked(a, b) == Some(false) || facts.is_linked(b, a) == Some(false)
     };
     let problem = |(a, b): &(&str, &str)| {
-        let (at_a, at_b) = (address(a), address(b));
+        let at_a = address(a);
+        let at_b = address(b);
         let test = |address: &str| {
             let (host, port) = address.rsplit_once(':').unwrap_or_default();
             format!("`nc -vz {} {port}`", host.trim_matches(['[', ']']))
@@ -258,7 +258,7 @@ fn shards(facts: &Facts) -> Judgement {
 /// What the cluster itself reports, such as missing replicas.
 fn replicas(facts: &Facts) -> Judgement {
     let health = &facts.status.health;
-    let problems = health.problems.iter().filter(|_| health.level != HealthLevel::Ok);
+    let problems = if health.level == HealthLevel::Ok { [].iter() } else { health.problems.iter() };
     let split = |problem: &String| {
         let (text, fix) = problem
             .split_once(": ")

@@ -14,19 +14,26 @@ fn healthy() -> Facts {
     let address = |name: &str, port: u16| format!("10.0.0.{}:{port}", &name[1..]);
     let node = |name: &str| {
         json!({
-            "name": name, "id": name[1..], "http": address(name, 7070), "peer": address(name, 7071), "resp": null, "zone": "", "state": "up",
+            "name": name, "id": name[1..], "http": address(name, 7070), "peer": address(name,
+            7071), "resp": null, "zone": "", "state": "up",
             "replicas": 2, "leaders": 1, "bytes": 9,
         })
     };
     let shard = |id: u16| {
         let replicas = names.map(|name| json!({ "node": name, "role": "voter" }));
-        json!({ "id": id, "slots": [id * 8192, id * 8192 + 8191], "leader": names[id as usize], "term": 1, "replicas": replicas })
+        json!({
+            "id": id, "slots": [id * 8192, id * 8192 + 8191], "leader": names[id as usize],
+            "term": 1, "replicas": replicas,
+        })
     };
     let status = json!({
-        "cluster_id": "c1", "replicas_wanted": 3, "shards_total": 2, "control": { "leader": "n1", "voters": names },
+        "cluster_id": "c1", "replicas_wanted": 3, "shards_total": 2, "control": { "leader": "n1",
+        "voters": names },
         "nodes": names.map(node), "shards": [shard(0), shard(1)], "moves": [],
-        "rebalancing": { "paused": false, "bytes_per_second": 0, "throttled": false }, "seen_by": "n1", "authoritative": true,
-        "health": { "level": "ok", "can_lose_nodes": 1, "summary": "can lose any 1 node", "problems": [], "unreachable": [], "shards_incomplete": 0 },
+        "rebalancing": { "paused": false, "bytes_per_second": 0, "throttled": false },
+        "seen_by": "n1", "authoritative": true,
+        "health": { "level": "ok", "can_lose_nodes": 1, "summary": "can lose any 1 node",
+        "problems": [], "unreachable": [], "shards_incomplete": 0 },
     });
     let facts = |name: &str| {
         let links = names
@@ -81,8 +88,8 @@ impl Facts {
     }
 
     fn degrade(&mut self, problem: &str) {
-        (self.status.health.level, self.status.health.shards_incomplete) =
-            (HealthLevel::Degraded, 2);
+        self.status.health.level = HealthLevel::Degraded;
+        self.status.health.shards_incomplete = 2;
         self.status.health.problems.push(problem.to_owned());
     }
 }
@@ -208,7 +215,9 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
             |facts| {
                 facts.lose("n2", refused);
                 facts.lose("n3", refused);
-                facts.status.shards.iter_mut().for_each(|shard| shard.leader = None);
+                for shard in &mut facts.status.shards {
+                    shard.leader = None;
+                }
             },
             &[
                 (

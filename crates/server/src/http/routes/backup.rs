@@ -52,11 +52,9 @@ pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<R
     )
     .await
     .map_err(feed_problem)?;
-    let (server, caller, deadline) = (
-        Rc::clone(request.server),
-        request.caller.clone().ok_or_else(forbidden)?,
-        request.deadline(),
-    );
+    let server = Rc::clone(request.server);
+    let caller = request.caller.clone().ok_or_else(forbidden)?;
+    let deadline = request.deadline();
     let blocks = Blocks {
         server,
         caller,
@@ -94,17 +92,7 @@ impl<B: Backend> Blocks<B> {
         Box::pin(async move {
             let server = Rc::clone(&self.server);
             match server.until(self.deadline, self.next_part()).await.flatten() {
-                Ok(bytes) if let Some(point) = self.point.filter(|_| self.unsent.is_empty()) => {
-                    Step {
-                        bytes,
-                        next: if self.records {
-                            Next::Flush(Box::pin(note_backup(server, point)))
-                        } else {
-                            Next::End
-                        },
-                    }
-                }
-                Ok(bytes) => Step { bytes, next: Next::Step(self.step()) },
+                Ok(bytes) => Step { bytes, next: self.after_part() },
                 // Without a reason, the client continues at another node.
                 Err(problem)
                     if problem.code == ErrorCode::ShuttingDown || !self.unsent.is_empty() =>
@@ -117,6 +105,17 @@ impl<B: Backend> Blocks<B> {
                 }
             }
         })
+    }
+
+    fn after_part(self: Box<Self>) -> Next {
+        if !self.unsent.is_empty() {
+            return Next::Step(self.step());
+        }
+        match self.point {
+            None => Next::Step(self.step()),
+            Some(point) if self.records => Next::Flush(Box::pin(note_backup(self.server, point))),
+            Some(_) => Next::End,
+        }
     }
 
     async fn next_part(&mut self) -> Result<Bytes, Problem> {
@@ -132,12 +131,8 @@ impl<B: Backend> Blocks<B> {
         let part_bytes =
             if self.rate == 0 { PART_BYTES_MAX } else { self.rate.min(PART_BYTES_MAX) };
         let part = self.unsent.split_to(self.unsent.len().min(part_bytes as usize));
-        self.due = Instant::now().max(
-            self.due
-                + Duration::from_micros(
-                    (part.len() as u64 * 1_000_000).checked_div(self.rate).unwrap_or(0),
-                ),
-        );
+        let pause_us = (part.len() as u64 * 1_000_000).checked_div(self.rate).unwrap_or(0);
+        self.due = Instant::now().max(self.due + Duration::from_micros(pause_us));
         add(&self.server.metrics.body_bytes_out, part.len() as u64);
         Ok(part)
     }
@@ -160,21 +155,16 @@ pub(super) async fn restore<B: Backend>(
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let mut outcome = Outcome::NotApplied;
-    Ok(
-        match request
-            .server
-            .until(request.deadline(), load(request, body, &mut outcome))
-            .await
-            .flatten()
-        {
-            Ok(End { keys, point, .. }) => Response::json(
-                StatusCode::OK,
-                format!("{{\"keys\":{keys},\"restore_point_ms\":{}}}\n", point.0),
-            ),
-            Err(problem) if problem.code == ErrorCode::NotEmpty => Response::problem(&problem),
-            Err(problem) => Response { outcome: Some(outcome), ..Response::problem(&problem) },
-        },
-    )
+    let loading = load(request, body, &mut outcome);
+    let loaded = request.server.until(request.deadline(), loading).await.flatten();
+    Ok(match loaded {
+        Ok(End { keys, point, .. }) => Response::json(
+            StatusCode::OK,
+            format!("{{\"keys\":{keys},\"restore_point_ms\":{}}}\n", point.0),
+        ),
+        Err(problem) if problem.code == ErrorCode::NotEmpty => Response::problem(&problem),
+        Err(problem) => Response { outcome: Some(outcome), ..Response::problem(&problem) },
+    })
 }
 
 async fn load<B: Backend>(
@@ -182,7 +172,10 @@ async fn load<B: Backend>(
     body: &mut RequestBody,
     outcome: &mut Outcome,
 ) -> Result<End, Problem> {
-    let (server, mut reader, mut restore) = (request.server, BlockReader::default(), None);
+    let server = request.server;
+    let mut reader = BlockReader::default();
+    let mut restore = None;
+    let caller = request.caller.as_ref().ok_or_else(forbidden)?;
     let invalid = |error: BlockError| Problem::new(ErrorCode::BadBackup, error.to_string());
     let mut space = server.blocks.charge(0);
     let mut buffered_bytes = 0;
@@ -198,11 +191,7 @@ async fn load<B: Backend>(
         reader.push(&piece);
         while let Some((block, bytes)) = reader.next_block().map_err(invalid)? {
             buffered_bytes -= bytes.len();
-            if !request
-                .caller
-                .as_ref()
-                .is_some_and(|caller| caller.is_still_admin(&*server.backend))
-            {
+            if !caller.is_still_admin(&*server.backend) {
                 return Err(forbidden());
             }
             *outcome = Outcome::Unknown;

@@ -58,7 +58,9 @@ impl Deletion {
         deadline: Instant,
     ) {
         let mut rest = Some(range);
-        while let Some(range) = rest.take().filter(|_| self.failure.is_none()) {
+        while let Some(range) = rest.take()
+            && self.failure.is_none()
+        {
             let request = ScanRequest {
                 range,
                 reverse: false,
@@ -67,9 +69,8 @@ impl Deletion {
                 bytes_max: PAGE_BYTES_MAX,
                 fill: PageFill::Shares,
             };
-            match fetch_page(server, request, deadline.saturating_duration_since(Instant::now()))
-                .await
-            {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            match fetch_page(server, request, time_left).await {
                 Ok(page) => {
                     self.delete(server, page.items.into_iter().map(|item| item.key), deadline)
                         .await;
@@ -93,8 +94,8 @@ impl Deletion {
                 && self.failure.is_none()
                 && let Some(key) = keys.next()
             {
-                let (server, left) =
-                    (server.clone(), deadline.saturating_duration_since(Instant::now()));
+                let server = server.clone();
+                let left = deadline.saturating_duration_since(Instant::now());
                 if left.is_zero() {
                     self.failure = Some(Failure::not_applied(
                         FailureReason::Timeout,
@@ -122,13 +123,11 @@ impl Deletion {
             Reply::Written(MutationResult::Deleted { deleted }) => {
                 self.deleted += u64::from(deleted)
             }
-            Reply::Failed(failure)
-                if self
-                    .failure
-                    .as_ref()
-                    .is_none_or(|known| known.outcome == Outcome::NotApplied) =>
-            {
-                self.failure = Some(failure);
+            Reply::Failed(failure) => {
+                let outcome = self.failure.as_ref().map(|earlier| earlier.outcome);
+                if outcome != Some(Outcome::Unknown) {
+                    self.failure = Some(failure);
+                }
             }
             _ => {}
         }

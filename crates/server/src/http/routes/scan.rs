@@ -65,8 +65,9 @@ async fn stream<B: Backend>(
     request: &HttpRequest<'_, B>,
     parameters: ScanParameters,
 ) -> Result<Response, Failure> {
-    let (server, caller, timeout) =
-        (request.server.clone(), request.caller.clone(), request.timeout);
+    let server = request.server.clone();
+    let caller = request.caller.clone();
+    let timeout = request.timeout;
     let request = ScanRequest {
         range: parameters.range,
         reverse: parameters.reverse,

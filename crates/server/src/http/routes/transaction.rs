@@ -52,32 +52,34 @@ pub(super) async fn transaction<B: Backend>(
     let deletes = [false, true]
         .map(|succeeded| transaction.branch(succeeded).iter().map(is_delete).collect::<Vec<_>>());
 
-    let TransactionResult { succeeded, results } = match request
-        .submit(Request::Transaction(Box::new(transaction)))?
-        .await
-    {
+    let reply = request.submit(Request::Transaction(Box::new(transaction)))?.await;
+    let TransactionResult { succeeded, results } = match reply {
         Reply::Transaction(result) => result,
         Reply::Written(MutationResult::Refused(refusal)) => return Err(refusal_problem(refusal)),
         other => return Ok(unexpected(other, Outcome::Unknown)),
     };
-    let results =
-        results.into_iter().zip(&deletes[usize::from(succeeded)]).map(|(result, is_delete)| {
-            match result {
-                OperationResult::Absent => absent(),
-                OperationResult::Value { version, value, expires_at } => {
-                    BatchResult::Value { version, value, expires_at }
-                }
-                OperationResult::Written(MutationResult::Put { version, created }) => {
-                    BatchResult::Put { version, created }
-                }
-                OperationResult::Written(MutationResult::Deleted { deleted }) if *is_delete => {
-                    BatchResult::Deleted { deleted }
-                }
-                OperationResult::Written(MutationResult::Deleted { .. }) => BatchResult::Expired,
-                OperationResult::Written(_) | OperationResult::Head(_) => lost(true),
-            }
-        });
+    let results = results
+        .into_iter()
+        .zip(&deletes[usize::from(succeeded)])
+        .map(|(result, is_delete)| result_of(result, *is_delete));
     let pieces = transaction_response(succeeded, &results.collect::<Vec<_>>());
     let space = budget.charge(pieces.memory_bytes());
     Ok(Response::json_pieces(pieces, space))
+}
+
+fn result_of(result: OperationResult, is_delete: bool) -> BatchResult {
+    match result {
+        OperationResult::Absent => absent(),
+        OperationResult::Value { version, value, expires_at } => {
+            BatchResult::Value { version, value, expires_at }
+        }
+        OperationResult::Written(MutationResult::Put { version, created }) => {
+            BatchResult::Put { version, created }
+        }
+        OperationResult::Written(MutationResult::Deleted { deleted }) if is_delete => {
+            BatchResult::Deleted { deleted }
+        }
+        OperationResult::Written(MutationResult::Deleted { .. }) => BatchResult::Expired,
+        OperationResult::Written(_) | OperationResult::Head(_) => lost(true),
+    }
 }

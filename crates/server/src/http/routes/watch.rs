@@ -55,12 +55,11 @@ pub(in crate::http) fn parse_filter(query: &Query) -> Result<Filter, Problem> {
 }
 
 pub(super) async fn watch<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
-    let (filter, id, caller) = (
-        parse_filter(&request.query)?,
-        request.resume_id(),
-        request.caller.clone().ok_or_else(forbidden)?,
-    );
-    let (range, keys_only) = (filter.range(), filter.keys_only);
+    let filter = parse_filter(&request.query)?;
+    let id = request.resume_id();
+    let caller = request.caller.clone().ok_or_else(forbidden)?;
+    let range = filter.range();
+    let keys_only = filter.keys_only;
     let watch = match request.query.switch("initial")? {
         Some(true) => Watch::with_list(request.gateway()?, filter, id.as_deref()),
         _ => Watch::of_changes(request.gateway()?, filter, id.as_deref(), request.time_left()?)
@@ -144,9 +143,9 @@ impl<B: Backend> Events<B> {
                 ChangeKind::Expire => "expire",
             },
         };
-        ["event: ", name, "\ndata: "]
-            .iter()
-            .for_each(|part| out.text().extend_from_slice(part.as_bytes()));
+        for part in ["event: ", name, "\ndata: "] {
+            out.text().extend_from_slice(part.as_bytes());
+        }
         match event {
             WatchEvent::Change(KeyChange { key, version, deadline, value, .. }) => {
                 let value = (name == "put" && !self.keys_only).then_some(value);
@@ -161,9 +160,9 @@ impl<B: Backend> Events<B> {
             _ => out.text().extend_from_slice(b"{}"),
         }
         // The id comes last, so that a client never has it without the data.
-        ["\nid: ", &BASE64_URL_SAFE_NO_PAD.encode(self.watch.id()), "\n\n"]
-            .iter()
-            .for_each(|part| out.text().extend_from_slice(part.as_bytes()));
+        for part in ["\nid: ", &BASE64_URL_SAFE_NO_PAD.encode(self.watch.id()), "\n\n"] {
+            out.text().extend_from_slice(part.as_bytes());
+        }
     }
 }
 
@@ -172,8 +171,10 @@ pub(super) async fn get_after_change<B: Backend>(
     key: &str,
     time: Duration,
 ) -> Result<Response, Problem> {
-    let (server, key, condition, deadline) =
-        (request.server, decode_key(key)?, request.condition()?, Instant::now() + time);
+    let server = request.server;
+    let key = decode_key(key)?;
+    let condition = request.condition()?;
+    let deadline = Instant::now() + time;
     if request.query.consistency()? == Consistency::Stale {
         return Err(Problem::new(
             ErrorCode::BadParameter,
@@ -192,42 +193,41 @@ pub(super) async fn get_after_change<B: Backend>(
             Watch::of_changes(request.gateway()?, filter.clone(), None, request.timeout)
                 .await
                 .map_err(feed_problem)?;
-        let response = read::response(
-            server.request(Request::Get { key: key.clone() }, request.timeout).await,
-            &condition,
-        );
-        if !request
-            .caller
-            .as_ref()
-            .is_some_and(|caller| caller.may_still_read(&*server.backend, &filter.range()))
-        {
+        let reply = server.request(Request::Get { key: key.clone() }, request.timeout).await;
+        let response = read::response(reply, &condition);
+        let caller = request.caller.as_ref().ok_or_else(forbidden)?;
+        if !caller.may_still_read(&*server.backend, &filter.range()) {
             return Err(forbidden());
         }
         if response.status != unchanged || Instant::now() >= deadline {
             return Ok(response);
         }
-        let change = async { while let Ok(WatchEvent::Progress { .. }) = watch.next().await {} };
-        let (mut change, is_awaited) = (
-            pin!(tokio::time::timeout_at(deadline.into(), change)),
-            &request.connection.awaits_change,
-        );
-        is_awaited.set(true);
-        let waited = server
-            .until(
-                None,
-                poll_fn(|cx| {
-                    if is_awaited.get() {
-                        change.as_mut().poll(cx).map(drop)
-                    } else {
-                        Poll::Ready(())
-                    }
-                }),
-            )
-            .await;
-        // The client has closed its side.
-        if !is_awaited.replace(false) {
+        if !wait_for_change(request, &mut watch, deadline).await? {
             return Ok(response);
         }
-        waited?;
     }
+}
+
+/// Waits for a change or the deadline. Returns false if the client has closed its side meanwhile.
+async fn wait_for_change<B: Backend>(
+    request: &HttpRequest<'_, B>,
+    watch: &mut Watch,
+    deadline: Instant,
+) -> Result<bool, Problem> {
+    let change = async { while let Ok(WatchEvent::Progress { .. }) = watch.next().await {} };
+    let mut change = pin!(tokio::time::timeout_at(deadline.into(), change));
+    let is_awaited = &request.connection.awaits_change;
+    is_awaited.set(true);
+    let change_or_close = poll_fn(|cx| {
+        if !is_awaited.get() {
+            return Poll::Ready(());
+        }
+        change.as_mut().poll(cx).map(drop)
+    });
+    let waited = request.server.until(None, change_or_close).await;
+    if !is_awaited.replace(false) {
+        return Ok(false);
+    }
+    waited?;
+    Ok(true)
 }

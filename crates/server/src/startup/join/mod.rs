@@ -101,16 +101,10 @@ impl Seeds {
         }
         let is_listed =
             control.members().any(|(_, record)| record.profile.security.public_key == key.public());
-        match Authorities::for_member(
-            to_pem(&control.authorities).as_bytes(),
-            key.client_certificate(),
-        ) {
-            Ok(authorities) => Seeds::new(
-                config.http_addr,
-                endpoints,
-                config.join_token.as_ref().filter(|_| !is_listed),
-                Some(authorities),
-            ),
+        let token = if is_listed { None } else { config.join_token.as_ref() };
+        let pem = to_pem(&control.authorities);
+        match Authorities::for_member(pem.as_bytes(), key.client_certificate()) {
+            Ok(authorities) => Seeds::new(config.http_addr, endpoints, token, Some(authorities)),
             Err(_) => Seeds::new(config.http_addr, &[], None, None),
         }
     }
@@ -184,7 +178,8 @@ pub async fn join(
     let targets: Vec<String> = seeds.endpoints.iter().map(Endpoint::to_string).collect();
     progress.set(format!("waiting for {} to answer", targets.join(" or ")));
     let message = post(request, "10s");
-    let (start, deadline) = (Instant::now(), Instant::now() + limit);
+    let start = Instant::now();
+    let deadline = Instant::now() + limit;
     let mut last = format!("no answer from {}", targets.join(" or "));
     loop {
         let transient = transient_codes(request, start.elapsed());
@@ -356,7 +351,8 @@ impl Seeds {
         let ask = async {
             // The cluster may be waiting for this node. So only members that have just noticed its
             // loss get more time.
-            let (began, mut is_loss_recent) = (Instant::now(), false);
+            let began = Instant::now();
+            let mut is_loss_recent = false;
             while is_loss_recent || began.elapsed() < ASK_TIME_MIN {
                 let mut round = self.round();
                 while let Some(target) = round.next_usable().await {
@@ -465,10 +461,9 @@ mod tests {
                 let _ = stream.write_all(response.as_bytes()).await;
             }
         };
-        let (seeds, progress) = (
-            Seeds::new(([127, 0, 0, 1], 0).into(), std::slice::from_ref(&target), None, None),
-            StartProgress::default(),
-        );
+        let seeds =
+            Seeds::new(([127, 0, 0, 1], 0).into(), std::slice::from_ref(&target), None, None);
+        let progress = StartProgress::default();
         let joined = tokio::select! {
             joined = join(&seeds, &request, Duration::from_millis(600), &progress) => joined,
             () = serve => unreachable!("the server never stops"),
@@ -551,11 +546,16 @@ mod tests {
             let replicas = ["a", "b", "c"]
                 .map(|node| json!({"node": node, "role": "voter", "damaged": node == damaged}));
             let status = json!({
-                "cluster_id": ClusterId(1), "replicas_wanted": 3, "shards_total": 1, "control": {"voters": []}, "moves": [],
-                "nodes": [{"name": "a", "id": NodeId(1), "zone": "", "state": "down", "down_for_ms": 3000, "replicas": 1, "leaders": 0, "bytes": 0}],
-                "shards": [{"id": 0, "slots": [0, 16383], "leader": leader, "term": 1, "replicas": replicas}],
-                "rebalancing": {"paused": false, "bytes_per_second": 0, "throttled": false}, "seen_by": "b", "authoritative": true,
-                "health": {"level": "degraded", "can_lose_nodes": 0, "summary": "", "problems": [], "unreachable": [], "shards_incomplete": 1},
+                "cluster_id": ClusterId(1), "replicas_wanted": 3, "shards_total": 1,
+                "control": {"voters": []}, "moves": [],
+                "nodes": [{"name": "a", "id": NodeId(1), "zone": "", "state": "down",
+                "down_for_ms": 3000, "replicas": 1, "leaders": 0, "bytes": 0}],
+                "shards": [{"id": 0, "slots": [0, 16383], "leader": leader, "term": 1,
+                "replicas": replicas}],
+                "rebalancing": {"paused": false, "bytes_per_second": 0, "throttled": false},
+                "seen_by": "b", "authoritative": true,
+                "health": {"level": "degraded", "can_lose_nodes": 0, "summary": "",
+                "problems": [], "unreachable": [], "shards_incomplete": 1},
             });
             serves_without(&serde_json::from_str(&status.to_string()).expect("a status"), NodeId(1))
         };

@@ -134,8 +134,10 @@ impl Clients {
     async fn write_keys(self: Rc<Self>, number: usize) {
         let mut keys: Vec<usize> =
             (0..KEYS_PER_WRITER).map(|index| number * KEYS_PER_WRITER + index).collect();
-        let (mut node, mut failures, mut turn, mut acknowledged_at) =
-            (self.connect(number), 0, 0, Instant::now());
+        let mut node = self.connect(number);
+        let mut failures = 0;
+        let mut turn = 0;
+        let mut acknowledged_at = Instant::now();
         loop {
             let key = &mut keys[turn % KEYS_PER_WRITER];
             let result = if self.read(&mut node, *key).await {
@@ -147,7 +149,8 @@ impl Clients {
                 *gap = acknowledged_at.elapsed().max(*gap);
             }
             if result.is_ok() {
-                (turn, acknowledged_at) = (turn + 1, Instant::now());
+                turn = turn + 1;
+                acknowledged_at = Instant::now();
             } else {
                 failures += 1;
                 node = self.connect(number + failures);
@@ -163,7 +166,8 @@ impl Clients {
 
     /// Reads all keys in turn from one node. After a freeze, that node must not return old values.
     async fn read_keys(self: Rc<Self>, number: usize) {
-        let (mut node, mut next) = (self.connect(number), number * KEYS_PER_WRITER);
+        let mut node = self.connect(number);
+        let mut next = number * KEYS_PER_WRITER;
         loop {
             let key = self.keys.borrow().range(next..).next().map(|(key, _)| *key);
             next = key.map_or(0, |key| key + 1);

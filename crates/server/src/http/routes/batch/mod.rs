@@ -89,12 +89,16 @@ pub(super) async fn batch<B: Backend>(
         space: RefCell::new(budget.charge(0)),
     };
     let results = run(batch, ops).await;
-    if results.iter().any(|result| matches!(result, BatchResult::Failed { problem, .. } if problem.code == ErrorCode::Forbidden)) {
+    if results.iter().any(is_forbidden) {
         request.audit("some operations were refused".to_owned());
     }
     let pieces = batch_response(&results);
     let space = budget.charge(pieces.memory_bytes());
     Ok(Response::json_pieces(pieces, space))
+}
+
+fn is_forbidden(result: &BatchResult) -> bool {
+    matches!(result, BatchResult::Failed { problem, .. } if problem.code == ErrorCode::Forbidden)
 }
 
 async fn run<B: Backend>(batch: Batch<B>, ops: Vec<BatchOp>) -> Vec<BatchResult> {
@@ -152,11 +156,12 @@ impl<B: Backend> Batch<B> {
                 }
                 _ => self.run_one(place, op).await,
             };
-            if let BatchResult::Failed { problem, outcome: Some(outcome), .. } = &result
+            if let BatchResult::Failed { problem, outcome: Some(outcome), .. } = &result {
                 // The shard remembers a false condition.
-                && (*outcome == Outcome::Unknown || (self.id.is_some() && problem.code != ErrorCode::ConditionFailed))
-            {
-                stopped_by = Some(problem.code);
+                let retry_applies = self.id.is_some() && problem.code != ErrorCode::ConditionFailed;
+                if *outcome == Outcome::Unknown || retry_applies {
+                    stopped_by = Some(problem.code);
+                }
             }
             done.push((place, result));
         }
