@@ -1,58 +1,14 @@
-//! Checks rules that the compiler cannot check: dependencies between crates and between parts of
-//! the node, the deterministic core, module docs, and links from the docs to functions.
+//! Checks rules that the compiler cannot check: the direction of imports, the deterministic core,
+//! the width of lines, module docs, and links from the docs to functions.
+
+mod imports;
 
 use anyhow::{Context, Result, bail};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Our crates, and the ones of them that each may depend on.
-const DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("types", &[]),
-    ("consensus", &["types"]),
-    ("storage", &["types"]),
-    ("api", &["types"]),
-    ("client", &["types", "api"]),
-    ("node", &["types", "consensus", "storage"]),
-    ("feed", &["types", "node"]),
-    ("server", &["types", "storage", "node", "feed", "api", "client"]),
-    ("fuzzing", &["types", "consensus", "storage", "node", "api", "client", "server", "flotilla"]),
-    ("sim", &["types", "storage", "node", "feed", "consensus"]),
-    ("flotilla", &["types", "storage", "node", "feed", "api", "client", "server"]),
-    ("harness", &["types", "api", "client", "node", "server", "flotilla", "sim"]),
-];
-
-/// Parts of the node, and the other parts that each may import. Parts that are not listed here may
-/// import everything.
-const PARTS: &[(&str, &[&str])] = &[
-    ("protocol", &[]),
-    ("placement", &[]),
-    ("keyspace", &[]),
-    ("control", &["protocol", "keyspace", "placement"]),
-    ("state_machine", &["protocol", "placement", "control"]),
-    ("cluster_health", &["protocol"]),
-    ("peers", &["protocol", "control", "effect", "event", "cluster_health"]),
-    ("router", &["protocol", "effect", "keyspace", "peers", "turn"]),
-    ("coordinator", &["protocol", "effect", "turn"]),
-    ("cluster", &["protocol", "control", "state_machine", "effect", "peers", "turn"]),
-    (
-        "shards",
-        &[
-            "boot",
-            "keyspace",
-            "protocol",
-            "control",
-            "state_machine",
-            "effect",
-            "event",
-            "cluster_health",
-            "peers",
-            "turn",
-            "check",
-            "stats",
-            "store_worker",
-        ],
-    ),
-];
+/// rustfmt does not wrap comments, strings and macros.
+const COLUMNS_MAX: usize = 100;
 
 /// Crates whose code must be deterministic.
 const DETERMINISTIC: &[&str] = &["types", "consensus", "node", "api", "storage"];
@@ -89,21 +45,7 @@ pub(crate) fn run() -> Result<()> {
     let root =
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask is in the workspace")?;
     let mut errors = Vec::new();
-    for (name, allowed) in DEPENDENCIES {
-        let manifest = root.join("crates").join(name).join("Cargo.toml");
-        let Ok(text) = fs::read_to_string(&manifest) else { continue };
-        let dependencies = text.split("[dev-dependencies]").next().unwrap_or_default();
-        for (other, _) in DEPENDENCIES {
-            let depends = dependencies.lines().any(|line| {
-                line.starts_with(&format!("flotilla-{other}."))
-                    || (*other == "flotilla" && line.starts_with("flotilla."))
-            });
-            if depends && !allowed.contains(other) {
-                errors.push(format!("crates/{name} must not depend on {other}"));
-            }
-        }
-    }
-    check_parts(&root.join("crates/node/src"), &mut errors)?;
+    imports::check(root, &mut errors)?;
     for page in ["code-tour.md", "reliability.md", "testing.md"] {
         check_links(&root.join("docs").join(page), &mut errors)?;
     }
@@ -123,35 +65,6 @@ pub(crate) fn run() -> Result<()> {
         eprintln!("tidy: {error}");
     }
     bail!("{} errors", errors.len())
-}
-
-fn check_parts(node: &Path, errors: &mut Vec<String>) -> Result<()> {
-    let mut files = Vec::new();
-    collect(node, &mut files)?;
-    for (part, allowed) in PARTS {
-        // A part is a directory or a single file.
-        let paths =
-            files.iter().filter(|path| path.with_extension("").starts_with(node.join(part)));
-        for path in paths.filter(|path| !path.to_string_lossy().contains("tests")) {
-            let text = fs::read_to_string(path)?;
-            for (number, line) in code_lines(&text) {
-                for import in line.split("crate::").skip(1) {
-                    let import = import
-                        .split(|c: char| !c.is_alphanumeric() && c != '_')
-                        .next()
-                        .unwrap_or_default();
-                    if import == *part || allowed.contains(&import) {
-                        continue;
-                    }
-                    errors.push(format!(
-                        "{}:{number}: {part} must not import {import}",
-                        path.display()
-                    ));
-                }
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Checks that each linked function exists in the linked file.
@@ -194,6 +107,11 @@ fn check_file(relative: &str, text: &str, errors: &mut Vec<String>) {
     let is_source = relative.contains("/src/");
     if is_source && !text.starts_with("//!") && !relative.ends_with("/tests.rs") {
         errors.push(format!("{relative}: the module doc (//!) is missing"));
+    }
+    for (number, line) in (1..).zip(text.lines()) {
+        if line.chars().count() > COLUMNS_MAX {
+            errors.push(format!("{relative}:{number}: more than {COLUMNS_MAX} columns"));
+        }
     }
     for (library, place) in LIBRARIES {
         let is_allowed = relative.starts_with("xtask") || relative.starts_with(place);

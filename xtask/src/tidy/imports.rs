@@ -1,0 +1,142 @@
+//! Imports only point down: between crates, and between the modules of `node` and `server`.
+
+use super::{code_lines, collect};
+use anyhow::Result;
+use std::fs;
+use std::path::Path;
+
+/// Our crates, and the ones of them that each may depend on.
+const DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("types", &[]),
+    ("consensus", &["types"]),
+    ("storage", &["types"]),
+    ("api", &["types"]),
+    ("client", &["types", "api"]),
+    ("node", &["types", "consensus", "storage"]),
+    ("feed", &["types", "node"]),
+    ("server", &["types", "storage", "node", "feed", "api", "client"]),
+    ("fuzzing", &["types", "consensus", "storage", "node", "api", "client", "server", "flotilla"]),
+    ("sim", &["types", "storage", "node", "feed", "consensus"]),
+    ("flotilla", &["types", "storage", "node", "feed", "api", "client", "server"]),
+    ("harness", &["types", "api", "client", "node", "server", "flotilla", "sim"]),
+];
+
+/// The modules of a crate, from top to bottom. A module may import only those of lower layers.
+type Layers = &'static [&'static [&'static str]];
+
+const NODE: Layers = &[
+    &["fuzzing", "fixtures"],
+    &["node"],
+    &["router", "coordinator", "cluster", "shards"],
+    &["boot"],
+    &["store_worker"],
+    &["turn"],
+    &["peers"],
+    &["turn::event"],
+    &["turn::effect"],
+    &["state_machine", "cluster_health"],
+    &["config"],
+    &["control", "memory"],
+    &["protocol", "placement"],
+];
+
+const SERVER: Layers = &[
+    &["startup"],
+    &["convert"],
+    &["http", "redis"],
+    &["listener"],
+    &["runtime"],
+    &["peer"],
+    &["tls"],
+    &["metrics"],
+    &["config"],
+    &["host"],
+    &["error"],
+];
+
+pub(super) fn check(root: &Path, errors: &mut Vec<String>) -> Result<()> {
+    check_crates(root, errors);
+    check_modules(&root.join("crates/node/src"), NODE, errors)?;
+    check_modules(&root.join("crates/server/src"), SERVER, errors)
+}
+
+fn check_crates(root: &Path, errors: &mut Vec<String>) {
+    for (name, allowed) in DEPENDENCIES {
+        let manifest = root.join("crates").join(name).join("Cargo.toml");
+        let Ok(text) = fs::read_to_string(&manifest) else { continue };
+        let dependencies = text.split("[dev-dependencies]").next().unwrap_or_default();
+        for (other, _) in DEPENDENCIES {
+            let depends = dependencies.lines().any(|line| {
+                line.starts_with(&format!("flotilla-{other}."))
+                    || (*other == "flotilla" && line.starts_with("flotilla."))
+            });
+            if depends && !allowed.contains(other) {
+                errors.push(format!("crates/{name} must not depend on {other}"));
+            }
+        }
+    }
+}
+
+fn check_modules(source: &Path, layers: Layers, errors: &mut Vec<String>) -> Result<()> {
+    let mut files = Vec::new();
+    collect(source, &mut files)?;
+    for path in files {
+        let relative = path.strip_prefix(source)?.to_string_lossy();
+        if relative == "lib.rs" || relative.contains("tests") {
+            continue;
+        }
+        let module = relative.trim_end_matches(".rs").replace('/', "::");
+        if layer_of(&module, layers).is_none() {
+            errors.push(format!("{}: add the module to a layer in {}", path.display(), file!()));
+            continue;
+        }
+        for (number, line) in code_lines(&fs::read_to_string(&path)?) {
+            let imports = line.split("crate::").skip(1);
+            for import in imports.filter(|import| !may_import(&module, import, layers)) {
+                errors.push(format!("{}:{number}: must not import {import}", path.display()));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Imports that name no module, such as those through `lib.rs`, are refused.
+fn may_import(module: &str, import: &str, layers: Layers) -> bool {
+    match (layer_of(module, layers), layer_of(import, layers)) {
+        (Some(from), Some(to)) => from.name == to.name || from.depth < to.depth,
+        _ => false,
+    }
+}
+
+struct Position {
+    name: &'static str,
+    depth: usize,
+}
+
+/// Finds the innermost listed module that contains `path`.
+fn layer_of(path: &str, layers: Layers) -> Option<Position> {
+    let continues_name = |c: char| c.is_alphanumeric() || c == '_';
+    let contains =
+        |name| path.strip_prefix(name).is_some_and(|rest: &str| !rest.starts_with(continues_name));
+    layers
+        .iter()
+        .enumerate()
+        .flat_map(|(depth, names)| names.iter().map(move |name| Position { name, depth }))
+        .filter(|position| contains(position.name))
+        .max_by_key(|position| position.name.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn imports_only_point_down() {
+        assert!(may_import("http::routes::read", "listener::node::Node;", SERVER));
+        assert!(may_import("http::routes::read", "http::request;", SERVER));
+        assert!(!may_import("http::mod", "redis::Server;", SERVER));
+        assert!(!may_import("tls::mod", "runtime::handle;", SERVER));
+        assert!(!may_import("tls::mod", "NodeHandle;", SERVER));
+        assert!(!may_import("cluster_health::mod", "cluster::Cluster;", NODE));
+    }
+}
