@@ -1,7 +1,11 @@
 //! The table of all errors: code, HTTP status, exit code, advice and title.
 
 macro_rules! error_codes {
-    ($($(#[doc = $doc:literal])* $name:ident = $code:literal, $status:literal, exit $exit:literal, $advice:literal, $title:literal;)+) => {
+    ($(
+        $(#[doc = $doc:literal])*
+        $name:ident = $code:literal, $status:literal, exit $exit:literal, $advice:literal,
+            $title:literal;
+    )+) => {
         /// A kind of error. Clients rely on the codes, so they are never renamed and never change
         /// their meaning.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +115,8 @@ error_codes! {
     /// The node has too many requests in flight.
     Overloaded = "overloaded", 503, exit 1, "retry", "Over capacity";
     /// The shard cannot store more results of requests with an `Idempotency-Key`.
-    IdempotencyTableFull = "idempotency_table_full", 503, exit 1, "retry", "Too many Idempotency-Keys";
+    IdempotencyTableFull = "idempotency_table_full", 503, exit 1, "retry",
+        "Too many Idempotency-Keys";
     /// A transaction did not release the key in time.
     Locked = "locked", 503, exit 1, "retry", "Key locked";
     Restoring = "restoring", 503, exit 1, "retry", "Refused because of a restore";

@@ -48,7 +48,12 @@ mod tests {
             serde_json::from_slice(&problem.to_json()).expect("valid JSON");
         assert_eq!(
             json,
-            serde_json::json!({"status": 500, "title": "Stored data is damaged", "detail": problem.detail, "code": "damaged"})
+            serde_json::json!({
+                "status": 500,
+                "title": "Stored data is damaged",
+                "detail": problem.detail,
+                "code": "damaged",
+            })
         );
     }
 }

@@ -384,8 +384,10 @@ mod tests {
     fn operations_keep_their_order() {
         let key = |text: &'static [u8]| Key::new(text).expect("a key");
         let ops = parse(
-            r#"{"ops":[{"put":{"key":"a","value":"\u00e4","ttl_ms":30000}},{"get":{"key_b64":"/w=="}},
-                {"put":{"key":"a","value_b64":"AAE=","if_version":7,"expires_at_ms":1}},{"delete":{"key":"a","if_version":0}},{"delete":{"key":"a"}}]}"#,
+            r#"{"ops":[{"put":{"key":"a","value":"\u00e4","ttl_ms":30000}},
+                {"get":{"key_b64":"/w=="}},
+                {"put":{"key":"a","value_b64":"AAE=","if_version":7,"expires_at_ms":1}},
+                {"delete":{"key":"a","if_version":0}},{"delete":{"key":"a"}}]}"#,
         );
         let version_7 =
             Condition { if_match: Some(Match::Versions(vec![Version(7)])), if_none_match: None };
@@ -513,26 +515,42 @@ mod tests {
         with_outcome["version"] = 2.into();
         assert_eq!(
             json["results"],
-            serde_json::json!([{"status":201,"version":1},{"status":200,"version":2},{"status":200,"value_b64":"/w==","version":2,"expires_at_ms":9},
-                {"status":200,"expired":true},
-                {"status":200,"deleted":false}, with_outcome, condition])
+            serde_json::json!([
+                {"status": 201, "version": 1},
+                {"status": 200, "version": 2},
+                {"status": 200, "value_b64": "/w==", "version": 2, "expires_at_ms": 9},
+                {"status": 200, "expired": true},
+                {"status": 200, "deleted": false},
+                with_outcome,
+                condition,
+            ])
         );
     }
 
     proptest! {
         #[test]
-        fn written_put_is_parsed(key in prop::collection::vec(any::<u8>(), 1..9), value in prop::collection::vec(any::<u8>(), 0..9),
-            if_version: Option<u64>, expires_at_ms in prop::option::of(LIKE_SECONDS.end() + 1..=EXPIRES_AT_MS_MAX)) {
+        fn written_put_is_parsed(
+            key in prop::collection::vec(any::<u8>(), 1..9),
+            value in prop::collection::vec(any::<u8>(), 0..9),
+            if_version: Option<u64>,
+            expires_at_ms in prop::option::of(LIKE_SECONDS.end() + 1..=EXPIRES_AT_MS_MAX),
+        ) {
             let mut json = b"{\"ops\":[".to_vec();
             PutOp { key: &key, value: &value, if_version, expires_at_ms }.write(&mut json);
             json.extend_from_slice(b"]}");
-            let change = Change::Put { value: value.into(), ttl: expires_at_ms.map(|ms| Ttl::Until(Timestamp(ms))) };
-            let put = Mutation { condition: condition(if_version), ..Mutation::new(Key::new(key).expect("a key"), change) };
+            let ttl = expires_at_ms.map(|ms| Ttl::Until(Timestamp(ms)));
+            let change = Change::Put { value: value.into(), ttl };
+            let mut put = Mutation::new(Key::new(key).expect("a key"), change);
+            put.condition = condition(if_version);
             prop_assert_eq!(parse_batch(&json, 9), Ok(vec![BatchOp::Write(put)]));
         }
 
         #[test]
-        fn never_panics(json in r#"\{"ops":\[(\{"(put|get|delete)":\{("(key|key_b64|value|ttl_ms|expires_at_ms|if_version)":("[a-z=0-9]{0,5}"|[0-9]{1,3}),?){0,3}\}\},?){0,3}\]\}"#) {
+        fn never_panics(json in concat!(
+            r#"\{"ops":\[(\{"(put|get|delete)":\{"#,
+            r#"("(key|key_b64|value|ttl_ms|expires_at_ms|if_version)":"#,
+            r#"("[a-z=0-9]{0,5}"|[0-9]{1,3}),?){0,3}\}\},?){0,3}\]\}"#,
+        )) {
             let _ = parse(&json);
         }
     }

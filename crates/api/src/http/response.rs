@@ -51,7 +51,8 @@ mod tests {
         #[test]
         fn put_response_is_json(text in ".{1,40}|[\u{0}-\u{7f}]{1,40}", version: u64) {
             let key = Key::new(text.clone()).expect("a key");
-            let json: serde_json::Value = serde_json::from_slice(&put_response(&key, Version(version))).expect("valid JSON");
+            let body = put_response(&key, Version(version));
+            let json: serde_json::Value = serde_json::from_slice(&body).expect("valid JSON");
             prop_assert_eq!(json, serde_json::json!({"key": text, "version": version}));
         }
     }

@@ -416,14 +416,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn page_is_json(key in prop::collection::vec(any::<u8>(), 1..9), value in prop::option::of(prop::collection::vec(any::<u8>(), 0..9)), version: u64,
-            expires_at_ms in prop::option::of(any::<u64>())) {
+        fn page_is_json(
+            key in prop::collection::vec(any::<u8>(), 1..9),
+            value in prop::option::of(prop::collection::vec(any::<u8>(), 0..9)),
+            version: u64,
+            expires_at_ms in prop::option::of(any::<u64>()),
+        ) {
             let key = Key::new(key).expect("a key");
             let bytes = value.clone().map(Bytes::from);
-            let page = scan_response(
-                [SharedItem { key: &key, version: Version(version), value: bytes.as_ref(), expires_at: expires_at_ms.map(Timestamp) }; 2].into_iter(),
-                Some("c"),
-            );
+            let item = SharedItem {
+                key: &key,
+                version: Version(version),
+                value: bytes.as_ref(),
+                expires_at: expires_at_ms.map(Timestamp),
+            };
+            let page = scan_response([item; 2].into_iter(), Some("c"));
             let page = Vec::from_iter(page.flatten());
             let page: serde_json::Value = serde_json::from_slice(&page).expect("valid JSON");
             prop_assert_eq!(&page["cursor"], "c");
@@ -436,19 +443,30 @@ mod tests {
             prop_assert_eq!(field("key"), Some(key.as_bytes().to_vec()));
             prop_assert_eq!(field("value"), value);
             prop_assert_eq!(&item["version"], version);
-            prop_assert_eq!(item.get("expires_at_ms").map(|ms| ms.as_u64().expect("a number")), expires_at_ms);
+            let deadline = item.get("expires_at_ms").map(|ms| ms.as_u64().expect("a number"));
+            prop_assert_eq!(deadline, expires_at_ms);
         }
 
         #[test]
-        fn encoded_cursor_is_decoded(start: Vec<u8>, end in prop::option::of(any::<Vec<u8>>()), reverse: bool, fingerprint: u32) {
-            let cursor = Cursor { reverse, fingerprint, rest: KeyRange { start: start.into(), end: end.map(Bytes::from) } };
+        fn encoded_cursor_is_decoded(
+            start: Vec<u8>,
+            end in prop::option::of(any::<Vec<u8>>()),
+            reverse: bool,
+            fingerprint: u32,
+        ) {
+            let rest = KeyRange { start: start.into(), end: end.map(Bytes::from) };
+            let cursor = Cursor { reverse, fingerprint, rest };
             let text = cursor.encode();
-            prop_assert!(text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_'));
+            let is_url_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+            prop_assert!(text.bytes().all(is_url_safe));
             prop_assert_eq!(Cursor::decode(text.as_bytes()), Some(cursor));
         }
 
         #[test]
-        fn never_panics(cursor in "[A-Za-z0-9_=+-]{0,80}", query in "(prefix|start|end|limit|cursor|reverse)=[a-z0-9&=]{0,20}") {
+        fn never_panics(
+            cursor in "[A-Za-z0-9_=+-]{0,80}",
+            query in "(prefix|start|end|limit|cursor|reverse)=[a-z0-9&=]{0,20}",
+        ) {
             let _ = Cursor::decode(cursor.as_bytes());
             let _ = parse(&query);
         }

@@ -48,9 +48,10 @@ pub fn parse_transaction(json: &[u8], value_bytes_max: usize) -> Result<Transact
         BatchOp::Write(mutation) if mutation.condition.is_always() => {
             Ok(Operation::Write(mutation))
         }
-        BatchOp::Write(_) => Err(bad(
-            r#"if_version is not allowed in a transaction: use "if":[{"key":"alice","version":42}]"#,
-        )),
+        BatchOp::Write(_) => Err(bad(concat!(
+            "if_version is not allowed in a transaction: ",
+            r#"use "if":[{"key":"alice","version":42}]"#
+        ))),
     };
     Ok(Transaction {
         checks: body.r#if.convert("if", check)?,
