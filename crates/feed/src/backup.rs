@@ -12,7 +12,7 @@ use flotilla_node::protocol::keyspace::{SlotMap, even_range, shard_of};
 use flotilla_node::protocol::request::{Failure, FailureReason, Request};
 use flotilla_node::protocol::restore::ShardState;
 use flotilla_node::protocol::watch::Filter;
-use flotilla_types::{Instant, PlantedFault, SLOT_COUNT, ShardId, Slots, Timestamp};
+use flotilla_types::{Instant, SLOT_COUNT, ShardId, Slots, Timestamp, planted_bug};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -34,14 +34,20 @@ pub struct Backup {
     next_try: Instant,
 }
 
-/// What another node needs besides the reader's id.
+/// With this and the reader's id, another node can continue the backup.
 #[derive(BorshSerialize, BorshDeserialize)]
 struct Progress {
     backup: u64,
     blocks: u64,
-    /// The slots are divided into equal ranges, one for each shard at the start. For each, its keys
-    /// so far, and how often it was listed again.
-    ranges: Vec<(u64, u8)>,
+    /// The slots are divided into equal ranges, one for each shard at the start.
+    ranges: Vec<RangeProgress>,
+}
+
+#[derive(Clone, Default, BorshSerialize, BorshDeserialize)]
+struct RangeProgress {
+    keys: u64,
+    /// How often the range was listed again.
+    repeats: u8,
 }
 
 fn failed(reason: FailureReason, detail: String) -> FeedError {
@@ -62,10 +68,11 @@ impl Backup {
         if node.states(node.slots().iter(), BLOCK_TIME).await.contains(&Err(restoring.clone())) {
             return Err(restoring);
         }
-        let (page_bytes, total) = (4 * node.page_bytes(), node.slots().shard_count() as usize);
+        let page_bytes = 4 * node.page_bytes();
+        let ranges = vec![RangeProgress::default(); node.slots().shard_count() as usize];
         let mut reader = Reader::new(node, Filter::default(), page_bytes);
         let progress = match id.map(borsh::from_slice::<(Progress, Vec<u8>)>) {
-            None => Progress { backup: random, blocks: 0, ranges: vec![(0, 0); total] },
+            None => Progress { backup: random, blocks: 0, ranges },
             Some(Ok((progress, id)))
                 if (1..=SLOT_COUNT as usize).contains(&progress.ranges.len())
                     && reader.resume(&id) =>
@@ -88,31 +95,33 @@ impl Backup {
     /// If the backup cannot be completed.
     pub async fn next_block(&mut self) -> Result<Block, FeedError> {
         let node = Rc::clone(&self.reader.node);
-        let (deadline, ranges_total) = (node.now() + BLOCK_TIME, self.progress.ranges.len() as u32);
-        let (mut changes, mut discarded, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let deadline = node.now() + BLOCK_TIME;
+        let ranges_total = self.progress.ranges.len() as u32;
+        let mut changes = Vec::new();
+        let mut discarded = Vec::new();
+        let mut bytes = 0;
         let end = loop {
             if bytes >= 4 * node.page_bytes() as usize {
                 break None;
             }
             match self.reader.take() {
                 Some(Item::Change(change)) => {
-                    let (keys, _) =
-                        &mut self.progress.ranges[shard_of(&change.key, ranges_total).0 as usize];
+                    let range = shard_of(&change.key, ranges_total).0 as usize;
+                    let keys = &mut self.progress.ranges[range].keys;
                     *keys = keys.wrapping_add_signed(change.kind.growth());
                     bytes += change.bytes();
                     changes.push(change);
                 }
                 Some(Item::Expired(expired)) => {
-                    let ranges =
-                        (0..ranges_total).map(|range| (range, even_range(range, ranges_total)));
-                    for (range, slots) in
-                        ranges.filter(|(_, slots)| slots.intersection(expired).is_some())
-                    {
+                    for range in 0..ranges_total {
+                        let slots = even_range(range, ranges_total);
+                        if slots.intersection(expired).is_none() {
+                            continue;
+                        }
                         self.discard(range as usize, slots)?;
                         changes.retain(|change| !slots.has_key(&change.key));
-                        discarded.extend(
-                            (!node.has_fault(PlantedFault::ExpiredKeysKept)).then_some(range),
-                        );
+                        planted_bug!(node, ExpiredKeysKept, continue);
+                        discarded.push(range);
                     }
                 }
                 Some(Item::Synced) => {}
@@ -124,14 +133,11 @@ impl Backup {
                 None => self.reader.fetch(false, deadline).await,
             }
         };
-        if let Some(shard) = self.reader.failing_for(PATIENCE).first() {
-            return Err(failed(
-                FailureReason::NoQuorum,
-                format!(
-                    "shard {} has not answered for 10 minutes: see `flotilla cluster status`",
-                    shard.0
-                ),
-            ));
+        if let Some(ShardId(shard)) = self.reader.failing_for(PATIENCE).first() {
+            let detail = format!(
+                "shard {shard} has not answered for 10 minutes: see `flotilla cluster status`"
+            );
+            return Err(failed(FailureReason::NoQuorum, detail));
         }
         self.progress.blocks = self.progress.blocks.wrapping_add(1);
         let id =
@@ -152,19 +158,22 @@ impl Backup {
     }
 
     fn keys(&self) -> u64 {
-        self.progress.ranges.iter().fold(0, |sum, (keys, _)| sum.wrapping_add(*keys))
+        self.progress.ranges.iter().fold(0, |sum, range| sum.wrapping_add(range.keys))
     }
 
     fn discard(&mut self, range: usize, slots: Slots) -> Result<(), FeedError> {
-        let (keys, repeats) = &mut self.progress.ranges[range];
-        if *repeats >= REPEATS_MAX {
+        let range = &mut self.progress.ranges[range];
+        if range.repeats >= REPEATS_MAX {
             let detail = format!(
                 "the slots {slots} change faster than the backup is read: raise \
                  --bytes-per-second or --watch-history-bytes, or use a faster target"
             );
             return Err(failed(FailureReason::Overloaded, detail));
         }
-        (*keys, *repeats, self.point, self.first_try) = (0, *repeats + 1, None, None);
+        range.keys = 0;
+        range.repeats += 1;
+        self.point = None;
+        self.first_try = None;
         self.reader.list_again(slots);
         Ok(())
     }
@@ -172,16 +181,12 @@ impl Backup {
     /// The end, if all shards have reached the restore point.
     fn end(&self) -> Result<Option<End>, FeedError> {
         let Some((point, states)) = &self.point else { return Ok(None) };
-        if self
-            .reader
-            .places
-            .iter()
-            .zip(self.reader.ends.iter().flatten())
-            .any(|(place, end)| place.position < *end)
-        {
+        let ends = self.reader.ends.iter().flatten();
+        if self.places().iter().zip(ends).any(|(place, end)| place.position < *end) {
             return Ok(None);
         }
-        let (counted, keys) = (states.iter().map(|state| state.keys).sum::<u64>(), self.keys());
+        let counted: u64 = states.iter().map(|state| state.keys).sum();
+        let keys = self.keys();
         if counted != keys && states.iter().all(|state| !state.is_uncounted) {
             return Err(FeedError::Invalid(format!(
                 "the shards count {counted} keys, but {keys} were read: run `flotilla doctor`"
@@ -214,16 +219,22 @@ impl Backup {
                 node.send(Request::Pause(self.pause.as_millis() as u32), PAUSE_MAX).await;
                 let found = self.read_until_equal(&map, states).await;
                 node.send(Request::Pause(0), PAUSE_MAX).await;
-                found.inspect_err(|_| self.pause = PAUSE_MAX.min(2 * self.pause))
+                if found.is_err() {
+                    self.pause = PAUSE_MAX.min(2 * self.pause);
+                }
+                found
             }
             Err(error) => Err(error),
         };
         self.next_try = node.now() + 5 * self.pause;
-        self.reader.ends = found
-            .as_ref()
-            .ok()
-            .map(|(_, states)| owners.iter().map(|at| states[*at].position).collect());
-        self.point = if node.now() < first_try + PATIENCE { found.ok() } else { Some(found?) };
+        match found {
+            Ok((time, states)) => {
+                self.reader.ends = Some(owners.iter().map(|at| states[*at].position).collect());
+                self.point = Some((time, states));
+            }
+            Err(error) if node.now() >= first_try + PATIENCE => return Err(error),
+            Err(_) => self.reader.ends = None,
+        }
         Ok(())
     }
 
@@ -239,23 +250,23 @@ impl Backup {
         let node = &self.reader.node;
         let deadline = node.now() + self.pause;
         let is_busy = |(before, after): (&ShardState, &ShardState)| {
-            (before.position != after.position && !node.has_fault(PlantedFault::OneReading))
-                || (after.has_locks && !node.has_fault(PlantedFault::PreparedIgnored))
+            planted_bug!(node, OneReading, return after.has_locks);
+            planted_bug!(node, PreparedIgnored, return before.position != after.position);
+            before.position != after.position || after.has_locks
         };
         loop {
-            let (now, time, after) = (node.now(), node.time(), self.read_states(map).await?);
-            let Some((ShardId(shard), _)) =
-                before.iter().zip(&after).position(is_busy).and_then(|at| map.iter().nth(at))
-            else {
+            let now = node.now();
+            let time = node.time();
+            let after = self.read_states(map).await?;
+            let busy = before.iter().zip(&after).position(is_busy);
+            let Some((ShardId(shard), _)) = busy.and_then(|at| map.iter().nth(at)) else {
                 return Ok((time, after));
             };
             if now >= deadline {
-                return Err(failed(
-                    FailureReason::Timeout,
-                    format!(
-                        "shard {shard} had no quiet moment for 10 minutes: run `flotilla doctor`"
-                    ),
-                ));
+                let detail = format!(
+                    "shard {shard} had no quiet moment for 10 minutes: run `flotilla doctor`"
+                );
+                return Err(failed(FailureReason::Timeout, detail));
             }
             before = after;
             node.sleep_until(now + Duration::from_millis(1)).await;

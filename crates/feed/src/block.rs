@@ -113,8 +113,9 @@ impl BlockReader {
     /// If it is not the next block of this backup.
     pub fn next_block(&mut self) -> Result<Option<(Block, Bytes)>, BlockError> {
         let Some(mut header) = self.buffer.get(..HEADER_BYTES) else { return Ok(None) };
-        let (magic, length, checksum) =
-            (header.get_u64_le(), header.get_u32_le() as usize, header.get_u64_le());
+        let magic = header.get_u64_le();
+        let length = header.get_u32_le() as usize;
+        let checksum = header.get_u64_le();
         let damaged = BlockError::Damaged(self.blocks + 1);
         match magic.to_le_bytes() {
             MAGIC | ERROR_MAGIC if length > BLOCK_BYTES_MAX || self.end.is_some() => {
@@ -125,22 +126,20 @@ impl BlockReader {
             _ => return Err(if self.blocks == 0 { BlockError::Foreign } else { damaged }),
         }
         let bytes = self.buffer.split_to(HEADER_BYTES + length).freeze();
-        let body = Some(&bytes[HEADER_BYTES..])
-            .filter(|body| xxh3_64_with_seed(body, magic) == checksum)
-            .ok_or(damaged.clone())?;
+        let body = &bytes[HEADER_BYTES..];
+        if xxh3_64_with_seed(body, magic) != checksum {
+            return Err(damaged);
+        }
         if magic.to_le_bytes() == ERROR_MAGIC {
             return Err(BlockError::Failed(String::from_utf8_lossy(body).into_owned()));
         }
-        let is_next = |block: &Block| {
-            block.number == self.blocks + 1
-                && self.backup.is_none_or(|backup| backup == block.backup)
-        };
-        let block = borsh::from_slice(body)
-            .ok()
-            .filter(is_next)
-            .filter(Block::is_plausible)
-            .ok_or(damaged)?;
-        (self.backup, self.blocks) = (Some(block.backup), block.number);
+        let Ok(block) = borsh::from_slice::<Block>(body) else { return Err(damaged) };
+        let is_same_backup = self.backup.is_none_or(|backup| backup == block.backup);
+        if !is_same_backup || block.number != self.blocks + 1 || !block.is_plausible() {
+            return Err(damaged);
+        }
+        self.backup = Some(block.backup);
+        self.blocks = block.number;
         if let Sequel::End(end) = &block.sequel {
             self.end = Some(end.clone());
         }

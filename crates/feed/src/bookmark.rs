@@ -45,7 +45,8 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
         .min()
         .unwrap_or(0);
     let latest = places.iter().map(|place| place.clock.0).max().unwrap_or(0);
-    let (mut id, mut sorted) = (Vec::with_capacity(26 + 9 * places.len()), Vec::from_iter(places));
+    let mut id = Vec::with_capacity(26 + 9 * places.len());
+    let mut sorted = Vec::from_iter(places);
     sorted.sort_by_key(|place| place.slots);
     id.push(FORMAT);
     put_number(&mut id, lowest);
@@ -54,14 +55,13 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
         put_number(&mut id, slots.width().into());
         put_number(&mut id, shard.0.into());
         put_number(&mut id, latest - clock.0);
-        put_number(
-            &mut id,
-            if *listed == Listed::None {
-                0
-            } else {
-                2 * (position.0 - lowest + 1) + u64::from(*listed != Listed::All)
-            },
-        );
+        // An odd number announces a key.
+        let progress = match listed {
+            Listed::None => 0,
+            Listed::All => 2 * (position.0 - lowest + 1),
+            Listed::Through(_) => 2 * (position.0 - lowest + 1) + 1,
+        };
+        put_number(&mut id, progress);
         if let Listed::Through(key) = listed {
             put_number(&mut id, key.as_bytes().len() as u64);
             id.extend(key.as_bytes());
@@ -74,17 +74,20 @@ pub(crate) fn encode(places: &[Place], seed: u64) -> Vec<u8> {
 /// The places must add up to `open`. Clients can forge ids, and each place costs requests, so there
 /// must not be many more than `shards`.
 pub(crate) fn decode(id: &[u8], mut open: Slots, shards: u32, seed: u64) -> Option<Vec<Place>> {
-    let (body, _) = id
-        .split_last_chunk()
-        .filter(|(body, sum)| xxh3_64_with_seed(body, seed).to_le_bytes() == **sum)?;
+    let (body, checksum) = id.split_last_chunk()?;
+    if xxh3_64_with_seed(body, seed).to_le_bytes() != *checksum {
+        return None;
+    }
     let rest = &mut body.strip_prefix(&[FORMAT])?;
-    let (lowest, latest, mut places) = (take_number(rest)?, take_number(rest)?, Vec::new());
+    let lowest = take_number(rest)?;
+    let latest = take_number(rest)?;
+    let mut places = Vec::new();
     while !open.is_empty() {
         let width =
             take_number(rest).filter(|width| (1..=open.width().into()).contains(width))? as u16;
         let shard = ShardId(take_number(rest).filter(|shard| *shard < u32::MAX.into())? as u32);
-        let (clock, number) =
-            (Timestamp(latest.checked_sub(take_number(rest)?)?), take_number(rest)?);
+        let clock = Timestamp(latest.checked_sub(take_number(rest)?)?);
+        let number = take_number(rest)?;
         let listed = match number {
             0 => Listed::None,
             _ if number % 2 == 1 => {
@@ -116,11 +119,8 @@ fn put_number(out: &mut Vec<u8>, mut number: u64) {
 /// Positions have 54 bits, so 8 bytes are enough.
 fn take_number(rest: &mut &[u8]) -> Option<u64> {
     let last = rest.iter().take(8).position(|byte| *byte < 0x80)?;
-    Some(
-        rest.split_off(..=last)?
-            .iter()
-            .rfold(0, |number, byte| number << 7 | u64::from(byte & 0x7F)),
-    )
+    let bytes = rest.split_off(..=last)?;
+    Some(bytes.iter().rfold(0, |number, byte| number << 7 | u64::from(byte & 0x7F)))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Watches, backups and restores (decision 27). They are clients of one node, and last for many
 //! requests.
 //!
-//! They are futures without a runtime: [`Gateway`] has all that they wait for. So the simulation
+//! They are futures without a runtime: [`Gateway`] provides requests and timers. So the simulation
 //! runs the same code as the server.
 //!
 //! | Module | Content |
@@ -28,7 +28,7 @@ pub use watch::{Watch, WatchEvent};
 
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
-use flotilla_node::protocol::restore::ShardState;
+use flotilla_node::protocol::restore::{RestoreState, ShardState};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
 use flotilla_types::{
     ClusterId, GroupId, Instant, NodeId, PlantedFault, ShardId, Slots, Timestamp,
@@ -104,22 +104,28 @@ impl dyn Gateway {
         shards: impl Iterator<Item = (ShardId, Slots)>,
         timeout: Duration,
     ) -> Vec<Result<ShardState, FeedError>> {
+        let read = |(shard, slots)| self.read(shard, ShardRead::State(slots), timeout);
+        let replies: Vec<_> = shards.map(read).collect();
         let mut states = Vec::new();
-        for reply in shards
-            .map(|(shard, slots)| self.read(shard, ShardRead::State(slots), timeout))
-            .collect::<Vec<_>>()
-        {
-            states.push(match reply.await {
-                Reply::Shard(ShardReply::State(state))
-                    if state.restore.is_none_or(|restore| !restore.is_closed()) =>
-                {
-                    Ok(*state)
-                }
-                Reply::Shard(ShardReply::State(_)) => Err(FeedError::Failed(Failure::restoring())),
-                other => Err(error_of(other)),
+        for reply in replies {
+            states.push(match state_of(reply.await) {
+                Ok(state) if is_closed(&state) => Err(FeedError::Failed(Failure::restoring())),
+                result => result,
             });
         }
         states
+    }
+}
+
+/// Whether a restore has closed the shard to clients.
+fn is_closed(state: &ShardState) -> bool {
+    state.restore.is_some_and(RestoreState::is_closed)
+}
+
+fn state_of(reply: Reply) -> Result<ShardState, FeedError> {
+    match reply {
+        Reply::Shard(ShardReply::State(state)) => Ok(*state),
+        other => Err(error_of(other)),
     }
 }
 

@@ -15,7 +15,7 @@ use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
 use flotilla_node::protocol::watch::{
     Filter, KeyChange, ListPage, ListRequest, Listed, Position, WatchRequest, Watched,
 };
-use flotilla_types::{Instant, Key, NodeId, PlantedFault, ShardId, Slots, Timestamp};
+use flotilla_types::{Instant, Key, NodeId, ShardId, Slots, Timestamp, planted_bug};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -31,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two requests for a shard that has failed, or that had no more changes and must not wait.
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
-/// Invariant: each place is in at most one call.
+/// Invariants: each place has a contact with the same index, and is in at most one call.
 pub(crate) struct Reader {
     pub(crate) node: Rc<dyn Gateway>,
     /// After the items that were taken.
@@ -51,6 +51,7 @@ pub(crate) struct Reader {
     rounds: usize,
 }
 
+/// The state of the requests for one place.
 #[derive(Clone, Default)]
 struct Contact {
     is_busy: bool,
@@ -84,6 +85,16 @@ enum CallKind {
     Wait,
 }
 
+/// Places with the same value share a request for changes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Batch {
+    route: NodeId,
+    waits: bool,
+    /// A place that needs its own request.
+    only: Option<usize>,
+}
+
+/// An update of a place that has arrived. It takes effect when the caller takes it.
 enum Step {
     Change(Position, KeyChange),
     Advance(Position),
@@ -124,30 +135,28 @@ fn outside(range: Slots, hole: Slots) -> impl Iterator<Item = Slots> {
 
 impl Reader {
     pub(crate) fn new(node: Rc<dyn Gateway>, filter: Filter, page_bytes: u32) -> Reader {
-        let key = Key::new(filter.prefix.clone()).ok().filter(|_| filter.is_exact);
-        let slots = key
-            .map(|key| key.slot())
-            .or_else(|| filter.range().slot())
-            .map_or(Slots::ALL, Slots::only);
+        let slot = match Key::new(filter.prefix.clone()) {
+            Ok(key) if filter.is_exact => Some(key.slot()),
+            _ => filter.range().slot(),
+        };
+        let slots = slot.map_or(Slots::ALL, Slots::only);
         let places = unlisted(&*node, slots);
         let seed =
             xxh3_64(&borsh::to_vec(&(node.cluster().0, &filter)).expect("lengths are below 4 GiB"));
-        let (contacts, (ends, calls, page, ready, rounds)) =
-            (vec![Contact::default(); places.len()], Default::default());
         Reader {
             since: node.now(),
+            contacts: vec![Contact::default(); places.len()],
             node,
             places,
-            ends,
+            ends: None,
             slots,
             filter,
             page_bytes,
             seed,
-            contacts,
-            calls,
-            page,
-            ready,
-            rounds,
+            calls: Vec::new(),
+            page: None,
+            ready: VecDeque::new(),
+            rounds: 0,
         }
     }
 
@@ -156,17 +165,19 @@ impl Reader {
         let kept = self.places.iter().flat_map(|place| {
             outside(place.slots, slots).map(|slots| Place { slots, ..place.clone() })
         });
-        self.set_places(
-            kept.chain(unlisted(&*self.node, slots.intersection(self.slots).unwrap_or_default()))
-                .collect(),
-        );
+        let forgotten = unlisted(&*self.node, slots.intersection(self.slots).unwrap_or_default());
+        self.set_places(kept.chain(forgotten).collect());
     }
 
-    /// Drops all that has not been taken. It is requested again.
+    /// Drops the items that were not taken. They are requested again.
     fn set_places(&mut self, places: Vec<Place>) {
         let is_in_doubt = self.is_in_doubt();
-        (self.contacts, self.places) = (vec![Contact::default(); places.len()], places);
-        (self.ends, self.calls, self.page, self.ready) = Default::default();
+        self.contacts = vec![Contact::default(); places.len()];
+        self.places = places;
+        self.ends = None;
+        self.calls.clear();
+        self.page = None;
+        self.ready.clear();
         if is_in_doubt {
             self.doubt_places();
         }
@@ -190,7 +201,9 @@ impl Reader {
             places.dedup_by(|next, place| {
                 let is_same = (next.shard, next.position, &next.listed)
                     == (place.shard, place.position, &place.listed);
-                place.slots.end = if is_same { next.slots.end } else { place.slots.end };
+                if is_same {
+                    place.slots.end = next.slots.end;
+                }
                 is_same
             });
             if places.len() < self.places.len() {
@@ -204,7 +217,9 @@ impl Reader {
         for kept in outside(before.slots, slots) {
             self.places.push(Place { slots: kept, ..before.clone() });
             self.contacts.push(Contact::default());
-            self.ends.iter_mut().for_each(|ends| ends.push(ends[at]));
+            if let Some(ends) = &mut self.ends {
+                ends.push(ends[at]);
+            }
         }
         self.places[at] = Place {
             slots: before.slots.intersection(slots).unwrap_or_default(),
@@ -237,10 +252,9 @@ impl Reader {
     }
 
     fn doubt_places(&mut self) {
-        self.contacts
-            .iter_mut()
-            .zip(&self.places)
-            .for_each(|(contact, place)| contact.is_in_doubt = place.is_dated());
+        for (contact, place) in self.contacts.iter_mut().zip(&self.places) {
+            contact.is_in_doubt = place.is_dated();
+        }
     }
 
     /// The caller has compared the place with the state of its shard.
@@ -280,9 +294,14 @@ impl Reader {
                 Step::Advance(position) => place.position = position,
                 Step::Change(position, change) => {
                     place.position = position;
-                    let is_skipped = place.listed != Listed::All
-                        && self.node.has_fault(PlantedFault::ListedChangesSkipped);
-                    if place.listed.contains(&change.key) && !is_skipped {
+                    planted_bug!(
+                        self.node,
+                        ListedChangesSkipped,
+                        if place.listed != Listed::All {
+                            continue;
+                        }
+                    );
+                    if place.listed.contains(&change.key) {
                         return Some(Item::Change(change));
                     }
                 }
@@ -302,15 +321,20 @@ impl Reader {
         }
     }
 
+    /// Whether the changes of the keys before the page are delivered, up to its position.
+    fn is_page_due(&self) -> bool {
+        let Some((at, page)) = &self.page else { return false };
+        planted_bug!(self.node, PageBeforeChanges, return true);
+        let place = &self.places[*at];
+        place.listed == Listed::None || place.position == page.position
+    }
+
     fn release_page(&mut self) {
-        let fits = |place: &Place, page: &ListPage| {
-            place.listed == Listed::None || place.position == page.position
-        };
-        let is_planted = self.node.has_fault(PlantedFault::PageBeforeChanges);
-        if let Some((at, page)) =
-            self.page.take_if(|(at, page)| fits(&self.places[*at], page) || is_planted)
+        if self.is_page_due()
+            && let Some((at, page)) = self.page.take()
         {
-            (self.places[at].position, self.places[at].clock) = (page.position, page.clock);
+            self.places[at].position = page.position;
+            self.places[at].clock = page.clock;
             let steps = page.keys.into_iter().map(Step::List).chain([Step::EndPage(page.listed)]);
             self.ready.extend(steps.map(|step| (at, step)));
         }
@@ -319,7 +343,8 @@ impl Reader {
     /// Waits for one reply, at most until `deadline`. All items must have been taken. It is safe to
     /// drop the future.
     pub(crate) async fn fetch(&mut self, may_wait: bool, deadline: Instant) {
-        debug_assert!(self.ready.is_empty());
+        assert!(self.ready.is_empty(), "these items would be requested twice");
+        assert_eq!(self.places.len(), self.contacts.len(), "each place has a contact");
         self.update_places();
         if !self.ready.is_empty() {
             return;
@@ -340,17 +365,18 @@ impl Reader {
         }
     }
 
+    /// The position after which the changes of a place are not delivered yet.
     fn end_of(&self, at: usize) -> Option<Position> {
-        self.page
-            .as_ref()
-            .filter(|(own, _)| *own == at)
-            .map(|(_, page)| page.position)
-            .or(self.ends.as_ref().map(|ends| ends[at]))
+        match &self.page {
+            Some((own, page)) if *own == at => Some(page.position),
+            _ => self.ends.as_ref().map(|ends| ends[at]),
+        }
     }
 
     /// Returns when a paused shard is due.
     fn send_calls(&mut self, may_wait: bool) -> Option<Instant> {
-        let (now, mut batches) = (self.node.now(), BTreeMap::<_, Vec<usize>>::new());
+        let now = self.node.now();
+        let mut batches = BTreeMap::<Batch, Vec<usize>>::new();
         // After a split, several lists can be unfinished. The first continues, and the others only
         // follow their changes.
         let listing =
@@ -361,11 +387,11 @@ impl Reader {
             && self.page.is_none()
             && self.calls.iter().all(|call| call.kind != CallKind::List);
         for at in 0..self.places.len() {
-            let (place, contact, end) = (&self.places[at], &self.contacts[at], self.end_of(at));
-            if contact.is_busy
-                || contact.not_before > now
-                || end.is_some_and(|end| place.position >= end)
-            {
+            let place = &self.places[at];
+            let contact = &self.contacts[at];
+            let end = self.end_of(at);
+            let is_at_end = end.is_some_and(|end| place.position >= end);
+            if contact.is_busy || contact.not_before > now || is_at_end {
                 continue;
             }
             let Some(route) = self.node.route_of(place.shard.group()) else {
@@ -374,65 +400,21 @@ impl Reader {
             };
             let only_follows = place.listed != Listed::None && listing != Some(at);
             if contact.is_in_doubt {
-                self.call(
-                    CallKind::Check,
-                    route,
-                    vec![at],
-                    ShardRead::State(if contact.has_moved { Slots::NONE } else { place.slots }),
-                );
+                let slots = if contact.has_moved { Slots::NONE } else { place.slots };
+                self.call(CallKind::Check, route, vec![at], ShardRead::State(slots));
             } else if only_follows || end.is_some() || contact.has_moved || contact.has_more {
                 // A reply must show soon that a shard is back. A client with short connections
                 // needs a newer id from each.
                 let waits = may_wait && contact.has_answered && contact.failing_since.is_none();
-                batches
-                    .entry((route, waits, (contact.refused_by == Some(route)).then_some(at)))
-                    .or_default()
-                    .push(at);
+                let only = (contact.refused_by == Some(route)).then_some(at);
+                batches.entry(Batch { route, waits, only }).or_default().push(at);
             } else if may_list && listing.is_none_or(|own| own == at) {
-                let (slots, after) = (place.slots, place.listed.cursor());
-                let request = ListRequest {
-                    slots,
-                    filter: self.filter.clone(),
-                    after,
-                    bytes_max: self.page_bytes,
-                    is_for_restore: false,
-                };
-                self.call(CallKind::List, route, vec![at], ShardRead::List(request));
+                self.request_page(at, route);
                 may_list = false;
             }
         }
-        for ((route, waits, _), mut shards) in batches {
-            // One waiting request for each node is enough. The reply to the replaced one is
-            // ignored.
-            let replaced = self
-                .calls
-                .extract_if(.., |call| waits && call.kind == CallKind::Wait && call.route == route);
-            shards.extend(replaced.flat_map(|call| call.shards));
-            self.rounds += 1;
-            let first = xxh3_64(&self.rounds.to_le_bytes()) as usize % shards.len();
-            shards.rotate_left(first);
-            let positions = shards
-                .iter()
-                .map(|at| {
-                    (
-                        self.places[*at].shard.group(),
-                        self.places[*at].slots,
-                        self.places[*at].position,
-                    )
-                })
-                .collect();
-            let (kind, wait_ms) = if waits {
-                (CallKind::Wait, (4 * (now - self.since)).clamp(PAUSE, WAIT_MAX).as_millis() as u32)
-            } else {
-                (CallKind::Poll, 0)
-            };
-            let request = WatchRequest {
-                filter: self.filter.clone(),
-                positions,
-                bytes_max: self.page_bytes,
-                wait_ms,
-            };
-            self.call(kind, route, shards, ShardRead::Watch(request));
+        for (batch, shards) in batches {
+            self.request_changes(batch, shards);
         }
         let retry_at =
             self.contacts.iter().map(|contact| contact.not_before).filter(|at| *at > now).min();
@@ -444,13 +426,48 @@ impl Reader {
         retry_at
     }
 
+    fn request_page(&mut self, at: usize, route: NodeId) {
+        let place = &self.places[at];
+        let request = ListRequest {
+            slots: place.slots,
+            filter: self.filter.clone(),
+            after: place.listed.cursor(),
+            bytes_max: self.page_bytes,
+            is_for_restore: false,
+        };
+        self.call(CallKind::List, route, vec![at], ShardRead::List(request));
+    }
+
+    fn request_changes(&mut self, Batch { route, waits, .. }: Batch, mut shards: Vec<usize>) {
+        let mut wait = Duration::ZERO;
+        if waits {
+            wait = (4 * (self.node.now() - self.since)).clamp(PAUSE, WAIT_MAX);
+            // One waiting request for each node is enough. The reply to the replaced one is
+            // ignored.
+            let is_replaced = |call: &mut Call| call.kind == CallKind::Wait && call.route == route;
+            shards.extend(self.calls.extract_if(.., is_replaced).flat_map(|call| call.shards));
+        }
+        self.rounds += 1;
+        let first = xxh3_64(&self.rounds.to_le_bytes()) as usize % shards.len();
+        shards.rotate_left(first);
+        let places = shards.iter().map(|at| &self.places[*at]);
+        let positions = places.map(|place| (place.shard.group(), place.slots, place.position));
+        let request = WatchRequest {
+            filter: self.filter.clone(),
+            positions: positions.collect(),
+            bytes_max: self.page_bytes,
+            wait_ms: wait.as_millis() as u32,
+        };
+        let kind = if waits { CallKind::Wait } else { CallKind::Poll };
+        self.call(kind, route, shards, ShardRead::Watch(request));
+    }
+
     fn call(&mut self, kind: CallKind, route: NodeId, shards: Vec<usize>, read: ShardRead) {
-        shards.iter().for_each(|at| self.contacts[*at].is_busy = true);
-        let reply = self.node.read(
-            self.places[shards[0]].shard,
-            read,
-            if kind == CallKind::Wait { WAIT_MAX + TIMEOUT } else { TIMEOUT },
-        );
+        for at in &shards {
+            self.contacts[*at].is_busy = true;
+        }
+        let timeout = if kind == CallKind::Wait { WAIT_MAX + TIMEOUT } else { TIMEOUT };
+        let reply = self.node.read(self.places[shards[0]].shard, read, timeout);
         self.calls.push(Call { kind, route, shards, reply });
     }
 
@@ -468,8 +485,11 @@ impl Reader {
     }
 
     fn handle_reply(&mut self, call: &Call, reply: Reply, may_wait: bool) {
-        call.shards.iter().for_each(|at| self.contacts[*at].is_busy = false);
-        let (first, place) = (call.shards[0], &self.places[call.shards[0]]);
+        for at in &call.shards {
+            self.contacts[*at].is_busy = false;
+        }
+        let first = call.shards[0];
+        let place = &self.places[first];
         // The reads are linearizable, so a later position does not exist.
         let is_ahead_of = |position| place.listed != Listed::None && place.position > position;
         match reply {
@@ -477,19 +497,21 @@ impl Reader {
                 self.ready.push_back((first, Step::Expire))
             }
             Reply::Shard(ShardReply::Listed(page)) => {
-                (self.contacts[first], self.page) = (Contact::default(), Some((first, page)))
+                self.contacts[first] = Contact::default();
+                self.page = Some((first, page));
             }
             Reply::Shard(ShardReply::State(state)) => {
                 // The target of a migration reaches the position only when it opens.
                 let is_ahead = is_ahead_of(state.position) && !self.contacts[first].has_moved;
-                self.ready
-                    .extend((is_ahead || place.is_undone(&state)).then_some((first, Step::Expire)));
+                if is_ahead || place.is_undone(&state) {
+                    self.ready.push_back((first, Step::Expire));
+                }
                 self.contacts[first].is_in_doubt = false;
             }
             Reply::Shard(ShardReply::Watched(shards)) => {
-                call.shards.iter().zip(shards).for_each(|(at, watched)| {
-                    self.handle_watched(*at, watched, call.route, may_wait)
-                });
+                for (at, watched) in call.shards.iter().zip(shards) {
+                    self.handle_watched(*at, watched, call.route, may_wait);
+                }
             }
             Reply::Failed(Failure { reason: FailureReason::Moved(_), .. })
                 if matches!(call.kind, CallKind::List | CallKind::Check) =>
@@ -497,42 +519,29 @@ impl Reader {
                 self.contacts[first].has_moved = place.listed != Listed::None;
                 self.note_failure(first);
             }
-            _ => call.shards.iter().for_each(|at| self.note_failure(*at)),
+            _ => {
+                for at in &call.shards {
+                    self.note_failure(*at);
+                }
+            }
         }
     }
 
     fn handle_watched(&mut self, at: usize, watched: Watched, route: NodeId, may_wait: bool) {
-        let limit = self.end_of(at).filter(|_| {
-            self.ends.is_none() || !self.node.has_fault(PlantedFault::ChangesAfterPoint)
-        });
+        let mut limit = self.end_of(at);
+        planted_bug!(self.node, ChangesAfterPoint, limit.take_if(|_| self.ends.is_some()));
         match watched {
             Watched::Expired => self.ready.push_back((at, Step::Expire)),
             Watched::Behind => {
-                (self.contacts[at].is_in_doubt, self.contacts[at].has_moved) = (true, false);
+                self.contacts[at].is_in_doubt = true;
+                self.contacts[at].has_moved = false;
                 self.note_failure(at);
             }
-            Watched::Changes { mut changes, end, clock, has_more, leads, departure } => {
+            Watched::Changes { changes, end, clock, has_more, leads, departure } => {
                 self.places[at].clock = clock;
                 let end = limit.map_or(end, |limit| limit.min(end));
                 let departure = departure.filter(|departure| departure.position == end);
-                if departure.is_some() && self.node.has_fault(PlantedFault::WatchSkipsToTarget) {
-                    changes.clear();
-                }
-                if changes.is_empty() && departure.is_none() {
-                    // The ids of the other shards' changes should have it already.
-                    self.places[at].position = end;
-                }
-                changes.retain(|(position, _)| *position <= end);
-                if let Some((position, _)) = changes.last_mut().filter(|_| departure.is_none()) {
-                    // With the newest id, the client needs no `progress` after it.
-                    *position = end;
-                }
-                let (changes, is_planted) =
-                    (changes.into_iter(), self.node.has_fault(PlantedFault::IdAheadOfEvents));
-                self.ready.extend(changes.map(|(position, change)| {
-                    (at, Step::Change(if is_planted { end } else { position }, change))
-                }));
-                self.ready.push_back((at, departure.map_or(Step::Advance(end), Step::Move)));
+                self.queue_changes(at, changes, end, departure);
                 if !leads {
                     self.contacts[at].refused_by = Some(route);
                     return self.note_failure(at);
@@ -547,5 +556,32 @@ impl Reader {
                 }
             }
         }
+    }
+
+    /// Queues the changes up to `end`, and then the step that takes the place there.
+    fn queue_changes(
+        &mut self,
+        at: usize,
+        mut changes: Vec<(Position, KeyChange)>,
+        end: Position,
+        departure: Option<Departure>,
+    ) {
+        planted_bug!(self.node, WatchSkipsToTarget, changes.retain(|_| departure.is_none()));
+        if changes.is_empty() && departure.is_none() {
+            // The ids of the other shards' changes should include this position already.
+            self.places[at].position = end;
+        }
+        changes.retain(|(position, _)| *position <= end);
+        if departure.is_none()
+            && let Some((position, _)) = changes.last_mut()
+        {
+            // With the newest id, the client needs no `progress` after it.
+            *position = end;
+        }
+        for (mut position, change) in changes {
+            planted_bug!(self.node, IdAheadOfEvents, position = end);
+            self.ready.push_back((at, Step::Change(position, change)));
+        }
+        self.ready.push_back((at, departure.map_or(Step::Advance(end), Step::Move)));
     }
 }

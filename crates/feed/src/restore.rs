@@ -5,14 +5,14 @@
 //! what a shard already has.
 
 use crate::block::{Block, End, VERSION_MAX};
-use crate::{FeedError, Gateway, error_of};
+use crate::{FeedError, Gateway, error_of, is_closed, state_of};
 use flotilla_node::protocol::keyspace::{SlotMap, even_range};
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::restore::{RestoreState, RestoreStep, ShardState};
 use flotilla_node::protocol::transaction::{ShardRead, ShardReply, Step};
 use flotilla_node::protocol::watch::{ChangeKind, Filter, KeyChange, ListRequest};
 use flotilla_node::state_machine::VERSION_MARGIN;
-use flotilla_types::{PlantedFault, ShardId, Slots, Version};
+use flotilla_types::{ShardId, Slots, Version, planted_bug};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,6 +27,8 @@ const HAS_KEYS: &str = "the cluster has keys: restore into a new cluster";
 const HAS_BACKUP: &str =
     "this backup was already restored here: to restore it again, use a new cluster";
 const IS_STUCK: &str = "`cluster recover` has interrupted this restore: restore into a new cluster";
+const WAS_CHANGED: &str =
+    "another restore or a recovery has changed a shard: run the restore again";
 const HAS_OTHER: &str =
     "the cluster is restoring another backup: complete that one, or restore into a new cluster";
 
@@ -34,11 +36,17 @@ pub struct Restore {
     node: Rc<dyn Gateway>,
     /// The state of a shard before its first block.
     start: RestoreState,
-    /// For each shard, the last block so far that concerns it, and the last one that it had before
-    /// this attempt.
-    blocks: BTreeMap<ShardId, (u64, u64)>,
+    blocks: BTreeMap<ShardId, ShardBlocks>,
     /// Closed shards neither split nor merge.
     map: Arc<SlotMap>,
+}
+
+#[derive(Default)]
+struct ShardBlocks {
+    /// The last block so far that concerns the shard.
+    last: u64,
+    /// The last block that an earlier attempt has loaded into it.
+    loaded: u64,
 }
 
 fn step(shard: ShardId, step: RestoreStep) -> Request {
@@ -72,7 +80,7 @@ impl Restore {
             if let Reply::Shard(ShardReply::State(state)) =
                 node.read(shard, ShardRead::State(Slots::NONE), TIMEOUT).await
                 && state.is_migrating
-                && state.restore.is_some_and(RestoreState::is_closed)
+                && is_closed(&state)
             {
                 return true;
             }
@@ -97,69 +105,71 @@ impl Restore {
         // decides which attempt all continue.
         for count in [1, usize::MAX] {
             restore.adopt(&states);
-            let others: Vec<_> = restore
-                .shards()
-                .zip(&states)
-                .filter(|(_, state)| restore.own(state.restore).is_none())
-                .collect();
-            if others.iter().all(|(_, state)| {
-                state.keys == 0
-                    && !state.is_migrating
-                    && !state.restore.is_some_and(RestoreState::is_closed)
-            }) {
-                let start = |(shard, state): (_, &ShardState)| {
-                    step(
-                        shard,
-                        RestoreStep::Start { expected: state.position, state: restore.start },
-                    )
-                };
-                restore.send(others.into_iter().take(count).map(start)).await?;
+            if let Some(steps) = restore.start_steps(&states) {
+                restore.send(steps.into_iter().take(count)).await?;
                 states = restore.states().await?;
             }
         }
-        // A shard that is open again has all blocks, and may have split since.
-        let loaded = |state: RestoreState| if state.is_closed() { state.block } else { u64::MAX };
-        if let Some(blocks) = restore
-            .shards()
-            .zip(&states)
-            .map(|(shard, state)| Some((shard, (0, loaded(restore.own(state.restore)?)))))
-            .collect()
-        {
+        if let Some(blocks) = restore.loaded_blocks(&states) {
             return Ok(Restore { blocks, ..restore });
         }
-        // A client, a migration or another restore was faster. The shards that are closed must not
-        // stay so.
-        if states
-            .iter()
-            .filter_map(|state| restore.own(state.restore))
-            .all(|state| state == restore.start)
-        {
-            let closed = restore
-                .shards()
-                .zip(&states)
-                .filter(|(_, state)| state.restore == Some(restore.start));
-            restore
-                .send(
-                    closed.map(|(shard, _)| {
-                        step(shard, RestoreStep::Cancel { expected: restore.start })
-                    }),
-                )
-                .await?;
+        // A client, a migration or another restore was faster.
+        restore.cancel(&states).await?;
+        Err(restore.obstacle(&states))
+    }
+
+    /// The steps that close the remaining shards. `None` if one of these is in use.
+    fn start_steps(&self, states: &[ShardState]) -> Option<Vec<Request>> {
+        let mut steps = Vec::new();
+        for (shard, state) in self.shards().zip(states) {
+            if self.own(state.restore).is_some() {
+                continue;
+            }
+            if state.keys > 0 || state.is_migrating || is_closed(state) {
+                return None;
+            }
+            let start = RestoreStep::Start { expected: state.position, state: self.start };
+            steps.push(step(shard, start));
         }
-        Err(FeedError::NotEmpty(
-            match states
-                .iter()
-                .filter_map(|state| state.restore)
-                .find(|state| restore.own(Some(*state)).is_none())
-            {
-                Some(other) if other.is_closed() => HAS_OTHER,
-                Some(other) if other.backup == backup => HAS_BACKUP,
-                _ if states.iter().all(|state| state.keys == 0) => {
-                    return Err(FeedError::Failed(Failure::migrating()));
-                }
-                _ => HAS_KEYS,
-            },
-        ))
+        Some(steps)
+    }
+
+    /// `None` unless all shards take part in this restore.
+    fn loaded_blocks(&self, states: &[ShardState]) -> Option<BTreeMap<ShardId, ShardBlocks>> {
+        let mut blocks = BTreeMap::new();
+        for (shard, state) in self.shards().zip(states) {
+            let own = self.own(state.restore)?;
+            // A shard that is open again has all blocks, and may have split since.
+            let loaded = if own.is_closed() { own.block } else { u64::MAX };
+            blocks.insert(shard, ShardBlocks { last: 0, loaded });
+        }
+        Some(blocks)
+    }
+
+    /// Opens the shards that this restore has closed, unless it has loaded a block.
+    async fn cancel(&self, states: &[ShardState]) -> Result<(), FeedError> {
+        let mut steps = Vec::new();
+        for (shard, state) in self.shards().zip(states) {
+            let Some(own) = self.own(state.restore) else { continue };
+            if own != self.start {
+                return Ok(());
+            }
+            steps.push(step(shard, RestoreStep::Cancel { expected: self.start }));
+        }
+        self.send(steps).await?;
+        Ok(())
+    }
+
+    /// Why the restore could not close all shards.
+    fn obstacle(&self, states: &[ShardState]) -> FeedError {
+        let is_empty = states.iter().all(|state| state.keys == 0);
+        let mut restores = states.iter().filter_map(|state| state.restore);
+        match restores.find(|state| self.own(Some(*state)).is_none()) {
+            Some(other) if other.is_closed() => FeedError::NotEmpty(HAS_OTHER),
+            Some(other) if other.backup == self.start.backup => FeedError::NotEmpty(HAS_BACKUP),
+            _ if is_empty => FeedError::Failed(Failure::migrating()),
+            _ => FeedError::NotEmpty(HAS_KEYS),
+        }
     }
 
     /// Call this for each block, in order.
@@ -167,27 +177,27 @@ impl Restore {
     /// # Errors
     /// If a shard does not take it. Then a new attempt must begin.
     pub async fn load(&mut self, block: Block) -> Result<(), FeedError> {
-        let (number, mut parts) = (block.number, BTreeMap::<ShardId, Vec<KeyChange>>::new());
+        let number = block.number;
+        let mut parts = BTreeMap::<ShardId, Vec<KeyChange>>::new();
         for range in block.discarded {
             for (shard, slots) in self.map.parts_of(even_range(range, block.ranges_total)) {
-                if self.blocks[&shard].1 < number {
+                if self.blocks[&shard].loaded < number {
                     self.delete(shard, slots).await?;
                 }
                 parts.entry(shard).or_default();
             }
         }
-        block.changes.into_iter().for_each(|change| {
-            parts.entry(self.map.shard_of(&change.key)).or_default().push(change)
-        });
+        for change in block.changes {
+            parts.entry(self.map.shard_of(&change.key)).or_default().push(change);
+        }
         let mut requests = Vec::new();
         for (shard, changes) in parts {
-            let (expected, (last, loaded)) =
-                (self.expected(shard), self.blocks.entry(shard).or_default());
-            requests.extend(
-                (*loaded < number)
-                    .then(|| step(shard, RestoreStep::Load { expected, block: number, changes })),
-            );
-            *last = number;
+            let expected = self.expected(shard);
+            let blocks = self.blocks.entry(shard).or_default();
+            if blocks.loaded < number {
+                requests.push(step(shard, RestoreStep::Load { expected, block: number, changes }));
+            }
+            blocks.last = number;
         }
         self.apply(requests, |state| state.block >= number).await
     }
@@ -197,14 +207,12 @@ impl Restore {
     /// # Errors
     /// If keys are missing, or a shard does not answer.
     pub async fn finish(self, end: &End) -> Result<(), FeedError> {
-        let (states, now) = (self.states().await?, self.node.time());
+        let states = self.states().await?;
+        let now = self.node.time();
         // If a shard is open, an earlier attempt has counted, and clients may have written since.
         let keys: u64 = states.iter().map(|state| state.keys).sum();
-        if keys != end.keys
-            && states
-                .iter()
-                .all(|state| self.own(state.restore).is_none_or(RestoreState::is_closed))
-        {
+        let mut own = states.iter().filter_map(|state| self.own(state.restore));
+        if keys != end.keys && own.all(RestoreState::is_closed) {
             return Err(FeedError::Invalid(format!(
                 "the backup has {} keys, but {keys} were loaded: restore into a new cluster",
                 end.keys
@@ -219,9 +227,8 @@ impl Restore {
             None => VERSION_MARGIN,
         };
         let point = end.point.min(now);
-        let version = Version((highest + used_since).max(1_000 * now.0)).min(VERSION_MAX);
-        let version =
-            if self.node.has_fault(PlantedFault::VersionNotRaised) { Version(0) } else { version };
+        let mut version = Version((highest + used_since).max(1_000 * now.0)).min(VERSION_MAX);
+        planted_bug!(self.node, VersionNotRaised, version = Version(0));
         let finish = |shard| {
             step(shard, RestoreStep::Finish { expected: self.expected(shard), point, version })
         };
@@ -246,13 +253,13 @@ impl Restore {
     }
 
     fn expected(&self, shard: ShardId) -> RestoreState {
-        RestoreState { block: self.blocks[&shard].0, ..self.start }
+        RestoreState { block: self.blocks[&shard].last, ..self.start }
     }
 
     /// Deletes keys between two blocks, page by page.
     async fn delete(&self, shard: ShardId, slots: Slots) -> Result<(), FeedError> {
-        let (filter, expected) =
-            (Filter { keys_only: true, ..Filter::default() }, self.expected(shard));
+        let filter = Filter { keys_only: true, ..Filter::default() };
+        let expected = self.expected(shard);
         let mut list = ListRequest {
             slots,
             filter,
@@ -261,25 +268,16 @@ impl Restore {
             is_for_restore: true,
         };
         loop {
-            let page = match self
-                .send([Request::ReadShard(shard.group(), Arc::new(ShardRead::List(list.clone())))])
-                .await?
-                .remove(0)
-            {
+            let read = Request::ReadShard(shard.group(), Arc::new(ShardRead::List(list.clone())));
+            let page = match self.send([read]).await?.remove(0) {
                 Reply::Shard(ShardReply::Listed(page)) => page,
                 other => return Err(error_of(other)),
             };
             list.after = page.listed.cursor();
-            let changes = page
-                .keys
-                .into_iter()
-                .map(|key| KeyChange { kind: ChangeKind::Delete, ..key })
-                .collect();
-            self.send([step(
-                shard,
-                RestoreStep::Load { expected, block: expected.block, changes },
-            )])
-            .await?;
+            let delete = |key| KeyChange { kind: ChangeKind::Delete, ..key };
+            let changes = page.keys.into_iter().map(delete).collect();
+            let load = RestoreStep::Load { expected, block: expected.block, changes };
+            self.send([step(shard, load)]).await?;
             if list.after.is_none() {
                 return Ok(());
             }
@@ -291,32 +289,23 @@ impl Restore {
         steps: Vec<Request>,
         is_done: impl Fn(RestoreState) -> bool,
     ) -> Result<(), FeedError> {
-        let is_done = |reply: &Reply| matches!(reply, Reply::Shard(ShardReply::Restored(state)) if self.own(*state).is_some_and(&is_done));
-        let error = || {
-            FeedError::Invalid(
-                "another restore or a recovery has changed a shard: run the restore again"
-                    .to_owned(),
-            )
-        };
-        self.send(steps).await?.iter().all(is_done).then_some(()).ok_or_else(error)
+        for reply in self.send(steps).await? {
+            let state = match reply {
+                Reply::Shard(ShardReply::Restored(state)) => self.own(state),
+                _ => None,
+            };
+            if !state.is_some_and(&is_done) {
+                return Err(FeedError::Invalid(WAS_CHANGED.to_owned()));
+            }
+        }
+        Ok(())
     }
 
     async fn states(&self) -> Result<Vec<ShardState>, FeedError> {
-        let replies = self
-            .send(self.map.iter().map(|(shard, slots)| {
-                Request::ReadShard(shard.group(), Arc::new(ShardRead::State(slots)))
-            }))
-            .await?;
-        replies
-            .into_iter()
-            .map(|reply| {
-                if let Reply::Shard(ShardReply::State(state)) = reply {
-                    Ok(*state)
-                } else {
-                    Err(error_of(reply))
-                }
-            })
-            .collect()
+        let reads = self.map.iter().map(|(shard, slots)| {
+            Request::ReadShard(shard.group(), Arc::new(ShardRead::State(slots)))
+        });
+        self.send(reads).await?.into_iter().map(state_of).collect()
     }
 
     /// Sends requests in parallel, and repeats those that fail.
@@ -324,20 +313,21 @@ impl Restore {
         &self,
         requests: impl IntoIterator<Item = Request>,
     ) -> Result<Vec<Reply>, FeedError> {
-        let (node, mut replies) = (&self.node, Vec::new());
+        let node = &self.node;
         let deadline = node.now() + RETRY_TIME_MAX;
-        for (reply, request) in requests
-            .into_iter()
-            .map(|request| (node.send(request.clone(), TIMEOUT), request))
-            .collect::<Vec<_>>()
-        {
+        let mut sent = Vec::new();
+        for request in requests {
+            sent.push((node.send(request.clone(), TIMEOUT), request));
+        }
+        let mut replies = Vec::new();
+        for (reply, request) in sent {
             let mut reply = reply.await;
             while let Reply::Failed(Failure { reason, .. }) = reply {
-                if matches!(
+                let is_final = matches!(
                     reason,
                     FailureReason::DiskFull | FailureReason::Moved(_) | FailureReason::ShuttingDown
-                ) || node.now() >= deadline
-                {
+                );
+                if is_final || node.now() >= deadline {
                     return Err(error_of(reply));
                 }
                 node.sleep_until(node.now() + RETRY_PAUSE).await;

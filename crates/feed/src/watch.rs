@@ -21,8 +21,10 @@ pub struct Watch {
     has_list: bool,
     has_expired: bool,
     first: Option<WatchEvent>,
-    /// The time of the last event, and the sum of its positions.
-    sent: (Instant, u64),
+    /// The time of the last event.
+    sent_at: Instant,
+    /// The sum of the positions at that time. It shows whether the id has changed since.
+    sent_sum: u64,
     unavailable: Vec<ShardId>,
 }
 
@@ -53,12 +55,13 @@ impl Watch {
             has_list: true,
             has_expired: false,
             first: Some(first),
-            sent: Default::default(),
+            sent_at: Instant::ZERO,
+            sent_sum: 0,
             unavailable: Vec::new(),
         }
     }
 
-    /// Has the changes after `id`, or after this call.
+    /// Delivers the changes after `id`, or after this call.
     ///
     /// # Errors
     /// If the id has expired. Without an id: if a shard does not answer.
@@ -69,10 +72,8 @@ impl Watch {
         timeout: Duration,
     ) -> Result<Watch, FeedError> {
         let mut watch = Watch { has_list: false, ..Watch::with_list(node, filter, id) };
-        if watch.first.replace(WatchEvent::Progress { unavailable: Vec::new() })
-            == Some(WatchEvent::Reset)
-            && id.is_some()
-        {
+        let first = watch.first.replace(WatchEvent::Progress { unavailable: Vec::new() });
+        if id.is_some() && first == Some(WatchEvent::Reset) {
             return Err(FeedError::Expired);
         }
         if id.is_some() {
@@ -87,12 +88,9 @@ impl Watch {
         let node = Rc::clone(&self.reader.node);
         let deadline = node.now() + timeout;
         let states: Vec<_> = loop {
-            match node
-                .states(self.reader.shards(), deadline.saturating_since(node.now()))
-                .await
-                .into_iter()
-                .collect::<Result<_, _>>()
-            {
+            let time_left = deadline.saturating_since(node.now());
+            let states = node.states(self.reader.shards(), time_left).await;
+            match states.into_iter().collect::<Result<_, _>>() {
                 Err(error) if error.is_moved() && node.now() + PAUSE < deadline => {
                     node.sleep_until(node.now() + PAUSE).await
                 }
@@ -100,9 +98,10 @@ impl Watch {
             }
             self.reader.list_again(Slots::ALL);
         };
-        for (place, ShardState { position, clock, .. }) in self.reader.places.iter_mut().zip(states)
-        {
-            (place.position, place.clock, place.listed) = (position, clock, Listed::All);
+        for (place, state) in self.reader.places.iter_mut().zip(states) {
+            place.position = state.position;
+            place.clock = state.clock;
+            place.listed = Listed::All;
         }
         Ok(())
     }
@@ -111,9 +110,8 @@ impl Watch {
     /// forever.
     async fn check_places(&mut self) -> Result<(), FeedError> {
         let node = Rc::clone(&self.reader.node);
-        let states = node
-            .states(self.reader.shards().map(|(shard, _)| (shard, Slots::NONE)), RESUME_TIME_MAX)
-            .await;
+        let shards = self.reader.shards().map(|(shard, _)| (shard, Slots::NONE));
+        let states = node.states(shards, RESUME_TIME_MAX).await;
         for (at, state) in states.into_iter().enumerate() {
             let place = &self.places()[at];
             // The target of a migration reaches the position when it opens.
@@ -151,8 +149,8 @@ impl Watch {
             if let Some(event) = self.try_next()? {
                 return Ok(event);
             }
-            let due =
-                self.sent.0 + if self.sent.1 == self.sum() { SILENCE_MAX } else { PROGRESS_AFTER };
+            let has_new_id = self.sent_sum != self.position_sum();
+            let due = self.sent_at + if has_new_id { PROGRESS_AFTER } else { SILENCE_MAX };
             let unavailable = self.reader.failing_for(UNAVAILABLE_AFTER);
             if due <= self.reader.node.now() || unavailable != self.unavailable {
                 self.unavailable.clone_from(&unavailable);
@@ -187,11 +185,12 @@ impl Watch {
                 }
             },
         };
-        self.sent = (self.reader.node.now(), self.sum());
+        self.sent_at = self.reader.node.now();
+        self.sent_sum = self.position_sum();
         Ok(Some(event))
     }
 
-    fn sum(&self) -> u64 {
+    fn position_sum(&self) -> u64 {
         self.places().iter().fold(0, |sum, place| sum.wrapping_add(place.position.0))
     }
 }
