@@ -12,7 +12,8 @@ use crate::protocol::transaction::{
     Decision, FENCE_LEVEL, Prepare, ShardReply, Step, TransactionId, Vote,
 };
 use crate::turn::{Context, Turn};
-use flotilla_types::{GroupId, Instant, Outcome, PlantedFault, TransactionResult};
+use flotilla_types::{GroupId, Instant, Outcome, TransactionResult, planted_bug};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,9 +82,8 @@ impl Attempt {
         now: Instant,
     ) -> Attempt {
         let (client, place) = client.unzip();
-        let (contact, deadline) = client
-            .as_ref()
-            .map_or((Contact::Idle, now), |client| (Contact::Unsent, client.waiter.expires));
+        let contact = if client.is_some() { Contact::Unsent } else { Contact::Idle };
+        let deadline = client.as_ref().map_or(now, |client| client.waiter.expires);
         let participant = |group| Participant {
             group,
             contact,
@@ -110,8 +110,8 @@ impl Attempt {
             client.note_size(at, &reply);
         }
         let participant = &mut self.participants[at];
-        let was_preparing =
-            std::mem::replace(&mut participant.contact, Contact::Idle) == Contact::Preparing;
+        let was_preparing = participant.contact == Contact::Preparing;
+        participant.contact = Contact::Idle;
         let is_silence = matches!(reply, Reply::Failed(Failure { outcome: Outcome::Unknown, .. }));
         match reply {
             Reply::Shard(ShardReply::Prepared(vote)) => {
@@ -127,25 +127,19 @@ impl Attempt {
                 self.is_fenced = true;
             }
             Reply::Transaction(recorded) => {
-                (participant.answer, participant.recorded) = (Answer::Absent, Some(recorded))
+                participant.answer = Answer::Absent;
+                participant.recorded = Some(recorded);
             }
             // A shard stays until it has forgotten all transactions.
             _ if !was_preparing && cx.control.is_dropped(participant.group) => {
                 participant.answer = Answer::Absent
             }
-            _ if is_silence
-                && was_preparing
-                && cx.config.has_fault(PlantedFault::AbortOnSilence) =>
-            {
-                participant.answer = Answer::Absent
+            _ if !was_preparing => participant.contact = Contact::Paused,
+            _ if is_silence => {
+                participant.contact = Contact::Paused;
+                planted_bug!(cx, AbortOnSilence, participant.mark_absent());
+                planted_bug!(cx, ResendPrepare, participant.contact = Contact::Unsent);
             }
-            _ if is_silence
-                && was_preparing
-                && cx.config.has_fault(PlantedFault::ResendPrepare) =>
-            {
-                participant.contact = Contact::Unsent
-            }
-            _ if is_silence || !was_preparing => participant.contact = Contact::Paused,
             refusal => {
                 participant.answer = Answer::Absent;
                 self.refusal.get_or_insert(refusal);
@@ -156,10 +150,11 @@ impl Attempt {
 
     /// Answers the client if its time has run out, and lets failed requests be repeated.
     pub(super) fn tick(&mut self, cx: &Context, turn: &mut Turn) {
-        self.participants
-            .iter_mut()
-            .filter(|one| one.contact == Contact::Paused)
-            .for_each(|one| one.contact = Contact::Idle);
+        for participant in &mut self.participants {
+            if participant.contact == Contact::Paused {
+                participant.contact = Contact::Idle;
+            }
+        }
         if let Some(client) = self.client.take_if(|client| client.waiter.expires <= cx.now.instant)
         {
             let silent = self
@@ -173,64 +168,59 @@ impl Attempt {
         }
     }
 
-    /// Does all that the answers so far allow.
+    /// Decides, answers the client and sends the next requests, as far as the answers allow.
     pub(super) fn advance(&mut self, task: u64, cx: &Context, turn: &mut Turn) -> Option<Aborted> {
         self.decide();
         let aborted = self.answer_client(cx, turn);
         if self.client.is_none() {
-            for unsent in self.participants.iter_mut().filter(|one| one.contact == Contact::Unsent)
-            {
-                (unsent.contact, unsent.answer) = (Contact::Idle, Answer::Absent);
+            for participant in &mut self.participants {
+                if participant.contact == Contact::Unsent {
+                    participant.mark_absent();
+                }
             }
             self.decide();
         }
+        self.send_requests(task, cx, turn);
+        aborted
+    }
 
+    fn send_requests(&mut self, task: u64, cx: &Context, turn: &mut Turn) {
+        let now = cx.now.instant;
         // A transaction that waits has locks only in lower shards, so there is no deadlock.
         let mut may_prepare = true;
         for (at, participant) in self.participants.iter_mut().enumerate() {
             let needs_resolve = !participant.has_ended()
                 && (participant.answer == Answer::Silent || self.decision.is_some());
-            let (group, now) = (participant.group, cx.now.instant);
+            let group = participant.group;
             match (participant.contact, &self.client) {
                 (Contact::Unsent, Some(client)) if may_prepare || !client.is_contended => {
                     participant.contact = Contact::Preparing;
-                    let (participants, part) = (client.groups.clone(), client.parts[at].clone());
                     let step = Step::Prepare(Prepare {
                         id: self.id,
-                        participants,
-                        part,
+                        participants: client.groups.clone(),
+                        part: client.parts[at].clone(),
                         may_wait: client.is_contended,
                     });
                     // The rest of the time is for a query.
-                    send(
-                        task,
-                        at,
-                        Request::Step(group, Arc::new(step)),
-                        now + (client.waiter.expires - now) * 9 / 10,
-                        turn,
-                    );
+                    let expires = now + (client.waiter.expires - now) * 9 / 10;
+                    send(task, at, Request::Step(group, Arc::new(step)), expires, turn);
                 }
                 (Contact::Idle, _) if needs_resolve => {
                     participant.contact = Contact::Resolving;
-                    send(
-                        task,
-                        at,
-                        Request::Step(group, Arc::new(Step::Resolve(self.id, self.decision))),
-                        now + RESOLVE_TIMEOUT,
-                        turn,
-                    );
+                    let step = Arc::new(Step::Resolve(self.id, self.decision));
+                    send(task, at, Request::Step(group, step), now + RESOLVE_TIMEOUT, turn);
                 }
                 _ => {}
             }
-            may_prepare &= participant.answer != Answer::Silent
-                || cx.config.has_fault(PlantedFault::UnorderedWaits);
+            may_prepare &= participant.answer != Answer::Silent;
+            planted_bug!(cx, UnorderedWaits, may_prepare = true);
         }
-        aborted
     }
 
     fn decide(&mut self) {
-        self.decision =
-            self.decision.or_else(|| decide(self.participants.iter().map(|one| one.answer)));
+        if self.decision.is_none() {
+            self.decision = decide(self.participants.iter().map(|one| one.answer));
+        }
     }
 
     /// Whether each participant may have prepared.
@@ -289,11 +279,9 @@ impl Attempt {
         let participants = self.participants.iter_mut();
         match (self.decision?, recorded) {
             (Decision::Commit { succeeded }, _) => {
-                self.client.take()?.succeed(
-                    succeeded,
-                    participants.map(|one| std::mem::take(&mut one.vote).into_branch(succeeded)),
-                    turn,
-                );
+                let results =
+                    participants.map(|one| std::mem::take(&mut one.vote).into_branch(succeeded));
+                self.client.take()?.succeed(succeeded, results, turn);
             }
             (Decision::Abort, Some(_)) if has_lost_record => {
                 let detail = "an earlier request had this Idempotency-Key, but only some shards \
@@ -302,11 +290,8 @@ impl Attempt {
             }
             (Decision::Abort, Some(_)) if !has_refusal && has_silent => {}
             (Decision::Abort, Some(succeeded)) if !has_refusal => {
-                self.client.take()?.succeed(
-                    succeeded,
-                    participants.filter_map(|one| Some(one.recorded.take()?.results)),
-                    turn,
-                );
+                let results = participants.filter_map(|one| Some(one.recorded.take()?.results));
+                self.client.take()?.succeed(succeeded, results, turn);
             }
             // The next attempt needs the sizes of all parts.
             (Decision::Abort, None) if awaits_sizes => {}
@@ -325,7 +310,14 @@ impl Attempt {
         self.client.is_none() && self.participants.iter().all(Participant::has_ended)
     }
 
-    pub(super) fn committed(&self) -> impl Iterator<Item = GroupId> {
+    /// Adds the id to the list of each participant that has committed.
+    pub(super) fn list_committed(&self, lists: &mut BTreeMap<GroupId, Vec<TransactionId>>) {
+        for group in self.committed() {
+            lists.entry(group).or_default().push(self.id);
+        }
+    }
+
+    fn committed(&self) -> impl Iterator<Item = GroupId> {
         self.participants
             .iter()
             .filter(|one| matches!(one.answer, Answer::Committed { .. }))
@@ -334,6 +326,12 @@ impl Attempt {
 }
 
 impl Participant {
+    /// For a participant that never got a prepare.
+    fn mark_absent(&mut self) {
+        self.contact = Contact::Idle;
+        self.answer = Answer::Absent;
+    }
+
     fn has_ended(&self) -> bool {
         matches!(self.answer, Answer::Committed { .. } | Answer::Absent)
     }

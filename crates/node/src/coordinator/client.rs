@@ -82,12 +82,15 @@ impl Client {
         let order = [&otherwise, &then].map(|branch| {
             branch.iter().map(|operation| place(operation.key())).collect::<Vec<_>>()
         });
-        checks.into_iter().for_each(|check| parts[place(&check.key)].checks.push(check));
-        otherwise
-            .into_iter()
-            .zip(&order[0])
-            .for_each(|(operation, at)| parts[*at].otherwise.push(operation));
-        then.into_iter().zip(&order[1]).for_each(|(operation, at)| parts[*at].then.push(operation));
+        for check in checks {
+            parts[place(&check.key)].checks.push(check);
+        }
+        for (operation, at) in otherwise.into_iter().zip(&order[0]) {
+            parts[*at].otherwise.push(operation);
+        }
+        for (operation, at) in then.into_iter().zip(&order[1]) {
+            parts[*at].then.push(operation);
+        }
 
         let part = |transaction: Transaction| {
             let gets = transaction.operations().filter(|operation| operation.is_get()).count();
@@ -98,61 +101,56 @@ impl Client {
             }
         };
         let parts: Vec<Part> = parts.into_iter().map(part).collect();
-        let (space, start_by) =
-            (space_of(&parts), cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4);
-        let (is_contended, may_be_repeated, pauses, has_grown, reservation) = Default::default();
         Client {
             needs: vec![None; parts.len()],
+            space: space_of(&parts),
             waiter,
             groups,
             parts,
             order,
             is_read_only,
-            is_contended,
-            may_be_repeated,
-            pauses,
-            space,
-            has_grown,
-            reservation,
-            start_by,
+            is_contended: false,
+            may_be_repeated: false,
+            pauses: 0,
+            has_grown: false,
+            reservation: None,
+            start_by: cx.now.instant + (waiter.expires - cx.now.instant) * 3 / 4,
         }
+    }
+
+    fn has_moved_keys(&self, cx: &Context) -> bool {
+        let mut parts = self.groups.iter().zip(&self.parts);
+        parts.any(|(group, part)| part.transaction.keys().any(|key| cx.group_of(key) != *group))
+    }
+
+    /// The operations of one branch in all parts, in the client's order.
+    fn merged_branch(&self, succeeded: bool) -> Vec<Operation> {
+        let mut branches: Vec<_> =
+            self.parts.iter().map(|part| part.transaction.branch(succeeded).iter()).collect();
+        let order = &self.order[usize::from(succeeded)];
+        order.iter().filter_map(|at| branches[*at].next().cloned()).collect()
     }
 
     /// Divides the transaction again if keys have moved to other shards.
     pub(super) fn regroup(mut self, cx: &Context) -> Client {
-        if self
-            .groups
-            .iter()
-            .zip(&self.parts)
-            .all(|(group, part)| part.transaction.keys().all(|key| cx.group_of(key) == *group))
-        {
+        if !self.has_moved_keys(cx) {
             return self;
         }
-        let [otherwise, then] = [false, true].map(|succeeded| {
-            let mut branches: Vec<_> =
-                self.parts.iter().map(|part| part.transaction.branch(succeeded).iter()).collect();
-            self.order[usize::from(succeeded)]
-                .iter()
-                .filter_map(|at| branches[*at].next().cloned())
-                .collect()
-        });
-        let checks = self
-            .parts
-            .iter_mut()
-            .flat_map(|part| std::mem::take(&mut part.transaction.checks))
-            .collect();
-        let mut client = Client::new(
-            self.waiter,
-            Transaction {
-                checks,
-                then,
-                otherwise,
-                request_id: self.parts[0].transaction.request_id,
-            },
-            cx,
-        );
-        // The order of the checks has changed.
-        client.parts.iter_mut().for_each(|part| part.fingerprint = self.parts[0].fingerprint);
+        let mut checks = Vec::new();
+        for part in &mut self.parts {
+            checks.append(&mut part.transaction.checks);
+        }
+        let transaction = Transaction {
+            checks,
+            then: self.merged_branch(true),
+            otherwise: self.merged_branch(false),
+            request_id: self.parts[0].transaction.request_id,
+        };
+        let mut client = Client::new(self.waiter, transaction, cx);
+        // The order of the checks has changed, but the fingerprint must not.
+        for part in &mut client.parts {
+            part.fingerprint = self.parts[0].fingerprint;
+        }
         Client {
             is_contended: self.is_contended,
             may_be_repeated: self.may_be_repeated,
@@ -214,23 +212,18 @@ impl Client {
         turn: &mut Turn,
     ) {
         let mut results: Vec<_> = results.map(Vec::into_iter).collect();
-        match self.order[usize::from(succeeded)].iter().map(|at| results[*at].next()).collect() {
-            Some(results) => {
-                self.answer(Reply::Transaction(TransactionResult { succeeded, results }), turn)
-            }
-            None => self.fail(
-                Failure::unknown(
-                    FailureReason::Timeout,
-                    "the transaction has ended, but its results were lost",
-                ),
-                turn,
-            ),
-        }
+        let order = &self.order[usize::from(succeeded)];
+        let Some(results) = order.iter().map(|at| results[*at].next()).collect() else {
+            let detail = "the transaction has ended, but its results were lost";
+            return self.fail(Failure::unknown(FailureReason::Timeout, detail), turn);
+        };
+        self.answer(Reply::Transaction(TransactionResult { succeeded, results }), turn);
     }
 
     pub(super) fn answer(self, mut reply: Reply, turn: &mut Turn) {
-        if let (Some(reservation), Reply::Transaction(result), true) =
-            (self.reservation, &mut reply, self.has_grown)
+        if self.has_grown
+            && let Some(reservation) = self.reservation
+            && let Reply::Transaction(result) = &mut reply
         {
             reservation.pass_to(&mut result.results);
         }

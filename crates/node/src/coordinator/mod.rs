@@ -22,7 +22,7 @@ use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
 use attempt::{Attempt, RESOLVE_TIMEOUT};
 use client::Client;
-use flotilla_types::{GroupId, Instant, PlantedFault, Transaction};
+use flotilla_types::{GroupId, Instant, Transaction, planted_bug};
 use key_queue::{KeyQueue, Place};
 use read::{Progress, Read};
 pub use space::RETURNED_BYTES_MAX;
@@ -139,13 +139,8 @@ impl Coordinator {
             && !client.is_read_only
         {
             let task = turn.next_number();
-            send(
-                task,
-                0,
-                Request::Step(group, Arc::new(Step::Run(client.parts[0].clone()))),
-                client.waiter.expires,
-                turn,
-            );
+            let request = Request::Step(group, Arc::new(Step::Run(client.parts[0].clone())));
+            send(task, 0, request, client.waiter.expires, turn);
             self.runs.insert(task, client);
         } else if client.is_read_only && !client.is_contended {
             let task = turn.next_number();
@@ -252,7 +247,9 @@ impl Coordinator {
                 return self.retry_or_fail(read.client, Some(reply), cx, turn);
             };
             match read.handle_reply(task, participant, stamp, vote, turn) {
-                Progress::Reading => _ = self.reads.insert(task, read),
+                Progress::Reading => {
+                    self.reads.insert(task, read);
+                }
                 Progress::Complete => read.answer(turn),
                 Progress::Contended => {
                     read.client.is_contended = true;
@@ -264,8 +261,16 @@ impl Coordinator {
     }
 
     fn advance(&mut self, task: u64, mut attempt: Box<Attempt>, cx: &Context, turn: &mut Turn) {
-        let (id, aborted) = (attempt.id, attempt.advance(task, cx, turn));
-        if attempt.has_ended() || cx.config.has_fault(PlantedFault::DeleteEarly) {
+        let id = attempt.id;
+        let aborted = attempt.advance(task, cx, turn);
+        planted_bug!(
+            cx,
+            DeleteEarly,
+            if !attempt.has_ended() {
+                self.forget_later(&attempt, cx)
+            }
+        );
+        if attempt.has_ended() {
             self.forget_later(&attempt, cx);
         }
         let place = attempt.take_place();
@@ -285,16 +290,11 @@ impl Coordinator {
     /// client waits for it. So its rows stay, unless that node is this one or can be fenced.
     fn forget_later(&mut self, attempt: &Attempt, cx: &Context) {
         let coordinator = attempt.id.coordinator;
-        let lists = if coordinator == cx.me || cx.config.has_fault(PlantedFault::DeleteBeforeAnswer)
-        {
-            &mut self.to_forget
+        planted_bug!(cx, DeleteBeforeAnswer, return attempt.list_committed(&mut self.to_forget));
+        if coordinator == cx.me {
+            attempt.list_committed(&mut self.to_forget);
         } else if cx.is_removed(coordinator) && cx.control.format_level >= FENCE_LEVEL {
-            &mut self.to_fence
-        } else {
-            return;
-        };
-        for group in attempt.committed() {
-            lists.entry(group).or_default().push(attempt.id);
+            attempt.list_committed(&mut self.to_fence);
         }
     }
 
@@ -389,53 +389,60 @@ impl Coordinator {
 
     pub(crate) fn tick(&mut self, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
-        for parked in std::mem::take(&mut self.parked) {
-            match parked {
-                Parked { client, failure, .. } if client.waiter.expires <= now + RETRY_PAUSE => {
-                    client.fail(failure, turn)
-                }
-                Parked { client, not_before, .. } if not_before <= now => {
-                    self.start_or_park(client.regroup(cx), has_route, cx, turn)
-                }
-                parked => self.parked.push(parked),
-            }
-        }
-        for (_, read) in self.reads.extract_if(.., |_, read| read.client.waiter.expires <= now) {
-            read.client.fail(
-                Failure::not_applied(FailureReason::Timeout, "a shard did not answer in time"),
-                turn,
-            );
-        }
+        self.retry_parked(has_route, cx, turn);
+        self.expire_reads(now, turn);
         for (task, mut attempt) in std::mem::take(&mut self.attempts) {
             attempt.tick(cx, turn);
             self.advance(task, attempt, cx, turn);
         }
-        // The router's own answer at the deadline is more exact.
-        for (_, client) in
-            self.runs.extract_if(.., |_, client| client.waiter.expires + RETRY_PAUSE <= now)
-        {
-            client.fail(
-                Failure::unknown(FailureReason::Timeout, "the shard did not answer in time"),
-                turn,
-            );
+        debug_assert_eq!(self.ids.len(), self.attempts.len(), "each attempt has its own id");
+        self.expire_runs(now, turn);
+        self.expire_waiting(now, turn);
+        self.start_waiting(cx, turn);
+        if now >= self.next_forget {
+            self.next_forget = now + FORGET_INTERVAL;
+            self.forget(now, turn);
         }
+    }
+
+    fn retry_parked(&mut self, has_route: HasRoute, cx: &Context, turn: &mut Turn) {
+        let now = cx.now.instant;
+        for parked in std::mem::take(&mut self.parked) {
+            if parked.client.waiter.expires <= now + RETRY_PAUSE {
+                parked.client.fail(parked.failure, turn);
+            } else if parked.not_before <= now {
+                self.start_or_park(parked.client.regroup(cx), has_route, cx, turn);
+            } else {
+                self.parked.push(parked);
+            }
+        }
+    }
+
+    fn expire_reads(&mut self, now: Instant, turn: &mut Turn) {
+        for (_, read) in self.reads.extract_if(.., |_, read| read.client.waiter.expires <= now) {
+            let detail = "a shard did not answer in time";
+            read.client.fail(Failure::not_applied(FailureReason::Timeout, detail), turn);
+        }
+    }
+
+    fn expire_runs(&mut self, now: Instant, turn: &mut Turn) {
+        // The router's own answer at the deadline is more exact.
+        let is_overdue = |client: &Client| client.waiter.expires + RETRY_PAUSE <= now;
+        for (_, client) in self.runs.extract_if(.., |_, client| is_overdue(client)) {
+            let detail = "the shard did not answer in time";
+            client.fail(Failure::unknown(FailureReason::Timeout, detail), turn);
+        }
+    }
+
+    /// Refuses the clients that have waited too long for their keys, or for space.
+    fn expire_waiting(&mut self, now: Instant, turn: &mut Turn) {
         for Queued { client, .. } in self.key_queue.take_if(|queued| queued.until <= now) {
             let detail = "too many transactions wait for the same keys: try again";
             client.fail(Failure::not_applied(FailureReason::Locked, detail), turn);
         }
         for client in self.space.take_late(now) {
-            client.fail(
-                Failure::not_applied(
-                    FailureReason::Overloaded,
-                    "too many transactions read large values: try again shortly",
-                ),
-                turn,
-            );
-        }
-        self.start_waiting(cx, turn);
-        if now >= self.next_forget {
-            self.next_forget = now + FORGET_INTERVAL;
-            self.forget(now, turn);
+            let detail = "too many transactions read large values: try again shortly";
+            client.fail(Failure::not_applied(FailureReason::Overloaded, detail), turn);
         }
     }
 }

@@ -44,16 +44,13 @@ impl Read {
     }
 
     fn begin_round(&mut self, task: u64, turn: &mut Turn) {
-        (self.rounds, self.missing, self.has_changed) = (self.rounds + 1, self.seen.len(), false);
+        self.rounds += 1;
+        self.missing = self.seen.len();
+        self.has_changed = false;
         for (at, part) in self.client.parts.iter().enumerate() {
             let read = ShardRead::Part { part: part.clone(), known: self.seen[at].0 };
-            send(
-                task,
-                at,
-                Request::ReadShard(self.client.groups[at], Arc::new(read)),
-                self.client.waiter.expires,
-                turn,
-            );
+            let request = Request::ReadShard(self.client.groups[at], Arc::new(read));
+            send(task, at, request, self.client.waiter.expires, turn);
         }
     }
 
@@ -97,10 +94,7 @@ impl Read {
 
     pub(super) fn answer(self, turn: &mut Turn) {
         let succeeded = self.seen.iter().all(|(_, vote)| vote.holds);
-        self.client.succeed(
-            succeeded,
-            self.seen.into_iter().map(|(_, vote)| vote.into_branch(succeeded)),
-            turn,
-        );
+        let results = self.seen.into_iter().map(|(_, vote)| vote.into_branch(succeeded));
+        self.client.succeed(succeeded, results, turn);
     }
 }

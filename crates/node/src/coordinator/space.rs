@@ -50,12 +50,18 @@ struct Counts {
     returned: AtomicUsize,
 }
 
-/// Counts until it is dropped.
+/// Space for a running transaction. Dropping it frees the space.
 #[derive(Debug)]
-pub(super) struct Reservation(Arc<Counts>, usize);
+pub(super) struct Reservation {
+    counts: Arc<Counts>,
+    bytes: usize,
+}
 
-/// A value that counts until it is dropped.
-struct Returned(Arc<Counts>, Bytes);
+/// A value that occupies space until it is dropped.
+struct Returned {
+    counts: Arc<Counts>,
+    value: Bytes,
+}
 
 impl Space {
     pub(super) fn push(&mut self, client: Client) {
@@ -99,7 +105,8 @@ impl Pool {
             can_run && can_return
         })?;
         self.counts.reserved.fetch_add(client.space, Relaxed);
-        client.reservation = Some(Reservation(Arc::clone(&self.counts), client.space));
+        let counts = Arc::clone(&self.counts);
+        client.reservation = Some(Reservation { counts, bytes: client.space });
         Some(client)
     }
 }
@@ -108,8 +115,9 @@ impl Reservation {
     pub(super) fn pass_to(self, results: &mut [OperationResult]) {
         for result in results {
             if let OperationResult::Value { value, .. } = result {
-                self.0.returned.fetch_add(value.len(), Relaxed);
-                *value = Bytes::from_owner(Returned(Arc::clone(&self.0), std::mem::take(value)));
+                self.counts.returned.fetch_add(value.len(), Relaxed);
+                let counts = Arc::clone(&self.counts);
+                *value = Bytes::from_owner(Returned { counts, value: std::mem::take(value) });
             }
         }
     }
@@ -117,19 +125,19 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.0.reserved.fetch_sub(self.1, Relaxed);
+        self.counts.reserved.fetch_sub(self.bytes, Relaxed);
     }
 }
 
 impl AsRef<[u8]> for Returned {
     fn as_ref(&self) -> &[u8] {
-        &self.1
+        &self.value
     }
 }
 
 impl Drop for Returned {
     fn drop(&mut self) {
-        self.0.returned.fetch_sub(self.1.len(), Relaxed);
+        self.counts.returned.fetch_sub(self.value.len(), Relaxed);
     }
 }
 
