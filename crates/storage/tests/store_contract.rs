@@ -72,7 +72,7 @@ fn check_contract<S: StateStore>(store: &S) {
     assert_eq!(scan_back(&store.view().unwrap(), "z", "a", 9), "");
     store.persist().unwrap();
 
-    let mut twice = batch(&[
+    let twice = batch(&[
         ("e", Some("1")),
         ("f", Some("1")),
         ("e", None),
@@ -80,8 +80,6 @@ fn check_contract<S: StateStore>(store: &S) {
         ("g", None),
         ("g", Some("3")),
     ]);
-    twice.keep_last_of_each_key();
-    assert_eq!(twice.len(), 3);
     store.write(twice).unwrap();
     assert_eq!(scan(&store.view().unwrap(), "e", "z", 9), "f=2 g=3 ");
 }

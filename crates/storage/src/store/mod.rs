@@ -65,8 +65,7 @@ pub struct RowWrite {
     pub value: Option<Bytes>,
 }
 
-/// Row writes with an atomic effect. Each key must occur at most once when the batch is written,
-/// because the engine gives all writes of a batch the same sequence number.
+/// Row writes with an atomic effect. If a key occurs more than once, the later write wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     writes: Vec<RowWrite>,
@@ -87,6 +86,12 @@ pub trait StateStore: Clone + Send + Sync + 'static {
 
     /// The newest value of a row. Views may not contain it yet.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
+
+    /// Like [`StateStore::get`], but never reads a table or waits for the disk. The outer `None`
+    /// means that only a table has the answer.
+    fn get_cached(&self, _key: &[u8]) -> Option<Option<Bytes>> {
+        None
+    }
 
     /// Writes a batch, which is durable after [`StateStore::persist`]. Blocks while the engine has
     /// too much unmerged data. After an error, no further write is accepted. When the store is

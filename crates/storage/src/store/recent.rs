@@ -81,6 +81,13 @@ impl<S: StateStore> RecentStore<S> {
         self.layers.write().expect("no thread panics with this lock")
     }
 
+    /// The outer `None` means that neither layer has the row.
+    fn get_recent(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        let layers = self.read();
+        let row = layers.recent.get(key).or_else(|| layers.written.get(key))?;
+        Some(row.shared_value())
+    }
+
     /// Waits until no checkpoint is running.
     fn wait_for_checkpoint(&self) -> Result<MutexGuard<'_, Checkpoints>, StoreError> {
         let (state, ended) = &*self.checkpoints;
@@ -150,12 +157,14 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     type View = RecentView<S::View>;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let layers = self.read();
-        if let Some(row) = layers.recent.get(key).or_else(|| layers.written.get(key)) {
-            return Ok(row.shared_value());
+        match self.get_recent(key) {
+            Some(value) => Ok(value),
+            None => self.engine.get(key),
         }
-        drop(layers);
-        self.engine.get(key)
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.get_recent(key).or_else(|| self.engine.get_cached(key))
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
@@ -433,7 +442,6 @@ mod tests {
                                 batch.put(key.into(), value.into());
                             }
                         }
-                        batch.keep_last_of_each_key();
                         store.write(batch).expect("no faults");
                     }
                 }

@@ -28,6 +28,11 @@ impl RowCache {
         RowCache(Cache::with_weighter((bytes >> 9) as usize, bytes, RowBytes))
     }
 
+    pub(super) fn find(&self, key: &[u8], tables: u64) -> Option<Bytes> {
+        let (read_from, value) = self.0.get(key)?;
+        (read_from == tables).then_some(value)
+    }
+
     /// `tables` is a number that changes whenever a row does.
     pub(super) fn get<E>(
         &self,
@@ -35,7 +40,7 @@ impl RowCache {
         tables: u64,
         read: impl FnOnce() -> Result<Option<Bytes>, E>,
     ) -> Result<Option<Bytes>, E> {
-        if let Some((_, value)) = self.0.get(key).filter(|(read_from, _)| *read_from == tables) {
+        if let Some(value) = self.find(key, tables) {
             return Ok(Some(value));
         }
         let found = read()?;

@@ -8,7 +8,7 @@ use super::layout::TABLE_STATE;
 use super::{RowVisitor, RowWrite, StateStore, StoreError, StoreView, WriteBatch};
 use bytes::Bytes;
 use flotilla_types::Rng;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -187,8 +187,6 @@ impl StateStore for SimulatedStore {
         if batch.is_empty() {
             return Ok(());
         }
-        let keys: BTreeSet<&Bytes> = batch.writes().iter().map(|write| &write.key).collect();
-        assert!(keys.len() == batch.len(), "a batch has the same key twice");
         if let Some(fault) = inner.write_fault {
             inner.failed = Some("a write failed");
             // The batch may still have reached the disk.

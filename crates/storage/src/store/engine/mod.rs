@@ -306,7 +306,12 @@ impl StateStore for EngineStore {
         self.0.rows.get(key, tables.number, || tables.get(key))
     }
 
+    fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.0.rows.find(key, self.0.tables().number).map(Some)
+    }
+
     fn write(&self, mut batch: WriteBatch) -> Result<(), StoreError> {
+        // The engine gives all rows of a write the same sequence number.
         batch.keep_last_of_each_key();
         self.write_sorted(&mut batch.into_writes().into_iter())
     }
