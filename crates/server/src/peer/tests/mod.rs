@@ -4,12 +4,15 @@ mod addresses;
 
 use super::handshake::{self, Answer, Hello, LINK_FORMATS};
 use super::*;
+use crate::tls::NodeKey;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_node::protocol::message::Forward;
 use flotilla_node::protocol::request::{LinkSecurity, Request};
+use flotilla_node::turn::effect::PeerAddress;
 use flotilla_types::wire::{Reader, Write};
 use flotilla_types::{
-    EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId, TransactionResult, Version,
+    ByteSize, ClusterId, EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId,
+    TransactionResult, Version,
 };
 use std::collections::VecDeque;
 use std::future::Future;
