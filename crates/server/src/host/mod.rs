@@ -7,6 +7,7 @@ pub(crate) mod disk_space;
 pub(crate) mod file_limit;
 pub(crate) mod memory;
 pub mod output;
+pub(crate) mod priority;
 pub mod process;
 pub(crate) mod random;
 pub(crate) mod route;

@@ -2,6 +2,7 @@
 
 pub(crate) mod backend;
 pub(crate) mod boot;
+mod certificates;
 pub(crate) mod early_probes;
 pub mod first_access;
 pub(crate) mod https_ready;
@@ -32,7 +33,7 @@ use crate::runtime::handle::{DriverStats, NodeHandle, Shared};
 use crate::runtime::mailbox::{Inbox, Mailbox};
 use crate::runtime::threads::{LogThread, Readers, StoreThread};
 use crate::runtime::unread_replies::UnreadReplies;
-use crate::tls::{self, Certificate, TlsError};
+use crate::tls::{Certificate, TlsError};
 use backend::NodeBackend;
 use boot::{OpenedNode, start_up};
 use first_access::FirstAccess;
@@ -331,7 +332,7 @@ pub async fn run(
     tasks.spawn_local(profile::report(handle.clone(), profile, config.clone(), key, data_dir));
     let has_authorities = local_access.as_ref().map(LocalAccess::has_authorities);
     let https_works = https_ready::wait(&handle, certificate.clone(), has_authorities);
-    tasks.spawn_local(tls::maintain(
+    tasks.spawn_local(certificates::maintain(
         handle.clone(),
         certificate,
         (certificate_names(&config, http_address), config.certificate_lifetime),

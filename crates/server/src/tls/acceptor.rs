@@ -2,7 +2,7 @@
 //! thousands of clients that reconnect would delay heartbeats until leaders change.
 
 use super::TlsError;
-use crate::runtime::threads::lower_priority;
+use crate::host::priority::lower_priority;
 use rustls::ServerConfig;
 use std::io;
 use std::sync::Arc;

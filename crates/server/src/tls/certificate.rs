@@ -4,17 +4,13 @@
 use super::client_key::AnyClient;
 use super::{TlsError, provider};
 use crate::config::CertificateFiles;
-use crate::runtime::handle::NodeHandle;
-use crate::startup::local_access::LocalAccess;
 use crate::tls::Acceptor;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use flotilla_client::CLUSTER_NAME;
 use flotilla_node::protocol::access::Authority;
-use flotilla_node::protocol::admin::{AdminAction, AdminRequest};
-use flotilla_node::protocol::request::Request;
-use flotilla_types::{ClusterId, Timestamp};
+use flotilla_types::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -33,13 +29,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// How often a node checks whether its certificate is valid or has changed, and whether clients
-/// have certificates.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Until then, a starting node closes TLS connections: clients retry that, but not an unknown
 /// certificate.
 const SLOW_START: Duration = Duration::from_secs(10);
-const AUTHORITY_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The node's certificates. Clones share them.
 #[derive(Clone, Debug)]
@@ -124,7 +116,7 @@ impl Certificate {
 
     /// Issues a certificate for `names`, which may be IP addresses. It is valid by both `clocks`.
     /// Returns when to use it.
-    fn issue(
+    pub(crate) fn issue(
         &self,
         authority: &Authority,
         cluster: ClusterId,
@@ -152,6 +144,11 @@ impl Certificate {
             vec![certificate.der().clone(), CertificateDer::from(authority.certificate.to_vec())];
         self.set(&self.0.own, chain, own)?;
         Ok(earlier - DAY..later + lifetime * 2 / 3)
+    }
+
+    /// Sets whether handshakes ask clients for a certificate.
+    pub(crate) fn set_asks_clients(&self, asks: bool) {
+        self.0.asks_clients.store(asks, Ordering::Relaxed);
     }
 
     /// Uses the user's certificate. The previous one stays if the files do not belong together.
@@ -197,71 +194,6 @@ impl Certificate {
         let key = CertifiedKey::from_der(chain, key, &self.0.provider)?;
         *place.write().expect("no thread panics with this lock") = Some(Arc::new(key));
         Ok(())
-    }
-}
-
-/// Keeps the node's certificates valid. Creates the cluster's authority if there is none.
-pub(crate) async fn maintain(
-    handle: NodeHandle,
-    certificate: Certificate,
-    (names, lifetime): (Vec<String>, Duration),
-    files: Option<CertificateFiles>,
-    mut local_access: Option<LocalAccess>,
-) {
-    let (mut issued, mut last_error) = (None, String::new());
-    loop {
-        let (authorities, cluster, has_clients, time) = handle.with_node(|node| {
-            let control = node.control();
-            (
-                control.authorities.clone(),
-                control.cluster,
-                control.users.values().any(|user| user.has_certificate),
-                node.view().time(),
-            )
-        });
-        // Either clock may be wrong: this machine's, or the cluster's.
-        let here = SystemTime::now();
-        let clocks = [
-            here,
-            if time == Timestamp(0) { here } else { UNIX_EPOCH + Duration::from_millis(time.0) },
-        ];
-        certificate.0.asks_clients.store(has_clients, Ordering::Relaxed);
-        if authorities.is_empty()
-            && let Ok(authority) = new_authority(cluster)
-        {
-            let request = AdminRequest {
-                action: AdminAction::AddAuthority { authority, is_successor: false },
-                dry_run: false,
-                token: None,
-            };
-            handle.request(Request::Admin(request), None, AUTHORITY_TIME_MAX).await;
-        }
-        let own = match (authorities.first(), &issued) {
-            (Some(authority), Some((of, valid)))
-                if of == authority && clocks.iter().all(|now| Range::contains(valid, now)) =>
-            {
-                Ok(())
-            }
-            (Some(authority), _) => certificate
-                .issue(authority, cluster, &names, clocks, lifetime)
-                .map(|valid| issued = Some((authority.clone(), valid))),
-            (None, _) => Ok(()),
-        };
-        if let (Some(access), Some(_)) = (&mut local_access, &issued) {
-            access.set_authorities(&to_pem(&authorities));
-        }
-        let users = files.as_ref().map_or(Ok(()), |files| certificate.load(files));
-        let error = own.and(users).err().map(|error| error.to_string()).unwrap_or_default();
-        if error != last_error && !error.is_empty() {
-            tracing::error!("{error}: HTTPS continues with the last certificate, if there is one");
-        }
-        last_error = error;
-        tokio::time::sleep(if issued.is_some() {
-            CHECK_INTERVAL
-        } else {
-            Duration::from_millis(200)
-        })
-        .await;
     }
 }
 

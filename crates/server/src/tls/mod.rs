@@ -9,7 +9,7 @@ mod node_key;
 mod socket;
 
 pub(crate) use acceptor::Acceptor;
-pub(crate) use certificate::{Certificate, maintain, new_authority, to_pem};
+pub(crate) use certificate::{Certificate, new_authority, to_pem};
 pub(crate) use client_key::{client_key, hash_of_node_key};
 pub(crate) use node_key::NodeKey;
 pub(crate) use socket::Socket;

@@ -24,9 +24,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// On a busy core, a background thread gets a third as much time as the others.
-const NICENESS: libc::c_int = 5;
-
 /// The start of a thread's current job.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Watch(Arc<AtomicU64>);
@@ -105,13 +102,6 @@ impl<J, N> Drop for Worker<J, N> {
     fn drop(&mut self) {
         self.jobs.close();
     }
-}
-
-/// Lowers the priority of the calling thread.
-#[expect(unsafe_code, reason = "std cannot set the priority of a thread")]
-pub(crate) fn lower_priority() {
-    // SAFETY: the call uses no memory. On Linux, it affects only this thread.
-    unsafe { libc::nice(NICENESS) };
 }
 
 /// Starts a thread. If it panics, the node stops, because the thread's state is unknown.

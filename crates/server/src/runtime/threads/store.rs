@@ -1,9 +1,10 @@
 //! The apply thread runs the jobs of the store in order. It merges consecutive apply jobs, so that
 //! they share one batch. Checkpoints and merges of tables have a thread each.
 
-use super::{Watch, Worker, lower_priority, spawn};
+use super::{Watch, Worker, spawn};
 use crate::host::clock::Clock;
 use crate::host::data_dir::StoreFailure;
+use crate::host::priority::lower_priority;
 use crate::metrics::{Counter, Histogram};
 use crate::runtime::job_queue::{JobQueue, Waited};
 use crate::runtime::mailbox::{Mailbox, Report};
