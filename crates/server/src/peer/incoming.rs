@@ -138,7 +138,7 @@ async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
         if matches!(answer, Answer::Accepted { .. }) {
             answer = match links.find_duplicate(&hello).await {
                 Some(reason) => {
-                    links.0.inbox.push(Event::Duplicate { peer: hello.node });
+                    links.report(Event::Duplicate { peer: hello.node });
                     Answer::Refused { reason }
                 }
                 // The node may have been removed meanwhile.
@@ -270,7 +270,7 @@ async fn receive(
             stats.messages_received += message_count as u64;
         });
         if !messages.is_empty() {
-            links.0.inbox.push(Event::Messages { from, messages });
+            links.report(Event::Messages { from, messages });
         }
         if outcome.is_some() {
             return outcome;

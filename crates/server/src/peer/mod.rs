@@ -34,8 +34,6 @@ pub use options::LinkOptions;
 pub use reach::{answer_while_joining, runs_at};
 pub use socket::bind;
 
-use crate::runtime::mailbox::Inbox;
-use crate::runtime::unread_replies::too_many_unread;
 use crate::tls::{Acceptor, TlsError};
 use flotilla_node::protocol::message::{Channel, PeerMessage};
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
@@ -47,6 +45,7 @@ use outgoing::{Outgoing, QueueLimits};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::SetOnce;
 
@@ -87,6 +86,9 @@ fn count(stats: &Cell<LinkStats>, change: impl FnOnce(&mut LinkStats)) {
     stats.set(now);
 }
 
+/// Passes events to the node in the order of the calls, from any thread.
+pub(crate) type EventSink = Arc<dyn Fn(Event) + Send + Sync>;
+
 /// All links of a node. Clones share them.
 #[derive(Clone)]
 pub struct Links(Rc<Shared>);
@@ -94,7 +96,7 @@ pub struct Links(Rc<Shared>);
 struct Shared {
     options: LinkOptions,
     acceptor: Acceptor,
-    inbox: Rc<Inbox>,
+    events: EventSink,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
     incoming: RefCell<BTreeMap<(NodeId, u8), incoming::Current>>,
     /// Nodes that were removed from the cluster. They learn it from the handshake.
@@ -137,20 +139,20 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 const WARNINGS_MAX: usize = 256;
 
 impl Links {
-    /// Received messages go to `inbox`.
+    /// Received messages go to `events`.
     ///
     /// # Errors
     /// If the node's key cannot be used.
     pub(crate) fn new(
         options: LinkOptions,
-        inbox: Rc<Inbox>,
+        events: EventSink,
         mut rng: Rng,
     ) -> Result<Links, TlsError> {
         let incarnation = rng.next_u64();
         Ok(Links(Rc::new(Shared {
             acceptor: options.key.acceptor()?,
             options,
-            inbox,
+            events,
             peers: RefCell::default(),
             incoming: RefCell::default(),
             removed: RefCell::default(),
@@ -168,7 +170,8 @@ impl Links {
 
     /// Queues a message. If this fails, the node learns it for requests, snapshot chunks and
     /// appends. Other messages are dropped, which Raft tolerates.
-    pub fn send(&self, to: NodeId, message: &PeerMessage) {
+    pub fn send(&self, to: NodeId, message: PeerMessage) {
+        let message = &message;
         let limit = self.0.options.buffer_bytes_max.0;
         let peers = self.0.peers.borrow();
         let Some(peer) = peers.get(&to) else {
@@ -289,11 +292,15 @@ impl Links {
                 }
             }
             PeerMessage::Raft { group, message } if message.entry_count() > 0 => {
-                return self.0.inbox.push(Event::AppendUnsent { group: *group, to: message.to() });
+                return self.report(Event::AppendUnsent { group: *group, to: message.to() });
             }
             _ => return,
         };
-        self.0.inbox.push(Event::Messages { from: to, messages: vec![answer] });
+        self.report(Event::Messages { from: to, messages: vec![answer] });
+    }
+
+    fn report(&self, event: Event) {
+        (self.0.events)(event);
     }
 
     fn next_number(&self) -> u64 {
@@ -368,7 +375,7 @@ fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
                 | Reply::Stale { .. }
                 | Reply::Shard(
                     ShardReply::Read { .. } | ShardReply::Listed(_) | ShardReply::Watched(_),
-                ) => Reply::Failed(too_many_unread()),
+                ) => Reply::Failed(link_is_full()),
                 _ => Reply::Failed(Failure::unknown(
                     FailureReason::Timeout,
                     "a link between two nodes had no space for the results",
@@ -377,8 +384,13 @@ fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
             Some(PeerMessage::Reply { id: *id, reply, leader: *leader })
         }
         PeerMessage::ScanPart { number, answer: Ok(_) } => {
-            Some(PeerMessage::ScanPart { number: *number, answer: Err(too_many_unread()) })
+            Some(PeerMessage::ScanPart { number: *number, answer: Err(link_is_full()) })
         }
         _ => None,
     }
+}
+
+fn link_is_full() -> Failure {
+    let detail = "a link between two nodes has too many unread bytes of replies: try again shortly";
+    Failure::not_applied(FailureReason::Overloaded, detail)
 }

@@ -1,5 +1,6 @@
 //! The settings of a node's links.
 
+use crate::host::async_thread::Spawner;
 use crate::tls::NodeKey;
 use flotilla_client::Resolver;
 use flotilla_types::{ByteSize, ClusterId, NodeId};
@@ -24,6 +25,8 @@ pub struct LinkOptions {
     /// For each address of a peer. The lookup of its name has no limit.
     pub connect_time_max: Duration,
     pub resolver: Resolver,
+    /// The threads for open connections. Without any, the calling thread serves them.
+    pub threads: Vec<Spawner>,
 }
 
 impl LinkOptions {
@@ -39,6 +42,7 @@ impl LinkOptions {
             handshake_time_max: Duration::from_secs(5),
             connect_time_max: Duration::from_secs(2),
             resolver: Resolver::default(),
+            threads: Vec::new(),
         }
     }
 }

@@ -307,7 +307,7 @@ async fn run(links: Links, shared: Rc<Shared>) {
                 false
             }
             Err(NotConnected::Removed) => {
-                links.0.inbox.push(flotilla_node::turn::event::Event::Removed { by: peer });
+                links.report(flotilla_node::turn::event::Event::Removed { by: peer });
                 backoff = BACKOFF_MAX;
                 false
             }
@@ -487,6 +487,6 @@ impl Links {
     fn abort_transfer(&self, peer: NodeId, group: GroupId, transfer: u64, number: u32) {
         let messages =
             vec![PeerMessage::SnapshotTaken { group, transfer, number, accepted: false }];
-        self.0.inbox.push(flotilla_node::turn::event::Event::Messages { from: peer, messages });
+        self.report(flotilla_node::turn::event::Event::Messages { from: peer, messages });
     }
 }

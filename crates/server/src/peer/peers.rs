@@ -35,7 +35,7 @@ impl Links {
         {
             peer.main.move_to(&address);
             peer.bulk.move_to(&address);
-            self.0.inbox.push(Event::PeerAt { peer: node, address });
+            self.report(Event::PeerAt { peer: node, address });
         }
     }
 
@@ -122,7 +122,7 @@ impl Links {
         drop(peers);
         // The node logs this with the peer's name, at a higher level.
         tracing::debug!(peer = %node, ?reported, "link changed");
-        self.0.inbox.push(event);
+        self.report(event);
     }
 
     /// Dials a peer that has just dialed this node.

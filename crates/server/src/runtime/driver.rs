@@ -192,8 +192,8 @@ impl<S: StateStore> Driver<S> {
             self.shared.links.set_removed(peers.removed);
             self.shared.links.set_peers(peers.linked);
         }
-        for (to, message) in &messages {
-            self.shared.links.send(*to, message);
+        for (to, message) in messages {
+            self.shared.links.send(to, message);
         }
         if !replies.is_empty() {
             let mut tickets = self.shared.tickets.borrow_mut();
@@ -226,7 +226,7 @@ impl<S: StateStore> Driver<S> {
             ReplyTo::Local(ticket) => self.shared.tickets.borrow_mut().reply(ticket, reply),
             ReplyTo::Task { .. } => unreachable!("it sends no gets"),
             ReplyTo::Peer { node, id } => {
-                self.shared.links.send(node, &PeerMessage::Reply { id, reply, leader: None })
+                self.shared.links.send(node, PeerMessage::Reply { id, reply, leader: None })
             }
         }
     }

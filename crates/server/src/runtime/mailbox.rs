@@ -3,6 +3,7 @@
 //!
 //! Only the first entry wakes the loop, so a burst of results costs one system call.
 
+use crate::peer::EventSink;
 use flotilla_node::protocol::request::Reply;
 use flotilla_node::turn::effect::ReplyTo;
 use flotilla_node::turn::event::Event;
@@ -62,6 +63,11 @@ impl Wake {
 impl Mailbox {
     pub(crate) fn new(inbox: &Inbox) -> Mailbox {
         Mailbox { reports: Mutex::default(), wake: Arc::clone(&inbox.wake) }
+    }
+
+    pub(crate) fn event_sink(self: &Arc<Self>) -> EventSink {
+        let mailbox = Arc::clone(self);
+        Arc::new(move |event| mailbox.post(Report::Event(event)))
     }
 
     pub(crate) fn post(&self, report: Report) {

@@ -3,79 +3,113 @@
 use super::local_access::LocalAccess;
 use crate::config::CertificateFiles;
 use crate::runtime::handle::NodeHandle;
-use crate::tls::{Certificate, new_authority, to_pem};
+use crate::tls::{Certificate, TlsError, new_authority, to_pem};
+use flotilla_node::protocol::access::Authority;
 use flotilla_node::protocol::admin::{AdminAction, AdminRequest};
 use flotilla_node::protocol::request::Request;
-use flotilla_types::Timestamp;
+use flotilla_types::{ClusterId, Timestamp};
 use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// How often a node checks whether its certificate is valid or has changed, and whether clients
 /// have certificates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Until the node has its first certificate.
+const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const AUTHORITY_TIME_MAX: Duration = Duration::from_secs(5);
 
+/// The certificate that the node issues for itself.
+struct OwnCertificate {
+    certificate: Certificate,
+    names: Vec<String>,
+    lifetime: Duration,
+    issued: Option<Issued>,
+}
+
+struct Issued {
+    by: Authority,
+    /// It is renewed when a clock leaves this period.
+    period: Range<SystemTime>,
+}
+
 /// Keeps the node's certificates valid. Creates the cluster's authority if there is none.
-pub(crate) async fn maintain(
+pub(super) async fn maintain(
     handle: NodeHandle,
     certificate: Certificate,
-    (names, lifetime): (Vec<String>, Duration),
+    names: Vec<String>,
+    lifetime: Duration,
     files: Option<CertificateFiles>,
     mut local_access: Option<LocalAccess>,
 ) {
-    let (mut issued, mut last_error) = (None, String::new());
+    let mut own =
+        OwnCertificate { certificate: certificate.clone(), names, lifetime, issued: None };
+    let cluster = handle.read_control(|control| control.cluster);
+    let mut last_error = None;
     loop {
-        let (authorities, cluster, has_clients, time) = handle.with_node(|node| {
-            let control = node.control();
-            (
-                control.authorities.clone(),
-                control.cluster,
-                control.users.values().any(|user| user.has_certificate),
-                node.view().time(),
-            )
-        });
-        // Either clock may be wrong: this machine's, or the cluster's.
-        let here = SystemTime::now();
-        let clocks = [
-            here,
-            if time == Timestamp(0) { here } else { UNIX_EPOCH + Duration::from_millis(time.0) },
-        ];
-        certificate.set_asks_clients(has_clients);
-        if authorities.is_empty()
-            && let Ok(authority) = new_authority(cluster)
-        {
-            let request = AdminRequest {
-                action: AdminAction::AddAuthority { authority, is_successor: false },
-                dry_run: false,
-                token: None,
-            };
-            handle.request(Request::Admin(request), None, AUTHORITY_TIME_MAX).await;
-        }
-        let own = match (authorities.first(), &issued) {
-            (Some(authority), Some((of, valid)))
-                if of == authority && clocks.iter().all(|now| Range::contains(valid, now)) =>
-            {
+        certificate.set_asks_clients(has_client_certificates(&handle));
+        let authorities = handle.read_control(|control| control.authorities.clone());
+        let renewed = match authorities.first() {
+            Some(authority) => own.renew_if_due(authority, cluster, read_clocks(&handle)),
+            None => {
+                propose_authority(&handle, cluster).await;
                 Ok(())
             }
-            (Some(authority), _) => certificate
-                .issue(authority, cluster, &names, clocks, lifetime)
-                .map(|valid| issued = Some((authority.clone(), valid))),
-            (None, _) => Ok(()),
         };
-        if let (Some(access), Some(_)) = (&mut local_access, &issued) {
+        if own.issued.is_some()
+            && let Some(access) = &mut local_access
+        {
             access.set_authorities(&to_pem(&authorities));
         }
-        let users = files.as_ref().map_or(Ok(()), |files| certificate.load(files));
-        let error = own.and(users).err().map(|error| error.to_string()).unwrap_or_default();
-        if error != last_error && !error.is_empty() {
+        let loaded = files.as_ref().map_or(Ok(()), |files| certificate.load(files));
+        let error = renewed.and(loaded).err().map(|error| error.to_string());
+        if error != last_error
+            && let Some(error) = &error
+        {
             tracing::error!("{error}: HTTPS continues with the last certificate, if there is one");
         }
         last_error = error;
-        tokio::time::sleep(if issued.is_some() {
-            CHECK_INTERVAL
-        } else {
-            Duration::from_millis(200)
-        })
-        .await;
+        let interval = if own.issued.is_some() { CHECK_INTERVAL } else { FIRST_CHECK_INTERVAL };
+        tokio::time::sleep(interval).await;
     }
+}
+
+impl OwnCertificate {
+    fn renew_if_due(
+        &mut self,
+        authority: &Authority,
+        cluster: ClusterId,
+        clocks: [SystemTime; 2],
+    ) -> Result<(), TlsError> {
+        if let Some(issued) = &self.issued
+            && issued.by == *authority
+            && clocks.iter().all(|now| issued.period.contains(now))
+        {
+            return Ok(());
+        }
+        let period =
+            self.certificate.issue(authority, cluster, &self.names, clocks, self.lifetime)?;
+        self.issued = Some(Issued { by: authority.clone(), period });
+        Ok(())
+    }
+}
+
+fn has_client_certificates(handle: &NodeHandle) -> bool {
+    handle.read_control(|control| control.users.values().any(|user| user.has_certificate))
+}
+
+/// The clocks of this machine and of the cluster. Either may be wrong.
+fn read_clocks(handle: &NodeHandle) -> [SystemTime; 2] {
+    let here = SystemTime::now();
+    match handle.cluster_time() {
+        Timestamp(0) => [here, here],
+        Timestamp(ms) => [here, UNIX_EPOCH + Duration::from_millis(ms)],
+    }
+}
+
+/// After a failure, the next check tries again.
+async fn propose_authority(handle: &NodeHandle, cluster: ClusterId) {
+    let Ok(authority) = new_authority(cluster) else { return };
+    let action = AdminAction::AddAuthority { authority, is_successor: false };
+    let request = AdminRequest { action, dry_run: false, token: None };
+    handle.request(Request::Admin(request), None, AUTHORITY_TIME_MAX).await;
 }

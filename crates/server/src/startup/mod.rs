@@ -277,7 +277,7 @@ pub async fn run(
         accepts_plain: config.accepts_plain_links,
         ..LinkOptions::new(started.node, cluster, key.clone())
     };
-    let links = Links::new(link_options, Rc::clone(&inbox), rng.fork())?;
+    let links = Links::new(link_options, mailbox.event_sink(), rng.fork())?;
     let unread = UnreadReplies::new(usize_of(config.limits.request_bytes_max.0));
     let readers = Readers::start(store.store().clone(), &mailbox, unread.clone());
     let log = LogThread::start(log, clock, Arc::clone(&mailbox));
@@ -335,7 +335,8 @@ pub async fn run(
     tasks.spawn_local(certificates::maintain(
         handle.clone(),
         certificate,
-        (certificate_names(&config, http_address), config.certificate_lifetime),
+        certificate_names(&config, http_address),
+        config.certificate_lifetime,
         config.certificate.clone(),
         local_access,
     ));

@@ -30,9 +30,10 @@ pub struct Acceptor {
 
 impl Acceptor {
     pub(super) fn start(choose_config: Arc<ChooseConfig>) -> Result<Acceptor, TlsError> {
-        // It needs no I/O driver: the sockets stay registered with the node's runtime.
+        // It needs no I/O driver: the sockets stay registered with the caller's runtime.
         let runtime = Builder::new_current_thread().build().map_err(TlsError::Thread)?;
-        let (thread, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        let thread = runtime.handle().clone();
+        let (stop, stopped) = oneshot::channel();
         let run = move || {
             lower_priority();
             runtime.block_on(stopped)

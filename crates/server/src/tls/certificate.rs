@@ -41,26 +41,42 @@ pub(crate) struct Certificate(Arc<Current>);
 struct Current {
     provider: Arc<CryptoProvider>,
     /// Issued by the cluster's authority. Joining nodes need this one.
-    own: RwLock<Option<Arc<CertifiedKey>>>,
+    own: KeyCell,
     /// The user's own, if there is one.
-    users: RwLock<Option<Arc<CertifiedKey>>>,
+    users: KeyCell,
     /// Self-signed, so that probes get an answer during a slow start.
-    starting: RwLock<Option<Arc<CertifiedKey>>>,
+    starting: Arc<CertifiedKey>,
     /// Whether any user has a certificate. Otherwise, browsers would ask for one in vain.
     asks_clients: AtomicBool,
     since: Instant,
 }
 
+/// A certificate with its key, which can be replaced while handshakes use it.
+#[derive(Debug, Default)]
+struct KeyCell(RwLock<Option<Arc<CertifiedKey>>>);
+
+impl KeyCell {
+    fn get(&self) -> Option<Arc<CertifiedKey>> {
+        self.0.read().expect("no thread panics with this lock").clone()
+    }
+
+    fn set(&self, key: CertifiedKey) {
+        *self.0.write().expect("no thread panics with this lock") = Some(Arc::new(key));
+    }
+}
+
 impl Current {
+    fn for_clients(&self) -> Option<Arc<CertifiedKey>> {
+        self.users.get().or_else(|| self.own.get())
+    }
+
     fn choose(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
-        let read = |key: &RwLock<Option<Arc<CertifiedKey>>>| {
-            key.read().expect("no thread panics with this lock").clone()
-        };
-        match name {
-            Some(CLUSTER_NAME) => read(&self.own),
-            _ => read(&self.users)
-                .or_else(|| read(&self.own))
-                .or_else(|| read(&self.starting).filter(|_| self.since.elapsed() > SLOW_START)),
+        if name == Some(CLUSTER_NAME) {
+            return self.own.get();
+        }
+        match self.for_clients() {
+            None if self.since.elapsed() > SLOW_START => Some(Arc::clone(&self.starting)),
+            key => key,
         }
     }
 }
@@ -73,23 +89,19 @@ impl ResolvesServerCert for Current {
 
 impl Certificate {
     pub(crate) fn new() -> Result<Certificate, TlsError> {
-        let (own, users, starting, asks_clients) = Default::default();
-        let certificate = Certificate(Arc::new(Current {
-            provider: provider(),
-            own,
-            users,
-            starting,
-            asks_clients,
-            since: Instant::now(),
-        }));
+        let provider = provider();
         let rcgen::CertifiedKey { cert, signing_key } =
             rcgen::generate_simple_self_signed(["starting.flotilla.internal".to_owned()])?;
-        certificate.set(
-            &certificate.0.starting,
-            vec![cert.der().clone()],
-            PrivatePkcs8KeyDer::from(signing_key.serialize_der()).into(),
-        )?;
-        Ok(certificate)
+        let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
+        let starting = CertifiedKey::from_der(vec![cert.der().clone()], key.into(), &provider)?;
+        Ok(Certificate(Arc::new(Current {
+            provider,
+            own: KeyCell::default(),
+            users: KeyCell::default(),
+            starting: Arc::new(starting),
+            asks_clients: AtomicBool::new(false),
+            since: Instant::now(),
+        })))
     }
 
     /// Accepts TLS connections with the certificate that the node has then.
@@ -124,7 +136,8 @@ impl Certificate {
         clocks: [SystemTime; 2],
         lifetime: Duration,
     ) -> Result<Range<SystemTime>, TlsError> {
-        let (earlier, later) = (clocks[0].min(clocks[1]), clocks[0].max(clocks[1]));
+        let earlier = clocks[0].min(clocks[1]);
+        let later = clocks[0].max(clocks[1]);
         let key = KeyPair::try_from(&authority.private_key[..])?;
         let issuer = Issuer::new(authority_params(cluster), key);
         let mut params = CertificateParams::new([names, &[CLUSTER_NAME.to_owned()]].concat())?;
@@ -132,17 +145,18 @@ impl Certificate {
         params.distinguished_name.push(DnType::CommonName, "Flotilla node");
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
-        // Clocks of clients may be slow.
         let date = |time: SystemTime| {
             date_time_ymd(1970, 1, 1) + time.duration_since(UNIX_EPOCH).unwrap_or_default()
         };
-        (params.not_before, params.not_after) = (date(earlier - DAY), date(later + lifetime));
+        // Clocks of clients may be slow.
+        params.not_before = date(earlier - DAY);
+        params.not_after = date(later + lifetime);
         let own = KeyPair::generate()?;
         let certificate = params.signed_by(&own, &issuer)?;
         let own = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(own.serialize_der()));
         let chain =
             vec![certificate.der().clone(), CertificateDer::from(authority.certificate.to_vec())];
-        self.set(&self.0.own, chain, own)?;
+        self.0.own.set(CertifiedKey::from_der(chain, own, &self.0.provider)?);
         Ok(earlier - DAY..later + lifetime * 2 / 3)
     }
 
@@ -153,47 +167,23 @@ impl Certificate {
 
     /// Uses the user's certificate. The previous one stays if the files do not belong together.
     pub(crate) fn load(&self, files: &CertificateFiles) -> Result<(), TlsError> {
-        let key = files.read(&self.0.provider)?;
-        *self.0.users.write().expect("no thread panics with this lock") = Some(Arc::new(key));
+        self.0.users.set(files.read(&self.0.provider)?);
         Ok(())
     }
 
     /// How long the certificate that clients see is still valid. `None` if there is none yet.
     pub(crate) fn remaining(&self) -> Option<Duration> {
-        let key = [&self.0.users, &self.0.own]
-            .into_iter()
-            .find_map(|key| key.read().expect("no thread panics with this lock").clone())?;
+        let key = self.0.for_clients()?;
         let certificate = ParsedCertificate::try_from(key.end_entity_cert().ok()?).ok()?;
-        // The verifier tells the date only as an error.
+        // The verifier reports the date only as an error.
         let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
         let algorithms = self.0.provider.signature_verification_algorithms.all;
-        match verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &RootCertStore::empty(),
-            &[],
-            never,
-            algorithms,
-        ) {
-            Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
-                not_after,
-                ..
-            })) => Some(Duration::from_secs(
-                not_after.as_secs().saturating_sub(UnixTime::now().as_secs()),
-            )),
-            _ => None,
-        }
-    }
-
-    /// Fails if certificate and key do not match.
-    fn set(
-        &self,
-        place: &RwLock<Option<Arc<CertifiedKey>>>,
-        chain: Vec<CertificateDer<'static>>,
-        key: PrivateKeyDer<'static>,
-    ) -> Result<(), TlsError> {
-        let key = CertifiedKey::from_der(chain, key, &self.0.provider)?;
-        *place.write().expect("no thread panics with this lock") = Some(Arc::new(key));
-        Ok(())
+        let roots = RootCertStore::empty();
+        let verdict =
+            verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], never, algorithms);
+        let Err(rustls::Error::InvalidCertificate(error)) = verdict else { return None };
+        let CertificateError::ExpiredContext { not_after, .. } = error else { return None };
+        Some(Duration::from_secs(not_after.as_secs().saturating_sub(UnixTime::now().as_secs())))
     }
 }
 
@@ -213,8 +203,8 @@ fn authority_params(cluster: ClusterId) -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     // Independent of the clock of the node that creates it.
-    (params.not_before, params.not_after) =
-        (date_time_ymd(2020, 1, 1), date_time_ymd(2049, 12, 31));
+    params.not_before = date_time_ymd(2020, 1, 1);
+    params.not_after = date_time_ymd(2049, 12, 31);
     params
 }
 

@@ -28,7 +28,7 @@ fn silent_process_is_replaced_but_one_that_sends_is_not() {
         let (a, b) = linked().await;
         let sending = async {
             loop {
-                a.send(&b, &gone(1));
+                a.send(&b, gone(1));
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
@@ -55,7 +55,7 @@ fn own_stall_does_not_count_as_silence_of_the_linked_process() {
         let stall_then_send = async {
             std::thread::sleep(duplicate::SILENCE_MAX);
             loop {
-                a.send(&b, &gone(1));
+                a.send(&b, gone(1));
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };

@@ -14,10 +14,10 @@ use flotilla_types::{
     ByteSize, ClusterId, EntryKind, GroupId, Key, OperationResult, Outcome, ReplicaId,
     TransactionResult, Version,
 };
-use std::collections::VecDeque;
 use std::future::Future;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::{JoinHandle, LocalSet};
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -27,8 +27,7 @@ struct End {
     node: NodeId,
     address: PeerAddress,
     links: Links,
-    inbox: Rc<Inbox>,
-    events: RefCell<VecDeque<Event>>,
+    events: Mutex<mpsc::UnboundedReceiver<Event>>,
     listening: JoinHandle<()>,
 }
 
@@ -56,25 +55,15 @@ impl End {
             address: listener.local_addr().expect("an address").to_string(),
             security,
         };
-        let inbox = Rc::new(Inbox::default());
-        let links = Links::new(options, Rc::clone(&inbox), Rng::new(node.0)).expect("a usable key");
+        let (sender, events) = mpsc::unbounded_channel();
+        let sink = Arc::new(move |event| drop(sender.send(event)));
+        let links = Links::new(options, sink, Rng::new(node.0)).expect("a usable key");
         let listening = tokio::task::spawn_local(listen(links.clone(), listener));
-        End { node, address, links, inbox, events: RefCell::default(), listening }
+        End { node, address, links, events: Mutex::new(events), listening }
     }
 
     async fn event(&self) -> Event {
-        loop {
-            if let Some(event) = self.events.borrow_mut().pop_front() {
-                return event;
-            }
-            let mut events = VecDeque::new();
-            self.inbox.take(&mut events);
-            if events.is_empty() {
-                self.inbox.woken().await;
-            } else {
-                self.events.replace(events);
-            }
-        }
+        self.events.lock().await.recv().await.expect("the links exist")
     }
 
     /// The next event as text.
@@ -93,7 +82,7 @@ impl End {
         }
     }
 
-    fn send(&self, to: &End, message: &PeerMessage) {
+    fn send(&self, to: &End, message: PeerMessage) {
         self.links.send(to.node, message);
         self.links.flush();
     }
@@ -190,7 +179,7 @@ async fn blocked_peer(a: &End) -> TcpStream {
         .await
         .expect("a listens");
     while counted(a).messages_sent == 0 {
-        a.links.send(NodeId(2), &gone(0));
+        a.links.send(NodeId(2), gone(0));
         tokio::task::yield_now().await;
     }
     stream
@@ -262,7 +251,7 @@ fn small_and_large_messages_arrive_in_order() {
     run(|| async {
         let (a, b) = linked().await;
         for group in 0..3 {
-            a.links.send(b.node, &gone(group));
+            a.links.send(b.node, gone(group));
         }
         let writes = counted(&a).writes;
         a.links.flush();
@@ -274,9 +263,9 @@ fn small_and_large_messages_arrive_in_order() {
         );
         assert_eq!((counted(&b).messages_received, counted(&b).frames_received), (3, 1));
         assert_eq!(counted(&a).bytes_sent, counted(&b).bytes_received);
-        a.send(&b, &value(7, 20 << 20));
+        a.send(&b, value(7, 20 << 20));
         assert_eq!(b.next().await, format!("from 1: value 7 of {}", 20 << 20));
-        b.send(&a, &gone(4));
+        b.send(&a, gone(4));
         assert_eq!(a.next().await, "from 2: gone 4");
     });
 }
@@ -287,8 +276,8 @@ fn nodes_prove_their_keys() {
         let only_tls = |options: &mut LinkOptions| options.accepts_plain = false;
         let (a, b) = linked_with(only_tls).await;
         for id in 0..3 {
-            a.links.send(b.node, &value(id, 9 << 20));
-            a.links.send(b.node, &gone(1));
+            a.links.send(b.node, value(id, 9 << 20));
+            a.links.send(b.node, gone(1));
         }
         a.links.flush();
         let mut received = String::new();
@@ -340,8 +329,8 @@ fn link_recovers_after_peer_restarts() {
         // Either connection may break first. The refusal always follows.
         let refused = if down == "down 2 refused=false" { a.next().await } else { down };
         assert_eq!(refused, "down 2 refused=true");
-        a.links.send(NodeId(2), &gone(1));
-        a.links.send(NodeId(2), &forward(3));
+        a.links.send(NodeId(2), gone(1));
+        a.links.send(NodeId(2), forward(3));
         assert_eq!(a.next().await, "from 2: failed 3 Overloaded not-applied");
         let listener = bind(address.parse().expect("an address")).expect("the port is free again");
         let b = End::on(2, listener, |_| ());
@@ -356,7 +345,7 @@ fn queue_for_slow_peer_is_limited() {
         let a = End::with(1, |options| options.buffer_bytes_max = ByteSize(1 << 20));
         let _stream = blocked_peer(&a).await;
         for id in 0..200 {
-            a.links.send(NodeId(2), &value(id, 100_000));
+            a.links.send(NodeId(2), value(id, 100_000));
             a.links.flush();
             tokio::task::yield_now().await;
         }
@@ -369,7 +358,7 @@ fn queue_for_slow_peer_is_limited() {
         let dropped_before = counted(&a).messages_dropped;
         let mut forwards = 0;
         while counted(&a).messages_dropped == dropped_before {
-            a.links.send(NodeId(2), &forward(forwards));
+            a.links.send(NodeId(2), forward(forwards));
             forwards += 1;
         }
         let pending = a.links.pending_bytes(NodeId(2)) - pending;
@@ -379,10 +368,10 @@ fn queue_for_slow_peer_is_limited() {
             format!("from 2: failed {} Overloaded not-applied", forwards - 1)
         );
         let dropped = counted(&a).messages_dropped;
-        a.links.send(NodeId(2), &gone(1));
+        a.links.send(NodeId(2), gone(1));
         assert_eq!(counted(&a).messages_dropped, dropped);
         for _ in 0..50_000 {
-            a.links.send(NodeId(2), &gone(1));
+            a.links.send(NodeId(2), gone(1));
         }
         assert!(
             counted(&a).messages_dropped > dropped
@@ -395,21 +384,21 @@ fn queue_for_slow_peer_is_limited() {
 fn dropped_append_is_reported_unless_group_has_queued_messages() {
     run(|| async {
         let a = End::with(1, |options| options.buffer_bytes_max = ByteSize(4 << 20));
-        a.links.send(NodeId(2), &append(7, 10));
+        a.links.send(NodeId(2), append(7, 10));
         assert_eq!(a.next().await, "unsent 7/2", "there is no link");
         let _stream = blocked_peer(&a).await;
         for _ in 0..20 {
-            a.links.send(NodeId(2), &append(8, 1 << 20));
+            a.links.send(NodeId(2), append(8, 1 << 20));
         }
         assert!(counted(&a).messages_dropped > 10);
-        a.links.send(NodeId(2), &append(9, 1 << 20));
+        a.links.send(NodeId(2), append(9, 1 << 20));
         assert_eq!(
             a.next().await,
             "unsent 9/2",
             "group 8 has queued messages, so its follower finds the gap"
         );
         let dropped = counted(&a).messages_dropped;
-        a.links.send(NodeId(2), &append(9, 10));
+        a.links.send(NodeId(2), append(9, 10));
         assert_eq!(counted(&a).messages_dropped, dropped, "small messages have a separate limit");
     });
 }
@@ -418,7 +407,7 @@ fn dropped_append_is_reported_unless_group_has_queued_messages() {
 fn snapshot_transfer_fails_with_its_connection() {
     run(|| async {
         let (a, b) = linked().await;
-        a.send(&b, &chunk(0));
+        a.send(&b, chunk(0));
         assert_eq!(b.next().await, "from 1: chunk 9/0");
         b.kill();
         while a.next().await != "from 2: taken 9/0 false" {}
@@ -430,13 +419,13 @@ fn snapshot_transfer_may_take_long() {
     run(|| async {
         let (a, b) = linked().await;
         for number in 0..10 {
-            a.send(&b, &chunk(number));
+            a.send(&b, chunk(number));
             assert_eq!(b.next().await, format!("from 1: chunk 9/{number}"));
             tokio::time::pause();
             tokio::time::advance(Duration::from_secs(5)).await;
             tokio::time::resume();
         }
-        b.send(&a, &gone(1));
+        b.send(&a, gone(1));
         assert_eq!(a.next().await, "from 2: gone 1");
     });
 }
