@@ -1,14 +1,23 @@
 //! Runs a node on real sockets, disks and clocks, with tokio.
 //!
-//! One thread runs the node's loop, the HTTP server and the links, so that a request needs no other
-//! thread. Work that can block has separate threads.
+//! One thread runs the node's loop. With `--threads 1` it also serves all connections, so that a
+//! request needs no other thread. Otherwise connection threads do that. Work that can block has
+//! separate threads.
 //!
-//! - [`server`]: start, run and stop a node; [`config`], [`data_dir`], [`join`]
-//! - `driver`: the loop; `threads`: log, store and slow reads
-//! - [`http`]: the HTTP server; [`redis`]: the Redis listener; [`admission`]: limits for requests;
-//!   [`handle`]: requests to the node
-//! - [`peer`]: links to other nodes; [`metrics`]: the text of `/metrics`
-//! - [`output`]: queues for standard output and standard error
+//! A module imports only those below it:
+//!
+//! | Module | Content |
+//! |---|---|
+//! | [`startup`] | starts, runs and stops a node |
+//! | [`convert`] | converts a data directory of release 0.1 |
+//! | [`http`], [`redis`] | parse requests, pass them to the node, and write the replies |
+//! | [`listener`] | what both share: accepting, limits, users, the audit log |
+//! | [`runtime`] | the loop, its threads, and [`NodeHandle`] |
+//! | [`peer`] | links to other nodes |
+//! | `tls` | keys, certificates and handshakes |
+//! | [`metrics`] | counters, and the text of `/metrics` |
+//! | [`config`] | settings and their checks |
+//! | [`host`] | clocks, files, limits and signals of the machine |
 #![allow(clippy::disallowed_methods, reason = "this crate uses clocks, files and threads")]
 
 pub mod config;

@@ -3,10 +3,13 @@
 
 use std::io;
 use std::pin::Pin;
-use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
+
+/// A task may hang in a read from a broken disk. The process must still be able to end.
+const STOP_TIME_MAX: Duration = Duration::from_secs(3);
 
 type CreateTask<C> = Box<dyn FnOnce(C) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
@@ -20,7 +23,9 @@ pub struct TaskQueue<C>(mpsc::UnboundedReceiver<CreateTask<C>>);
 /// Dropping it cancels its tasks, and waits until the thread has ended.
 pub struct AsyncThread {
     spawner: Spawner,
-    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    stop: Option<oneshot::Sender<()>>,
+    /// Reports whether the runtime has started, and closes when the thread ends.
+    status: std::sync::mpsc::Receiver<io::Result<()>>,
 }
 
 impl<C: Clone + 'static> Spawner<C> {
@@ -88,10 +93,10 @@ impl AsyncThread {
     pub fn start(name: &str) -> io::Result<AsyncThread> {
         let (spawner, tasks) = Spawner::with_queue();
         let (stop, stopped) = oneshot::channel();
-        let (report_failure, failure) = std::sync::mpsc::channel();
+        let (report, status) = std::sync::mpsc::channel();
         let run = move || match local_runtime() {
             Ok(runtime) => {
-                drop(report_failure);
+                let _ = report.send(Ok(()));
                 runtime.block_on(async {
                     tokio::select! {
                         () = tasks.run(()) => {}
@@ -101,13 +106,11 @@ impl AsyncThread {
                 // A name lookup that hangs must not keep the thread alive.
                 runtime.shutdown_background();
             }
-            Err(error) => drop(report_failure.send(error)),
+            Err(error) => drop(report.send(Err(error))),
         };
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run)?;
-        if let Ok(error) = failure.recv() {
-            return Err(error);
-        }
-        Ok(AsyncThread { spawner, running: Some((stop, thread)) })
+        std::thread::Builder::new().name(name.to_owned()).spawn(run)?;
+        status.recv().map_err(io::Error::other)??;
+        Ok(AsyncThread { spawner, stop: Some(stop), status })
     }
 
     pub fn spawner(&self) -> Spawner {
@@ -117,11 +120,8 @@ impl AsyncThread {
 
 impl Drop for AsyncThread {
     fn drop(&mut self) {
-        if let Some((stop, thread)) = self.running.take() {
-            drop(stop);
-            // A panic was reported when it happened.
-            let _ = thread.join();
-        }
+        self.stop = None;
+        let _ = self.status.recv_timeout(STOP_TIME_MAX);
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
         let spawner = thread.spawner();
         assert!(!spawner.has_ended());
         spawner.spawn(|()| async { panic!("on purpose") });
-        let ended = tokio::time::timeout(std::time::Duration::from_secs(60), spawner.0.closed());
+        let ended = tokio::time::timeout(Duration::from_secs(60), spawner.0.closed());
         ended.await.expect("the thread ends");
         assert!(spawner.has_ended());
     }

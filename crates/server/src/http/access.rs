@@ -7,8 +7,8 @@ use super::HttpServer;
 use super::connections::ConnectionState;
 use super::route::Route;
 use super::routes::parse_filter;
+use crate::listener::access::{Identity, LOCAL_USER, USERS_UNKNOWN, identify};
 use crate::listener::node::Backend;
-use crate::metrics::increment;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_api::http::{Query, ScanParameters, decode_key, parse_range};
@@ -22,8 +22,6 @@ use std::time::{Duration, Instant};
 /// A connection remembers the rights of its last credentials until the epoch changes, or for this
 /// time, because tokens expire.
 const REMEMBERED_TIME: Duration = Duration::from_secs(1);
-pub(crate) const USERS_UNKNOWN: &str = "this node cannot verify the credentials: it has just \
-                                        started, or is cut off; try again shortly";
 
 /// Who sends a request.
 #[derive(Debug)]
@@ -53,7 +51,7 @@ pub(super) struct KnownCredentials {
 impl KnownCredentials {
     /// The name of the user, if the request with these headers has the same credentials.
     pub(super) fn user(&self, headers: &HeaderMap) -> Option<String> {
-        let name = self.caller.user.as_ref().map_or("(local)", |(name, _)| name);
+        let name = self.caller.user.as_ref().map_or(LOCAL_USER, |(name, _)| name);
         (self.header.as_ref() == headers.get(AUTHORIZATION)).then(|| name.to_owned())
     }
 }
@@ -87,62 +85,82 @@ pub(super) fn authenticate<B: Backend>(
     now: Instant,
 ) -> Result<Option<Rc<Caller>>, Problem> {
     // Release 0.1 ignored the header, so a proxy may pass on its own.
-    let is_for_us = |header: &&HeaderValue| server.options.api_01.is_none() || has_token(header);
+    let is_for_us = |header: &&HeaderValue| server.shared.api_01.is_none() || has_token(header);
     let header = headers.get(AUTHORIZATION).filter(is_for_us);
     let client_key = connection.client_key.get();
     if header.is_none() && client_key.is_none() {
-        increment(&server.metrics.without_credentials);
+        server.metrics.without_credentials.increment();
         return Ok((!server.options.require_credentials).then(|| Rc::clone(&server.anyone)));
     }
-    let (mut known, epoch) = (connection.credentials.borrow_mut(), server.backend.epoch());
-    known.take_if(|known| {
-        known.header.as_ref() != header
-            || known.epoch != epoch
-            || now - known.since >= REMEMBERED_TIME
-    });
-    if known.is_none() {
-        let caller = Rc::new(identify(server, header, client_key)?);
-        server.connections.note_known(connection);
-        *known = Some(KnownCredentials { header: header.cloned(), caller, since: now, epoch });
+    let epoch = server.backend.epoch();
+    let mut known = connection.credentials.borrow_mut();
+    if let Some(known) = &*known
+        && known.header.as_ref() == header
+        && known.epoch == epoch
+        && now - known.since < REMEMBERED_TIME
+    {
+        return Ok(Some(Rc::clone(&known.caller)));
     }
-    Ok(known.as_ref().map(|known| Rc::clone(&known.caller)))
+    *known = None;
+    let caller = Rc::new(match (header, client_key) {
+        (None, Some(key)) => caller_of_certificate(server, key)?,
+        _ => caller_of_header(server, header)?,
+    });
+    connection.mark_authenticated();
+    *known = Some(KnownCredentials {
+        header: header.cloned(),
+        caller: Rc::clone(&caller),
+        since: now,
+        epoch,
+    });
+    Ok(Some(caller))
 }
 
-fn identify<B: Backend>(
+fn caller_of_certificate<B: Backend>(
+    server: &HttpServer<B>,
+    key: TokenHash,
+) -> Result<Caller, Problem> {
+    if let Some(id) = server.backend.member_of(key) {
+        let user = Some((format!("(node {id})"), key));
+        return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Member(id) });
+    }
+    let identity = identify(key, &server.options, &*server.backend);
+    let unknown =
+        "no user has this client certificate: create one with `flotilla user create --cert`";
+    caller_of(identity, key, unknown)
+}
+
+fn caller_of_header<B: Backend>(
     server: &HttpServer<B>,
     header: Option<&HeaderValue>,
-    client_key: Option<TokenHash>,
 ) -> Result<Caller, Problem> {
-    let unauthorized = |detail: &str| Problem::new(ErrorCode::Unauthorized, detail);
-    let node = |name: String, hash, kind| {
-        Ok(Caller { rights: Rights::default(), user: Some((name, hash)), kind })
+    let Some(text) = header.and_then(|header| parse_credentials(header.as_bytes())) else {
+        return Err(unauthorized("invalid Authorization header: expected Bearer TOKEN"));
     };
-    let (hash, unknown) = if let (None, Some(key)) = (header, client_key) {
-        if let Some(id) = server.backend.member_of(key) {
-            return node(format!("(node {id})"), key, CallerKind::Member(id));
+    let token = TokenHash(Token::parse(text.trim()).map_err(unauthorized)?.sha256());
+    let identity = identify(token, &server.options, &*server.backend);
+    let has_no_user = matches!(identity, Identity::Unverified | Identity::Unknown);
+    if has_no_user && server.backend.is_join_token(token)? {
+        let user = Some(("(join token)".to_owned(), token));
+        return Ok(Caller { rights: Rights::default(), user, kind: CallerKind::Joiner });
+    }
+    caller_of(identity, token, "unknown token: it was revoked, or belongs to another cluster")
+}
+
+/// `unknown` is the error for credentials that no user has.
+fn caller_of(identity: Identity, token: TokenHash, unknown: &str) -> Result<Caller, Problem> {
+    match identity {
+        Identity::Local => Ok(Caller::with_all_rights()),
+        Identity::User { name, rights } => {
+            Ok(Caller { rights, user: Some((name, token)), kind: CallerKind::Client })
         }
-        (key, "no user has this client certificate: create one with `flotilla user create --cert`")
-    } else {
-        let token = header.and_then(|header| parse_credentials(header.as_bytes()));
-        let token = token
-            .ok_or_else(|| unauthorized("invalid Authorization header: expected Bearer TOKEN"))?;
-        let token = TokenHash(Token::parse(token.trim()).map_err(unauthorized)?.sha256());
-        if server.options.local_token == Some(token) {
-            return Ok(Caller::with_all_rights());
-        }
-        if server.backend.is_join_token(token)? {
-            return node("(join token)".to_owned(), token, CallerKind::Joiner);
-        }
-        (token, "unknown token: it was revoked, or belongs to another cluster")
-    };
-    let Some((name, rights)) = server.backend.user_of(hash) else {
-        return Err(if server.backend.may_lack_users() {
-            Problem::new(ErrorCode::NotReady, USERS_UNKNOWN)
-        } else {
-            unauthorized(unknown)
-        });
-    };
-    Ok(Caller { rights, user: Some((name, hash)), kind: CallerKind::Client })
+        Identity::Unverified => Err(Problem::new(ErrorCode::NotReady, USERS_UNKNOWN)),
+        Identity::Unknown => Err(unauthorized(unknown)),
+    }
+}
+
+fn unauthorized(detail: &str) -> Problem {
+    Problem::new(ErrorCode::Unauthorized, detail)
 }
 
 /// Whether the header has a token of Flotilla, even an incomplete one.

@@ -3,36 +3,26 @@
 //! An upgrade must not cut off a cluster's clients to close a risk that the cluster already had. So
 //! a converted node keeps the old behavior, with a warning, until its operator ends that.
 
-use crate::config::{Api, ServerConfig};
-use crate::convert;
-use crate::host::data_dir::DataDir;
+use crate::config::ServerConfig;
 use bytes::Bytes;
 use serde_json::{Map, Value};
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::rc::Rc;
+use std::sync::Mutex;
 
 /// Clients choose the names, so they must not fill the log.
 const LOGGED_NAMES_MAX: usize = 64;
 const NAME_CHARS_MAX: usize = 253;
 
 #[derive(Debug)]
-pub struct Api01 {
+pub(crate) struct Api01 {
     /// Whether `Host` and `Origin` are checked anyway.
     checks_sites: bool,
-    logged_names: RefCell<BTreeSet<String>>,
+    logged_names: Mutex<BTreeSet<String>>,
 }
 
 impl Api01 {
-    /// `None` if the node serves today's API.
-    pub(crate) fn choose(config: &ServerConfig, data_dir: &DataDir) -> Option<Rc<Api01>> {
-        let is_chosen = match config.api {
-            _ if config.require_credentials => false,
-            Some(api) => api == Api::Release01,
-            None => data_dir.has_clients_of_release_01() || convert::is_needed(data_dir),
-        };
-        let api = Api01 { checks_sites: config.sets_host_names, logged_names: RefCell::default() };
-        is_chosen.then(|| Rc::new(api))
+    pub(crate) fn new(config: &ServerConfig) -> Api01 {
+        Api01 { checks_sites: config.sets_host_names, logged_names: Mutex::default() }
     }
 
     pub(crate) fn warn(&self) {
@@ -54,7 +44,7 @@ impl Api01 {
     /// Logs a name that today's API would refuse, once.
     pub(super) fn note_unknown_host(&self, name: &str) {
         let name: String = name.to_ascii_lowercase().chars().take(NAME_CHARS_MAX).collect();
-        let mut logged = self.logged_names.borrow_mut();
+        let mut logged = self.logged_names.lock().expect("no thread panics with this lock");
         if logged.len() < LOGGED_NAMES_MAX && logged.insert(name.clone()) {
             tracing::warn!(
                 "a client uses the host {name:?}: if it is yours, add it to --host-names"

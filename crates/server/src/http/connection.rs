@@ -8,7 +8,6 @@ use super::plain_requests::serve_plain_requests;
 use super::response::raw_problem;
 use super::stream::HttpStream;
 use crate::listener::node::Backend;
-use crate::runtime::admission::Place;
 use crate::tls::Socket;
 use flotilla_api::{ErrorCode, Problem};
 use hyper::server::conn::http1;
@@ -40,7 +39,6 @@ pub(super) async fn serve_connection<B: Backend>(
     server: Rc<HttpServer<B>>,
     socket: TcpStream,
     registration: Registration,
-    _place: Place,
 ) {
     let state = registration.state.clone();
     let mut accept = pin!(async {

@@ -1,15 +1,16 @@
-//! The open connections, and the sweep that finds stalled ones.
-//!
-//! A few times per second, one task checks all connections. So a request needs no timer: a deadline
-//! costs one store into a `Cell`.
+//! The open connections of one thread, and the sweep that finds stalled ones. A deadline costs one
+//! store into a `Cell`.
 
 use super::access::KnownCredentials;
-use crate::listener::options::HttpOptions;
+use super::metrics::HttpMetrics;
+use crate::listener::clients::Client;
+use crate::listener::options::ListenerOptions;
 use flotilla_node::protocol::access::TokenHash;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -18,15 +19,13 @@ use std::time::Duration;
 const FIRST_REQUEST_MS: u64 = 1_000;
 const CROWDED_UNREAD_TIME_MAX: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
 pub(super) struct Connections {
     /// Milliseconds from the start of the server to the last sweep.
     pub(super) now_ms: Cell<u64>,
     /// The server is shutting down: connections end after their current request.
     pub(super) draining: Cell<bool>,
     open: RefCell<BTreeMap<u64, Rc<ConnectionState>>>,
-    /// Open connections without valid credentials so far.
-    strangers: RefCell<BTreeSet<u64>>,
+    metrics: Arc<HttpMetrics>,
     next_id: Cell<u64>,
 }
 
@@ -85,8 +84,9 @@ pub(super) struct ConnectionState {
     /// Requests with wrong credentials.
     pub(super) refusals: Cell<u32>,
     /// Of the client.
-    pub(super) address: Option<IpAddr>,
-    id: u64,
+    pub(super) address: IpAddr,
+    /// `None` for a connection over the limit.
+    client: Option<Client>,
     flush: Cell<Flush>,
     waker: RefCell<Option<Waker>>,
 }
@@ -99,11 +99,21 @@ pub(super) struct Registration {
 }
 
 impl Connections {
-    pub(super) fn count(&self) -> usize {
-        self.open.borrow().len()
+    pub(super) fn new(metrics: Arc<HttpMetrics>) -> Connections {
+        Connections {
+            now_ms: Cell::new(0),
+            draining: Cell::new(false),
+            open: RefCell::default(),
+            metrics,
+            next_id: Cell::new(0),
+        }
     }
 
-    pub(super) fn register(self: &Rc<Self>, address: Option<IpAddr>) -> Registration {
+    pub(super) fn register(
+        self: &Rc<Self>,
+        address: IpAddr,
+        client: Option<Client>,
+    ) -> Registration {
         let id = self.next_id.get();
         self.next_id.set(id + 1);
         let state = Rc::new(ConnectionState {
@@ -122,35 +132,17 @@ impl Connections {
             audit_detail: Cell::new(None),
             refusals: Cell::new(0),
             address,
-            id,
+            client,
             flush: Cell::new(Flush::NotRequested),
             waker: RefCell::new(None),
         });
         self.open.borrow_mut().insert(id, state.clone());
-        self.strangers.borrow_mut().insert(id);
+        self.metrics.connections.increment();
         Registration { connections: self.clone(), id, state }
     }
 
-    /// The connection has valid credentials.
-    pub(super) fn note_known(&self, connection: &ConnectionState) {
-        self.strangers.borrow_mut().remove(&connection.id);
-    }
-
-    /// Closes the oldest connection without credentials if there are more than this. So they cannot
-    /// use up all connections.
-    pub(super) fn limit_strangers(&self, count_max: usize) {
-        let mut strangers = self.strangers.borrow_mut();
-        if strangers.len() > count_max
-            && let Some(oldest) =
-                strangers.pop_first().and_then(|id| self.open.borrow().get(&id).cloned())
-        {
-            oldest.verdict.set(Some(Verdict::Close));
-            oldest.wake();
-        }
-    }
-
     /// Advances the clock and finds stalled connections.
-    pub(super) fn sweep(&self, now_ms: u64, is_crowded: bool, options: &HttpOptions) {
+    pub(super) fn sweep(&self, now_ms: u64, is_crowded: bool, options: &ListenerOptions) {
         self.now_ms.set(now_ms);
         if self.draining.get() {
             self.drain();
@@ -210,6 +202,12 @@ impl Connections {
 }
 
 impl ConnectionState {
+    pub(super) fn mark_authenticated(&self) {
+        if let Some(client) = &self.client {
+            client.mark_authenticated();
+        }
+    }
+
     /// Sets the task to wake. The connection's task calls this each time it runs.
     pub(super) fn set_waker(&self, waker: &Waker) {
         let mut own = self.waker.borrow_mut();
@@ -244,7 +242,8 @@ impl ConnectionState {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.connections.open.borrow_mut().remove(&self.id);
-        self.connections.strangers.borrow_mut().remove(&self.id);
+        let mut open = self.connections.open.borrow_mut();
+        open.remove(&self.id);
+        self.connections.metrics.connections.set(open.len() as u64);
     }
 }

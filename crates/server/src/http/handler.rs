@@ -8,6 +8,7 @@ use super::response::{EVENT_STREAM, Response};
 use super::response_body::ResponseBody;
 use super::route::{Route, RouteKind};
 use super::routes;
+use crate::listener::access::REFUSALS_MAX;
 use crate::listener::audit::AuditLine;
 use crate::listener::node::Backend;
 use flotilla_api::{ErrorCode, Problem};
@@ -18,9 +19,6 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use std::rc::Rc;
 use std::time::Instant;
-
-/// After so many requests with wrong credentials, the connection is closed.
-const REFUSALS_MAX: u32 = 10;
 
 /// Serves a request that hyper has parsed.
 pub(super) async fn handle<B: Backend>(
@@ -98,7 +96,7 @@ pub(super) async fn respond<B: Backend>(
                 .borrow()
                 .as_ref()
                 .and_then(|known| known.user(&parts.headers)),
-            address: connection.address,
+            address: Some(connection.address),
             method: parts.method.to_string(),
             path: path.to_owned(),
             detail,

@@ -1,11 +1,10 @@
 //! Metrics of the HTTP server.
 
 use super::route::RouteKind;
-use crate::metrics::{Exposition, Histogram, MetricKind, MetricValue, Sample, add, increment};
-use crate::redis::RedisMetrics;
+use crate::listener::per_thread::Summable;
+use crate::listener::redis_metrics::RedisMetrics;
+use crate::metrics::{Counter, Exposition, Histogram, MetricKind, MetricValue, Sample};
 use hyper::StatusCode;
-use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// The labels `status` and `outcome` of finished requests.
@@ -42,21 +41,16 @@ pub(super) struct Totals {
 
 #[derive(Default)]
 pub(super) struct HttpMetrics {
-    requests: [[Cell<u64>; ENDS.len()]; RouteKind::ALL.len()],
+    requests: [[Counter; ENDS.len()]; RouteKind::ALL.len()],
     durations: [Histogram; RouteKind::ALL.len()],
-    pub(super) body_bytes_in: Cell<u64>,
-    pub(super) body_bytes_out: Cell<u64>,
-    pub(super) without_credentials: Cell<u64>,
-    pub(super) connections_refused: Cell<u64>,
-    /// Its commands are part of the totals.
-    redis: Rc<RedisMetrics>,
+    body_bytes_in: Counter,
+    body_bytes_out: Counter,
+    pub(super) without_credentials: Counter,
+    pub(super) connections_refused: Counter,
+    pub(super) connections: Counter,
 }
 
 impl HttpMetrics {
-    pub(super) fn new(redis: Rc<RedisMetrics>) -> HttpMetrics {
-        HttpMetrics { redis, ..HttpMetrics::default() }
-    }
-
     pub(super) fn record(
         &self,
         route: RouteKind,
@@ -71,42 +65,38 @@ impl HttpMetrics {
             400..500 => 2,
             _ => 3,
         };
-        increment(&self.requests[route as usize][end]);
+        self.requests[route as usize][end].increment();
         self.durations[route as usize].record(took);
     }
 
     pub(super) fn count_bytes_in(&self, bytes: u64) {
-        add(&self.body_bytes_in, bytes);
+        self.body_bytes_in.add(bytes);
     }
 
     pub(super) fn count_bytes_out(&self, bytes: u64) {
-        add(&self.body_bytes_out, bytes);
+        self.body_bytes_out.add(bytes);
     }
 
-    pub(super) fn totals(&self) -> Totals {
-        let count =
-            |route: &RouteKind| self.requests[*route as usize].iter().map(Cell::get).sum::<u64>();
-        let failed = |route: &RouteKind| {
-            self.requests[*route as usize][FAILED].iter().map(Cell::get).sum::<u64>()
-        };
-        let mut durations: Vec<(Option<Duration>, u64)> = self.redis.durations.buckets().collect();
-        for route in READS.iter().chain(&WRITES) {
-            for (sum, (_, count)) in
-                durations.iter_mut().zip(self.durations[*route as usize].buckets())
-            {
-                sum.1 += count;
-            }
+    /// The requests for keys over both protocols.
+    pub(super) fn totals(&self, redis: &RedisMetrics) -> Totals {
+        let sum = |counters: &[Counter]| counters.iter().map(Counter::get).sum::<u64>();
+        let count = |route: &RouteKind| sum(&self.requests[*route as usize]);
+        let mut errors = redis.failures.get();
+        let durations = Histogram::default();
+        durations.add(&redis.durations);
+        for route in READS.into_iter().chain(WRITES) {
+            errors += sum(&self.requests[route as usize][FAILED]);
+            durations.add(&self.durations[route as usize]);
         }
         Totals {
-            reads: READS.iter().map(count).sum::<u64>() + self.redis.reads.get(),
-            writes: WRITES.iter().map(count).sum::<u64>() + self.redis.writes.get(),
-            errors: READS.iter().chain(&WRITES).map(failed).sum::<u64>()
-                + self.redis.failures.get(),
-            durations,
+            reads: READS.iter().map(count).sum::<u64>() + redis.reads.get(),
+            writes: WRITES.iter().map(count).sum::<u64>() + redis.writes.get(),
+            errors,
+            durations: durations.buckets().collect(),
         }
     }
 
-    pub(super) fn write(&self, exposition: &mut Exposition, connections: usize) {
+    pub(super) fn write(&self, exposition: &mut Exposition, redis: &RedisMetrics) {
         for route in RouteKind::ALL {
             for ((status, outcome), count) in ENDS.iter().zip(&self.requests[route as usize]) {
                 exposition.sample(&Sample {
@@ -133,7 +123,7 @@ impl HttpMetrics {
             Sample::gauge(
                 "flotilla_http_connections",
                 "Open HTTP connections.",
-                connections as u64,
+                self.connections.get(),
             ),
             Sample::counter(
                 "flotilla_http_connections_refused_total",
@@ -144,7 +134,7 @@ impl HttpMetrics {
                 "flotilla_requests_without_credentials_total",
                 "Requests without a token or client certificate, except for probes and public \
                  files.",
-                self.without_credentials.get() + self.redis.without_credentials.get(),
+                self.without_credentials.get() + redis.without_credentials.get(),
             ),
             Sample::counter(
                 "flotilla_http_request_body_bytes_total",
@@ -157,7 +147,23 @@ impl HttpMetrics {
                 self.body_bytes_out.get(),
             ),
         ]);
-        self.redis.write(exposition);
+        redis.write(exposition);
+    }
+}
+
+impl Summable for HttpMetrics {
+    fn add(&self, other: &HttpMetrics) {
+        for (sum, count) in self.requests.as_flattened().iter().zip(other.requests.as_flattened()) {
+            sum.add(count.get());
+        }
+        for (sum, durations) in self.durations.iter().zip(&other.durations) {
+            sum.add(durations);
+        }
+        self.body_bytes_in.add(other.body_bytes_in.get());
+        self.body_bytes_out.add(other.body_bytes_out.get());
+        self.without_credentials.add(other.without_credentials.get());
+        self.connections_refused.add(other.connections_refused.get());
+        self.connections.add(other.connections.get());
     }
 }
 
@@ -182,16 +188,21 @@ impl Totals {
     /// A percentile of the durations, interpolated within its bucket; `None` without requests.
     pub(super) fn percentile_us(&self, percent: u64) -> Option<u64> {
         let total: u64 = self.durations.iter().map(|(_, count)| count).sum();
+        if total == 0 {
+            return None;
+        }
         let rank = (total * percent).div_ceil(100);
-        let (mut below, mut lower) = (0, Duration::ZERO);
-        for (bound, count) in self.durations.iter().filter(|_| total > 0) {
+        let mut below = 0;
+        let mut lower = Duration::ZERO;
+        for (bound, count) in &self.durations {
             // The last bucket has no upper bound.
             let upper = bound.unwrap_or(lower);
             if below + count >= rank {
                 let part = (rank - below) as f64 / *count as f64;
                 return Some((lower + (upper - lower).mul_f64(part)).as_micros() as u64);
             }
-            (below, lower) = (below + count, upper);
+            below += count;
+            lower = upper;
         }
         None
     }

@@ -1,12 +1,12 @@
-//! The HTTP server: hyper on the node's thread, with one task per connection. `plain_requests`
-//! serves the most frequent requests without hyper.
+//! The HTTP server: hyper, with one task per connection. `plain_requests` serves the most frequent
+//! requests without hyper. Each thread that serves connections has its own server.
 //!
 //! `route` finds the route of a request, and `routes` has one function for each. The function turns
-//! the request into one for the node and the node's reply into a response. [`Backend`] is the node.
-//! `flotilla_api` has the text formats.
+//! the request into one for the node, and the node's reply into a response. [`Backend`] is the
+//! node. `flotilla_api` has the text formats.
 //!
-//! [`HttpOptions`] limits connections, request heads and times, [`Admission`] requests and their
-//! bodies. `access` checks users and their rights.
+//! [`ListenerOptions`] limits connections, request heads and times. [`Admission`] limits requests
+//! and their bodies. `access` checks users and their rights.
 
 mod access;
 mod api_01;
@@ -26,17 +26,18 @@ mod routes;
 mod stream;
 mod surplus;
 
-pub use crate::listener::node::Backend;
-pub use crate::listener::options::HttpOptions;
-pub(crate) use crate::listener::socket_options::set_socket_options;
-pub(crate) use access::USERS_UNKNOWN;
-pub use api_01::Api01;
+pub(crate) use api_01::Api01;
 pub use routes::{join, join_tokens_json, users_json};
 
 use crate::host::clock::Clock;
+use crate::listener::accept::AcceptLoop;
 use crate::listener::bind::Listener;
+use crate::listener::clients::Client;
+use crate::listener::per_thread::PerThread;
+use crate::listener::serve::{ConnectionQueue, Service, Tasks};
+use crate::listener::{Backend, ListenerOptions};
 use crate::runtime::admission::Admission;
-use crate::runtime::unread_replies::{Budget, UnreadReplies};
+use crate::runtime::unread_replies::UnreadReplies;
 use access::Caller;
 use connection::serve_connection;
 use connections::Connections;
@@ -47,28 +48,37 @@ use metrics::HttpMetrics;
 use recent_stats::RecentStats;
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
+use std::net::IpAddr;
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::{Duration, SystemTime};
-use surplus::Surplus;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
 
-/// The state that all connections share.
+/// The state that the servers of all threads share.
+pub(crate) struct HttpShared {
+    admission: Arc<Admission>,
+    options: ListenerOptions,
+    /// Set if the node serves the API of release 0.1.
+    api_01: Option<Arc<Api01>>,
+    metrics: PerThread<HttpMetrics>,
+    recent: Mutex<RecentStats>,
+
+    since: Instant,
+}
+
+/// The state that the connections of one thread share.
 struct HttpServer<B> {
+    shared: Arc<HttpShared>,
     backend: Rc<B>,
     admission: Arc<Admission>,
-    options: HttpOptions,
-    metrics: HttpMetrics,
-    recent: RecentStats,
-    /// Encoded responses that wait for their clients. The node counts values when it reads them.
+    options: ListenerOptions,
+    metrics: Arc<HttpMetrics>,
     unread: UnreadReplies,
-    /// The blocks of backups and restores.
-    blocks: Budget,
     connections: Rc<Connections>,
-    /// Sends the requests that need no credentials.
+    /// The caller of requests that need no credentials.
     anyone: Rc<Caller>,
     /// The header `Date`, as of the last sweep.
     date: RefCell<HeaderValue>,
@@ -77,80 +87,106 @@ struct HttpServer<B> {
     clock: Clock,
 }
 
-/// Serves HTTP on `listener` until `shutdown` resolves and all requests in flight have ended. Runs
-/// inside a `LocalSet`.
+/// Serves HTTP on the calling thread, until `shutdown` resolves and all requests in flight have
+/// ended. The thread must allow local tasks.
 pub async fn serve<B: Backend>(
     listener: impl Into<Listener>,
     backend: Rc<B>,
     admission: Arc<Admission>,
-    options: HttpOptions,
+    options: ListenerOptions,
     shutdown: impl Future<Output = ()>,
 ) {
-    let unread = UnreadReplies::new(options.unread_bytes_max);
-    let (metrics, recent, connections) =
-        (HttpMetrics::new(Rc::clone(&options.redis)), RecentStats::default(), Rc::default());
-    let date = RefCell::new(current_date());
-    let anyone = Rc::new(Caller::with_all_rights());
-    let server = Rc::new(HttpServer {
-        backend,
-        admission,
-        blocks: Budget::new(options.unread_bytes_max / 2),
-        options,
-        metrics,
-        recent,
-        unread,
-        connections,
-        anyone,
-        date,
-        accepted_host: RefCell::default(),
-        clock: Clock::default(),
-    });
-    let began = Instant::now();
-    let mut sweeps = tokio::time::interval(server.options.sweep_interval());
-    sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut connections = JoinSet::new();
-    let mut surplus = Surplus::default();
-    let mut shutdown = pin!(shutdown);
-    let mut listener = Some(listener.into());
-    while !(server.connections.draining.get() && connections.is_empty()) {
-        tokio::select! {
-            _ = sweeps.tick() => {
-                let now_ms = began.elapsed().as_millis() as u64;
-                server.connections.sweep(now_ms, server.unread.watches.is_crowded() || server.backend.is_crowded(), &server.options);
-                server.date.replace(current_date());
-                if let Some(audit) = &server.options.audit {
-                    audit.sweep(server.clock.now().wall.0);
-                }
-                if let Some(figures) = server.recent.sample(now_ms, &server.metrics) {
-                    server.backend.set_figures(figures);
-                }
-            }
-            () = &mut shutdown, if !server.connections.draining.get() => {
-                // New clients are refused at once, so they can safely try another node.
-                listener = None;
-                server.connections.drain();
-            }
-            Some(accepted) = async { Some(listener.as_ref()?.accept().await) } => match accepted {
-                Ok((socket, from)) => {
-                    set_socket_options(&socket);
-                    if server.options.require_credentials {
-                        server.connections.limit_strangers(server.options.connections_max / 4);
-                    }
-                    if let Some(place) = server.admission.connect(server.options.connections_max) {
-                        let registration = server.connections.register(Some(from.ip()));
-                        connections.spawn_local(serve_connection(server.clone(), socket, registration, place));
-                    } else {
-                        surplus.add(Rc::clone(&server), socket, from.ip()).await;
-                    }
-                }
-                Err(error) => {
-                    // Usually, the process has run out of file descriptors.
-                    tracing::warn!(%error, "cannot accept an HTTP connection");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
-            },
-            Some(_) = connections.join_next() => {}
+    let mut accept = AcceptLoop::new(Arc::clone(&admission), &options);
+    let serving = HttpShared::new(admission, options, None).serve(accept.add_thread(), backend);
+    tokio::join!(accept.run(listener.into(), shutdown), serving);
+}
+
+impl HttpShared {
+    pub(crate) fn new(
+        admission: Arc<Admission>,
+        options: ListenerOptions,
+        api_01: Option<Arc<Api01>>,
+    ) -> Arc<HttpShared> {
+        Arc::new(HttpShared {
+            admission,
+            options,
+            api_01,
+            metrics: PerThread::default(),
+            recent: Mutex::default(),
+            since: Instant::now(),
+        })
+    }
+
+    /// Runs the server of the calling thread.
+    pub(crate) async fn serve<B: Backend>(self: Arc<Self>, queue: ConnectionQueue, backend: Rc<B>) {
+        let metrics = self.metrics.add_thread();
+        let server = HttpServer {
+            backend,
+            admission: Arc::clone(&self.admission),
+            options: self.options.clone(),
+            unread: self.options.unread.clone(),
+            connections: Rc::new(Connections::new(Arc::clone(&metrics))),
+            metrics,
+            anyone: Rc::new(Caller::with_all_rights()),
+            date: RefCell::new(current_date()),
+            accepted_host: RefCell::default(),
+            clock: Clock::default(),
+            shared: self,
+        };
+        queue.serve(Rc::new(server)).await;
+    }
+
+    /// Set if `Host` and `Origin` are not checked.
+    fn open_to_any_site(&self) -> Option<&Api01> {
+        self.api_01.as_deref().filter(|api| api.serves_any_site())
+    }
+
+    fn recent(&self) -> MutexGuard<'_, RecentStats> {
+        self.recent.lock().expect("no thread panics with this lock")
+    }
+}
+
+impl<B: Backend> Service for HttpServer<B> {
+    fn serve(
+        self: Rc<Self>,
+        socket: TcpStream,
+        from: IpAddr,
+        client: Client,
+    ) -> impl Future<Output = ()> + 'static {
+        let registration = self.connections.register(from, Some(client));
+        serve_connection(self, socket, registration)
+    }
+
+    fn refuse(
+        self: Rc<Self>,
+        socket: TcpStream,
+        from: IpAddr,
+    ) -> impl Future<Output = ()> + 'static {
+        self.metrics.connections_refused.increment();
+        surplus::serve(self, socket, from)
+    }
+
+    fn sweep_interval(&self) -> Duration {
+        self.options.sweep_interval()
+    }
+
+    fn sweep(&self, _tasks: &mut Tasks) {
+        let now_ms = self.shared.since.elapsed().as_millis() as u64;
+        let is_crowded = self.unread.watches.is_crowded() || self.unread.events.is_crowded();
+        self.connections.sweep(now_ms, is_crowded, &self.options);
+        self.date.replace(current_date());
+        if let Some(audit) = &self.options.audit {
+            audit.sweep(self.clock.now().wall.0);
         }
+        let totals = || self.shared.metrics.sum().totals(&self.options.redis_metrics.sum());
+        let figures = self.shared.recent().sample(now_ms, totals);
+        if let Some(figures) = figures {
+            self.backend.set_figures(figures);
+        }
+    }
+
+    fn drain(&self, _tasks: &mut Tasks) {
+        self.connections.drain();
     }
 }
 
@@ -162,8 +198,8 @@ impl<B: Backend> HttpServer<B> {
         deadline: Option<std::time::Instant>,
         work: impl Future<Output = T>,
     ) -> Result<T, Problem> {
-        let (mut work, mut timer) =
-            (pin!(work), deadline.map(|at| Box::pin(tokio::time::sleep_until(at.into()))));
+        let mut work = pin!(work);
+        let mut timer = deadline.map(|at| Box::pin(tokio::time::sleep_until(at.into())));
         poll_fn(|cx| {
             if self.connections.draining.get() {
                 Poll::Ready(Err(Problem::new(

@@ -1,14 +1,13 @@
 //! Requests per second in the last five minutes, for the charts of the dashboard (`GET /v1/stats`).
 //!
-//! Each sample is the difference between the totals of [`HttpMetrics`] and those of a second
+//! Each sample is the difference between the [`Totals`] of all threads and those of a second
 //! before. Percentiles are interpolated from the buckets of the histograms.
 
-use super::metrics::{HttpMetrics, Totals};
+use super::metrics::Totals;
 use crate::host::clock::Clock;
 use bytes::Bytes;
 use flotilla_node::protocol::status::Figures;
 use serde::Serialize;
-use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
 const INTERVAL_MS: u64 = 1_000;
@@ -32,10 +31,10 @@ struct StatsSample {
 #[derive(Default)]
 pub(super) struct RecentStats {
     clock: Clock,
-    taken_ms: Cell<u64>,
-    totals: RefCell<Totals>,
+    taken_ms: u64,
+    totals: Totals,
     /// Oldest first.
-    samples: RefCell<VecDeque<StatsSample>>,
+    samples: VecDeque<StatsSample>,
 }
 
 #[derive(Serialize)]
@@ -47,24 +46,28 @@ struct StatsAnswer<'a> {
 
 impl RecentStats {
     /// Takes a sample if the last one is old enough, and returns it.
-    pub(super) fn sample(&self, now_ms: u64, metrics: &HttpMetrics) -> Option<Figures> {
-        if now_ms < self.taken_ms.get() + INTERVAL_MS {
+    pub(super) fn sample(
+        &mut self,
+        now_ms: u64,
+        totals: impl FnOnce() -> Totals,
+    ) -> Option<Figures> {
+        if now_ms < self.taken_ms + INTERVAL_MS {
             return None;
         }
-        self.taken_ms.set(now_ms);
-        self.push(self.clock.now().wall.0, metrics.totals());
-        let samples = self.samples.borrow();
-        let StatsSample { reads, writes, errors, p50_us, p99_us, .. } = samples.back()?.clone();
+        self.taken_ms = now_ms;
+        self.push(self.clock.now().wall.0, totals());
+        let StatsSample { reads, writes, errors, p50_us, p99_us, .. } =
+            self.samples.back()?.clone();
         Some(Figures { reads, writes, errors, p50_us, p99_us, ..Figures::default() })
     }
 
-    fn push(&self, at_ms: u64, totals: Totals) {
-        let since = totals.since(&self.totals.replace(totals.clone()));
-        let mut samples = self.samples.borrow_mut();
-        if samples.len() == SAMPLES_MAX {
-            samples.pop_front();
+    fn push(&mut self, at_ms: u64, totals: Totals) {
+        let since = totals.since(&self.totals);
+        self.totals = totals;
+        if self.samples.len() == SAMPLES_MAX {
+            self.samples.pop_front();
         }
-        samples.push_back(StatsSample {
+        self.samples.push_back(StatsSample {
             at_ms,
             reads: since.reads,
             writes: since.writes,
@@ -75,8 +78,7 @@ impl RecentStats {
     }
 
     pub(super) fn to_json(&self, node: &str) -> Bytes {
-        let answer =
-            StatsAnswer { node, interval_ms: INTERVAL_MS, samples: &self.samples.borrow() };
+        let answer = StatsAnswer { node, interval_ms: INTERVAL_MS, samples: &self.samples };
         serde_json::to_vec(&answer).expect("plain data with text keys").into()
     }
 }
@@ -85,6 +87,8 @@ impl RecentStats {
 mod tests {
     use super::super::route::RouteKind;
     use super::*;
+    use crate::http::metrics::HttpMetrics;
+    use crate::listener::redis_metrics::RedisMetrics;
     use hyper::StatusCode;
     use std::time::Duration;
 
@@ -94,18 +98,23 @@ mod tests {
         metrics.record(route, status, false, Duration::from_micros(micros));
     }
 
+    fn totals(metrics: &HttpMetrics) -> Totals {
+        metrics.totals(&RedisMetrics::default())
+    }
+
     fn last(stats: &RecentStats) -> StatsSample {
-        stats.samples.borrow().back().expect("a sample").clone()
+        stats.samples.back().expect("a sample").clone()
     }
 
     #[test]
     fn sample_counts_requests_since_previous_sample() {
-        let (stats, metrics) = (RecentStats::default(), HttpMetrics::default());
+        let mut stats = RecentStats::default();
+        let metrics = HttpMetrics::default();
         record(&metrics, RouteKind::KvGet, OK, 40);
         record(&metrics, RouteKind::Scan, StatusCode::NOT_FOUND, 40);
         record(&metrics, RouteKind::KvPut, StatusCode::SERVICE_UNAVAILABLE, 40);
         record(&metrics, RouteKind::Probe, StatusCode::SERVICE_UNAVAILABLE, 40);
-        stats.push(1_000, metrics.totals());
+        stats.push(1_000, totals(&metrics));
         let first = last(&stats);
         assert_eq!(
             (first.at_ms, first.reads, first.writes, first.errors),
@@ -113,9 +122,9 @@ mod tests {
             "probes are neither reads nor writes"
         );
         record(&metrics, RouteKind::Batch, OK, 40);
-        stats.push(2_000, metrics.totals());
+        stats.push(2_000, totals(&metrics));
         assert_eq!((last(&stats).reads, last(&stats).writes, last(&stats).errors), (0, 1, 0));
-        stats.push(3_000, metrics.totals());
+        stats.push(3_000, totals(&metrics));
         assert_eq!(
             last(&stats),
             StatsSample {
@@ -131,25 +140,27 @@ mod tests {
 
     #[test]
     fn percentiles_cover_one_interval() {
-        let (stats, metrics) = (RecentStats::default(), HttpMetrics::default());
+        let mut stats = RecentStats::default();
+        let metrics = HttpMetrics::default();
         for _ in 0..98 {
             record(&metrics, RouteKind::KvGet, OK, 200);
         }
         record(&metrics, RouteKind::KvPut, OK, 20_000);
         record(&metrics, RouteKind::KvPut, OK, 20_000);
-        stats.push(1_000, metrics.totals());
+        stats.push(1_000, totals(&metrics));
         let (p50, p99) = (last(&stats).p50_us.expect("some"), last(&stats).p99_us.expect("some"));
         assert!((100..=250).contains(&p50) && (10_000..=25_000).contains(&p99), "{p50} {p99}");
         record(&metrics, RouteKind::KvGet, OK, 60_000_000);
-        stats.push(2_000, metrics.totals());
+        stats.push(2_000, totals(&metrics));
         assert_eq!(last(&stats).p50_us, Some(10_000_000), "the last bucket has no upper bound");
     }
 
     #[test]
     fn oldest_samples_are_dropped() {
-        let (stats, metrics) = (RecentStats::default(), HttpMetrics::default());
+        let mut stats = RecentStats::default();
+        let metrics = HttpMetrics::default();
         for second in 1..=SAMPLES_MAX as u64 + 7 {
-            stats.push(second, metrics.totals());
+            stats.push(second, totals(&metrics));
         }
         let json: serde_json::Value = serde_json::from_slice(&stats.to_json("n1")).expect("JSON");
         assert_eq!((&json["node"], &json["interval_ms"]), (&"n1".into(), &1_000.into()));
@@ -162,10 +173,11 @@ mod tests {
 
     #[test]
     fn samples_are_one_second_apart() {
-        let (stats, metrics) = (RecentStats::default(), HttpMetrics::default());
+        let mut stats = RecentStats::default();
+        let metrics = HttpMetrics::default();
         for now_ms in (0..=3_500).step_by(500) {
-            stats.sample(now_ms, &metrics);
+            stats.sample(now_ms, || totals(&metrics));
         }
-        assert_eq!(stats.samples.borrow().len(), 3);
+        assert_eq!(stats.samples.len(), 3);
     }
 }

@@ -81,7 +81,7 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         began: Instant,
     ) -> Result<HttpRequest<'a, B>, Problem> {
         let host = find_host(&parts.uri, parts.version, &parts.headers)?;
-        let any_site = server.options.open_to_any_site();
+        let any_site = server.shared.open_to_any_site();
         if !host.is_empty() && *server.accepted_host.borrow() != host {
             let names = &server.options.host_names;
             match (parse_host(host), any_site) {

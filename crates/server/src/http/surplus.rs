@@ -6,58 +6,28 @@ use super::connection::{Reuse, refuse, serve_with_hyper};
 use super::route::Route;
 use super::stream::HttpStream;
 use crate::listener::node::Backend;
-use crate::metrics::increment;
 use crate::tls::Socket;
 use bytes::BytesMut;
 use flotilla_api::{ErrorCode, Problem};
 use hyper::Uri;
-use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-/// A further connection replaces the oldest one, so silent clients cannot keep a probe out.
-const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
 /// Limits for the first line of the request.
 const LINE_TIME_MAX: Duration = Duration::from_secs(2);
 const LINE_BYTES_MAX: usize = 1 << 10;
 
-#[derive(Default)]
-pub(super) struct Surplus {
-    tasks: JoinSet<()>,
-    oldest_first: VecDeque<AbortHandle>,
+pub(super) async fn serve<B: Backend>(server: Rc<HttpServer<B>>, stream: TcpStream, from: IpAddr) {
+    let _ = timeout(CONNECTION_TIME_MAX, answer(server, stream, from)).await;
 }
 
-impl Surplus {
-    pub(super) async fn add<B: Backend>(
-        &mut self,
-        server: Rc<HttpServer<B>>,
-        stream: TcpStream,
-        from: IpAddr,
-    ) {
-        while self.tasks.try_join_next().is_some() {}
-        self.oldest_first.retain(|task| !task.is_finished());
-        increment(&server.metrics.connections_refused);
-        self.oldest_first.push_back(self.tasks.spawn_local(async move {
-            let _ = timeout(CONNECTION_TIME_MAX, serve(server, stream, from)).await;
-        }));
-        if self.oldest_first.len() > CONNECTIONS_MAX
-            && let Some(oldest) = self.oldest_first.pop_front()
-        {
-            // In a burst of connections, each must run before it is replaced.
-            tokio::task::yield_now().await;
-            oldest.abort();
-        }
-    }
-}
-
-async fn serve<B: Backend>(
+async fn answer<B: Backend>(
     server: Rc<HttpServer<B>>,
     stream: TcpStream,
     from: IpAddr,
@@ -69,7 +39,7 @@ async fn serve<B: Backend>(
     let lacks_tls = server.options.requires_tls && matches!(socket, Socket::Plain(_));
     match timeout(LINE_TIME_MAX, read_line(&mut socket)).await {
         Ok(Ok(received)) if is_for_monitoring(&received) && !lacks_tls => {
-            let registration = server.connections.register(Some(from));
+            let registration = server.connections.register(from, None);
             let state = &registration.state;
             state.client_key.set(socket.client_key());
             let mut stream = HttpStream::new(socket, server.connections.clone(), state.clone());

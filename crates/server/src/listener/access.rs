@@ -1,6 +1,65 @@
 //! Tokens and their users.
 
+use super::options::ListenerOptions;
+use crate::runtime::handle::NodeHandle;
+use flotilla_node::protocol::access::{Rights, TokenHash};
 use std::time::Duration;
 
 /// How long a join token works by default.
 pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
+/// After this many wrong credentials, a connection is closed.
+pub(crate) const REFUSALS_MAX: u32 = 10;
+/// The name of [`Identity::Local`].
+pub(crate) const LOCAL_USER: &str = "(local)";
+/// The error for [`Identity::Unverified`].
+pub(crate) const USERS_UNKNOWN: &str = "this node cannot verify the credentials: it has just \
+                                        started, or is cut off; try again shortly";
+
+/// The users of the cluster, as far as a node knows them.
+pub trait Users {
+    /// The name and the rights of the user with this token.
+    fn user_of(&self, token: TokenHash) -> Option<(String, Rights)>;
+
+    /// Whether unknown credentials may be valid.
+    fn may_lack_users(&self) -> bool;
+}
+
+/// The owner of a token, or of the key in a client certificate.
+pub(crate) enum Identity {
+    /// A command on this machine, which has all rights.
+    Local,
+    User {
+        name: String,
+        rights: Rights,
+    },
+    /// The node lists no such user, but its list may be out of date.
+    Unverified,
+    Unknown,
+}
+
+pub(crate) fn identify(
+    token: TokenHash,
+    options: &ListenerOptions,
+    users: &impl Users,
+) -> Identity {
+    if options.local_token == Some(token) {
+        return Identity::Local;
+    }
+    // This comes first: a node on another thread may receive its users between the two calls.
+    let may_lack_users = users.may_lack_users();
+    match users.user_of(token) {
+        Some((name, rights)) => Identity::User { name, rights },
+        None if may_lack_users => Identity::Unverified,
+        None => Identity::Unknown,
+    }
+}
+
+impl Users for NodeHandle {
+    fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
+        NodeHandle::user_of(self, token)
+    }
+
+    fn may_lack_users(&self) -> bool {
+        NodeHandle::may_lack_users(self)
+    }
+}

@@ -6,17 +6,16 @@
 
 use crate::config::AuditTarget;
 use serde::Serialize;
-use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 
 const WAITING_LINES_MAX: usize = 1_024;
 /// At this size, the file is renamed and a new one begins.
@@ -57,8 +56,8 @@ fn is_zero(number: &u64) -> bool {
 pub struct AuditLog {
     lines: SyncSender<AuditLine>,
     dropped: Arc<AtomicU64>,
-    /// The last refusal of each kind, with the number of those since.
-    refusals: Rc<RefCell<BTreeMap<Refused, AuditLine>>>,
+    /// The first recent refusal of each kind, which counts its repetitions.
+    refusals: Arc<Mutex<BTreeMap<Refused, AuditLine>>>,
 }
 
 type Refused = (Option<String>, Option<IpAddr>, u16);
@@ -75,7 +74,7 @@ impl AuditLog {
         std::thread::Builder::new()
             .name("audit".to_owned())
             .spawn(move || write_lines(&received, &target, &counter))?;
-        Ok(AuditLog { lines, dropped, refusals: Rc::default() })
+        Ok(AuditLog { lines, dropped, refusals: Arc::default() })
     }
 
     /// Anyone can cause refusals, so they must not push other lines out of the log.
@@ -83,22 +82,19 @@ impl AuditLog {
         for text in [&mut line.method, &mut line.path] {
             *text = text[..text.floor_char_boundary(REFUSED_BYTES_MAX)].to_owned();
         }
-        let mut refusals = self.refusals.borrow_mut();
+        let mut refusals = self.refusals.lock().expect("no thread panics with this lock");
         if refusals.len() >= REFUSALS_MAX {
             line.address = None;
         }
-        refusals
-            .entry((line.user.clone(), line.address, line.status))
-            .and_modify(|first| first.repeated += 1)
-            .or_insert_with(|| {
-                self.add(line.clone());
-                line
-            });
+        match refusals.entry((line.user.clone(), line.address, line.status)) {
+            Entry::Occupied(mut first) => first.get_mut().repeated += 1,
+            Entry::Vacant(first) => self.add(first.insert(line).clone()),
+        }
     }
 
     /// Writes how often refusals were repeated. Call this regularly.
     pub(crate) fn sweep(&self, now_ms: u64) {
-        let mut refusals = self.refusals.borrow_mut();
+        let mut refusals = self.refusals.lock().expect("no thread panics with this lock");
         for (_, first) in
             refusals.extract_if(.., |_, first| now_ms.saturating_sub(first.at_ms) >= REPEATED_MS)
         {
@@ -164,7 +160,7 @@ mod tests {
     #[test]
     fn repeated_refusals_are_counted() {
         let (lines, received) = sync_channel(9);
-        let log = AuditLog { lines, dropped: Arc::default(), refusals: Rc::default() };
+        let log = AuditLog { lines, dropped: Arc::default(), refusals: Arc::default() };
         let line = |at_ms, status| AuditLine {
             at_ms,
             user: Some("shop".to_owned()),

@@ -2,13 +2,20 @@
 
 use crate::config::Aliases;
 use crate::peer;
-use crate::startup::ServerError;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::task::Poll;
 use tokio::net::{TcpListener, TcpStream};
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {setting} {address}: {reason}")]
+pub struct BindError {
+    setting: &'static str,
+    address: SocketAddr,
+    reason: String,
+}
 
 /// Accepts connections on several addresses: `localhost` is often both `::1` and `127.0.0.1`.
 #[derive(Debug)]
@@ -46,7 +53,7 @@ impl Listener {
 pub(crate) fn listen(
     setting: &'static str,
     address: SocketAddr,
-) -> Result<(TcpListener, SocketAddr), ServerError> {
+) -> Result<(TcpListener, SocketAddr), BindError> {
     let refuse = |error: io::Error| {
         let reason = match error.kind() {
             io::ErrorKind::AddrInUse => "it is in use by another process; stop that process or \
@@ -58,7 +65,7 @@ pub(crate) fn listen(
             }
             _ => error.to_string(),
         };
-        ServerError::Bind { setting, address, reason }
+        BindError { setting, address, reason }
     };
     let listener = peer::bind(address).map_err(refuse)?;
     let bound = listener.local_addr().map_err(refuse)?;
@@ -70,7 +77,7 @@ pub(crate) fn listen_for_clients(
     setting: &'static str,
     address: SocketAddr,
     aliases: &Aliases,
-) -> Result<(Listener, SocketAddr), ServerError> {
+) -> Result<(Listener, SocketAddr), BindError> {
     let (socket, bound) = listen(setting, address)?;
     let mut listener = Listener::from(socket);
     for alias in aliases.get(&address).into_iter().flatten() {

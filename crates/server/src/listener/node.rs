@@ -1,14 +1,15 @@
-//! What the HTTP server needs of the node. Tests implement it with a fake node.
+//! The node behind the HTTP server: the queries of [`crate::NodeHandle`], and the time before the
+//! node has started. Tests implement it with a fake node.
 //!
-//! Everything runs on one thread (a tokio `LocalSet`), so nothing is `Send`.
+//! Each thread has its own backend, so nothing is `Send`.
 
-use crate::metrics::Exposition;
+use super::access::Users;
 use crate::runtime::admission::Permit;
 use bytes::Bytes;
 use flotilla_api::{Problem, Token};
 use flotilla_feed::Gateway;
 use flotilla_node::Location;
-use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
+use flotilla_node::protocol::access::{Authority, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
 use flotilla_node::protocol::status::Figures;
 use flotilla_types::{GroupId, Key, NodeId};
@@ -17,12 +18,10 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-pub trait Backend: 'static {
+pub trait Backend: Users + 'static {
     /// The current step of a starting node; `None` once it has started. Until then, the server
-    /// answers only probes and calls only this method and `write_metrics`.
-    fn starting(&self) -> Option<String> {
-        None
-    }
+    /// answers only probes.
+    fn starting(&self) -> Option<String>;
 
     /// Executes a request. A reply always arrives within `timeout`, so the server needs no timer.
     /// Dropping the future does not cancel the request, which keeps its permit.
@@ -36,80 +35,45 @@ pub trait Backend: 'static {
     /// The group that stores a key, from this node's own data.
     fn group_of(&self, key: &Key) -> GroupId;
 
-    /// Whether memory for the changes that watches have fetched is short.
-    fn is_crowded(&self) -> bool {
-        false
-    }
-
     /// For watches, backups and restores.
-    fn gateway(&self) -> Option<Rc<dyn Gateway>> {
-        None
-    }
-
-    /// The name and the rights of the user with this token; `None` if no user has it.
-    fn user_of(&self, _token: TokenHash) -> Option<(String, Rights)> {
-        None
-    }
-
-    /// Whether unknown credentials may be valid.
-    fn may_lack_users(&self) -> bool {
-        false
-    }
+    fn gateway(&self) -> Option<Rc<dyn Gateway>>;
 
     /// Changes whenever users, tokens or members may have changed.
-    fn epoch(&self) -> u64 {
-        0
-    }
+    fn epoch(&self) -> u64;
 
     /// The member whose public key has this hash.
-    fn member_of(&self, _key: TokenHash) -> Option<NodeId> {
-        None
-    }
+    fn member_of(&self, key: TokenHash) -> Option<NodeId>;
 
     /// Whether nodes may join with this token.
     ///
     /// # Errors
     /// If it has expired, or the time is not known yet.
-    fn is_join_token(&self, _token: TokenHash) -> Result<bool, Problem> {
-        Ok(false)
-    }
+    fn is_join_token(&self, token: TokenHash) -> Result<bool, Problem>;
 
     /// A join token that the cluster does not accept yet. A new cluster needs a moment for it.
     ///
     /// # Errors
     /// If there are no random numbers.
-    fn new_join_token(&self) -> impl Future<Output = io::Result<Token>> {
-        std::future::pending()
-    }
+    fn new_join_token(&self) -> impl Future<Output = io::Result<Token>>;
 
     /// The join tokens, as JSON.
-    fn join_tokens(&self) -> Bytes {
-        Bytes::from_static(b"[]")
-    }
+    fn join_tokens(&self) -> Bytes;
 
     /// The certificates of the cluster's authorities, as PEM; `None` if there are none yet.
-    fn authorities(&self) -> Option<String> {
-        None
-    }
+    fn authorities(&self) -> Option<String>;
 
     /// A certificate authority that the cluster does not have yet.
     ///
     /// # Errors
     /// If there are no random numbers.
-    fn new_authority(&self) -> Result<Authority, String> {
-        Err("this node has no TLS".to_owned())
-    }
+    fn new_authority(&self) -> Result<Authority, String>;
 
     /// The users and their rights, as JSON.
-    fn users(&self) -> Bytes {
-        Bytes::from_static(b"[]")
-    }
+    fn users(&self) -> Bytes;
 
     /// Why a put of the key would fail now, if this is known without its value. Clients with
     /// `Expect: 100-continue` then do not send the value.
-    fn refusal_of_put(&self, _key: &Key) -> Option<Failure> {
-        None
-    }
+    fn refusal_of_put(&self, key: &Key) -> Option<Failure>;
 
     /// Connects to the addresses of a joining node. Members may have new addresses, which are not
     /// checked.
@@ -134,8 +98,8 @@ pub trait Backend: 'static {
     fn ready(&self) -> Result<(), String>;
 
     /// Sets what the cluster's status says about the requests to this node.
-    fn set_figures(&self, _figures: Figures) {}
+    fn set_figures(&self, figures: Figures);
 
-    /// Writes the metrics of the node. The server writes its own.
-    fn write_metrics(&self, exposition: &mut Exposition);
+    /// The metrics of the node, as text. The server adds its own.
+    fn metrics(&self) -> impl Future<Output = String>;
 }

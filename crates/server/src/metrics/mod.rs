@@ -4,9 +4,8 @@
 //! - [`counter`]: counters and histograms that other threads can read
 //! - `process`: the metrics of the process; `runtime::metrics` has those of the node
 //!
-//! Only one thread changes a counter, so counting needs no lock and no atomic addition. Counters of
-//! the node's thread are plain `Cell`s. docs/metrics.md lists all metrics, and a test compares it
-//! with `/metrics`.
+//! Only one thread changes a counter, so counting needs no lock and no atomic addition.
+//! docs/metrics.md lists all metrics, and a test compares it with `/metrics`.
 
 pub mod counter;
 pub mod exposition;
@@ -14,13 +13,3 @@ pub(crate) mod process;
 
 pub use counter::{Counter, Histogram};
 pub use exposition::{CONTENT_TYPE, Exposition, MetricKind, MetricValue, Sample};
-
-use std::cell::Cell;
-
-pub fn increment(counter: &Cell<u64>) {
-    add(counter, 1);
-}
-
-pub fn add(counter: &Cell<u64>, count: u64) {
-    counter.set(counter.get().wrapping_add(count));
-}

@@ -1,29 +1,27 @@
 //! The user of a connection, and whether it may run a command. The password of `AUTH` is a token.
 
 use super::RedisServer;
-use crate::http::USERS_UNKNOWN;
+use crate::listener::access::{Identity, LOCAL_USER, REFUSALS_MAX, USERS_UNKNOWN, identify};
 use crate::listener::audit::AuditLine;
-use crate::metrics::increment;
+use crate::listener::clients::Client;
 use flotilla_api::Token;
 use flotilla_api::redis::{Call, Credentials, KeyspaceCall, Value};
 use flotilla_node::protocol::access::{KeyAccess, Rights, TokenHash};
 use flotilla_types::KeyRange;
 use std::net::IpAddr;
 
-/// After so many wrong passwords, the connection is closed.
-const REFUSALS_MAX: u32 = 10;
 /// Clients send this name if they have none.
 const DEFAULT_USER: &str = "default";
 
 pub(super) struct Access<'a> {
     server: &'a RedisServer,
-    connection: u64,
+    client: &'a Client,
     address: IpAddr,
     /// The hash of the public key in the client's certificate.
     client_key: Option<TokenHash>,
     token: Option<TokenHash>,
-    user: Option<(String, Rights)>,
-    /// The epoch and the sweep of `user`. Users change with the former, and tokens expire with
+    identity: Identity,
+    /// The epoch and the sweep of `identity`. Users change with the former, and tokens expire with
     /// time.
     checked: Option<(u64, u32)>,
     refusals: u32,
@@ -32,17 +30,17 @@ pub(super) struct Access<'a> {
 impl<'a> Access<'a> {
     pub(super) fn new(
         server: &'a RedisServer,
-        connection: u64,
+        client: &'a Client,
         address: IpAddr,
         client_key: Option<TokenHash>,
     ) -> Access<'a> {
         Access {
             server,
-            connection,
+            client,
             address,
             client_key,
             token: None,
-            user: None,
+            identity: Identity::Unknown,
             checked: None,
             refusals: 0,
         }
@@ -50,18 +48,33 @@ impl<'a> Access<'a> {
 
     /// `None`: the client must authenticate.
     pub(super) fn rights(&mut self) -> Option<&Rights> {
-        let now =
-            (self.server.node.with_node(|node| node.control().epoch), self.server.sweeps.get());
-        if self.checked.replace(now) != Some(now) {
-            self.user = self.user_of(self.token.or(self.client_key));
-            let mut strangers = self.server.strangers.borrow_mut();
-            _ = if self.user.is_some() {
-                strangers.remove(&self.connection)
-            } else {
-                strangers.insert(self.connection)
-            };
+        static ALL_RIGHTS: Rights = Rights::ADMIN;
+        self.refresh();
+        match &self.identity {
+            Identity::Local => Some(&ALL_RIGHTS),
+            Identity::User { rights, .. } => Some(rights),
+            Identity::Unverified | Identity::Unknown => None,
         }
-        self.user.as_ref().map(|(_, rights)| rights)
+    }
+
+    /// Looks the user up again if it may have changed.
+    fn refresh(&mut self) {
+        let now = (self.server.node.epoch(), self.server.sweeps.get());
+        if self.checked == Some(now) {
+            return;
+        }
+        self.checked = Some(now);
+        self.identity = self.identify(self.token.or(self.client_key));
+        match name_of(&self.identity) {
+            Some(_) => self.client.mark_authenticated(),
+            None => self.client.mark_unauthenticated(),
+        }
+    }
+
+    fn set_token(&mut self, token: Option<TokenHash>) {
+        self.token = token;
+        self.checked = None;
+        self.refresh();
     }
 
     pub(super) fn may_count_keys(&mut self) -> bool {
@@ -70,7 +83,7 @@ impl<'a> Access<'a> {
     }
 
     pub(super) fn name(&self) -> &str {
-        self.user.as_ref().map_or(DEFAULT_USER, |(name, _)| name)
+        name_of(&self.identity).unwrap_or(DEFAULT_USER)
     }
 
     pub(super) fn has_failed_too_often(&self) -> bool {
@@ -78,8 +91,7 @@ impl<'a> Access<'a> {
     }
 
     pub(super) fn log_out(&mut self) {
-        (self.token, self.checked) = (None, None);
-        self.rights();
+        self.set_token(None);
     }
 
     pub(super) fn log_in(
@@ -89,20 +101,20 @@ impl<'a> Access<'a> {
         let token = Token::parse(&String::from_utf8_lossy(token))
             .ok()
             .map(|token| TokenHash(token.sha256()));
+        let identity = self.identify(token);
         // Without required credentials, the default user accepts any password, as in Redis.
-        match (self.user_of(token), user) {
+        match (name_of(&identity), user) {
             (Some(_), None) if token.is_none() => Err(Value::error(
                 "AUTH <password> called without any password configured for the default user. Are \
                  you sure your configuration is correct?",
             )),
-            (Some((name, _)), user)
+            (Some(name), user)
                 if user.as_ref().is_none_or(|user| *user == name || user == DEFAULT_USER) =>
             {
-                (self.token, self.checked) = (token, None);
-                self.rights();
+                self.set_token(token);
                 Ok(())
             }
-            (None, _) if token.is_some() && self.may_lack_users() => Err(users_unknown()),
+            _ if matches!(identity, Identity::Unverified) => Err(users_unknown()),
             _ => {
                 self.refusals += 1;
                 Err(self.refuse(
@@ -117,12 +129,13 @@ impl<'a> Access<'a> {
     pub(super) fn check_user(&mut self, command: &str) -> Result<(), Value> {
         let has_credentials = self.token.or(self.client_key).is_some();
         if !has_credentials {
-            increment(&self.server.options.redis.without_credentials);
+            self.server.metrics.without_credentials.increment();
         }
-        match self.rights().is_some() {
-            true => Ok(()),
-            false if has_credentials && self.may_lack_users() => Err(users_unknown()),
-            false => Err(self.refuse(command, 401, "NOAUTH Authentication required.")),
+        self.refresh();
+        match self.identity {
+            Identity::Local | Identity::User { .. } => Ok(()),
+            Identity::Unverified => Err(users_unknown()),
+            Identity::Unknown => Err(self.refuse(command, 401, "NOAUTH Authentication required.")),
         }
     }
 
@@ -159,19 +172,12 @@ impl<'a> Access<'a> {
         Err(self.refuse(command, 403, error))
     }
 
-    fn user_of(&self, token: Option<TokenHash>) -> Option<(String, Rights)> {
+    fn identify(&self, token: Option<TokenHash>) -> Identity {
         match token {
-            None => (!self.server.options.require_credentials)
-                .then(|| (DEFAULT_USER.to_owned(), Rights::ADMIN)),
-            Some(_) if token == self.server.options.local_token => {
-                Some(("(local)".to_owned(), Rights::ADMIN))
-            }
-            Some(token) => self.server.node.with_node(|node| node.view().user_of(token)),
+            Some(token) => identify(token, &self.server.options, &self.server.node),
+            None if self.server.options.require_credentials => Identity::Unknown,
+            None => Identity::User { name: DEFAULT_USER.to_owned(), rights: Rights::ADMIN },
         }
-    }
-
-    fn may_lack_users(&self) -> bool {
-        self.server.node.with_node(|node| node.view().may_lack_users())
     }
 
     fn refuse(&self, command: &str, status: u16, error: &str) -> Value {
@@ -184,7 +190,7 @@ impl<'a> Access<'a> {
         if let Some(audit) = &self.server.options.audit {
             let line = AuditLine {
                 at_ms: self.server.node.clock().now().wall.0,
-                user: self.user.as_ref().map(|(name, _)| name.clone()),
+                user: name_of(&self.identity).map(str::to_owned),
                 address: Some(self.address),
                 method: "REDIS".to_owned(),
                 path: command.to_owned(),
@@ -199,4 +205,12 @@ impl<'a> Access<'a> {
 
 fn users_unknown() -> Value {
     Value::Error(format!("LOADING {USERS_UNKNOWN}"))
+}
+
+fn name_of(identity: &Identity) -> Option<&str> {
+    match identity {
+        Identity::Local => Some(LOCAL_USER),
+        Identity::User { name, .. } => Some(name),
+        Identity::Unverified | Identity::Unknown => None,
+    }
 }

@@ -1,14 +1,14 @@
 //! Serves one connection: reads commands, runs them, and writes their replies in order.
 
+use super::RedisServer;
+use super::activity::{Activity, Wait};
 use super::pipeline::Pipeline;
 use super::session::Session;
 use super::stream::{Stream, StreamError};
-use super::{Activity, RedisServer, Wait};
-use crate::runtime::admission::Place;
+use crate::listener::clients::Client;
 use crate::tls::Socket;
 use flotilla_api::redis::{Call, Limits, Reader, Value};
 use std::io;
-use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -23,21 +23,20 @@ const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn serve(
-    server: Rc<RedisServer>,
+    server: &RedisServer,
     socket: TcpStream,
-    id: u64,
-    activity: Rc<Activity>,
-    _place: Place,
+    client: &Client,
+    activity: &Activity,
 ) -> io::Result<()> {
     let addresses = (socket.peer_addr()?, socket.local_addr()?);
-    let socket = accept(&server, socket).await?;
+    let socket = accept(server, socket).await?;
     if server.options.requires_tls && matches!(socket, Socket::Plain(_)) {
         return close(socket, b"-ERR this node needs TLS: use rediss:// or redis-cli --tls\r\n")
             .await;
     }
-    let mut session = Session::new(&server, id, addresses, socket.client_key());
-    let mut stream = Stream::new(socket, &server, &activity);
-    match serve_commands(&server, &mut session, &mut stream).await {
+    let mut session = Session::new(server, client, addresses, socket.client_key());
+    let mut stream = Stream::new(socket, server, activity);
+    match serve_commands(server, &mut session, &mut stream).await {
         Ok(()) => {}
         Err(StreamError::Socket(error)) => return Err(error),
         Err(limit) => {
@@ -53,9 +52,9 @@ pub(super) async fn serve(
 }
 
 /// Answers a connection over the limit.
-pub(super) async fn refuse(server: Rc<RedisServer>, socket: TcpStream) -> io::Result<()> {
+pub(super) async fn refuse(server: &RedisServer, socket: TcpStream) -> io::Result<()> {
     close(
-        tokio::time::timeout(CLOSE_TIME_MAX, accept(&server, socket)).await??,
+        tokio::time::timeout(CLOSE_TIME_MAX, accept(server, socket)).await??,
         b"-ERR max number of clients reached\r\n",
     )
     .await
@@ -136,7 +135,7 @@ async fn serve_commands(
         }
         drop(permit.take());
         let held = reader.bytes() + session.multi.bytes();
-        match (held > UNCOUNTED_BYTES_MAX).then(|| server.node.0.admission.hold(held)).transpose() {
+        match (held > UNCOUNTED_BYTES_MAX).then(|| server.node.admission().hold(held)).transpose() {
             Ok(counted) => permit = counted,
             Err(failure) => {
                 let error = server.failure_reply(failure);

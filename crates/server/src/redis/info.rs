@@ -8,8 +8,7 @@ use super::RedisServer;
 use crate::host::process::resident_bytes;
 use bytes::Bytes;
 use flotilla_api::redis::{Protocol, ServerCall, Value};
-use flotilla_node::control::NodeState;
-use flotilla_types::{NodeId, SLOT_COUNT, ShardId};
+use flotilla_types::{NodeId, SLOT_COUNT};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
@@ -27,11 +26,10 @@ struct Primary {
 
 pub(super) fn run(call: ServerCall, may_count_keys: bool, server: &RedisServer) -> Value {
     match call {
-        ServerCall::Info(sections) => info(
-            &sections,
-            server.keys.get().and_then(|(keys, _)| keys).filter(|_| may_count_keys),
-            server,
-        ),
+        ServerCall::Info(sections) => {
+            let keys = if may_count_keys { server.shared.key_count.get() } else { None };
+            info(&sections, keys, server)
+        }
         ServerCall::Config(patterns) => {
             let is_asked = |(name, _): &(&str, Value)| {
                 patterns.iter().any(|pattern| pattern.matches(name.as_bytes()))
@@ -42,9 +40,7 @@ pub(super) fn run(call: ServerCall, may_count_keys: bool, server: &RedisServer) 
             let time = UNIX_EPOCH.elapsed().unwrap_or_default();
             Value::Array(vec![Value::bulk(time.as_secs()), Value::bulk(time.subsec_micros())])
         }
-        ServerCall::Wait => {
-            Value::Integer(server.node.with_node(|node| node.view().voters_min()) as i64 / 2)
-        }
+        ServerCall::Wait => Value::Integer(server.node.voters_min() as i64 / 2),
         ServerCall::Slots => {
             let sorted: BTreeMap<i64, Value> =
                 primaries(server).iter().flat_map(Primary::slots).collect();
@@ -61,7 +57,7 @@ pub(super) fn run(call: ServerCall, may_count_keys: bool, server: &RedisServer) 
                 .collect(),
         ),
         ServerCall::ClusterInfo => cluster_info(server),
-        ServerCall::MyId => Value::bulk(long_id(server.node.with_node(|node| node.id()))),
+        ServerCall::MyId => Value::bulk(long_id(server.node.id())),
     }
 }
 
@@ -97,12 +93,11 @@ fn lines(fields: &str) -> String {
 }
 
 fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
-    let (metrics, memory) = (&server.options.redis, resident_bytes().unwrap_or_default());
-    let (version, process, uptime) = (
-        env!("CARGO_PKG_VERSION"),
-        std::process::id(),
-        server.node.0.since.elapsed().unwrap_or_default().as_secs(),
-    );
+    let metrics = server.options.redis_metrics.sum();
+    let memory = resident_bytes().unwrap_or_default();
+    let version = env!("CARGO_PKG_VERSION");
+    let process = std::process::id();
+    let uptime = server.shared.since.elapsed().as_secs();
     let identity = format!(
         "redis_version:{REDIS_VERSION} flotilla_version:{version} redis_mode:standalone \
          arch_bits:{}",
@@ -160,9 +155,10 @@ fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
 fn cluster_info(server: &RedisServer) -> Value {
     let nodes = primaries(server).len();
     let served: u32 = server
+        .node
         .slots()
         .iter()
-        .filter(|(shard, _)| leader_of(*shard, server).is_some())
+        .filter(|(shard, _)| server.node.leader_of(*shard).is_some())
         .map(|(_, slots)| slots.width())
         .sum();
     let known = nodes + lines_of_unreachable(server).len();
@@ -174,48 +170,31 @@ fn cluster_info(server: &RedisServer) -> Value {
     )))
 }
 
-fn leader_of(shard: ShardId, server: &RedisServer) -> Option<NodeId> {
-    server.node.with_node(|node| {
-        node.view().leader_of(shard.group()).filter(|leader| node.view().is_reachable(*leader))
-    })
-}
-
 /// Clients refuse a map with gaps. So this node takes the shards whose leader is unknown, or has no
 /// Redis listener.
 fn primaries(server: &RedisServer) -> Vec<Primary> {
-    let me = server.node.with_node(|node| node.id());
-    let mut primaries = BTreeMap::from([(me, Primary::new(me, me, &server.advertised))]);
-    for (shard, slots) in server.slots().iter() {
-        let with_address = |id| {
-            server
-                .node
-                .with_node(|node| Some((id, node.control().nodes.get(&id)?.profile.resp.clone()?)))
-        };
-        let (id, address) =
-            leader_of(shard, server).and_then(with_address).unwrap_or((me, String::new()));
-        let ranges =
-            &mut primaries.entry(id).or_insert_with(|| Primary::new(id, me, &address)).ranges;
+    let me = server.node.id();
+    let mut primaries = BTreeMap::from([(me, Primary::new(me, me, &server.shared.advertised))]);
+    for (shard, slots) in server.node.slots().iter() {
+        let with_address = |id| Some((id, server.node.resp_address_of(id)?));
+        let leader = server.node.leader_of(shard).and_then(with_address);
+        let (id, address) = leader.unwrap_or((me, String::new()));
+        let primary = primaries.entry(id).or_insert_with(|| Primary::new(id, me, &address));
         let [first, last] = slots.bounds().map(i64::from);
-        let first = ranges.pop_if(|[_, end]| *end + 1 == first).map_or(first, |[start, _]| start);
-        ranges.push([first, last]);
+        match primary.ranges.last_mut() {
+            Some([_, end]) if *end + 1 == first => *end = last,
+            _ => primary.ranges.push([first, last]),
+        }
     }
     primaries.into_values().collect()
 }
 
 fn lines_of_unreachable(server: &RedisServer) -> Vec<String> {
-    server.node.with_node(|node| {
-        let down = node.control().nodes.iter().filter(|(id, record)| {
-            record.state != NodeState::Removed && !node.view().is_reachable(**id)
-        });
-        down.filter_map(|(id, record)| {
-            Some(format!(
-                "{} {}@0 master,fail - 0 0 0 disconnected\n",
-                long_id(*id),
-                record.profile.resp.as_ref()?
-            ))
-        })
-        .collect()
-    })
+    let line = |id| {
+        let address = server.node.resp_address_of(id)?;
+        Some(format!("{} {address}@0 master,fail - 0 0 0 disconnected\n", long_id(id)))
+    };
+    server.node.unreachable_members().into_iter().filter_map(line).collect()
 }
 
 fn long_id(node: NodeId) -> String {

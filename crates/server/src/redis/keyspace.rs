@@ -4,8 +4,10 @@
 //! shard, and a number for which the shard's leader knows the last slot and key. Without them,
 //! these slots are read again. So keys may repeat, but none is missed.
 
+use super::RedisServer;
 use super::pipeline::request_of;
-use super::{RedisServer, TIMEOUT_DEFAULT, unexpected};
+use super::requests::unexpected;
+use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::{KeyspaceCall, Pattern, Value};
 use flotilla_node::protocol::scan::{ITEM_BYTES, PageFill, ScanRequest};
 use flotilla_node::protocol::transaction::{CURSOR_BITS, ShardRead, ShardReply};
@@ -14,8 +16,8 @@ use flotilla_types::{
     Change, Key, KeyRange, Mutation, Operation, SLOT_COUNT, ShardId, Slot, Slots,
 };
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
 const PAGE_KEYS_MAX: u64 = 1_000;
 const PAGE_BYTES_MAX: u32 = 1 << 20;
@@ -24,6 +26,8 @@ const SCAN_KEYS_MAX: u64 = 10_000;
 const SCAN_BYTES_MAX: usize = 1 << 20;
 /// `INFO` must answer while a shard is down.
 const INFO_TIME_MAX: Duration = Duration::from_millis(200);
+/// `INFO` counts the keys at most this often.
+const INFO_INTERVAL: Duration = Duration::from_millis(500);
 const KEYS_BYTES_MAX: usize = 64 << 20;
 /// Other tasks run after a pattern was compared with this many bytes of keys.
 const MATCHED_BYTES_MAX: usize = 8 << 10;
@@ -116,7 +120,7 @@ async fn keys(pattern: &Pattern, server: &RedisServer) -> Result<Value, Value> {
     let (mut pages, mut found, mut bytes) =
         (Pages::new(server, None, pattern.range()), Vec::new(), 0);
     let mut permit =
-        server.node.0.admission.admit().map_err(|failure| server.failure_reply(failure))?;
+        server.node.admission().admit().map_err(|failure| server.failure_reply(failure))?;
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
         let added = add_matches(&keys, pattern, &mut found).await;
         permit.grow(added).map_err(|failure| server.failure_reply(failure))?;
@@ -142,13 +146,13 @@ async fn scan(
     let mut open =
         rest.intersection(range.slot().map_or(Slots::ALL, Slots::only)).unwrap_or_default();
     let (mut permit, mut bytes) =
-        (server.node.0.admission.admit().map_err(|failure| server.failure_reply(failure))?, 0);
+        (server.node.admission().admit().map_err(|failure| server.failure_reply(failure))?, 0);
     while !open.is_empty() {
         let start = u64::from(open.start) << CURSOR_BITS;
         if count == 0 {
             return Ok(start);
         }
-        let (shard, owned) = server.slots().find(Slot(open.start));
+        let (shard, owned) = server.node.slots().find(Slot(open.start));
         let (mut slots, mut unread) =
             (Slots { end: owned.end.min(open.end), ..open }, range.clone());
         if number != 0
@@ -221,8 +225,8 @@ async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<u64, Value>
 
 /// The slots of each shard, and the number of its keys if it knows that.
 async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<u64>)>, Reply> {
-    let _permit = server.node.0.admission.admit().map_err(Reply::Failed)?;
-    let (shards, mut counts): (Vec<_>, _) = (server.slots().iter().collect(), Vec::new());
+    let _permit = server.node.admission().admit().map_err(Reply::Failed)?;
+    let (shards, mut counts): (Vec<_>, _) = (server.node.slots().iter().collect(), Vec::new());
     let ask = |(shard, slots): &(ShardId, Slots)| {
         server.node.request(
             Request::ReadShard(shard.group(), Arc::new(ShardRead::Count(*slots))),
@@ -242,14 +246,37 @@ async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<u64>)>, R
     Ok(counts)
 }
 
-/// Counts the keys for `INFO`, at most once in each sweep.
-pub(super) async fn refresh_count(server: &RedisServer) {
-    let (last, sweep) = (server.keys.get(), server.sweeps.get());
-    if last.is_none_or(|(_, at)| at != sweep) {
-        server.keys.set(Some((last.and_then(|(keys, _)| keys), sweep)));
-        let counts =
-            tokio::time::timeout(INFO_TIME_MAX, counts(server)).await.ok().and_then(Result::ok);
-        server.keys.set(Some((counts.map(|counts| counts.iter().sum()), sweep)));
+/// The number of keys that `INFO` shows.
+#[derive(Default)]
+pub(super) struct KeyCount(Mutex<LastCount>);
+
+#[derive(Default)]
+struct LastCount {
+    /// `None` if the count failed.
+    keys: Option<u64>,
+    began: Option<Instant>,
+}
+
+impl KeyCount {
+    pub(super) fn get(&self) -> Option<u64> {
+        self.lock().keys
+    }
+
+    /// Counts again, unless another count began recently.
+    pub(super) async fn refresh(&self, server: &RedisServer) {
+        if self.lock().began.is_some_and(|began| began.elapsed() < INFO_INTERVAL) {
+            return;
+        }
+        self.lock().began = Some(Instant::now());
+        let keys = match tokio::time::timeout(INFO_TIME_MAX, counts(server)).await {
+            Ok(Ok(counts)) => Some(counts.iter().sum()),
+            _ => None,
+        };
+        self.lock().keys = keys;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LastCount> {
+        self.0.lock().expect("no thread panics with this lock")
     }
 }
 
@@ -260,7 +287,7 @@ async fn random_key(server: &RedisServer) -> Result<Value, Value> {
     let chosen =
         counts.iter().position(|count| rest.checked_sub(*count).map(|left| rest = left).is_none());
     // The keys of that shard may have expired.
-    for slots in [chosen.and_then(|at| Some(server.slots().iter().nth(at)?.1)), None] {
+    for slots in [chosen.and_then(|at| Some(server.node.slots().iter().nth(at)?.1)), None] {
         if let Some(key) = Pages::new(server, slots, KeyRange::default())
             .next(rest % PAGE_KEYS_MAX + 1)
             .await?
@@ -278,7 +305,7 @@ async fn flush(server: &RedisServer) -> Result<Value, Value> {
         let mut deletes = BTreeMap::<ShardId, Vec<Operation>>::new();
         for key in keys {
             deletes
-                .entry(server.slots().shard_of(&key))
+                .entry(server.node.slots().shard_of(&key))
                 .or_default()
                 .push(Operation::Write(Mutation::new(key, Change::Delete)));
         }

@@ -4,8 +4,9 @@
 //! another command has its key. All other reads run on their own. Different shards run in parallel.
 //! If a full disk refuses a transaction, its reads and deletes run one by one.
 
+use super::RedisServer;
+use super::requests::{DISK_FULL, result_of};
 use super::stream::{Stream, StreamError};
-use super::{DISK_FULL, RedisServer, result_of};
 use flotilla_api::redis::{Call, Plan, Protocol, Shape, Value};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{RETURNED_BYTES_MAX, Request};
@@ -61,7 +62,7 @@ impl<'a> Pipeline<'a> {
         Pipeline {
             server,
             commands: Vec::new(),
-            slots: server.slots(),
+            slots: server.node.slots(),
             size: Size::default(),
             reads_max: READS_FIRST,
         }
@@ -71,7 +72,7 @@ impl<'a> Pipeline<'a> {
     pub(super) fn add(&mut self, call: Call) -> Option<Call> {
         let Call::Keys(plan) = call else { return Some(call) };
         if self.commands.is_empty() {
-            self.slots = self.server.slots();
+            self.slots = self.server.node.slots();
         }
         let operations = &plan.operations;
         let (shard, bytes) = (
@@ -176,7 +177,7 @@ impl<'a> Pipeline<'a> {
             self.reads_max = (READ_BYTES * size.reads / read)
                 .clamp(1, READS_MAX.min(self.reads_max.max(4 * size.reads)));
         }
-        server.options.redis.durations.record(began.elapsed());
+        server.metrics.durations.record(began.elapsed());
         Ok(())
     }
 }

@@ -2,8 +2,9 @@
 
 use super::access::Access;
 use super::multi::{Multi, set_if_absent};
-use super::{RedisServer, info, keyspace, unexpected};
-use crate::metrics::increment;
+use super::requests::unexpected;
+use super::{RedisServer, info, keyspace};
+use crate::listener::clients::Client;
 use bytes::Bytes;
 use flotilla_api::redis::{
     Call, Command, ConnectionCall, Frame, KeyspaceCall, Limits, Plan, Protocol, ServerCall, Value,
@@ -32,31 +33,28 @@ pub(super) struct Session<'a> {
 impl<'a> Session<'a> {
     pub(super) fn new(
         server: &'a RedisServer,
-        id: u64,
+        client: &'a Client,
         addresses: (SocketAddr, SocketAddr),
         client_key: Option<TokenHash>,
     ) -> Session<'a> {
-        let (access, since) =
-            (Access::new(server, id, addresses.0.ip(), client_key), Instant::now());
-        let (multi, protocol, name, library, library_version) = Default::default();
         Session {
-            access,
-            multi,
-            protocol,
+            access: Access::new(server, client, addresses.0.ip(), client_key),
+            multi: Multi::default(),
+            protocol: Protocol::default(),
             has_ended: false,
             server,
-            id,
+            id: client.id(),
             addresses,
-            since,
-            name,
-            library,
-            library_version,
+            since: Instant::now(),
+            name: String::new(),
+            library: String::new(),
+            library_version: String::new(),
         }
     }
 
     /// Checks and parses a command. After `MULTI`, it queues the command.
     pub(super) fn accept(&mut self, frame: Frame, limits: Limits) -> Call {
-        increment(&self.server.options.redis.commands);
+        self.server.metrics.commands.increment();
         let (name, mut error) = match frame {
             Frame::Command(mut words) => match self.parse(&words, limits) {
                 Ok(call) => return call,
@@ -97,9 +95,9 @@ impl<'a> Session<'a> {
         match call.operations() {
             [] => {}
             operations if operations.iter().any(|operation| operation.mutation().is_some()) => {
-                increment(&self.server.options.redis.writes)
+                self.server.metrics.writes.increment()
             }
-            _ => increment(&self.server.options.redis.reads),
+            _ => self.server.metrics.reads.increment(),
         }
         if !self.multi.is_open() || command.skips_queue() {
             return Ok(call);
@@ -130,12 +128,12 @@ impl<'a> Session<'a> {
             }
             Call::Keyspace(call) => keyspace::run(call, server).await,
             Call::Server(ServerCall::Info(_)) => {
-                keyspace::refresh_count(server).await;
+                server.shared.key_count.refresh(server).await;
                 return self.run_here(call);
             }
             call => return self.run_here(call),
         };
-        server.options.redis.durations.record(began.elapsed());
+        server.metrics.durations.record(began.elapsed());
         reply
     }
 

@@ -4,9 +4,10 @@
 //! that reads. But many clients send a whole pipeline before they read, and both sides would block.
 //! So if a client takes no replies, the listener continues to receive into a [`Backlog`].
 
+use super::RedisServer;
+use super::activity::{Activity, Wait};
 use super::backlog::Backlog;
 use super::replies::Replies;
-use super::{Activity, RedisServer, Wait};
 use crate::tls::Socket;
 use std::future::poll_fn;
 use std::io;
@@ -88,7 +89,7 @@ impl<'a> Stream<'a> {
 
     async fn wait_for_room(&mut self) -> Result<(), StreamError> {
         let other_bytes = self.server.unread.used() - self.replies.counted_bytes();
-        if other_bytes > (2 * self.server.options.unread_bytes_max).max(UNSENT_BYTES_MAX) {
+        if other_bytes > (2 * self.server.unread.bytes_max()).max(UNSENT_BYTES_MAX) {
             return Err(StreamError::RepliesFull);
         }
         while self.is_full() {
@@ -157,7 +158,7 @@ impl<'a> Stream<'a> {
     /// Only progress of the socket wakes the task, so each call restarts the time.
     fn note<T>(&self, wait: Wait, poll: Poll<T>) -> Poll<T> {
         let wait = if poll.is_ready() { Wait::Node } else { wait };
-        self.activity.set((wait, self.server.sweeps.get()));
+        self.activity.begin(wait, self.server.sweeps.get());
         poll
     }
 

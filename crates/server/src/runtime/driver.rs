@@ -1,24 +1,30 @@
-//! The node's loop: one task on the thread that also runs the HTTP server and the links.
+//! The node's loop: one task. Its thread also serves the connections, unless there are connection
+//! threads.
 //!
 //! A turn passes all waiting events to the node, flushes it and executes its effects. Before a
 //! turn, the loop lets all other ready tasks run. So all requests and messages that have arrived
 //! share the turn, its log write and its messages.
 
+use super::mailbox::Report;
+use super::relay::{Delivery, Outbox, Relay};
+use super::shared_node::NodeCopy;
+use super::threads::{FilesThread, LogThread, Readers, StoreThread, Watch};
+use super::tickets::ThreadNumber;
+use super::{Runtime, Shared};
+use crate::host::async_thread::{Spawner, TaskQueue};
 use crate::host::disk_space::DiskSpace;
-use crate::runtime::handle::{NodeHandle, Shared};
-use crate::runtime::mailbox::Report;
-use crate::runtime::threads::{FilesThread, LogThread, Readers, StoreThread, Watch};
 use flotilla_node::protocol::message::PeerMessage;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
-use flotilla_node::turn::effect::{Effects, Notice, NoticeLevel, ReplyTo};
-use flotilla_node::turn::event::{Event, StoreEvent};
+use flotilla_node::protocol::request::Reply;
+use flotilla_node::turn::effect::{Effects, Notice, NoticeLevel, ReadJob, ReplyTo};
+use flotilla_node::turn::event::{Event, StoreEvent, Ticket};
 use flotilla_storage::store::{CheckpointAdvice, StateStore};
-use flotilla_types::{Instant, Outcome};
+use flotilla_types::Instant;
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 /// The process ends if a thread needs longer for one job.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
@@ -26,9 +32,23 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 const OVERDUE_AFTER: Duration = Duration::from_secs(5);
 /// For checks of the disk, the threads and overdue replies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// If the timer is this late, the process was probably paused.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// After a pause, the loop waits at most this long for the connection threads.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(50);
 
 pub(crate) struct Driver<S> {
-    shared: Rc<Shared>,
+    runtime: Rc<Runtime>,
+    shared: Arc<Shared>,
+    /// The state that the other threads know.
+    published: NodeCopy,
+    /// Runs what other threads ask of this one.
+    _calls: JoinSet<()>,
+    connection_threads: Vec<Spawner>,
+    /// One for each relay.
+    outboxes: Vec<Outbox>,
+    /// When the node needs its next timer event, as of the last turn.
+    next_timer: Instant,
     log: LogThread,
     store: StoreThread,
     readers: Readers<S>,
@@ -40,6 +60,18 @@ pub(crate) struct Driver<S> {
     /// Empty between turns. Only the memory is reused.
     reports: Vec<Report>,
     events: VecDeque<Event>,
+}
+
+/// Counters of the loop.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DriverStats {
+    pub(super) turns: u64,
+    pub(super) events: u64,
+    /// Reads of one key that were not passed to a reader thread.
+    pub(super) reads_inline: u64,
+    /// Reads of one key on reader threads, because the store was slow.
+    pub(super) reads_handed_over: u64,
+    pub(super) turn_time_max: Duration,
 }
 
 /// The progress of merges at the last check.
@@ -57,56 +89,84 @@ impl MergeProgress {
 }
 
 impl<S: StateStore> Driver<S> {
-    pub(crate) fn new(
-        handle: &NodeHandle,
+    pub(super) fn new(
+        runtime: Runtime,
+        calls: TaskQueue<Rc<Runtime>>,
+        connection_threads: Vec<Spawner>,
         log: LogThread,
         store: StoreThread,
         readers: Readers<S>,
         disk_space: DiskSpace,
     ) -> Driver<S> {
-        let (merges, reports, events) = Default::default();
-        let mailbox = Arc::clone(&handle.0.mailbox);
+        let runtime = Rc::new(runtime);
+        let shared = Arc::clone(runtime.handle.shared());
+        let mailbox = Arc::clone(&shared.mailbox);
+        let mut tasks = JoinSet::new();
+        tasks.spawn_local(calls.run(Rc::clone(&runtime)));
         Driver {
             files: FilesThread::start(disk_space.path(), readers.store().clone(), mailbox),
             advice: CheckpointAdvice::default(),
-            shared: Rc::clone(&handle.0),
+            published: shared.node.copy(),
+            next_timer: shared.clock.instant(),
+            runtime,
+            shared,
+            _calls: tasks,
+            connection_threads,
+            outboxes: Vec::new(),
             log,
             store,
             readers,
             disk_space,
-            merges,
-            reports,
-            events,
+            merges: MergeProgress::default(),
+            reports: Vec::new(),
+            events: VecDeque::new(),
         }
     }
 
-    /// Runs until [`Shared::stop`], or until the process must end for the returned reason.
+    pub(crate) fn runtime(&self) -> Rc<Runtime> {
+        Rc::clone(&self.runtime)
+    }
+
+    /// Connects one more thread with the loop.
+    pub(crate) fn add_relay(&mut self) -> Relay {
+        let thread = ThreadNumber::of_relay(self.outboxes.len());
+        let (relay, outbox) = Relay::new(thread, Arc::clone(&self.shared));
+        self.outboxes.push(outbox);
+        relay
+    }
+
+    /// Runs until [`Runtime::stop`], or until the process must end for the returned reason.
     pub(crate) async fn run(mut self) -> Result<Driver<S>, String> {
-        let shared = Rc::clone(&self.shared);
-        let (mut timer_due, mut check_due) = (shared.clock.instant(), shared.clock.instant());
+        let clock = self.shared.clock;
+        let mut timer_due = clock.instant();
+        let mut check_due = timer_due;
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         // The first report must have the free space. Otherwise a split could choose this node
         // although its disk is full.
         self.check()?;
-        while !shared.is_stopped.get() {
+        while !self.runtime.is_stopped.get() {
             tokio::select! {
                 biased;
-                () = shared.inbox.woken() => {}
+                () = self.runtime.inbox.woken() => {}
                 () = &mut timer => {}
             }
-            if shared.clock.instant() >= timer_due {
+            let now = clock.instant();
+            if now >= timer_due {
                 // After a pause, the sockets are read first.
                 tokio::task::yield_now().await;
+                if now.saturating_since(timer_due) >= PAUSE_MIN {
+                    read_sockets(&self.connection_threads).await;
+                }
             }
             self.turn()?;
             if timer_due >= check_due {
                 check_due = timer_due + CHECK_INTERVAL;
                 self.check()?;
             }
-            let due = shared.node.borrow().next_timer();
+            let due = self.next_timer;
             if due != timer_due || timer.is_elapsed() {
                 timer_due = due;
-                timer.as_mut().reset(shared.clock.deadline(due));
+                timer.as_mut().reset(clock.deadline(due));
             }
         }
         Ok(self)
@@ -133,13 +193,14 @@ impl<S: StateStore> Driver<S> {
     }
 
     fn turn(&mut self) -> Result<(), String> {
-        let shared = Rc::clone(&self.shared);
+        self.shared.mailbox.take(&mut self.reports);
+        self.runtime.inbox.take(&mut self.events);
+        let shared = Arc::clone(&self.shared);
+        let mut node = shared.node.lock();
+        // The time is read last, so that no event of this turn has happened after it.
         let now = shared.clock.now();
-        let mut node = shared.node.borrow_mut();
-        let mut count = 0;
-        // Events come before the timer. After a pause, a waiting heartbeat then prevents an
-        // election.
-        shared.mailbox.take(&mut self.reports);
+        let mut count = self.events.len();
+        // Events come before the timer. After a pause, a waiting heartbeat then prevents an election.
         let mut reports = std::mem::take(&mut self.reports);
         for report in reports.drain(..) {
             match report {
@@ -155,8 +216,6 @@ impl<S: StateStore> Driver<S> {
             }
         }
         self.reports = reports;
-        shared.inbox.take(&mut self.events);
-        count += self.events.len();
         for event in self.events.drain(..) {
             node.handle(event, now);
         }
@@ -164,10 +223,12 @@ impl<S: StateStore> Driver<S> {
             node.handle(Event::Timer, now);
         }
         let effects = node.flush(now);
+        self.next_timer = node.next_timer();
+        shared.node.publish(&node, &mut self.published);
         drop(node);
         self.execute(effects)?;
         let took = shared.clock.instant().saturating_since(now.instant);
-        shared.count(|stats| {
+        self.runtime.count(|stats| {
             stats.turns += 1;
             stats.events += count as u64;
             stats.turn_time_max = stats.turn_time_max.max(took);
@@ -189,59 +250,80 @@ impl<S: StateStore> Driver<S> {
             self.store.push_all(store);
         }
         if let Some(peers) = peers {
-            self.shared.links.set_removed(peers.removed);
-            self.shared.links.set_peers(peers.linked);
+            self.runtime.links.set_removed(peers.removed);
+            self.runtime.links.set_peers(peers.linked);
         }
         for (to, message) in messages {
-            self.shared.links.send(to, message);
+            self.runtime.links.send(to, message);
         }
-        if !replies.is_empty() {
-            let mut tickets = self.shared.tickets.borrow_mut();
-            for (ticket, reply) in replies {
-                // Values that another node has read count here, because the client is connected to
-                // this node.
-                tickets.reply(ticket, self.shared.unread.add_reply(reply));
-            }
+        for (ticket, reply) in replies {
+            // Values that another node has read count here, because the client is connected to
+            // this node.
+            self.reply(ticket, self.shared.unread.add_reply(reply));
         }
-        for read in reads {
-            let to = read.to;
-            match self.readers.run(read) {
-                Some((reply, damage)) => {
-                    if let Some(damage) = damage {
-                        self.shared.inbox.push(Event::Store(damage));
-                    }
-                    self.shared.count(|stats| stats.reads_inline += 1);
-                    self.deliver(to, reply);
-                }
-                None => self.shared.count(|stats| stats.reads_handed_over += 1),
-            }
+        for job in reads {
+            self.read(job);
         }
         self.readers.run_scans(scans);
-        self.shared.links.flush();
+        self.runtime.links.flush();
+        for outbox in &mut self.outboxes {
+            outbox.flush();
+        }
         fatal.map_or(Ok(()), Err)
     }
 
-    fn deliver(&self, to: ReplyTo, reply: Reply) {
+    fn read(&mut self, job: ReadJob) {
+        let to = job.to;
+        let Some((reply, damage)) = self.readers.run(job) else {
+            return self.runtime.count(|stats| stats.reads_handed_over += 1);
+        };
+        if let Some(damage) = damage {
+            self.runtime.inbox.push(Event::Store(damage));
+        }
+        self.runtime.count(|stats| stats.reads_inline += 1);
+        self.deliver(to, reply);
+    }
+
+    fn reply(&mut self, ticket: Ticket, reply: Reply) {
+        match ThreadNumber::relay_of(ticket) {
+            Some(relay) => self.outboxes[relay].push(Delivery::Reply(ticket, reply)),
+            None => self.runtime.handle.tickets().reply(ticket, reply),
+        }
+    }
+
+    fn deliver(&mut self, to: ReplyTo, reply: Reply) {
         match to {
-            ReplyTo::Local(ticket) => self.shared.tickets.borrow_mut().reply(ticket, reply),
-            ReplyTo::Task { .. } => unreachable!("it sends no gets"),
+            ReplyTo::Local(ticket) => self.reply(ticket, reply),
+            ReplyTo::Task { .. } => unreachable!("the tasks of the node send no gets"),
             ReplyTo::Peer { node, id } => {
-                self.shared.links.send(node, PeerMessage::Reply { id, reply, leader: None })
+                self.runtime.links.send(node, PeerMessage::Reply { id, reply, leader: None })
             }
         }
     }
 
-    /// Checks the free disk space, the threads and overdue replies.
     fn check(&mut self) -> Result<(), String> {
+        self.check_disk();
+        self.check_threads()?;
+        self.fail_overdue_requests();
+        Ok(())
+    }
+
+    fn check_disk(&mut self) {
         if let Some(is_low) = self.disk_space.check() {
-            self.shared.inbox.push(Event::DiskRoom { is_low });
+            self.runtime.inbox.push(Event::DiskRoom { is_low });
         }
-        self.shared.disk_space.set(self.disk_space.found());
-        self.shared.node.borrow_mut().figures_mut().disk_free_bytes =
+        self.runtime.disk_space.set(self.disk_space.found());
+        self.shared.node.lock().figures_mut().disk_free_bytes =
             self.disk_space.found().map(|space| space.free);
         let advice = self.readers.store().checkpoint_advice();
         if std::mem::replace(&mut self.advice, advice) != advice {
-            self.shared.inbox.push(Event::Store(StoreEvent::Advice(advice)));
+            self.runtime.inbox.push(Event::Store(StoreEvent::Advice(advice)));
+        }
+    }
+
+    fn check_threads(&mut self) -> Result<(), String> {
+        if self.connection_threads.iter().any(Spawner::has_ended) {
+            return Err("a connection thread panicked: this is a bug".to_owned());
         }
         let now = self.shared.clock.instant();
         self.merges.excuse(self.store.watch(), self.readers.store().merge_progress(), now);
@@ -255,23 +337,30 @@ impl<S: StateStore> Driver<S> {
                 ));
             }
         }
-        let mut tickets = self.shared.tickets.borrow_mut();
-        let Some(moment) = now.as_nanos().checked_sub(OVERDUE_AFTER.as_nanos() as u64) else {
-            return Ok(());
-        };
-        for overdue in tickets.overdue(Instant::from_nanos(moment)) {
-            tracing::error!(
-                ticket = overdue.ticket.0,
-                "the node did not reply to a request: this is a bug"
-            );
-            let outcome = if overdue.is_write { Outcome::Unknown } else { Outcome::NotApplied };
-            let detail = "the node did not reply in time".to_owned();
-            tickets.reply(
-                overdue.ticket,
-                Reply::Failed(Failure { reason: FailureReason::Timeout, outcome, detail }),
-            );
-        }
         Ok(())
+    }
+
+    fn fail_overdue_requests(&mut self) {
+        let now_nanos = self.shared.clock.instant().as_nanos();
+        let moment = Instant::from_nanos(now_nanos.saturating_sub(OVERDUE_AFTER.as_nanos() as u64));
+        self.runtime.handle.tickets().fail_overdue(moment);
+        for outbox in &mut self.outboxes {
+            outbox.push(Delivery::FailOverdue(moment));
+        }
+    }
+}
+
+/// Waits until the threads have passed on what has arrived at their sockets.
+async fn read_sockets(threads: &[Spawner]) {
+    let run_ready_tasks = |()| async {
+        // The first yield polls the sockets. The second runs the tasks that their readers have woken.
+        tokio::task::yield_now().await;
+        tokio::task::yield_now().await;
+    };
+    let calls: Vec<_> = threads.iter().map(|thread| thread.call(run_ready_tasks)).collect();
+    let deadline = tokio::time::Instant::now() + CATCH_UP_TIME_MAX;
+    for call in calls {
+        let _ = tokio::time::timeout_at(deadline, call).await;
     }
 }
 

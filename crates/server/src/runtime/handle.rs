@@ -1,70 +1,52 @@
-//! [`NodeHandle`]: the node, as listeners use it. It stays on the loop's thread, so a request needs
+//! [`NodeHandle`]: the node, as listeners use it. A handle stays on its thread, so a request needs
 //! no lock and no allocation.
 
+use super::Shared;
+use super::admission::{Admission, Permit};
+use super::mailbox::Inbox;
+use super::metrics::write_node_metrics;
+use super::shared_node::NodeCopy;
+use super::tickets::{ThreadNumber, Tickets};
+use super::unread_replies::UnreadReplies;
 use crate::host::clock::Clock;
-use crate::host::disk_space::Space;
-use crate::peer::Links;
-use crate::runtime::admission::{Admission, Permit};
-use crate::runtime::mailbox::{Inbox, Mailbox};
-use crate::runtime::threads::{LogNumbers, StoreNumbers};
-use crate::runtime::tickets::Tickets;
-use crate::runtime::unread_replies::UnreadReplies;
-use crate::tls::Certificate;
+use crate::metrics::Exposition;
 use flotilla_feed::{Gateway, Pending};
 use flotilla_node::Node;
 use flotilla_node::control::ControlState;
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::protocol::message::PeerMessage;
-use flotilla_node::protocol::request::{Reply, Request};
+use flotilla_node::protocol::request::{NodeProfile, Reply, Request};
+use flotilla_node::protocol::status::Figures;
 use flotilla_node::turn::event::{Event, Ticket};
 use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Timestamp};
-use std::cell::{Cell, RefCell};
+use std::cell::{RefCell, RefMut};
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 /// Clones share the node.
 #[derive(Clone)]
-pub struct NodeHandle(pub(crate) Rc<Shared>);
+pub struct NodeHandle(Rc<Local>);
 
-/// Shared by the loop and the listeners.
-pub(crate) struct Shared {
-    pub(crate) node: RefCell<Node>,
-    pub(crate) inbox: Rc<Inbox>,
-    pub(crate) mailbox: Arc<Mailbox>,
-    pub(crate) tickets: RefCell<Tickets>,
-    pub(crate) is_stopped: Cell<bool>,
-    pub(crate) clock: Clock,
-    pub(crate) admission: Arc<Admission>,
-    pub(crate) links: Links,
-    pub(crate) unread: UnreadReplies,
-    pub(crate) stats: Cell<DriverStats>,
-    pub(crate) log: Arc<LogNumbers>,
-    pub(crate) store: Arc<StoreNumbers>,
-    pub(crate) disk_space: Cell<Option<Space>>,
-    pub(crate) certificate: Certificate,
-    /// The start of the process.
-    pub(crate) since: SystemTime,
-    pub(crate) store_cache_bytes_max: u64,
-    pub(crate) unapplied_bytes_max: u64,
-}
-
-/// Counters of the loop.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct DriverStats {
-    pub turns: u64,
-    pub events: u64,
-    /// Reads of one key on the loop's thread.
-    pub reads_inline: u64,
-    /// Reads of one key on reader threads, because the store was slow.
-    pub reads_handed_over: u64,
-    pub turn_time_max: Duration,
+/// The state of one thread.
+struct Local {
+    shared: Arc<Shared>,
+    /// Read by the loop on its own thread, and by the relay on any other.
+    inbox: Rc<Inbox>,
+    tickets: RefCell<Tickets>,
+    copy: RefCell<NodeCopy>,
 }
 
 impl NodeHandle {
+    pub(super) fn new(shared: Arc<Shared>, inbox: Rc<Inbox>, thread: ThreadNumber) -> NodeHandle {
+        let copy = RefCell::new(shared.node.copy());
+        let tickets = RefCell::new(Tickets::new(thread));
+        NodeHandle(Rc::new(Local { shared, inbox, tickets, copy }))
+    }
+
     /// Executes a request. A reply always arrives within `timeout`. Dropping the future does not
     /// cancel the request, which keeps its permit. The node's own requests need none.
     pub fn request(
@@ -73,17 +55,10 @@ impl NodeHandle {
         permit: Option<Permit>,
         timeout: Duration,
     ) -> impl Future<Output = Reply> + use<> {
-        let shared = &self.0;
-        let expires = shared.clock.instant() + timeout;
-        let ticket =
-            shared.tickets.borrow_mut().open(permit, expires, request.may_change_something());
-        shared.inbox.push(Event::Request { ticket, request, expires });
-        PendingReply { shared: Rc::clone(shared), ticket, is_taken: false }
-    }
-
-    /// Calls `f` with the node, between two turns of the loop.
-    pub fn with_node<T>(&self, f: impl FnOnce(&mut Node) -> T) -> T {
-        f(&mut self.0.node.borrow_mut())
+        let expires = self.clock().instant() + timeout;
+        let ticket = self.tickets().open(permit, expires, request.may_change_something());
+        self.0.inbox.push(Event::Request { ticket, request, expires });
+        PendingReply { handle: self.clone(), ticket, is_taken: false }
     }
 
     /// Passes a control state to the node as if the member `from` had sent it.
@@ -92,20 +67,66 @@ impl NodeHandle {
         self.0.inbox.push(Event::Messages { from, messages });
     }
 
-    pub fn admission(&self) -> &Admission {
-        &self.0.admission
+    /// Sets the figures in this node's reports. The loop sets the free disk space.
+    pub fn set_figures(&self, figures: Figures) {
+        self.with_node(|node| {
+            let own = node.figures_mut();
+            *own = Figures { disk_free_bytes: own.disk_free_bytes, ..figures };
+        });
     }
 
-    pub fn driver_stats(&self) -> DriverStats {
-        self.0.stats.get()
+    /// Connects to the addresses of a joining node.
+    ///
+    /// # Errors
+    /// With the address that failed, and the reason.
+    pub async fn reach(&self, id: NodeId, profile: NodeProfile) -> Result<(), String> {
+        let stopped = format!("{}: this node has stopped", profile.peer);
+        let loop_thread = &self.shared().loop_thread;
+        let reached =
+            loop_thread.call(move |runtime| async move { runtime.links.reach(id, &profile).await });
+        reached.await.unwrap_or(Err(stopped))
     }
 
-    pub fn links(&self) -> &Links {
-        &self.0.links
+    /// The metrics of the node, as text. Empty once the loop has ended.
+    pub async fn metrics(&self) -> String {
+        let text = self.shared().loop_thread.call(|runtime| async move {
+            let mut exposition = Exposition::default();
+            write_node_metrics(&runtime, &mut exposition);
+            exposition.into_text()
+        });
+        text.await.unwrap_or_default()
+    }
+
+    pub fn admission(&self) -> &Arc<Admission> {
+        &self.shared().admission
+    }
+
+    pub fn unread(&self) -> &UnreadReplies {
+        &self.shared().unread
     }
 
     pub fn clock(&self) -> Clock {
-        self.0.clock
+        self.shared().clock
+    }
+
+    /// Calls `f` with the node, between two turns of the loop.
+    pub(super) fn with_node<T>(&self, f: impl FnOnce(&mut Node) -> T) -> T {
+        f(&mut self.shared().node.lock())
+    }
+
+    /// This thread's copy, brought up to date.
+    pub(super) fn copy(&self) -> RefMut<'_, NodeCopy> {
+        let mut copy = self.0.copy.borrow_mut();
+        copy.refresh(&self.shared().node);
+        copy
+    }
+
+    pub(super) fn tickets(&self) -> RefMut<'_, Tickets> {
+        self.0.tickets.borrow_mut()
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.0.shared
     }
 }
 
@@ -116,11 +137,11 @@ impl Gateway for NodeHandle {
     }
 
     fn sleep_until(&self, instant: Instant) -> Pending<()> {
-        Box::pin(tokio::time::sleep_until(self.0.clock.deadline(instant)))
+        Box::pin(tokio::time::sleep_until(self.clock().deadline(instant)))
     }
 
     fn now(&self) -> Instant {
-        self.0.clock.instant()
+        self.clock().instant()
     }
 
     fn time(&self) -> Timestamp {
@@ -136,7 +157,7 @@ impl Gateway for NodeHandle {
     }
 
     fn slots(&self) -> Arc<SlotMap> {
-        self.with_node(|node| Arc::clone(node.slots()))
+        NodeHandle::slots(self)
     }
 
     fn is_dropped(&self, shard: ShardId) -> bool {
@@ -148,22 +169,8 @@ impl Gateway for NodeHandle {
     }
 }
 
-impl Shared {
-    /// Ends the loop after its next turn.
-    pub(crate) fn stop(&self) {
-        self.is_stopped.set(true);
-        self.inbox.wake();
-    }
-
-    pub(crate) fn count(&self, change: impl FnOnce(&mut DriverStats)) {
-        let mut stats = self.stats.get();
-        change(&mut stats);
-        self.stats.set(stats);
-    }
-}
-
 struct PendingReply {
-    shared: Rc<Shared>,
+    handle: NodeHandle,
     ticket: Ticket,
     is_taken: bool,
 }
@@ -172,7 +179,7 @@ impl Future for PendingReply {
     type Output = Reply;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Reply> {
-        let polled = self.shared.tickets.borrow_mut().poll(self.ticket, context.waker());
+        let polled = self.handle.tickets().poll(self.ticket, context.waker());
         self.is_taken = polled.is_ready();
         polled
     }
@@ -181,7 +188,7 @@ impl Future for PendingReply {
 impl Drop for PendingReply {
     fn drop(&mut self) {
         if !self.is_taken {
-            self.shared.tickets.borrow_mut().abandon(self.ticket);
+            self.handle.tickets().abandon(self.ticket);
         }
     }
 }

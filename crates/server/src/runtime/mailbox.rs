@@ -1,7 +1,7 @@
-//! The queues of the node's loop: [`Inbox`] for events from its own thread, [`Mailbox`] for other
-//! threads.
+//! The queues of the loop, or of a relay: [`Inbox`] for events from its own thread, [`Mailbox`] for
+//! other threads.
 //!
-//! Only the first entry wakes the loop, so a burst of results costs one system call.
+//! Only the first entry wakes the task, so a burst of results costs one system call.
 
 use crate::peer::EventSink;
 use flotilla_node::protocol::request::Reply;
@@ -30,9 +30,9 @@ pub(crate) enum Report {
 }
 
 /// Reports from other threads.
-#[derive(Debug, Default)]
-pub(crate) struct Mailbox {
-    reports: Mutex<Vec<Report>>,
+#[derive(Debug)]
+pub(crate) struct Mailbox<T = Report> {
+    reports: Mutex<Vec<T>>,
     wake: Arc<Wake>,
 }
 
@@ -60,23 +60,35 @@ impl Wake {
     }
 }
 
-impl Mailbox {
-    pub(crate) fn new(inbox: &Inbox) -> Mailbox {
-        Mailbox { reports: Mutex::default(), wake: Arc::clone(&inbox.wake) }
+impl Default for Mailbox {
+    fn default() -> Mailbox {
+        Mailbox::new(&Inbox::default())
     }
+}
 
+impl Mailbox {
     pub(crate) fn event_sink(self: &Arc<Self>) -> EventSink {
         let mailbox = Arc::clone(self);
         Arc::new(move |event| mailbox.post(Report::Event(event)))
     }
+}
 
-    pub(crate) fn post(&self, report: Report) {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner).push(report);
+impl<T> Mailbox<T> {
+    pub(crate) fn new(inbox: &Inbox) -> Mailbox<T> {
+        Mailbox { reports: Mutex::default(), wake: Arc::clone(&inbox.wake) }
+    }
+
+    pub(crate) fn post(&self, report: T) {
+        self.post_all([report]);
+    }
+
+    pub(crate) fn post_all(&self, reports: impl IntoIterator<Item = T>) {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner).extend(reports);
         self.wake.wake();
     }
 
     /// Swaps the waiting reports with the empty `spare`, so that its memory is reused.
-    pub(crate) fn take(&self, spare: &mut Vec<Report>) {
+    pub(crate) fn take(&self, spare: &mut Vec<T>) {
         debug_assert!(spare.is_empty(), "reports would be lost");
         std::mem::swap(&mut *self.reports.lock().unwrap_or_else(PoisonError::into_inner), spare);
     }

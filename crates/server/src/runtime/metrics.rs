@@ -5,8 +5,9 @@
 
 use crate::metrics::{Exposition, MetricKind, MetricValue, Sample, process};
 use crate::peer::LinkStats;
+use crate::runtime::Runtime;
 use crate::runtime::admission::Admission;
-use crate::runtime::handle::{DriverStats, NodeHandle};
+use crate::runtime::driver::DriverStats;
 use crate::runtime::threads::{LogNumbers, StoreNumbers};
 use flotilla_node::NodeStats;
 use flotilla_node::control::Rule;
@@ -16,9 +17,9 @@ use std::time::Duration;
 /// Name, help and value of a metric per peer.
 type LinkCount = (&'static str, &'static str, fn(&LinkStats) -> u64);
 
-pub(crate) fn write_node_metrics(handle: &NodeHandle, exposition: &mut Exposition) {
-    let node = handle.with_node(|node| *node.stats());
-    let driver = handle.driver_stats();
+pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition) {
+    let node = runtime.handle.with_node(|node| *node.stats());
+    let driver = runtime.stats.get();
     exposition.sample(&Sample {
         name: "flotilla_build_info",
         help: "Always 1. The labels contain the version and the highest supported format.",
@@ -29,7 +30,7 @@ pub(crate) fn write_node_metrics(handle: &NodeHandle, exposition: &mut Expositio
         ],
         value: MetricValue::Count(1),
     });
-    let clock = handle.clock().now().wall.0 as f64 / 1_000.0;
+    let clock = runtime.handle.clock().now().wall.0 as f64 / 1_000.0;
     exposition.sample(&Sample::measure(
         "flotilla_clock_seconds",
         "Wall clock of the machine, in Unix time.",
@@ -47,30 +48,32 @@ pub(crate) fn write_node_metrics(handle: &NodeHandle, exposition: &mut Expositio
             Duration::from_millis(node.shard_clock_ahead_ms).as_secs_f64(),
         ),
     ]);
-    if let Some(time) = handle.0.certificate.remaining() {
+    if let Some(time) = runtime.certificate.remaining() {
         let (name, help) = (
             "flotilla_certificate_remaining_seconds",
             "Time until the certificate that clients see expires.",
         );
         exposition.sample(&Sample::measure(name, help, time.as_secs_f64()));
     }
-    write_health(exposition, handle);
+    write_health(exposition, runtime);
     write_migrations(exposition, &node);
-    write_requests(exposition, &node, &driver, handle.admission());
-    write_raft(exposition, &node, handle.0.unapplied_bytes_max);
-    write_log(exposition, &node, &handle.0.log);
-    write_store(exposition, &node, &handle.0.store);
+    write_requests(exposition, &node, &driver, runtime.handle.admission());
+    write_raft(exposition, &node, runtime.memory.unapplied_bytes as u64);
+    write_log(exposition, &node, &runtime.log);
+    write_store(exposition, &node, &runtime.store);
     write_scrubs(exposition, &node);
-    write_links(exposition, handle);
+    write_links(exposition, runtime);
     write_loop(exposition, &driver);
-    write_memory(exposition, &node, handle);
-    write_disk(exposition, handle);
-    process::write(exposition, handle.0.since);
+    write_memory(exposition, &node, runtime);
+    write_disk(exposition, runtime);
+    process::write(exposition, runtime.since);
 }
 
 /// The health from `/v1/cluster`, which only the leader of the control group knows.
-fn write_health(exposition: &mut Exposition, handle: &NodeHandle) {
-    let Some(health) = handle.with_node(|node| node.view().cluster_health()) else { return };
+fn write_health(exposition: &mut Exposition, runtime: &Runtime) {
+    let Some(health) = runtime.handle.with_node(|node| node.view().cluster_health()) else {
+        return;
+    };
     exposition.samples([
         Sample::gauge(
             "flotilla_cluster_health_level",
@@ -422,10 +425,10 @@ fn write_scrubs(exposition: &mut Exposition, node: &NodeStats) {
     ]);
 }
 
-fn write_links(exposition: &mut Exposition, handle: &NodeHandle) {
-    let links = handle.links();
+fn write_links(exposition: &mut Exposition, runtime: &Runtime) {
+    let links = runtime.links();
     let views = links.views();
-    let peers = handle.with_node(|node| {
+    let peers = runtime.handle.with_node(|node| {
         views
             .iter()
             .map(|view| (node.view().name_of(view.node), node.view().is_reachable(view.node)))
@@ -516,10 +519,10 @@ fn write_loop(exposition: &mut Exposition, driver: &DriverStats) {
     ]);
 }
 
-fn write_memory(exposition: &mut Exposition, node: &NodeStats, handle: &NodeHandle) {
-    let links: usize = handle.links().views().iter().map(|view| view.pending_bytes).sum();
+fn write_memory(exposition: &mut Exposition, node: &NodeStats, runtime: &Runtime) {
+    let links: usize = runtime.links().views().iter().map(|view| view.pending_bytes).sum();
     let parts = [
-        ("requests", handle.admission().bytes() as u64),
+        ("requests", runtime.handle.admission().bytes() as u64),
         ("entries", node.entry_bytes),
         ("apply_queue", node.unapplied_bytes),
         ("snapshots", node.snapshot_bytes),
@@ -539,13 +542,13 @@ fn write_memory(exposition: &mut Exposition, node: &NodeStats, handle: &NodeHand
     exposition.sample(&Sample::gauge(
         "flotilla_store_cache_max_bytes",
         help,
-        handle.0.store_cache_bytes_max,
+        runtime.memory.cache_bytes as u64,
     ));
 }
 
-fn write_disk(exposition: &mut Exposition, handle: &NodeHandle) {
+fn write_disk(exposition: &mut Exposition, runtime: &Runtime) {
     // Omitted until the first check, and for file systems without this information.
-    let Some(space) = handle.0.disk_space.get() else { return };
+    let Some(space) = runtime.disk_space.get() else { return };
     exposition.samples([
         Sample::gauge(
             "flotilla_disk_free_bytes",

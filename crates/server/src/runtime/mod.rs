@@ -1,12 +1,154 @@
 //! Runs the node: its loop, its threads, and the queues between them.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `driver`, `mailbox` | the loop and its queues |
+//! | `threads`, `job_queue` | work that can block on the disk |
+//! | `handle`, `queries`, `tickets` | requests and questions to the node, from any thread |
+//! | `shared_node` | the node behind its lock |
+//! | `relay` | carries requests and replies between the loop and a connection thread |
+//! | `admission`, `unread_replies` | limits for requests and replies |
+//! | `metrics` | the metrics of the node |
 
 pub mod admission;
 pub(crate) mod driver;
 pub mod handle;
 pub(crate) mod job_queue;
 pub(crate) mod mailbox;
-pub(crate) mod metrics;
+mod metrics;
 mod queries;
+pub(crate) mod relay;
+mod shared_node;
 pub(crate) mod threads;
-pub(crate) mod tickets;
-pub(crate) mod unread_replies;
+mod tickets;
+pub mod unread_replies;
+
+use crate::host::async_thread::Spawner;
+use crate::host::clock::Clock;
+use crate::host::data_dir::DataDir;
+use crate::host::disk_space::{DiskSpace, Space};
+use crate::peer::{LinkOptions, Links};
+use crate::tls::{Certificate, TlsError};
+use admission::Admission;
+use driver::{Driver, DriverStats};
+use flotilla_node::{Event, MemoryBudget, Node, StoreWorker};
+use flotilla_storage::disk::FileDisk;
+use flotilla_storage::log::RaftLog;
+use flotilla_storage::store::StateStore;
+use flotilla_types::Rng;
+use handle::NodeHandle;
+use mailbox::{Inbox, Mailbox};
+use shared_node::SharedNode;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::SystemTime;
+use threads::{LogNumbers, LogThread, Readers, StoreNumbers, StoreThread};
+use tickets::ThreadNumber;
+use unread_replies::UnreadReplies;
+
+/// A running node, as the loop's thread sees it. Other threads have only a [`NodeHandle`].
+pub(crate) struct Runtime {
+    handle: NodeHandle,
+    inbox: Rc<Inbox>,
+    links: Links,
+    is_stopped: Cell<bool>,
+    stats: Cell<DriverStats>,
+    log: Arc<LogNumbers>,
+    store: Arc<StoreNumbers>,
+    disk_space: Cell<Option<Space>>,
+    certificate: Certificate,
+    /// The start of the node.
+    since: SystemTime,
+    memory: MemoryBudget,
+}
+
+/// The state that all threads with a [`NodeHandle`] share.
+struct Shared {
+    node: SharedNode,
+    /// Of the loop.
+    mailbox: Arc<Mailbox>,
+    loop_thread: Spawner<Rc<Runtime>>,
+    clock: Clock,
+    admission: Arc<Admission>,
+    unread: UnreadReplies,
+}
+
+/// All that a node needs to run.
+pub(crate) struct Parts<'a, S: StateStore> {
+    pub(crate) node: Node,
+    pub(crate) log: RaftLog<FileDisk>,
+    pub(crate) store: StoreWorker<S>,
+    pub(crate) data_dir: &'a DataDir,
+    pub(crate) link_options: LinkOptions,
+    /// Empty if the loop's thread serves the connections.
+    pub(crate) connection_threads: Vec<Spawner>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) unread: UnreadReplies,
+    pub(crate) certificate: Certificate,
+    pub(crate) memory: MemoryBudget,
+    pub(crate) clock: Clock,
+    pub(crate) rng: Rng,
+}
+
+impl Runtime {
+    /// Starts the threads for the disk, and returns the loop for the caller to run.
+    pub(crate) fn start<S: StateStore>(parts: Parts<'_, S>) -> Result<Driver<S>, TlsError> {
+        let Parts { data_dir, admission, unread, clock, memory, .. } = parts;
+        let inbox = Rc::new(Inbox::default());
+        let mailbox = Arc::new(Mailbox::new(&inbox));
+        let links = Links::new(parts.link_options, mailbox.event_sink(), parts.rng)?;
+        let readers = Readers::start(parts.store.store().clone(), &mailbox, unread.clone());
+        let log = LogThread::start(parts.log, clock, Arc::clone(&mailbox));
+        let store = StoreThread::start(
+            parts.store,
+            data_dir.store_failure(),
+            unread.clone(),
+            clock,
+            Arc::clone(&mailbox),
+        );
+        let (loop_thread, calls) = Spawner::with_queue();
+        let node = SharedNode::new(parts.node);
+        let shared = Arc::new(Shared { node, mailbox, loop_thread, clock, admission, unread });
+        let runtime = Runtime {
+            handle: NodeHandle::new(shared, Rc::clone(&inbox), ThreadNumber::LOOP),
+            inbox,
+            links,
+            is_stopped: Cell::new(false),
+            stats: Cell::default(),
+            log: log.numbers(),
+            store: store.numbers(),
+            disk_space: Cell::new(None),
+            certificate: parts.certificate,
+            since: SystemTime::now(),
+            memory,
+        };
+        let disk_space = DiskSpace::of(data_dir.path());
+        Ok(Driver::new(runtime, calls, parts.connection_threads, log, store, readers, disk_space))
+    }
+
+    pub(crate) fn handle(&self) -> &NodeHandle {
+        &self.handle
+    }
+
+    pub(crate) fn links(&self) -> &Links {
+        &self.links
+    }
+
+    /// Makes the node transfer its leaderships, in its next turn.
+    pub(crate) fn begin_shutdown(&self) {
+        self.inbox.push(Event::ShutDown);
+    }
+
+    /// Ends the loop after its next turn.
+    pub(crate) fn stop(&self) {
+        self.is_stopped.set(true);
+        self.inbox.wake();
+    }
+
+    fn count(&self, change: impl FnOnce(&mut DriverStats)) {
+        let mut stats = self.stats.get();
+        change(&mut stats);
+        self.stats.set(stats);
+    }
+}

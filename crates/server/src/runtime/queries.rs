@@ -1,5 +1,8 @@
 //! The questions that listeners and start-up may ask the node. The answers come from this node's
 //! own data, as of its last turn.
+//!
+//! `epoch`, `slots` and `user_of` use the copy of the calling thread. All others wait until the
+//! current turn has ended, so keep them off the path of gets and puts.
 
 use super::handle::NodeHandle;
 use flotilla_node::Location;
@@ -22,11 +25,11 @@ impl NodeHandle {
 
     /// Changes whenever the control state does.
     pub fn epoch(&self) -> u64 {
-        self.read_control(|control| control.epoch)
+        self.copy().epoch
     }
 
     pub fn slots(&self) -> Arc<SlotMap> {
-        self.with_node(|node| Arc::clone(node.slots()))
+        Arc::clone(&self.copy().slots)
     }
 
     /// Reads the control state. The node waits meanwhile, so `read` must not use this handle.
@@ -41,7 +44,7 @@ impl NodeHandle {
 
     /// The name and the rights of the user with this token.
     pub fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
-        self.with_node(|node| node.view().user_of(token))
+        self.copy().user_of(token, &self.shared().node, self.clock().instant())
     }
 
     /// Whether unknown credentials may be valid.

@@ -1,12 +1,10 @@
-//! Connects the HTTP server with the node, also while the node starts.
+//! Connects the HTTP server of one thread with the node, also while the node starts.
 
 use crate::host::process::resident_bytes;
-use crate::http::Backend;
 use crate::http::{join_tokens_json, users_json};
-use crate::metrics::Exposition;
+use crate::listener::{Backend, Users};
 use crate::runtime::admission::Permit;
 use crate::runtime::handle::NodeHandle;
-use crate::runtime::metrics::write_node_metrics;
 use crate::startup::first_access::new_join_token;
 use crate::startup::loopback::LoopbackConflict;
 use crate::startup::progress::StartProgress;
@@ -15,6 +13,7 @@ use bytes::Bytes;
 use flotilla_api::{ErrorCode, Problem, Token};
 use flotilla_feed::Gateway;
 use flotilla_node::Location;
+use flotilla_node::control::NodeRecord;
 use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, JoinRequest, Reply, Request};
 use flotilla_node::protocol::status::Figures;
@@ -47,6 +46,17 @@ impl NodeBackend {
     }
 }
 
+impl Users for NodeBackend {
+    fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
+        // Metrics are also served while the node starts.
+        self.node.get()?.user_of(token)
+    }
+
+    fn may_lack_users(&self) -> bool {
+        self.node.get().is_none_or(NodeHandle::may_lack_users)
+    }
+}
+
 impl Backend for NodeBackend {
     fn starting(&self) -> Option<String> {
         if self.node.get().is_some() {
@@ -70,44 +80,31 @@ impl Backend for NodeBackend {
     }
 
     fn group_of(&self, key: &Key) -> GroupId {
-        self.node().with_node(|node| node.slots().shard_of(key).group())
-    }
-
-    fn is_crowded(&self) -> bool {
-        self.node.get().is_some_and(|node| node.0.unread.watches.is_crowded())
+        self.node().slots().shard_of(key).group()
     }
 
     fn gateway(&self) -> Option<Rc<dyn Gateway>> {
         Some(Rc::new(self.node.get()?.clone()))
     }
 
-    fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
-        // Metrics are also served while the node starts.
-        self.node.get()?.with_node(|node| node.view().user_of(token))
-    }
-
-    fn may_lack_users(&self) -> bool {
-        self.node.get().is_none_or(|node| node.with_node(|node| node.view().may_lack_users()))
-    }
-
     fn epoch(&self) -> u64 {
-        self.node.get().map_or(0, |node| node.with_node(|node| node.control().epoch))
+        self.node.get().map_or(0, NodeHandle::epoch)
     }
 
     fn member_of(&self, key: TokenHash) -> Option<NodeId> {
-        self.node.get()?.with_node(|node| {
-            let mut members = node.control().members();
-            members
-                .find(|(_, record)| {
-                    tls::hash_of_node_key(&record.profile.security.public_key) == Some(key)
-                })
-                .map(|(id, _)| id)
+        let has_key = |record: &NodeRecord| {
+            tls::hash_of_node_key(&record.profile.security.public_key) == Some(key)
+        };
+        self.node.get()?.read_control(|control| {
+            control.members().find(|(_, record)| has_key(record)).map(|(id, _)| id)
         })
     }
 
     fn is_join_token(&self, token: TokenHash) -> Result<bool, Problem> {
         let Some(node) = self.node.get() else { return Ok(false) };
-        match node.with_node(|node| (node.view().accepts_join_token(token), node.view().time())) {
+        // The time comes first: the node may learn it between the two calls.
+        let time = node.cluster_time();
+        match (node.accepts_join_token(token), time) {
             (Some(false), Timestamp(0)) => Err(Problem::new(
                 ErrorCode::NotReady,
                 "this node does not know the time yet: try again shortly",
@@ -125,37 +122,36 @@ impl Backend for NodeBackend {
     }
 
     fn join_tokens(&self) -> Bytes {
-        self.node().with_node(|node| join_tokens_json(&node.control().join_tokens))
+        self.node().read_control(|control| join_tokens_json(&control.join_tokens))
     }
 
     fn authorities(&self) -> Option<String> {
-        let authorities = self.node.get()?.with_node(|node| node.control().authorities.clone());
+        let authorities = self.node.get()?.read_control(|control| control.authorities.clone());
         (!authorities.is_empty()).then(|| tls::to_pem(&authorities))
     }
 
     fn new_authority(&self) -> Result<Authority, String> {
-        tls::new_authority(self.node().with_node(|node| node.control().cluster))
+        tls::new_authority(self.node().read_control(|control| control.cluster))
             .map_err(|error| error.to_string())
     }
 
     fn users(&self) -> Bytes {
-        self.node().with_node(|node| users_json(&node.control().users))
+        self.node().read_control(|control| users_json(&control.users))
     }
 
     fn refusal_of_put(&self, key: &Key) -> Option<Failure> {
-        self.node().with_node(|node| node.view().refusal_of_put(key))
+        self.node().refusal_of_put(key)
     }
 
     async fn reach(&self, join: &JoinRequest) -> Result<(), String> {
-        let is_member = self.node().with_node(|node| node.control().nodes.contains_key(&join.id));
+        let is_member = self.node().read_control(|control| control.nodes.contains_key(&join.id));
         // All nodes may have new addresses at once. Without TLS, there is nothing to verify.
         if is_member && join.profile.security.accepts_plain {
             return Ok(());
         }
         let joiner = &join.profile;
-        let conflict = self.node().with_node(|node| {
-            let others = node
-                .control()
+        let conflict = self.node().read_control(|control| {
+            let others = control
                 .members()
                 .map(|(_, record)| &record.profile)
                 .filter(|other| other.name != joiner.name);
@@ -164,7 +160,7 @@ impl Backend for NodeBackend {
         if let Some(conflict) = conflict {
             return Err(conflict);
         }
-        let found = self.node().0.links.reach(join.id, joiner).await;
+        let found = self.node().reach(join.id, joiner.clone()).await;
         found.map_err(|found| {
             format!(
                 "{} cannot reach {} at {found}; use an address that all other nodes can reach",
@@ -175,19 +171,19 @@ impl Backend for NodeBackend {
     }
 
     fn name(&self) -> String {
-        self.node().with_node(|node| node.view().name_of(node.id()))
+        self.node().name()
     }
 
     fn cluster_view(&self) -> Bytes {
-        self.node().with_node(|node| node.view().cluster_status().to_json())
+        self.node().cluster_status().to_json()
     }
 
     fn locate(&self, key: &Key) -> Location {
-        self.node().with_node(|node| node.view().locate(key))
+        self.node().locate(key)
     }
 
     fn ready(&self) -> Result<(), String> {
-        if self.node().with_node(|node| node.view().is_ready()) {
+        if self.node().is_ready() {
             return Ok(());
         }
         Err("this node does not know the leaders of its shards, or its replicas are catching up: \
@@ -200,15 +196,13 @@ impl Backend for NodeBackend {
         let memory_bytes = resident_bytes().unwrap_or_default();
         let figures =
             Figures { version: env!("CARGO_PKG_VERSION").to_owned(), memory_bytes, ..figures };
-        node.with_node(|node| {
-            *node.figures_mut() =
-                Figures { disk_free_bytes: node.figures_mut().disk_free_bytes, ..figures }
-        });
+        node.set_figures(figures);
     }
 
-    fn write_metrics(&self, exposition: &mut Exposition) {
-        if let Some(node) = self.node.get() {
-            write_node_metrics(node, exposition);
+    async fn metrics(&self) -> String {
+        match self.node.get() {
+            Some(node) => node.metrics().await,
+            None => String::new(),
         }
     }
 }

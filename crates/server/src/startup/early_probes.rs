@@ -2,7 +2,8 @@
 //! depend on names, and the resolver may not answer.
 
 use crate::config::{ConfigError, HTTP_PORT, ServerConfig, Settings};
-use crate::http::{self, HttpOptions};
+use crate::http;
+use crate::listener::ListenerOptions;
 use crate::peer;
 use crate::runtime::admission::{Admission, AdmissionLimits};
 use crate::startup::backend::NodeBackend;
@@ -44,11 +45,11 @@ async fn answer_probes(settings: Settings, progress: StartProgress) -> Option<()
         Some(text) => text.parse().ok()?,
         None => (Ipv4Addr::LOCALHOST, HTTP_PORT).into(),
     };
-    let options = HttpOptions {
+    let options = ListenerOptions {
         host_names: settings.host_names.unwrap_or_default(),
         require_credentials: true,
         tls: Certificate::new().and_then(|certificate| certificate.acceptor()).ok(),
-        ..HttpOptions::default()
+        ..ListenerOptions::default()
     };
     let admission = Admission::new(AdmissionLimits { requests_max: 64, bytes_max: 1 << 20 });
     let backend = Rc::new(NodeBackend::new(progress));

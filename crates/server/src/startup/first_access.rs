@@ -1,6 +1,7 @@
 //! Gives the user who creates a cluster the first token, and a token for the next nodes.
 
 use crate::host::random::random_bytes;
+use crate::listener::access::JOIN_TOKEN_LIFETIME;
 use crate::runtime::handle::NodeHandle;
 use flotilla_api::Token;
 use flotilla_node::protocol::access::{Rights, TokenHash};
@@ -12,8 +13,6 @@ use std::io;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a join token works by default.
-pub const JOIN_TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
 const TIME_MAX: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -5,7 +5,7 @@ use flotilla_api::Token;
 use flotilla_node::protocol::access::{Rights, TokenHash};
 use flotilla_node::protocol::request::Request;
 use flotilla_node::protocol::transaction::ShardRead;
-use flotilla_server::http::HttpOptions;
+use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Rng, Version};
 
 /// Creates a user, and returns the header with its token.
@@ -15,8 +15,8 @@ fn user(server: &Server, number: u8, rights: Rights) -> String {
     format!("Authorization: Bearer {}", token.as_str())
 }
 
-fn secured() -> HttpOptions {
-    HttpOptions { require_credentials: true, ..HttpOptions::default() }
+fn secured() -> ListenerOptions {
+    ListenerOptions { require_credentials: true, ..ListenerOptions::default() }
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn join_token_only_lets_nodes_join() {
 
 #[test]
 fn connections_without_credentials_are_limited() {
-    with_server(HttpOptions { connections_max: 12, ..secured() }, |server| async move {
+    with_server(ListenerOptions { connections_max: 12, ..secured() }, |server| async move {
         let admin = user(&server, 1, Rights::ADMIN);
         let request =
             |header: &str| format!("GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n");
@@ -145,7 +145,7 @@ fn batch_checks_each_operation() {
 
 #[test]
 fn sent_credentials_are_checked_even_if_optional() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let reader = user(&server, 1, Rights { read: vec!["a/".into()], ..Rights::default() });
         assert_eq!(server.get("/v1/kv/b").await.status, 404);
         assert_eq!(
@@ -204,7 +204,7 @@ fn stream_ends_when_its_user_is_deleted() {
 
 #[test]
 fn idempotency_keys_belong_to_their_users() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let writer = Rights { write: vec!["a".into()], ..Rights::default() };
         let (one, other) = (user(&server, 1, writer.clone()), user(&server, 2, writer));
         for credentials in [&one, &one, &other, "X: 1"] {

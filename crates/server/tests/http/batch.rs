@@ -3,7 +3,7 @@
 use super::client::{Server, with_server};
 use bytes::Bytes;
 use flotilla_node::protocol::request::Request;
-use flotilla_server::http::HttpOptions;
+use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Key, Version};
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ async fn batch(server: &Server, ops: Value) -> Vec<Value> {
 
 #[test]
 fn each_operation_has_its_own_result() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let ops = json!([{"get":{"key":"a"}}, {"put":{"key":"a","value":"1"}}, {"put":{"key":"b","value":"2","if_version":7}},
             {"get":{"key":"a"}}, {"put":{"key":"a","value":"3","if_version":0}}, {"delete":{"key":"a"}}, {"get":{"key":"a"}}]);
         let results = batch(&server, ops).await;
@@ -42,7 +42,7 @@ fn each_operation_has_its_own_result() {
 
 #[test]
 fn different_keys_are_written_in_parallel() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         server.node.awaited.set(500);
         let puts: Vec<Value> =
             (0..500).map(|n| json!({"put":{"key":format!("k{n}"),"value":"v"}})).collect();
@@ -63,7 +63,7 @@ fn different_keys_are_written_in_parallel() {
 
 #[test]
 fn reads_in_parallel_and_their_bytes_are_limited() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let gets: Vec<Value> = (0..3_000).map(|n| json!({"get":{"key":format!("k{n}")}})).collect();
         assert_eq!(batch(&server, json!(gets)).await.len(), 3_000);
         assert_eq!(server.node.in_flight_max.get(), 64);
@@ -86,7 +86,7 @@ fn reads_in_parallel_and_their_bytes_are_limited() {
 
 #[test]
 fn key_is_not_written_after_unknown_outcome() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let put = |key: &str| json!({"put":{"key":key,"value":"1"}});
         let get = json!({"get":{"key":"fail-timeout"}});
         let results =
@@ -108,7 +108,7 @@ fn key_is_not_written_after_unknown_outcome() {
 
 #[test]
 fn retry_cannot_reorder_the_writes_of_a_key() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let (key, other) = ("fail-disk-full", "other");
         let ops = json!({"ops": [{"put":{"key":key,"value":"1"}}, {"delete":{"key":key}}, {"put":{"key":other,"value":"1","if_version":7}}, {"delete":{"key":other}}]});
         server.request("POST", "/v1/batch", &["Idempotency-Key: x"], &ops.to_string()).await;
@@ -122,7 +122,7 @@ fn retry_cannot_reorder_the_writes_of_a_key() {
 
 #[test]
 fn each_write_has_its_own_id() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let ops = json!({"ops": [{"put":{"key":"a","value":"1"}}, {"get":{"key":"a"}}, {"put":{"key":"a","value":"1"}}]});
         for _ in 0..2 {
             server.request("POST", "/v1/batch", &["Idempotency-Key: x"], &ops.to_string()).await;
@@ -139,7 +139,7 @@ fn each_write_has_its_own_id() {
 
 #[test]
 fn invalid_batch_is_refused_as_a_whole() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let put = json!({"put":{"key":"a","value":"v"}});
         for (headers, body, status, code) in [
             (&[][..], json!({"ops":[put, {"put":{"key":"","value":"v"}}]}), 400, "key_empty"),
@@ -156,7 +156,7 @@ fn invalid_batch_is_refused_as_a_whole() {
 
 #[test]
 fn values_beyond_the_limit_are_not_read() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let value = Bytes::from(vec![b'v'; 9 << 20]);
         let mut gets = Vec::new();
         for key in (0..40).map(|number| format!("k{number}")) {
@@ -172,7 +172,7 @@ fn values_beyond_the_limit_are_not_read() {
 
 #[test]
 fn response_in_pieces_has_a_length_and_keeps_its_connection() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let value = "\0ä\"".repeat(50_000);
         server.request("PUT", "/v1/kv/a", &[], &value).await;
         let body = json!({"ops": [{"get": {"key": "a"}}]}).to_string();
@@ -189,7 +189,7 @@ fn response_in_pieces_has_a_length_and_keeps_its_connection() {
 
 #[test]
 fn gets_share_a_request_but_fail_alone() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         server.node.rows.borrow_mut().insert(b"a".to_vec(), (Version(1), "v".into()));
         let statuses = async |keys: [&str; 3]| {
             let results = batch(&server, json!(keys.map(|key| json!({"get": {"key": key}})))).await;

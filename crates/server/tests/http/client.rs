@@ -1,7 +1,8 @@
 //! A server on a free port, and a client that sends arbitrary bytes.
 
 use super::fake_node::FakeNode;
-use flotilla_server::http::{HttpOptions, serve};
+use flotilla_server::http::serve;
+use flotilla_server::listener::ListenerOptions;
 use flotilla_server::runtime::admission::{Admission, AdmissionLimits};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -53,7 +54,7 @@ pub(crate) async fn request(
 
 /// Runs a test with a server and a fake node.
 pub(crate) fn with_server<F: Future<Output = ()>>(
-    options: HttpOptions,
+    options: ListenerOptions,
     test: impl FnOnce(Server) -> F,
 ) {
     with_limits(AdmissionLimits { requests_max: 1_000, bytes_max: 256 << 20 }, options, test);
@@ -62,7 +63,7 @@ pub(crate) fn with_server<F: Future<Output = ()>>(
 /// Runs a test with limits for requests in flight. The time of all tests is limited.
 pub(crate) fn with_limits<F: Future<Output = ()>>(
     limits: AdmissionLimits,
-    options: HttpOptions,
+    options: ListenerOptions,
     test: impl FnOnce(Server) -> F,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -74,7 +75,7 @@ pub(crate) fn with_limits<F: Future<Output = ()>>(
 }
 
 impl Server {
-    async fn start(admission: Arc<Admission>, options: HttpOptions) -> Server {
+    async fn start(admission: Arc<Admission>, options: ListenerOptions) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (node, shutdown) = (Rc::new(FakeNode::default()), Rc::new(Notify::new()));

@@ -1,7 +1,8 @@
 //! Tests the routes of the cluster, the probes and the shutdown.
 
 use super::client::with_server;
-use flotilla_server::http::{HttpOptions, join};
+use flotilla_server::http::join;
+use flotilla_server::listener::ListenerOptions;
 use serde_json::json;
 
 fn join_request(name: &str) -> String {
@@ -12,7 +13,7 @@ fn join_request(name: &str) -> String {
 
 #[test]
 fn cluster_is_shown() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         assert_eq!(server.get("/v1/cluster").await.text(), "{\"nodes\":[]}");
         assert_eq!(
             server.get("/v1/cluster?consistency=stale").await.text(),
@@ -44,7 +45,7 @@ fn cluster_is_shown() {
 
 #[test]
 fn nodes_join() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let joined = server
             .request(
                 "POST",
@@ -68,7 +69,7 @@ fn nodes_join() {
 
 #[test]
 fn probes_and_dashboard_are_served() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         assert_eq!(server.get("/livez").await.status, 200);
         assert_eq!(server.get("/readyz").await.status, 200);
         server.node.paused.set(true);
@@ -99,7 +100,7 @@ fn probes_and_dashboard_are_served() {
 
 #[test]
 fn shutdown_waits_for_requests_in_flight() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let (mut idle, mut idle_plain, mut busy) =
             (server.connect().await, server.connect().await, server.connect().await);
         assert_eq!(

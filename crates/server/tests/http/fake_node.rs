@@ -1,13 +1,15 @@
 //! A node without a cluster, whose rows are in a map.
 
 use bytes::Bytes;
+use flotilla_api::Token;
+use flotilla_feed::Gateway;
 use flotilla_node::Location;
-use flotilla_node::protocol::access::{Rights, TokenHash};
+use flotilla_node::protocol::access::{Authority, Rights, TokenHash};
 use flotilla_node::protocol::request::{Failure, FailureReason, JoinRequest, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
+use flotilla_node::protocol::status::Figures;
 use flotilla_node::protocol::transaction::{Part, ShardRead, ShardReply, Vote};
-use flotilla_server::http::Backend;
-use flotilla_server::metrics::Exposition;
+use flotilla_server::listener::{Backend, Users};
 use flotilla_server::runtime::admission::Permit;
 use flotilla_types::{
     Change, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, RequestId, ShardId,
@@ -15,6 +17,7 @@ use flotilla_types::{
 };
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -41,6 +44,22 @@ pub(crate) struct FakeNode {
     writes: Cell<u64>,
 }
 
+impl Users for FakeNode {
+    fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
+        match self.lookups_left.get() {
+            Some(0) => return None,
+            left => self.lookups_left.set(left.map(|left| left - 1)),
+        }
+        let users = self.users.borrow();
+        let found = users.iter().position(|(known, _)| *known == token)?;
+        Some((format!("user{found}"), users[found].1.clone()))
+    }
+
+    fn may_lack_users(&self) -> bool {
+        false
+    }
+}
+
 impl Backend for FakeNode {
     fn starting(&self) -> Option<String> {
         self.is_starting.get().then(|| "the node is starting".to_owned())
@@ -61,15 +80,35 @@ impl Backend for FakeNode {
         self.reply(request)
     }
 
-    fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
-        match self.lookups_left.get() {
-            Some(0) => return None,
-            left => self.lookups_left.set(left.map(|left| left - 1)),
-        }
-        let users = self.users.borrow();
-        let found = users.iter().position(|(known, _)| *known == token)?;
-        Some((format!("user{found}"), users[found].1.clone()))
+    fn gateway(&self) -> Option<Rc<dyn Gateway>> {
+        None
     }
+
+    fn member_of(&self, _key: TokenHash) -> Option<NodeId> {
+        None
+    }
+
+    async fn new_join_token(&self) -> std::io::Result<Token> {
+        std::future::pending().await
+    }
+
+    fn join_tokens(&self) -> Bytes {
+        Bytes::from_static(b"[]")
+    }
+
+    fn authorities(&self) -> Option<String> {
+        None
+    }
+
+    fn new_authority(&self) -> Result<Authority, String> {
+        Err("this node has no TLS".to_owned())
+    }
+
+    fn users(&self) -> Bytes {
+        Bytes::from_static(b"[]")
+    }
+
+    fn set_figures(&self, _figures: Figures) {}
 
     fn is_join_token(&self, token: TokenHash) -> Result<bool, flotilla_api::Problem> {
         Ok(self.join_tokens.borrow().contains(&token))
@@ -113,7 +152,9 @@ impl Backend for FakeNode {
         if self.paused.get() { Err("no leader of s3 is known".into()) } else { Ok(()) }
     }
 
-    fn write_metrics(&self, _exposition: &mut Exposition) {}
+    async fn metrics(&self) -> String {
+        String::new()
+    }
 }
 
 impl FakeNode {

@@ -2,14 +2,14 @@
 
 use super::client::{request, with_server};
 use flotilla_node::Request;
-use flotilla_server::http::HttpOptions;
+use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Key, Mutation, Ttl};
 use serde_json::json;
 use std::time::Duration;
 
 /// Each line is `route body -> part of the error`.
 fn assert_refused(cases: &str) {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         for case in cases.lines() {
             let (route, rest) = case.trim().split_once(' ').unwrap();
             let (body, expected) = rest.split_once(" -> ").unwrap();
@@ -73,7 +73,7 @@ fn deadline_in_seconds_is_refused() {
 
 #[test]
 fn batch_with_ttl_is_read_in_each_encoding() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let body = json!({"ops": [{"put": {"key": "Zürich", "value": "🚢", "ttl": "30s"}}]});
         let ttl = Ttl::For(Duration::from_secs(30));
         let put = Mutation::put_with_ttl(Key::new("Zürich").unwrap(), "🚢", ttl);
@@ -86,7 +86,7 @@ fn batch_with_ttl_is_read_in_each_encoding() {
 
 #[test]
 fn other_encodings_are_named() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         for (body, name) in [(&b"{\"Z\xfcrich\":1}"[..], "UTF-8"), (b"\x1f\x8b\x08\0\0", "gzip")] {
             let response = request(server.address, "POST", "/v1/batch", &[], body).await;
             assert!(response.text().contains(name), "{}", response.text());

@@ -2,13 +2,13 @@
 
 use super::client::with_server;
 use flotilla_node::protocol::request::Request;
-use flotilla_server::http::HttpOptions;
+use flotilla_server::listener::ListenerOptions;
 use flotilla_types::{Change, Mutation, RequestId, Ttl};
 use std::time::Duration;
 
 #[test]
 fn keys_are_written_read_and_deleted() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let created = server.request("PUT", "/v1/kv/a%2Fb/%00", &[], "one").await;
         assert_eq!((created.status, created.header("etag")), (201, Some("\"1\"")));
         assert_eq!(created.text(), "{\"key\":\"a/b/\\u0000\",\"version\":1}\n");
@@ -43,7 +43,7 @@ fn keys_are_written_read_and_deleted() {
 
 #[test]
 fn integers_are_incremented() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let first = server.request("POST", "/v1/kv/n/incr", &[], "").await;
         assert_eq!(
             (first.status, first.header("etag"), first.text()),
@@ -67,7 +67,7 @@ fn integers_are_incremented() {
 
 #[test]
 fn writes_have_the_id_of_their_idempotency_key() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let id = "Idempotency-Key: \"9f1c\"";
         for (method, target) in
             [("PUT", "/v1/kv/k"), ("POST", "/v1/kv/n/incr"), ("DELETE", "/v1/kv/k")]
@@ -98,7 +98,7 @@ fn writes_have_the_id_of_their_idempotency_key() {
 
 #[test]
 fn puts_have_their_ttl() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let seconds = Duration::from_secs;
         for (text, expected) in [
             ("1ms", Duration::from_millis(1)),
@@ -123,7 +123,7 @@ fn puts_have_their_ttl() {
 
 #[test]
 fn conditions_are_checked() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         server.request("PUT", "/v1/kv/k", &[], "v").await;
         let table = [
             // method, header, key, status, etag
@@ -161,7 +161,7 @@ fn conditions_are_checked() {
 
 #[test]
 fn values_of_any_size_are_stored_unchanged() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         for length in [1, 4095, 8192, 65_536, 65_537, 1 << 20, 8 << 20] {
             let value: String =
                 (0..length).map(|n| char::from(b'a' + (n * 7 / 3 % 26) as u8)).collect();
@@ -176,7 +176,7 @@ fn values_of_any_size_are_stored_unchanged() {
 
 #[test]
 fn failures_of_node_have_status_and_outcome() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         for (key, status, code, has_retry_after) in [
             ("fail-no-quorum", 503, "no_quorum", true),
             ("fail-timeout", 504, "timeout", false),

@@ -1,7 +1,7 @@
 //! Tests limits on bodies, connections and times.
 
 use super::client::{with_limits, with_server};
-use flotilla_server::http::HttpOptions;
+use flotilla_server::listener::ListenerOptions;
 use flotilla_server::runtime::admission::AdmissionLimits;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 #[test]
 fn long_and_incomplete_bodies_are_refused() {
     with_server(
-        HttpOptions { value_bytes_max: 16, ..HttpOptions::default() },
+        ListenerOptions { value_bytes_max: 16, ..ListenerOptions::default() },
         |server| async move {
             let chunked =
                 "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -48,7 +48,7 @@ fn long_and_incomplete_bodies_are_refused() {
 #[test]
 fn refusal_arrives_while_client_still_sends() {
     with_server(
-        HttpOptions { value_bytes_max: 1 << 20, ..HttpOptions::default() },
+        ListenerOptions { value_bytes_max: 1 << 20, ..ListenerOptions::default() },
         |server| async move {
             let mut client = server.connect().await;
             client
@@ -67,7 +67,7 @@ fn bodies_are_refused_before_they_are_sent() {
     let limits = AdmissionLimits { requests_max: 1, bytes_max: 50 };
     with_limits(
         limits,
-        HttpOptions { value_bytes_max: 100, ..HttpOptions::default() },
+        ListenerOptions { value_bytes_max: 100, ..ListenerOptions::default() },
         |server| async move {
             let key_long = format!("/v1/kv/{}", "k".repeat(4097));
             for (target, length, status) in [
@@ -111,11 +111,11 @@ fn bodies_are_refused_before_they_are_sent() {
 #[test]
 fn stalled_connections_are_closed() {
     let short = Duration::from_millis(40);
-    let options = HttpOptions {
+    let options = ListenerOptions {
         head_timeout: short,
         body_timeout: short,
         idle_timeout: short,
-        ..HttpOptions::default()
+        ..ListenerOptions::default()
     };
     with_server(options, |server| async move {
         for text in ["", "\r\n"] {
@@ -142,7 +142,7 @@ fn stalled_connections_are_closed() {
 #[test]
 fn timeout_includes_the_body() {
     with_server(
-        HttpOptions { head_timeout: Duration::from_millis(40), ..HttpOptions::default() },
+        ListenerOptions { head_timeout: Duration::from_millis(40), ..ListenerOptions::default() },
         |server| async move {
             let mut client = server.connect().await;
             client.send(b"PUT /v1/kv/a?timeout=30ms HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n0123").await;
@@ -160,7 +160,7 @@ fn slow_clients_are_disconnected() {
     // Long enough for the test's own client between connecting and sending.
     let (head_timeout, idle_timeout) = (Duration::from_millis(100), Duration::from_secs(1));
     with_server(
-        HttpOptions { head_timeout, idle_timeout, ..HttpOptions::default() },
+        ListenerOptions { head_timeout, idle_timeout, ..ListenerOptions::default() },
         |server| async move {
             // Single bytes do not extend the time for a head.
             let mut slow = server.connect().await;
@@ -209,7 +209,7 @@ fn kernel_buffers_little_of_an_unread_response() {
                 .then(|| usize::from_str_radix(queue, 16).unwrap())
         })
     }
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         server.request("PUT", "/v1/kv/big", &[], &"x".repeat(8 << 20)).await;
         let mut blocked = server.connect().await;
         blocked.send(b"GET /v1/kv/big HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
@@ -232,7 +232,7 @@ fn kernel_buffers_little_of_an_unread_response() {
 fn requests_and_their_bytes_are_limited() {
     with_limits(
         AdmissionLimits { requests_max: 2, bytes_max: 8 },
-        HttpOptions::default(),
+        ListenerOptions::default(),
         |server| async move {
             let (mut first, mut second) = (server.connect().await, server.connect().await);
             server.node.paused.set(true);
@@ -261,7 +261,7 @@ fn requests_and_their_bytes_are_limited() {
 #[test]
 fn connections_are_limited() {
     with_server(
-        HttpOptions { connections_max: 1, ..HttpOptions::default() },
+        ListenerOptions { connections_max: 1, ..ListenerOptions::default() },
         |server| async move {
             let mut first = server.connect().await;
             assert_eq!(
@@ -287,7 +287,7 @@ fn connections_are_limited() {
 
 #[test]
 fn liveness_and_metrics_are_served_over_the_connection_limit() {
-    let options = HttpOptions { connections_max: 1, ..HttpOptions::default() };
+    let options = ListenerOptions { connections_max: 1, ..ListenerOptions::default() };
     with_server(options, |server| async move {
         let mut silent = Vec::new();
         for _ in 0..100 {

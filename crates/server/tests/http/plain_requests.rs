@@ -2,7 +2,7 @@
 
 use super::client::with_limits;
 use flotilla_node::protocol::request::Request;
-use flotilla_server::http::HttpOptions;
+use flotilla_server::listener::ListenerOptions;
 use flotilla_server::runtime::admission::AdmissionLimits;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -19,10 +19,10 @@ struct Effects {
 /// Sends each text on a new connection.
 fn send_all(limits: AdmissionLimits, texts: impl Iterator<Item = String>) -> Effects {
     let mut effects = Effects::default();
-    let options = HttpOptions {
+    let options = ListenerOptions {
         value_bytes_max: 20_000,
         host_names: vec!["kv.example".to_owned()],
-        ..HttpOptions::default()
+        ..ListenerOptions::default()
     };
     with_limits(limits, options, |server| {
         let effects = &mut effects;

@@ -1,7 +1,7 @@
 //! Tests the rules of HTTP/1.1: framing, request forms and pipelining.
 
 use super::client::{Server, with_server};
-use flotilla_server::http::HttpOptions;
+use flotilla_server::listener::ListenerOptions;
 use tokio::io::AsyncWriteExt;
 
 /// Sends `text` and returns the statuses of all responses until the connection ends.
@@ -18,7 +18,7 @@ async fn statuses(server: &Server, text: &str) -> Vec<u16> {
 #[test]
 fn unread_bodies_are_not_parsed_as_requests() {
     with_server(
-        HttpOptions { value_bytes_max: 16, ..HttpOptions::default() },
+        ListenerOptions { value_bytes_max: 16, ..ListenerOptions::default() },
         |server| async move {
             let inner = "PUT /v1/kv/evil HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx";
             for (head, status) in [
@@ -60,7 +60,7 @@ fn unread_bodies_are_not_parsed_as_requests() {
 
 #[test]
 fn ambiguous_framing_ends_the_connection() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         // A proxy that reads the length differently could take the next bytes for another client's
         // request.
         let next = "GET /v1/kv/smuggled HTTP/1.1\r\nHost: localhost\r\n\r\n";
@@ -111,7 +111,7 @@ fn ambiguous_framing_ends_the_connection() {
 
 #[test]
 fn requests_have_one_host() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         for head in ["GET /v1/kv/a HTTP/1.1\r\n", "PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nHost: b\r\n"]
         {
             let refused = server.connect().await.request(&format!("{head}\r\n")).await;
@@ -127,7 +127,7 @@ fn requests_have_one_host() {
 
 #[test]
 fn all_request_forms_are_supported() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         server.request("PUT", "/v1/kv/a", &[], "v").await;
         for (text, status) in [
             // A proxy may send an absolute target, which replaces Host.
@@ -174,7 +174,7 @@ fn all_request_forms_are_supported() {
 
 #[test]
 fn pipelined_requests_are_answered_in_order() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         let mut client = server.connect().await;
         let put = "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 44\r\n\r\nHTTP/1.1 \
                    431 as a value\r\ncontent-length: 0\r\n\r\n";
@@ -196,7 +196,7 @@ fn pipelined_requests_are_answered_in_order() {
 
 #[test]
 fn starting_node_sends_no_event_to_a_watcher() {
-    with_server(HttpOptions::default(), |server| async move {
+    with_server(ListenerOptions::default(), |server| async move {
         server.node.is_starting.set(true);
         let response = server.request("GET", "/v1/watch", &["Last-Event-ID: abc"], "").await;
         assert_eq!(response.text(), ": the node is starting\n");

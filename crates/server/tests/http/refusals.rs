@@ -1,12 +1,12 @@
 //! Tests that invalid requests have the right error and never reach the node.
 
 use super::client::with_server;
-use flotilla_server::http::HttpOptions;
+use flotilla_server::listener::ListenerOptions;
 
 #[test]
 fn invalid_requests_are_refused() {
     with_server(
-        HttpOptions { value_bytes_max: 16, ..HttpOptions::default() },
+        ListenerOptions { value_bytes_max: 16, ..ListenerOptions::default() },
         |server| async move {
             let key_4097 = format!("/v1/kv/{}", "k".repeat(4097));
             let key_encoded = format!("/v1/kv/{}", "%41".repeat(4097));
@@ -164,7 +164,7 @@ fn invalid_requests_are_refused() {
 #[test]
 fn requests_for_unknown_host_names_are_refused() {
     with_server(
-        HttpOptions { host_names: vec!["kv.example".to_owned()], ..HttpOptions::default() },
+        ListenerOptions { host_names: vec!["kv.example".to_owned()], ..ListenerOptions::default() },
         |server| async move {
             let send = async |method: &str, host: &str, origin: &str| {
                 let text = format!(

@@ -2,14 +2,14 @@
 
 use super::client::{Response, Server, with_server};
 use bytes::Bytes;
-use flotilla_server::http::HttpOptions;
+use flotilla_server::listener::ListenerOptions;
 use flotilla_types::Version;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
 /// Runs a test with these keys. The value of each key is the key itself.
 fn with_keys<F: Future<Output = ()>>(keys: &[&[u8]], test: impl FnOnce(Server) -> F) {
-    with_server(HttpOptions::default(), |server| {
+    with_server(ListenerOptions::default(), |server| {
         let rows = keys.iter().map(|key| (key.to_vec(), (Version(7), Bytes::copy_from_slice(key))));
         server.node.rows.borrow_mut().extend(rows);
         test(server)

@@ -10,7 +10,6 @@ use crate::http::request_body::RequestBody;
 use crate::http::response::Response;
 use crate::http::response_body::{Next, Step, StepFuture};
 use crate::listener::node::Backend;
-use crate::metrics::add;
 use crate::runtime::unread_replies::Reservation;
 use bytes::Bytes;
 use flotilla_api::http::TIMEOUT_DEFAULT;
@@ -44,7 +43,7 @@ pub(super) async fn backup<B: Backend>(request: &HttpRequest<'_, B>) -> Result<R
         Problem::new(ErrorCode::Internal, format!("no random numbers: {error}"))
     })?;
     let block_bytes = BLOCK_START_BYTES + request.server.options.value_bytes_max;
-    let space = request.server.blocks.reserve(block_bytes).ok_or_else(too_many_blocks)?;
+    let space = request.server.unread.blocks.reserve(block_bytes).ok_or_else(too_many_blocks)?;
     let backup = Backup::open(
         request.gateway()?,
         u64::from_le_bytes(random),
@@ -133,7 +132,7 @@ impl<B: Backend> Blocks<B> {
         let part = self.unsent.split_to(self.unsent.len().min(part_bytes as usize));
         let pause_us = (part.len() as u64 * 1_000_000).checked_div(self.rate).unwrap_or(0);
         self.due = Instant::now().max(self.due + Duration::from_micros(pause_us));
-        add(&self.server.metrics.body_bytes_out, part.len() as u64);
+        self.server.metrics.count_bytes_out(part.len() as u64);
         Ok(part)
     }
 }
@@ -177,12 +176,12 @@ async fn load<B: Backend>(
     let mut restore = None;
     let caller = request.caller.as_ref().ok_or_else(forbidden)?;
     let invalid = |error: BlockError| Problem::new(ErrorCode::BadBackup, error.to_string());
-    let mut space = server.blocks.charge(0);
+    let mut space = server.unread.blocks.charge(0);
     let mut buffered_bytes = 0;
     while let Some(piece) =
         body.read_piece(request.connection, server.connections.now_ms.get()).await?
     {
-        add(&server.metrics.body_bytes_in, piece.len() as u64);
+        server.metrics.count_bytes_in(piece.len() as u64);
         buffered_bytes += piece.len();
         // The reader keeps its largest buffer.
         if !space.resize(space.bytes().max(RESTORE_COPIES * buffered_bytes)) {

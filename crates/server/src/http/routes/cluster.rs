@@ -20,7 +20,7 @@ const STATUS_TIME_MAX: Duration = Duration::from_secs(2);
 pub(super) async fn status<B: Backend>(request: &HttpRequest<'_, B>) -> Result<Response, Problem> {
     let backend = &request.server.backend;
     let respond = |json: Bytes| {
-        let json = match request.server.options.api_01 {
+        let json = match request.server.shared.api_01 {
             Some(_) => api_01::cluster_status(&json)
                 .map_err(|error| Problem::new(ErrorCode::Internal, error.to_string()))?,
             None => json,

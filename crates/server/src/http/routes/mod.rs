@@ -77,7 +77,7 @@ pub(super) async fn respond<B: Backend>(
         Route::Stats => Ok(monitoring::stats(request.server)),
         Route::Livez => Ok(monitoring::livez()),
         Route::Readyz => monitoring::readyz(request.server),
-        Route::Metrics => Ok(monitoring::metrics(request.server)),
+        Route::Metrics => Ok(Box::pin(monitoring::metrics(request.server)).await),
         Route::Authority => monitoring::authorities(request.server),
         Route::OpenApi => openapi::document(request),
         Route::Dashboard(file) => Ok(file.response()),

@@ -32,9 +32,9 @@ pub(super) fn authorities<B: Backend>(server: &HttpServer<B>) -> Result<Response
     ))
 }
 
-pub(super) fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {
+pub(super) async fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {
     let mut exposition = Exposition::default();
-    server.metrics.write(&mut exposition, server.connections.count());
+    server.shared.metrics.sum().write(&mut exposition, &server.options.redis_metrics.sum());
     let dropped = server.options.audit.as_ref().map_or(0, AuditLog::dropped);
     exposition.sample(&Sample::counter(
         "flotilla_audit_lines_dropped_total",
@@ -46,14 +46,14 @@ pub(super) fn metrics<B: Backend>(server: &HttpServer<B>) -> Response {
         "Log lines that standard error did not accept.",
         crate::host::output::dropped_lines(),
     ));
-    server.backend.write_metrics(&mut exposition);
-    Response::new(StatusCode::OK, CONTENT_TYPE, exposition.into_text())
+    let text = exposition.into_text() + &server.backend.metrics().await;
+    Response::new(StatusCode::OK, CONTENT_TYPE, text)
 }
 
 pub(super) fn stats<B: Backend>(server: &HttpServer<B>) -> Response {
-    let mut response =
-        Response::json(StatusCode::OK, server.recent.to_json(&server.backend.name()));
-    if server.options.open_to_any_site().is_some() {
+    let name = server.backend.name();
+    let mut response = Response::json(StatusCode::OK, server.shared.recent().to_json(&name));
+    if server.shared.open_to_any_site().is_some() {
         response.headers = &[("access-control-allow-origin", "*")];
     }
     response

@@ -10,7 +10,6 @@ use crate::http::request::HttpRequest;
 use crate::http::response::{Response, problem_of};
 use crate::http::response_body::{Next, Step, StepFuture};
 use crate::listener::node::Backend;
-use crate::metrics::add;
 use crate::runtime::unread_replies::too_many_unread;
 use flotilla_api::Problem;
 use flotilla_api::http::{
@@ -56,7 +55,8 @@ async fn page<B: Backend>(
     let ScanPage { items, rest } = fetch_page(server, request, timeout).await?;
     let cursor = rest.map(|rest| parameters.cursor(rest));
     let pieces = scan_response(items.iter().map(item_of), cursor.as_deref());
-    let space = server.unread.reads.reserve(pieces.memory_bytes()).ok_or_else(too_many_unread)?;
+    let space =
+        server.unread.responses.reserve(pieces.memory_bytes()).ok_or_else(too_many_unread)?;
     Ok(Response::json_pieces(pieces, space))
 }
 
@@ -124,9 +124,9 @@ impl<B: Backend> Lines<B> {
             item_of(item).write(&mut pieces);
             pieces.text().push(b'\n');
         }
-        let budget = &self.server.unread.reads;
+        let budget = &self.server.unread.responses;
         let space = budget.reserve(pieces.memory_bytes()).ok_or_else(too_many_unread)?;
-        add(&self.server.metrics.body_bytes_out, pieces.encoded_bytes());
+        self.server.metrics.count_bytes_out(pieces.encoded_bytes());
         self.left -= page.items.len() as u64;
         let next = match page.rest {
             Some(rest) if self.left > 0 => {

@@ -41,7 +41,7 @@ pub(super) async fn transaction<B: Backend>(
     // Reads are safe to repeat, and a reader must not fill the table of ids.
     transaction.request_id = request_id.filter(|_| !transaction.is_read_only());
     // Results cannot be refused after the commit. The node reserves memory for large values.
-    let budget = &request.server.unread.reads;
+    let budget = &request.server.unread.responses;
     let gets = transaction.operations().filter(|operation| operation.is_get()).count();
     if !budget.has_space(gets * GET_BYTES) {
         return Err(Problem::new(ErrorCode::Overloaded, too_many_unread().detail));

@@ -7,7 +7,6 @@ use crate::http::request::HttpRequest;
 use crate::http::response::{EVENT_STREAM, Response};
 use crate::http::response_body::{Next, Step, StepFuture};
 use crate::listener::node::Backend;
-use crate::metrics::add;
 use crate::runtime::unread_replies::Reservation;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -99,14 +98,14 @@ impl<B: Backend> Events<B> {
             else {
                 return Step { bytes: Bytes::new(), next: Next::End };
             };
-            add(&server.metrics.body_bytes_out, pieces.encoded_bytes());
+            server.metrics.count_bytes_out(pieces.encoded_bytes());
             let next = if self.has_ended { Next::End } else { Next::Step(self.step()) };
             Step::of_pieces(pieces, space, next)
         })
     }
 
     async fn next_part(&mut self) -> Option<(Pieces, Reservation)> {
-        let budget = &self.server.unread.watches;
+        let budget = &self.server.unread.events;
         let mut next = Some(self.watch.next().await.ok()?);
         let mut pieces = Pieces::default();
         pieces.text().reserve(256);

@@ -76,7 +76,7 @@ pub(super) async fn batch<B: Backend>(
     let ops = parse_batch(&json, value_bytes_max)?;
     drop(json);
     let deadline = Instant::now() + request.time_left()?;
-    let budget = &request.server.unread.reads;
+    let budget = &request.server.unread.responses;
     let permit = RefCell::new(request.permit()?);
     let caller = request.caller.clone().expect("the route is not public");
     let batch = Batch {

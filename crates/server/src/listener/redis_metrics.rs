@@ -1,17 +1,17 @@
-//! Metrics of the Redis listener.
+//! Metrics of the Redis listener. The HTTP server publishes them.
 
-use crate::metrics::{Exposition, Histogram, Sample};
-use std::cell::Cell;
+use super::per_thread::Summable;
+use crate::metrics::{Counter, Exposition, Histogram, Sample};
 
 #[derive(Debug, Default)]
 pub struct RedisMetrics {
-    pub(super) connections: Cell<u64>,
-    pub(super) accepted: Cell<u64>,
-    pub(super) commands: Cell<u64>,
-    pub(crate) reads: Cell<u64>,
-    pub(crate) writes: Cell<u64>,
-    pub(crate) failures: Cell<u64>,
-    pub(crate) without_credentials: Cell<u64>,
+    pub(crate) connections: Counter,
+    pub(crate) accepted: Counter,
+    pub(crate) commands: Counter,
+    pub(crate) reads: Counter,
+    pub(crate) writes: Counter,
+    pub(crate) failures: Counter,
+    pub(crate) without_credentials: Counter,
     pub(crate) durations: Histogram,
 }
 
@@ -36,5 +36,18 @@ impl RedisMetrics {
         ]);
         let help = "Time of a Redis command, or of pipelined commands that run together.";
         exposition.histogram("flotilla_redis_duration_seconds", help, &[], &self.durations);
+    }
+}
+
+impl Summable for RedisMetrics {
+    fn add(&self, other: &RedisMetrics) {
+        self.connections.add(other.connections.get());
+        self.accepted.add(other.accepted.get());
+        self.commands.add(other.commands.get());
+        self.reads.add(other.reads.get());
+        self.writes.add(other.writes.get());
+        self.failures.add(other.failures.get());
+        self.without_credentials.add(other.without_credentials.get());
+        self.durations.add(&other.durations);
     }
 }

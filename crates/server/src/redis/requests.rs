@@ -1,0 +1,131 @@
+//! Passes requests to the node, and turns its failures into the errors of Redis.
+
+use super::{RedisServer, pipeline};
+use crate::runtime::unread_replies::too_many_unread;
+use flotilla_api::http::TIMEOUT_DEFAULT;
+use flotilla_api::redis::Value;
+use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_types::{Operation, OperationResult, Outcome, Transaction, TransactionResult};
+
+/// While memory for replies is short, commands with larger ones are refused.
+const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
+/// The error code of Redis for a disk that it cannot write to.
+pub(super) const DISK_FULL: &str = "MISCONF";
+
+enum Submission<F> {
+    Sent(Result<F, Failure>),
+    /// It writes, so its reply cannot be refused later. Its size is checked first.
+    Held(Box<Transaction>),
+}
+
+impl RedisServer {
+    /// Passes a request to the node at once, not when the future is polled, unless it is
+    /// [`Submission::Held`]. A failure becomes an error reply.
+    pub(super) fn request(&self, request: Request) -> impl Future<Output = Result<Reply, Value>> {
+        let is_read = !request.may_change_something();
+        let submission = match request {
+            Request::Transaction(transaction)
+                if !is_read && self.unread.is_crowded() && transaction.has_gets() =>
+            {
+                Submission::Held(transaction)
+            }
+            request => Submission::Sent(self.submit(request)),
+        };
+        async move {
+            let reply = match submission {
+                Submission::Sent(reply) => reply,
+                Submission::Held(transaction) => Box::pin(self.check_reply_size(&transaction))
+                    .await
+                    .and_then(|()| self.submit(Request::Transaction(transaction))),
+            };
+            match reply.map_err(|failure| self.failure_reply(failure))?.await {
+                Reply::Failed(failure) => Err(self.failure_reply(failure)),
+                reply
+                    if is_read
+                        && self.unread.is_crowded()
+                        && reply.value_bytes() > CROWDED_REPLY_BYTES_MAX =>
+                {
+                    Err(self.failure_reply(too_many_unread()))
+                }
+                reply => Ok(reply),
+            }
+        }
+    }
+
+    fn submit(&self, request: Request) -> Result<impl Future<Output = Reply> + use<>, Failure> {
+        let permit = self.node.admission().admit_bytes(request.bytes())?;
+        Ok(self.node.request(request, Some(permit), TIMEOUT_DEFAULT))
+    }
+
+    /// Refuses a transaction whose gets would return large values.
+    async fn check_reply_size(&self, transaction: &Transaction) -> Result<(), Failure> {
+        let gets = transaction.operations().filter(|operation| operation.is_get());
+        let heads = gets.map(|get| Operation::Head(get.key().clone())).collect();
+        let results = match self.submit(pipeline::request_of(heads))?.await {
+            Reply::Transaction(result) => result.results,
+            Reply::Failed(failure) => return Err(failure),
+            _ => return Err(too_many_unread()),
+        };
+        let length = |result: &OperationResult| match result {
+            OperationResult::Head(head) => head.value_bytes as usize,
+            _ => 0,
+        };
+        let bytes: usize = results.iter().map(length).sum();
+        if bytes > CROWDED_REPLY_BYTES_MAX { Err(too_many_unread()) } else { Ok(()) }
+    }
+
+    pub(super) async fn transact(
+        &self,
+        transaction: Transaction,
+    ) -> Result<TransactionResult, Value> {
+        let (bytes, limit) = (transaction.data_bytes(), self.data_bytes_max());
+        if bytes > limit {
+            return Err(Value::error(format_args!(
+                "the keys and values have {bytes} bytes: the limit is {limit}"
+            )));
+        }
+        self.request(Request::Transaction(Box::new(transaction))).await.and_then(result_of)
+    }
+
+    pub(super) fn data_bytes_max(&self) -> usize {
+        Transaction::data_bytes_max(self.options.value_bytes_max)
+    }
+
+    /// Clients repeat commands after `CLUSTERDOWN` and `TRYAGAIN`, so these mean that nothing was
+    /// applied.
+    pub(super) fn failure_reply(&self, Failure { reason, outcome, detail }: Failure) -> Value {
+        self.metrics.failures.increment();
+        let code = match reason {
+            _ if outcome == Outcome::Unknown => "ERR outcome unknown:",
+            FailureReason::NoQuorum
+            | FailureReason::NotLeader
+            | FailureReason::Moved(_)
+            | FailureReason::ShuttingDown => "CLUSTERDOWN",
+            FailureReason::Overloaded | FailureReason::Locked | FailureReason::Timeout => {
+                "TRYAGAIN"
+            }
+            FailureReason::Restoring | FailureReason::Restored(_) => "LOADING",
+            FailureReason::DiskFull => DISK_FULL,
+            FailureReason::Damaged | FailureReason::TooLarge | FailureReason::Forbidden => "ERR",
+        };
+        Value::Error(format!("{code} {detail}"))
+    }
+}
+
+/// The reply to a get, a write or a transaction.
+pub(super) fn result_of(reply: Reply) -> Result<TransactionResult, Value> {
+    let result = match reply {
+        Reply::Transaction(result) => return Ok(result),
+        Reply::Value { version, value, expires_at } => {
+            OperationResult::Value { version, value, expires_at }
+        }
+        Reply::Absent => OperationResult::Absent,
+        Reply::Written(result) => OperationResult::Written(result),
+        _ => return Err(unexpected()),
+    };
+    Ok(TransactionResult { succeeded: true, results: vec![result] })
+}
+
+pub(super) fn unexpected() -> Value {
+    Value::error("outcome unknown: the node answered a different request, which is a bug")
+}

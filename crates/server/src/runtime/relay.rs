@@ -1,0 +1,84 @@
+//! Carries requests from a connection thread to the loop, and their replies back.
+//!
+//! Both travel in batches. The relay runs after all ready connections of its thread, and the loop
+//! wakes each thread at most once per turn.
+
+use super::Shared;
+use super::handle::NodeHandle;
+use super::mailbox::{Inbox, Mailbox, Report};
+use super::tickets::ThreadNumber;
+use flotilla_node::protocol::request::Reply;
+use flotilla_node::turn::event::Ticket;
+use flotilla_types::Instant;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// From the loop to a connection thread.
+pub(super) enum Delivery {
+    Reply(Ticket, Reply),
+    /// Requests with an earlier deadline will get no reply from the node.
+    FailOverdue(Instant),
+}
+
+/// The loop's end.
+pub(super) struct Outbox {
+    /// The deliveries of the current turn.
+    batch: Vec<Delivery>,
+    mailbox: Arc<Mailbox<Delivery>>,
+}
+
+/// The end that moves to the connection thread.
+pub(crate) struct Relay {
+    thread: ThreadNumber,
+    shared: Arc<Shared>,
+    inbox: Inbox,
+    mailbox: Arc<Mailbox<Delivery>>,
+}
+
+impl Outbox {
+    pub(super) fn push(&mut self, delivery: Delivery) {
+        self.batch.push(delivery);
+    }
+
+    pub(super) fn flush(&mut self) {
+        if !self.batch.is_empty() {
+            self.mailbox.post_all(self.batch.drain(..));
+        }
+    }
+}
+
+impl Relay {
+    pub(super) fn new(thread: ThreadNumber, shared: Arc<Shared>) -> (Relay, Outbox) {
+        let inbox = Inbox::default();
+        let mailbox = Arc::new(Mailbox::new(&inbox));
+        let outbox = Outbox { batch: Vec::new(), mailbox: Arc::clone(&mailbox) };
+        (Relay { thread, shared, inbox, mailbox }, outbox)
+    }
+
+    /// Returns the handle for the calling thread, and the task that serves it and never ends.
+    pub(crate) fn attach(self) -> (NodeHandle, impl Future<Output = ()>) {
+        let inbox = Rc::new(self.inbox);
+        let handle = NodeHandle::new(self.shared, Rc::clone(&inbox), self.thread);
+        (handle.clone(), run(handle, inbox, self.mailbox))
+    }
+}
+
+async fn run(handle: NodeHandle, inbox: Rc<Inbox>, mailbox: Arc<Mailbox<Delivery>>) {
+    let mut events = VecDeque::new();
+    let mut deliveries = Vec::new();
+    loop {
+        inbox.woken().await;
+        inbox.take(&mut events);
+        if !events.is_empty() {
+            handle.shared().mailbox.post_all(events.drain(..).map(Report::Event));
+        }
+        mailbox.take(&mut deliveries);
+        for delivery in deliveries.drain(..) {
+            match delivery {
+                Delivery::Reply(ticket, reply) => handle.tickets().reply(ticket, reply),
+                Delivery::FailOverdue(moment) => handle.tickets().fail_overdue(moment),
+            }
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The node behind a lock, which the loop holds during a turn.
+//!
+//! Most requests need the epoch or the slots, and must not wait for a turn to end. So each thread
+//! keeps a [`NodeCopy`], and locks the node only when that is out of date.
+
+use flotilla_node::Node;
+use flotilla_node::protocol::access::{Rights, TokenHash};
+use flotilla_node::protocol::keyspace::SlotMap;
+use flotilla_types::Instant;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// Tokens also expire with time, which does not change the epoch.
+const USER_TIME_MAX: Duration = Duration::from_millis(100);
+
+pub(super) struct SharedNode {
+    node: Mutex<Node>,
+    /// Rises when the epoch or the slots change. It changes only under the lock.
+    version: AtomicU64,
+}
+
+/// The facts that a thread knows without the lock.
+pub(super) struct NodeCopy {
+    version: u64,
+    pub(super) epoch: u64,
+    pub(super) slots: Arc<SlotMap>,
+    /// By the hash of the token. Only valid tokens are added, which limits the size.
+    users: BTreeMap<[u8; 32], KnownUser>,
+}
+
+struct KnownUser {
+    user: (String, Rights),
+    until: Instant,
+}
+
+impl SharedNode {
+    pub(super) fn new(node: Node) -> SharedNode {
+        SharedNode { node: Mutex::new(node), version: AtomicU64::new(0) }
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Node> {
+        self.node.lock().expect("a panic in the node ends the process")
+    }
+
+    pub(super) fn copy(&self) -> NodeCopy {
+        NodeCopy::new(&self.lock(), self.version.load(Ordering::Acquire))
+    }
+
+    /// Invalidates all copies if `node` differs from `last`. The loop calls this before it sends
+    /// the replies of a turn. So once a client learns that a token is revoked, no thread accepts it.
+    pub(super) fn publish(&self, node: &MutexGuard<'_, Node>, last: &mut NodeCopy) {
+        if last.epoch != node.control().epoch || !Arc::ptr_eq(&last.slots, node.slots()) {
+            *last = NodeCopy::new(node, last.version + 1);
+            self.version.store(last.version, Ordering::Release);
+        }
+    }
+}
+
+impl NodeCopy {
+    fn new(node: &Node, version: u64) -> NodeCopy {
+        let slots = Arc::clone(node.slots());
+        NodeCopy { version, epoch: node.control().epoch, slots, users: BTreeMap::new() }
+    }
+
+    pub(super) fn refresh(&mut self, node: &SharedNode) {
+        if self.version != node.version.load(Ordering::Acquire) {
+            *self = node.copy();
+        }
+    }
+
+    pub(super) fn user_of(
+        &mut self,
+        token: TokenHash,
+        node: &SharedNode,
+        now: Instant,
+    ) -> Option<(String, Rights)> {
+        if let Some(known) = self.users.get(&token.0)
+            && now < known.until
+        {
+            return Some(known.user.clone());
+        }
+        let user = node.lock().view().user_of(token)?;
+        self.users.insert(token.0, KnownUser { user: user.clone(), until: now + USER_TIME_MAX });
+        Some(user)
+    }
+}

@@ -1,0 +1,55 @@
+//! The errors that end `flotilla serve`.
+
+use super::join::JoinError;
+use crate::config::ConfigError;
+use crate::convert::ConvertError;
+use crate::error::chain;
+use crate::host::data_dir::DataDirError;
+use crate::listener::bind::BindError;
+use crate::tls::TlsError;
+use flotilla_node::StartError;
+use flotilla_node::boot::BootError;
+use flotilla_storage::disk::DiskError;
+use flotilla_storage::log::LogError;
+use std::io;
+
+/// Why a node could not start, or had to stop: one line with the next step.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The disk of the Raft log failed.
+    #[error("{}", chain(.0))]
+    Disk(DiskError),
+    #[error("the raft log cannot be used: {}", chain(.0))]
+    Log(LogError),
+    #[error("the state store cannot be used: {0}")]
+    Store(String),
+    /// Settings and data directory, or settings and cluster, do not match.
+    #[error("{0}")]
+    Mismatch(String),
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error("data directory {path} cannot be used: {reason}")]
+    Boot { path: String, reason: BootError },
+    #[error("data directory {path} is from release 0.1, and was not converted: {reason}")]
+    Convert { path: String, reason: ConvertError },
+    #[error("data directory {path} cannot be used: {reason}")]
+    Start { path: String, reason: StartError },
+    #[error("cannot {attempted}: {source}")]
+    System { attempted: &'static str, source: io::Error },
+    /// The running node had to stop.
+    #[error("{0}")]
+    Fatal(String),
+}
+
+/// For `map_err`.
+pub(super) fn failed_to(attempted: &'static str) -> impl FnOnce(io::Error) -> ServerError {
+    move |source| ServerError::System { attempted, source }
+}

@@ -1,0 +1,199 @@
+//! Starts the HTTP and Redis servers, on the loop's thread or on each connection thread
+//! (docs/decisions/0042-connection-threads.md).
+//!
+//! The HTTP servers start first and answer probes. Once the node runs, each thread gets a handle to
+//! it and starts its Redis server.
+
+use super::backend::NodeBackend;
+use super::progress::StartProgress;
+use super::sockets::RedisSocket;
+use crate::host::async_thread::{AsyncThread, Spawner};
+use crate::http::{Api01, HttpShared};
+use crate::listener::ListenerOptions;
+use crate::listener::accept::AcceptLoop;
+use crate::listener::bind::Listener;
+use crate::listener::serve::ConnectionQueue;
+use crate::redis::RedisShared;
+use crate::runtime::admission::Admission;
+use crate::runtime::driver::Driver;
+use crate::runtime::handle::NodeHandle;
+use crate::runtime::relay::Relay;
+use flotilla_storage::store::StateStore;
+use flotilla_types::Rng;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+/// Dropping it closes all connections of clients, and ends the connection threads.
+pub(super) struct Listeners {
+    admission: Arc<Admission>,
+    options: ListenerOptions,
+    accept_loops: JoinSet<()>,
+    /// An accept loop shuts down when its sender is dropped.
+    shutdowns: Vec<oneshot::Sender<()>>,
+    /// The servers on the loop's thread, if there are no connection threads.
+    on_loop: Option<Servers>,
+    threads: Vec<AsyncThread>,
+    /// One for each connection thread, until the node has started.
+    waiting: Vec<oneshot::Sender<NodeStarted>>,
+}
+
+/// The servers of one thread.
+struct Servers {
+    backend: Rc<NodeBackend>,
+    tasks: JoinSet<()>,
+}
+
+/// Connects a connection thread with the node.
+struct NodeStarted {
+    relay: Relay,
+    redis: Option<RedisStart>,
+    /// Dropped once the thread serves requests.
+    done: oneshot::Sender<()>,
+}
+
+/// All that the Redis server of one thread needs, besides the node.
+struct RedisStart {
+    shared: Arc<RedisShared>,
+    queue: ConnectionQueue,
+    rng: Rng,
+}
+
+impl Listeners {
+    /// Starts the connection threads, unless `thread_count` is 1.
+    pub(super) fn new(
+        thread_count: usize,
+        admission: Arc<Admission>,
+        options: ListenerOptions,
+    ) -> io::Result<Listeners> {
+        let mut threads = Vec::new();
+        if thread_count > 1 {
+            for number in 1..=thread_count {
+                threads.push(AsyncThread::start(&format!("connections-{number}"))?);
+            }
+        }
+        Ok(Listeners {
+            admission,
+            options,
+            accept_loops: JoinSet::new(),
+            shutdowns: Vec::new(),
+            on_loop: None,
+            threads,
+            waiting: Vec::new(),
+        })
+    }
+
+    pub(super) fn threads(&self) -> Vec<Spawner> {
+        self.threads.iter().map(AsyncThread::spawner).collect()
+    }
+
+    pub(super) fn answer_probes(
+        &mut self,
+        listener: Listener,
+        api_01: Option<Arc<Api01>>,
+        progress: &StartProgress,
+    ) {
+        let http = HttpShared::new(Arc::clone(&self.admission), self.options.clone(), api_01);
+        let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &self.options);
+        for thread in &self.threads {
+            let (sender, started) = oneshot::channel();
+            self.waiting.push(sender);
+            let http = Arc::clone(&http);
+            let queue = accept.add_thread();
+            let progress = progress.clone();
+            thread.spawner().spawn(|()| Servers::start(http, queue, progress).run(started));
+        }
+        if self.threads.is_empty() {
+            self.on_loop = Some(Servers::start(http, accept.add_thread(), progress.clone()));
+        }
+        self.spawn(accept, listener);
+    }
+
+    /// Returns when all threads pass requests to the node.
+    pub(super) async fn serve<S: StateStore>(
+        &mut self,
+        driver: &mut Driver<S>,
+        redis: Option<RedisSocket>,
+        rng: &mut Rng,
+    ) {
+        let mut redis = match redis {
+            Some(socket) => self.accept_redis(socket, rng),
+            None => Vec::new(),
+        };
+        if let Some(servers) = &mut self.on_loop {
+            servers.serve(driver.runtime().handle().clone(), redis.pop());
+        }
+        for thread in self.waiting.drain(..) {
+            let (done, is_done) = oneshot::channel();
+            // If the thread has panicked, the loop notices that and ends.
+            let _ =
+                thread.send(NodeStarted { relay: driver.add_relay(), redis: redis.pop(), done });
+            let _ = is_done.await;
+        }
+    }
+
+    /// Refuses new connections, and ends the open ones after their current requests.
+    pub(super) fn close(&mut self) {
+        self.shutdowns.clear();
+    }
+
+    /// Whether all connections have ended after [`Listeners::close`].
+    pub(super) fn have_ended(&mut self) -> bool {
+        while self.accept_loops.try_join_next().is_some() {}
+        self.accept_loops.is_empty()
+    }
+
+    /// Returns one start for each thread that serves connections.
+    fn accept_redis(&mut self, socket: RedisSocket, rng: &mut Rng) -> Vec<RedisStart> {
+        let options = ListenerOptions {
+            requires_tls: socket.requires_tls,
+            require_credentials: self.options.require_credentials || socket.requires_tls,
+            ..self.options.clone()
+        };
+        let mut accept = AcceptLoop::new(Arc::clone(&self.admission), &options);
+        let shared = RedisShared::new(socket.advertised, options);
+        let mut starts = Vec::new();
+        for _ in 0..self.threads.len().max(1) {
+            let queue = accept.add_thread();
+            starts.push(RedisStart { shared: Arc::clone(&shared), queue, rng: rng.fork() });
+        }
+        self.spawn(accept, socket.listener);
+        starts
+    }
+
+    fn spawn(&mut self, accept: AcceptLoop, listener: Listener) {
+        let (sender, shutdown) = oneshot::channel();
+        self.shutdowns.push(sender);
+        self.accept_loops.spawn_local(accept.run(listener, async { drop(shutdown.await) }));
+    }
+}
+
+impl Servers {
+    fn start(http: Arc<HttpShared>, queue: ConnectionQueue, progress: StartProgress) -> Servers {
+        let backend = Rc::new(NodeBackend::new(progress));
+        let mut tasks = JoinSet::new();
+        tasks.spawn_local(http.serve(queue, Rc::clone(&backend)));
+        Servers { backend, tasks }
+    }
+
+    fn serve(&mut self, node: NodeHandle, redis: Option<RedisStart>) {
+        if let Some(RedisStart { shared, queue, rng }) = redis {
+            self.tasks.spawn_local(shared.serve(queue, node.clone(), rng));
+        }
+        self.backend.set_started(node);
+    }
+
+    /// The main task of a connection thread. It panics if any of its tasks does.
+    async fn run(mut self, started: oneshot::Receiver<NodeStarted>) {
+        let Ok(NodeStarted { relay, redis, done }) = started.await else { return };
+        let (node, relaying) = relay.attach();
+        self.tasks.spawn_local(relaying);
+        self.serve(node, redis);
+        drop(done);
+        while let Some(ended) = self.tasks.join_next().await {
+            assert!(!ended.is_err_and(|error| error.is_panic()), "a server or the relay panicked");
+        }
+    }
+}

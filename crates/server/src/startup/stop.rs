@@ -1,0 +1,39 @@
+//! Stops a node without failing its clients: it transfers its leaderships, and answers the requests
+//! in flight.
+
+use super::listeners::Listeners;
+use crate::runtime::Runtime;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Time for a stopping node to transfer its leaderships and answer the requests in flight.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
+/// The part of it in which membership changes can finish before leaderships are transferred.
+const CHANGE_TIME_MAX: Duration = Duration::from_secs(2);
+/// Time after the transfers in which votes still reach the disk and the other nodes.
+const LAST_MESSAGES_TIME: Duration = Duration::from_millis(100);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Ends the loop when the node has drained, or when the time for that is over.
+pub(super) async fn drain_and_stop(runtime: &Runtime, listeners: &mut Listeners) {
+    tracing::info!("stopping: transferring leaders and finishing requests");
+    let began = Instant::now();
+    let node = runtime.handle();
+    listeners.close();
+    // A group in a joint configuration may need this node's vote to leave it. Without the node it
+    // could not elect a leader.
+    wait_until(began + CHANGE_TIME_MAX, || !node.is_changing_members()).await;
+    runtime.begin_shutdown();
+    sleep(DRAIN_POLL_INTERVAL).await;
+    let has_drained =
+        || listeners.have_ended() && node.admission().requests() == 0 && node.has_handed_over();
+    wait_until(began + DRAIN_TIME_MAX, has_drained).await;
+    sleep(LAST_MESSAGES_TIME).await;
+    runtime.stop();
+}
+
+async fn wait_until(deadline: Instant, mut is_done: impl FnMut() -> bool) {
+    while Instant::now() < deadline && !is_done() {
+        sleep(DRAIN_POLL_INTERVAL).await;
+    }
+}
