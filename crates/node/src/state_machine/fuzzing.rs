@@ -3,7 +3,7 @@
 use super::apply::{expiry, idempotency};
 use super::format::rows::KeyHead;
 use super::format::snapshot::Incoming;
-use super::maintenance::generation;
+use super::maintenance::load;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES};
 
@@ -16,7 +16,7 @@ pub fn row(relative_key: &[u8], body: &[u8]) {
     let _ = KeyHead::decode(relative_key, sealed.clone());
     let _ = idempotency::read_row(relative_key, &sealed);
     let _ = expiry::read_row(relative_key, &sealed);
-    let _ = generation::decode_state(relative_key, &sealed);
+    let _ = load::decode_state(relative_key, &sealed);
     let _ = (layout::parse_replica(relative_key), layout::parse_generation(relative_key));
 }
 

@@ -19,7 +19,8 @@ pub use apply::{Applier, ApplyError, GroupApplied, GroupApply, StateMachineFault
 pub use format::entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
 pub use format::snapshot::{ChunkError, SnapshotReader};
 pub use format::state::{DIGEST_EVERY, GENESIS_START, ReplicaState};
-pub use maintenance::generation::{InstallError, SWEEP_BYTES, preview_states};
+pub use maintenance::generation::{InstallError, SWEEP_BYTES};
+pub use maintenance::load::preview_states;
 pub(crate) use maintenance::recovery::REPLICA_MARGIN_BITS;
 pub(crate) use maintenance::recovery::unused_version;
 pub use maintenance::recovery::{NextControlState, RecoveryJob, VERSION_MARGIN};

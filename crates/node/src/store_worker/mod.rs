@@ -2,18 +2,22 @@
 //! simulation. Only this worker writes to the store.
 
 mod backlog;
+mod checkpoint;
+mod reads;
+
+pub use checkpoint::Checkpoint;
+pub use reads::{run_range, run_read};
 
 use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::state_machine::read::key;
 use crate::state_machine::{
     Applier, ApplyError, InstallError, PageStart, ReplicaState, SharedView, SnapshotReader,
-    StateMachineFaults, run_scan,
+    StateMachineFaults,
 };
-use crate::turn::effect::{RangeJob, ReadJob, StoreJob};
-use crate::turn::event::{Event, SnapshotRead, StoreEvent};
+use crate::turn::effect::StoreJob;
+use crate::turn::event::{SnapshotRead, StoreEvent};
 use flotilla_storage::store::layout::RowKind;
-use flotilla_storage::store::{Persist, StateStore, StoreError, StoreView};
-use flotilla_types::{LogIndex, PlantedFault, ReplicaKey};
+use flotilla_storage::store::{StateStore, StoreError, StoreView};
+use flotilla_types::{PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -93,15 +97,6 @@ impl<S: StateStore> StoreWorker<S> {
             }
         }
         event_of(applied.map(|applied| Some(StoreEvent::Applied(applied))))
-    }
-
-    /// Begins a [`StoreJob::Persist`]. The rest may run on another thread, beside later jobs.
-    pub fn begin_checkpoint(&self) -> Checkpoint<S> {
-        let (applied, write) = match self.applier.applied() {
-            Ok(applied) => (applied, self.store().begin_persist().map_err(ApplyError::from)),
-            Err(error) => (BTreeMap::new(), Err(error)),
-        };
-        Checkpoint { store: self.store().clone(), applied, write: Some(write) }
     }
 
     fn try_run(&mut self, job: StoreJob) -> Result<Option<StoreEvent>, ApplyError> {
@@ -247,55 +242,6 @@ impl<S: StateStore> StoreWorker<S> {
     }
 }
 
-/// Runs a scan or reads a page. Returns the events for the node.
-pub fn run_range(job: RangeJob) -> Vec<Event> {
-    let (to, replica, result) = match job {
-        RangeJob::Scan(job) => {
-            return vec![Event::Scanned { part: job.part, scanned: run_scan(&job) }];
-        }
-        RangeJob::Page(to, read) => (to, read.replica, read.run()),
-    };
-    let damage = if let Err(StoreError::Damaged(detail)) = &result {
-        Some(StoreEvent::Damaged { replica, detail: detail.clone() })
-    } else {
-        None
-    };
-    let reply = result.unwrap_or_else(|error| {
-        Reply::Failed(Failure::not_applied(FailureReason::Damaged, error.to_string()))
-    });
-    damage.into_iter().chain([StoreEvent::PartRead { to, reply }]).map(Event::Store).collect()
-}
-
-/// Makes the rows durable that were applied before it began.
-pub struct Checkpoint<S> {
-    store: S,
-    applied: BTreeMap<ReplicaKey, LogIndex>,
-    /// `None` if it is repeated.
-    write: Option<Result<Persist, ApplyError>>,
-}
-
-impl<S: StateStore> Checkpoint<S> {
-    /// The last applied entry of each replica.
-    pub fn applied(&self) -> &BTreeMap<ReplicaKey, LogIndex> {
-        &self.applied
-    }
-
-    /// Returns the result, or `None` if the disk is full. Then it may be repeated.
-    pub fn run(&mut self) -> Option<StoreEvent> {
-        let written = match self.write.take() {
-            Some(Ok(write)) => write(),
-            Some(Err(ApplyError::Store(error))) => Err(error),
-            Some(Err(error)) => return Some(failed(&error)),
-            None => self.store.persist(),
-        };
-        match written {
-            Ok(()) => Some(StoreEvent::Persisted(self.applied.clone())),
-            Err(StoreError::DiskFull(_)) => None,
-            Err(error) => Some(failed(&error.into())),
-        }
-    }
-}
-
 /// A refused chunk is an expected result (`None`), a failed store is an error.
 fn accepted<T>(result: Result<T, InstallError>) -> Result<Option<T>, ApplyError> {
     match result {
@@ -327,42 +273,4 @@ fn describe(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
-}
-
-/// Reads a key, on any thread. The event reports damaged rows.
-pub fn run_read<S: StateStore>(store: &S, job: &ReadJob) -> (Reply, Option<StoreEvent>) {
-    let mut damage = None;
-    let reply = read_reply(store, job, &mut damage);
-    (reply, damage)
-}
-
-fn read_reply<S: StateStore>(store: &S, job: &ReadJob, damage: &mut Option<StoreEvent>) -> Reply {
-    let found = key::get_at(store, job.filing, &job.key, job.clock);
-    // The rows may have been deleted meanwhile, after a snapshot or a move.
-    if !matches!(found, Ok(Some(_)))
-        && matches!(
-            key::is_in_force(store, job.replica, job.filing.generation, &job.key),
-            Ok(false)
-        )
-    {
-        return Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED));
-    }
-    let reply = match found {
-        Ok(Some((head, value))) => {
-            Reply::Value { version: head.version, value, expires_at: head.deadline }
-        }
-        Ok(None) => Reply::Absent,
-        Err(error) => {
-            let detail = format!("reading {} from {}: {}", job.key, job.replica, describe(&error));
-            if let StoreError::Damaged(_) = error {
-                *damage =
-                    Some(StoreEvent::Damaged { replica: job.replica, detail: detail.clone() });
-            }
-            return Reply::Failed(Failure::not_applied(FailureReason::Damaged, detail));
-        }
-    };
-    match job.lag_ms {
-        Some(lag_ms) => Reply::Stale { lag_ms, reply: Box::new(reply) },
-        None => reply,
-    }
 }

@@ -5,7 +5,7 @@
 //! in order. The last one has the number of rows.
 
 use super::state::ReplicaState;
-use crate::state_machine::maintenance::generation::decode_state;
+use crate::state_machine::maintenance::load::decode_state;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StoreError, StoreView, WriteBatch};

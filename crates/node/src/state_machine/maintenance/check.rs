@@ -7,7 +7,7 @@
 //!
 //! The check keeps a few dozen bytes in memory for each long value of the current replica.
 
-use super::generation::decode_state;
+use super::load::decode_state;
 use crate::control::{ControlState, RowKey};
 use crate::state_machine::apply::expiry;
 use crate::state_machine::apply::idempotency;

@@ -5,7 +5,7 @@
 //! to them. So the size of the shard does not matter, and after a crash either the old or the new
 //! replica exists.
 
-use super::generation;
+use super::load;
 use crate::control::{ControlAnswer, ControlCommand, ControlState};
 use crate::protocol::ownership::Assignment;
 use crate::protocol::watch::Position;
@@ -84,7 +84,7 @@ impl<S: StateStore> Applier<S> {
         let control = loop {
             // If the replica stopped, its memory may be ahead of its rows.
             self.writer.batch.truncate(0);
-            self.replicas.insert(from, generation::read_replica(&self.store, from)?);
+            self.replicas.insert(from, load::read_replica(&self.store, from)?);
             let mut tail = GroupApply {
                 replica: from,
                 entries: entries.clone(),

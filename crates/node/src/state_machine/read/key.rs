@@ -9,7 +9,7 @@
 
 use crate::state_machine::format::rows::{KeyHead, chunk_rest};
 use crate::state_machine::format::state::ReplicaState;
-use crate::state_machine::maintenance::generation::decode_state;
+use crate::state_machine::maintenance::load::decode_state;
 use bytes::{Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};

@@ -4,6 +4,7 @@
 //! With a [`Watch`], the loop sees how long the current job of a thread takes. If a disk hangs, the
 //! process must end.
 
+mod background;
 mod files;
 mod log;
 mod read;

@@ -1,22 +1,23 @@
 //! The apply thread runs the jobs of the store in order. It merges consecutive apply jobs, so that
 //! they share one batch. Checkpoints and merges of tables have a thread each.
 
+use super::background::Background;
 use super::{Watch, Worker, spawn};
 use crate::host::clock::Clock;
 use crate::host::data_dir::StoreFailure;
 use crate::host::priority::lower_priority;
 use crate::metrics::{Counter, Histogram};
 use crate::runtime::job_queue::{JobQueue, Waited};
-use crate::runtime::mailbox::{Mailbox, Report};
+use crate::runtime::mailbox::Mailbox;
 use crate::runtime::unread_replies::UnreadReplies;
-use flotilla_node::store_worker::{Checkpoint, StoreWorker};
+use flotilla_node::store_worker::StoreWorker;
 use flotilla_node::turn::effect::StoreJob;
-use flotilla_node::turn::event::{Event, StoreEvent};
-use flotilla_storage::store::{StateStore, StoreError};
+use flotilla_node::turn::event::StoreEvent;
+use flotilla_storage::store::StateStore;
 use flotilla_types::Instant;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// Runs of entries in a merged job. The first results wait for the last ones.
@@ -25,10 +26,6 @@ const MERGED_RUNS_MAX: usize = 256;
 const EFFORT_BYTES_MAX: u64 = 32 << 20;
 /// A job that takes longer counts as a stall of the storage engine.
 const STALL_TIME: Duration = Duration::from_millis(100);
-/// Wait between attempts to write a checkpoint to a full disk.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
-/// A merge also deletes the tables that closed views have used.
-const MERGE_INTERVAL: Duration = Duration::from_secs(10);
 /// For the metric of the store's size.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -39,17 +36,6 @@ pub(crate) struct StoreNumbers {
     pub(crate) persist_time: Histogram,
     pub(crate) stalls: Counter,
     pub(crate) disk_bytes: Counter,
-}
-
-/// The threads that write checkpoints and merge tables.
-struct Background<S: StateStore> {
-    checkpoints: JobQueue<Checkpoint<S>>,
-    /// Whether a checkpoint is waiting or running.
-    has_checkpoint: AtomicBool,
-    merges: JobQueue<()>,
-    store: S,
-    failure: StoreFailure,
-    unread: UnreadReplies,
 }
 
 pub(crate) type StoreThread = Worker<StoreJob, StoreNumbers>;
@@ -87,74 +73,6 @@ impl StoreThread {
             // A thread has already reported its panic.
             threads.into_iter().for_each(|thread| drop(thread.join()));
         })
-    }
-}
-
-impl<S: StateStore> Background<S> {
-    /// Begins a checkpoint, unless one is in progress. Its result then also answers this call.
-    fn begin_checkpoint(&self, worker: &StoreWorker<S>) {
-        if !self.has_checkpoint.swap(true, Ordering::Relaxed) {
-            self.checkpoints.push_all([worker.begin_checkpoint()]);
-        }
-    }
-
-    fn run_checkpoints(&self, clock: &Clock, numbers: &StoreNumbers, mailbox: &Mailbox) {
-        while let Some(mut checkpoint) = self.checkpoints.take_one() {
-            let began = clock.instant();
-            let event = loop {
-                match checkpoint.run() {
-                    Some(event) => break event,
-                    // The log keeps all entries until then.
-                    None if self.checkpoints.wait_for_close(FULL_PAUSE) => return,
-                    None => {}
-                }
-            };
-            numbers.persist_time.record(clock.instant().saturating_since(began));
-            self.has_checkpoint.store(false, Ordering::Relaxed);
-            self.post(event, mailbox);
-            self.merges.push_all([()]);
-        }
-    }
-
-    fn run_merges(&self, mailbox: &Mailbox) {
-        lower_priority();
-        if self.failure.reason().is_some() {
-            self.post(StoreEvent::TableDamaged, mailbox);
-        }
-        while self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) != Waited::Closed {
-            loop {
-                match self.store.merge() {
-                    Ok(true) => {}
-                    Ok(false) | Err(StoreError::DiskFull(_)) => break,
-                    Err(StoreError::Damaged(detail)) => {
-                        self.failure.note(&detail);
-                        self.post(StoreEvent::TableDamaged, mailbox);
-                        return tracing::error!(
-                            "a table of the state store is damaged, so tables are not merged any \
-                             more: restart this node, which then verifies the store and replaces \
-                             damaged data from its log or from other nodes: {detail}"
-                        );
-                    }
-                    Err(error) => {
-                        let detail = crate::error::chain(&error);
-                        return self.post(StoreEvent::Failed { disk_full: false, detail }, mailbox);
-                    }
-                }
-            }
-        }
-    }
-
-    fn stop(&self) {
-        self.checkpoints.close();
-        self.store.stop_merging();
-        self.merges.close();
-    }
-
-    fn post(&self, event: StoreEvent, mailbox: &Mailbox) {
-        if let StoreEvent::Failed { disk_full: false, detail, .. } = &event {
-            self.failure.note(detail);
-        }
-        mailbox.post(Report::Event(self.unread.add_event(Event::Store(event))));
     }
 }
 

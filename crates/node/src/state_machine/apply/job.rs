@@ -1,0 +1,94 @@
+//! The entries that the node passes to the applier, and their results.
+
+use super::changes::ChangeRun;
+use super::effort::Effort;
+use crate::control::{ControlAnswer, ControlState};
+use crate::protocol::migration::Departure;
+use crate::protocol::ownership::Ownership;
+use crate::protocol::request::Reply;
+use crate::protocol::restore::RestoreState;
+use crate::protocol::watch::{Mark, Position};
+use crate::state_machine::maintenance::scrub::{self, ScrubMark};
+use crate::state_machine::transaction::open::TransactionChange;
+use flotilla_types::wire::DecodeError;
+use flotilla_types::{Entry, LogIndex, Membership, ReplicaKey, Term, Timestamp};
+use std::sync::Arc;
+
+/// Committed entries of one replica.
+#[derive(Clone, Debug)]
+pub struct GroupApply {
+    pub replica: ReplicaKey,
+    /// Consecutive entries. Entries up to the applied index are skipped.
+    pub entries: Vec<Entry>,
+    /// The resulting configuration of each membership entry.
+    pub memberships: Vec<(LogIndex, Membership)>,
+    /// Whether clients wait for the results. True on the leader.
+    pub needs_answers: bool,
+}
+
+impl GroupApply {
+    /// Appends the next entries of the same replica.
+    pub fn extend(&mut self, next: GroupApply) {
+        self.entries.extend(next.entries);
+        self.memberships.extend(next.memberships);
+        self.needs_answers |= next.needs_answers;
+    }
+}
+
+/// The result of a [`GroupApply`].
+#[derive(Clone, Debug)]
+pub struct GroupApplied {
+    pub replica: ReplicaKey,
+    /// The last applied entry.
+    pub applied: (LogIndex, Term),
+    /// The results of each entry, in the order of its mutations, if they were requested.
+    pub answers: Vec<(LogIndex, Term, Vec<Reply>)>,
+    pub transactions: Vec<TransactionChange>,
+    /// All changes of keys up to `position`. `None` if some were not recorded.
+    pub changes: Option<Vec<ChangeRun>>,
+    pub position: Position,
+    pub restore: Option<RestoreState>,
+    pub ownership: Ownership,
+    pub departures: Vec<Departure>,
+    /// The first writes of terms.
+    pub marks: Vec<Mark>,
+    /// The control state, if this job changed it.
+    pub control: Option<Arc<ControlState>>,
+    /// The results of control commands, if they were requested.
+    pub control_answers: Vec<(LogIndex, Term, ControlAnswer)>,
+    /// The last checkpoint in this job, with the digest there.
+    pub marked_digest: Option<(LogIndex, u64)>,
+    /// The last scrub mark in this job.
+    pub scrub: Option<ScrubMark>,
+    /// The number of keys.
+    pub keys: u64,
+    /// The bytes in keys and values.
+    pub bytes: u64,
+    /// The shard's clock.
+    pub clock: Timestamp,
+    /// The earliest deadline that these entries set.
+    pub deadline: Option<Timestamp>,
+    pub effort: Effort,
+    /// The replica applies no further entries.
+    pub stopped: Option<StopReason>,
+}
+
+/// Why a replica stopped. Other replicas of the node continue.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StopReason {
+    /// A newer version wrote the entry. Every replica of this version stops there.
+    #[error("this version cannot apply entry {index}")]
+    UnknownEntry {
+        index: LogIndex,
+        #[source]
+        source: DecodeError,
+    },
+    /// The replica has to receive a snapshot first.
+    #[error("control command {0} cannot be applied: the replica has no control state yet")]
+    NoControlState(LogIndex),
+    /// A row is damaged on this node. Another replica must replace this one.
+    #[error("{0}")]
+    Damaged(String),
+    #[error("the store has no state of this replica")]
+    NoState,
+}

@@ -1,0 +1,93 @@
+//! The part of a replica that the applier keeps in memory.
+
+use super::StopReason;
+use super::expiry::ExpirySweep;
+use super::idempotency::IdempotencyTable;
+use crate::protocol::ownership::Ownership;
+use crate::protocol::restore::RestoreState;
+use crate::state_machine::format::state::ReplicaState;
+use crate::state_machine::transaction::draft::Creations;
+use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES};
+use flotilla_types::{ReplicaKey, Term, Timestamp, Version};
+
+/// Versions stay below this, so that JSON parsers read them exactly.
+const VERSION_END: u64 = 1 << 53;
+
+/// A replica whose state is loaded.
+#[derive(Debug)]
+pub(crate) struct LoadedReplica {
+    pub(crate) state: ReplicaState,
+    pub(crate) prefix: [u8; GENERATION_PREFIX_BYTES],
+    pub(crate) stopped: Option<StopReason>,
+    /// Cached rows. If the replica stopped, the table may be ahead of the store, but then nothing
+    /// reads it.
+    pub(crate) idempotency: IdempotencyTable,
+    pub(crate) expiry: ExpirySweep,
+    pub(crate) creations: Creations,
+    pub(super) marked_term: Term,
+}
+
+/// The parts of the state that an entry may change. They are restored if the entry cannot be
+/// applied.
+pub(super) struct Counters {
+    pub(super) version: Version,
+    pub(super) clock: Timestamp,
+    restore: Option<RestoreState>,
+    hash: u64,
+    ownership: Ownership,
+    keys: u64,
+    bytes: u64,
+}
+
+impl LoadedReplica {
+    pub(crate) fn new(
+        replica: ReplicaKey,
+        state: ReplicaState,
+        idempotency: IdempotencyTable,
+    ) -> LoadedReplica {
+        let Filing { under, generation } = state.filing(replica);
+        LoadedReplica {
+            prefix: layout::data_prefix(under, generation),
+            creations: Creations::new(state.applied.0),
+            state,
+            stopped: None,
+            idempotency,
+            expiry: ExpirySweep::default(),
+            marked_term: Term(0),
+        }
+    }
+}
+
+impl LoadedReplica {
+    pub(super) fn counters(&self) -> Counters {
+        let ReplicaState { version, clock, hash, keys, bytes, restore, .. } = self.state;
+        Counters {
+            version,
+            clock,
+            hash,
+            keys,
+            bytes,
+            restore,
+            ownership: self.state.ownership.clone(),
+        }
+    }
+
+    pub(super) fn restore(&mut self, counters: Counters) {
+        let Counters { version, clock, hash, keys, bytes, restore, ownership } = counters;
+        self.state = ReplicaState {
+            version,
+            clock,
+            hash,
+            keys,
+            bytes,
+            restore,
+            ownership,
+            ..self.state.clone()
+        };
+    }
+
+    pub(crate) fn reserve_versions(&mut self, count: usize) {
+        self.state.version.0 += count as u64;
+        assert!(self.state.version.0 < VERSION_END, "the shard has used all versions below 2^53");
+    }
+}

@@ -1,0 +1,98 @@
+//! The checkpoint thread and the merge thread. They write tables beside the apply thread.
+
+use super::{StoreNumbers, lower_priority};
+use crate::host::clock::Clock;
+use crate::host::data_dir::StoreFailure;
+use crate::runtime::job_queue::{JobQueue, Waited};
+use crate::runtime::mailbox::{Mailbox, Report};
+use crate::runtime::unread_replies::UnreadReplies;
+use flotilla_node::store_worker::{Checkpoint, StoreWorker};
+use flotilla_node::turn::event::{Event, StoreEvent};
+use flotilla_storage::store::{StateStore, StoreError};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Wait between attempts to write a checkpoint to a full disk.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
+/// A merge also deletes the tables that closed views have used.
+const MERGE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The threads that write checkpoints and merge tables.
+pub(super) struct Background<S: StateStore> {
+    pub(super) checkpoints: JobQueue<Checkpoint<S>>,
+    /// Whether a checkpoint is waiting or running.
+    pub(super) has_checkpoint: AtomicBool,
+    pub(super) merges: JobQueue<()>,
+    pub(super) store: S,
+    pub(super) failure: StoreFailure,
+    pub(super) unread: UnreadReplies,
+}
+
+impl<S: StateStore> Background<S> {
+    /// Begins a checkpoint, unless one is in progress. Its result then also answers this call.
+    pub(super) fn begin_checkpoint(&self, worker: &StoreWorker<S>) {
+        if !self.has_checkpoint.swap(true, Ordering::Relaxed) {
+            self.checkpoints.push_all([worker.begin_checkpoint()]);
+        }
+    }
+
+    pub(super) fn run_checkpoints(&self, clock: &Clock, numbers: &StoreNumbers, mailbox: &Mailbox) {
+        while let Some(mut checkpoint) = self.checkpoints.take_one() {
+            let began = clock.instant();
+            let event = loop {
+                match checkpoint.run() {
+                    Some(event) => break event,
+                    // The log keeps all entries until then.
+                    None if self.checkpoints.wait_for_close(FULL_PAUSE) => return,
+                    None => {}
+                }
+            };
+            numbers.persist_time.record(clock.instant().saturating_since(began));
+            self.has_checkpoint.store(false, Ordering::Relaxed);
+            self.post(event, mailbox);
+            self.merges.push_all([()]);
+        }
+    }
+
+    pub(super) fn run_merges(&self, mailbox: &Mailbox) {
+        lower_priority();
+        if self.failure.reason().is_some() {
+            self.post(StoreEvent::TableDamaged, mailbox);
+        }
+        while self.merges.take_all(&mut VecDeque::new(), Some(MERGE_INTERVAL)) != Waited::Closed {
+            loop {
+                match self.store.merge() {
+                    Ok(true) => {}
+                    Ok(false) | Err(StoreError::DiskFull(_)) => break,
+                    Err(StoreError::Damaged(detail)) => {
+                        self.failure.note(&detail);
+                        self.post(StoreEvent::TableDamaged, mailbox);
+                        return tracing::error!(
+                            "a table of the state store is damaged, so tables are not merged any \
+                             more: restart this node, which then verifies the store and replaces \
+                             damaged data from its log or from other nodes: {detail}"
+                        );
+                    }
+                    Err(error) => {
+                        let detail = crate::error::chain(&error);
+                        return self.post(StoreEvent::Failed { disk_full: false, detail }, mailbox);
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn stop(&self) {
+        self.checkpoints.close();
+        self.store.stop_merging();
+        self.merges.close();
+    }
+
+    pub(super) fn post(&self, event: StoreEvent, mailbox: &Mailbox) {
+        if let StoreEvent::Failed { disk_full: false, detail, .. } = &event {
+            self.failure.note(detail);
+        }
+        mailbox.post(Report::Event(self.unread.add_event(Event::Store(event))));
+    }
+}
