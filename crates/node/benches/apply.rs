@@ -2,9 +2,9 @@
 //!
 //! Jobs of 1, 8 and 64 mutations of one replica (values of 100 bytes, keys drawn from 100,000),
 //! then 64 replicas with one mutation each. CPU time of this thread and of the whole process (the
-//! engine's own threads included), from /proc; the store lies in a temporary directory.
+//! engine's own threads included), from /proc; the store is in a temporary directory.
 #![expect(clippy::disallowed_methods, reason = "a bench measures")]
-#![expect(clippy::unwrap_used, reason = "a measurement ends when it cannot go on")]
+#![expect(clippy::unwrap_used, reason = "a measurement ends when it cannot continue")]
 
 use bytes::Bytes;
 use flotilla_node::state_machine::read::key;
@@ -23,7 +23,10 @@ const MUTATIONS: usize = 200_000;
 const KEYS: u64 = 100_000;
 
 fn main() {
-    println!("{:<28} {:>14} {:>14} {:>14}", "ns a mutation", "wall", "CPU, thread", "CPU, process");
+    println!(
+        "{:<28} {:>14} {:>14} {:>14}",
+        "ns per mutation", "wall", "CPU, thread", "CPU, process"
+    );
     for count in [1, 8, 64] {
         run(&format!("1 replica x {count}"), 1, count);
     }
@@ -126,7 +129,7 @@ fn cpu_ns(path: &str) -> u64 {
     text.split_whitespace().next().unwrap().parse().unwrap()
 }
 
-/// All threads, those that still live; fields 14 and 15 of stat are in ticks of 10 ms.
+/// All threads; fields 14 and 15 of stat are in ticks of 10 ms.
 fn process_cpu_ns() -> u64 {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = text.rsplit(')').next().unwrap().split_whitespace().collect();

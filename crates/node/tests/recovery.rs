@@ -127,7 +127,7 @@ fn last_replica_becomes_only_voter_with_its_whole_log() {
         "the rows do not move"
     );
     holds(applier.store(), new, &state, 1..=8);
-    assert!(!key::is_in_force(applier.store(), old, 1, &Key::new("k").unwrap()).unwrap());
+    assert!(!key::is_current(applier.store(), old, 1, &Key::new("k").unwrap()).unwrap());
 
     // Repeating it changes nothing, also after a restart.
     assert_eq!(applier.recover(job(Some(old), new, Vec::new())).unwrap().unwrap(), state);

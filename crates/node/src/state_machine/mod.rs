@@ -3,18 +3,24 @@
 //! Applying depends only on the state and the entry, so all replicas get the same rows. It uses no
 //! clock, randomness or node id, and it does not matter which entries are applied in the same
 //! batch.
+//!
+//! - `format`: the bytes of entries, rows and snapshots.
+//! - [`apply`]: the effect of an entry on the rows.
+//! - `transaction`: the steps of transactions in one shard.
+//! - [`read`]: gets, scans and pages.
+//! - [`maintenance`]: work on all rows of a replica.
 
 pub mod apply;
-pub mod format;
+pub(crate) mod format;
 pub(crate) mod fuzzing;
 pub mod maintenance;
 pub mod read;
-pub mod transaction;
+pub(crate) mod transaction;
 
 pub(crate) use apply::effort::COSTLY_BYTES;
 pub use apply::effort::Effort;
 pub use apply::expiry::ExpiredKeys;
-pub use apply::idempotency::{RECORDS_MAX, RETENTION_MS};
+pub use apply::idempotency::{IdempotencyUsage, RECORDS_MAX, RETENTION_MS};
 pub use apply::{Applier, ApplyError, GroupApplied, GroupApply, StateMachineFaults, StopReason};
 pub use format::entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
 pub use format::snapshot::{ChunkError, SnapshotReader};

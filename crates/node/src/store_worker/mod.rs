@@ -15,7 +15,6 @@ use crate::state_machine::{
 };
 use crate::turn::effect::StoreJob;
 use crate::turn::event::{SnapshotRead, StoreEvent};
-use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, VecDeque};
@@ -33,8 +32,7 @@ pub struct StoreWorker<S: StateStore> {
     applier: Applier<S>,
     /// Views of snapshots being sent.
     sending: BTreeMap<u64, SnapshotReader<S::View>>,
-    /// A planted bug.
-    not_in_snapshot: Option<RowKind>,
+    faults: StateMachineFaults,
     /// Damage that the last job found.
     damage: Option<StoreEvent>,
 }
@@ -48,21 +46,12 @@ impl<S: StateStore> StoreWorker<S> {
         store: S,
         fault: Option<PlantedFault>,
     ) -> Result<(StoreWorker<S>, StoredStates), ApplyError> {
-        let fault = fault.filter(|_| PlantedFault::ENABLED);
         let faults = StateMachineFaults { planted: fault };
-        let not_in_snapshot = match fault {
-            Some(PlantedFault::TableNotInSnapshot) => Some(RowKind::Idempotency),
-            Some(PlantedFault::RowsNotInSnapshot) => Some(RowKind::Transaction),
-            _ => None,
-        };
         let (applier, states) = Applier::open(store, faults)?;
         let damaged = applier.damaged().iter().map(|(key, reason)| (*key, Err(reason.clone())));
         let states =
             states.into_iter().map(|(key, state)| (key, Ok(state))).chain(damaged).collect();
-        Ok((
-            StoreWorker { applier, sending: BTreeMap::new(), not_in_snapshot, damage: None },
-            states,
-        ))
+        Ok((StoreWorker { applier, sending: BTreeMap::new(), faults, damage: None }, states))
     }
 
     /// The store, for reads.
@@ -109,10 +98,8 @@ impl<S: StateStore> StoreWorker<S> {
             }
             StoreJob::Recover(job) => {
                 let replica = job.to;
-                Some(StoreEvent::Recovered {
-                    replica,
-                    state: self.applier.recover(*job)?.map(Box::new),
-                })
+                let state = self.applier.recover(*job)?.map(Box::new);
+                Some(StoreEvent::Recovered { replica, state })
             }
             StoreJob::Destroy { replica } => {
                 self.applier.destroy(replica)?;
@@ -131,10 +118,9 @@ impl<S: StateStore> StoreWorker<S> {
             StoreJob::InstallRows { replica, generation, first, chunk } => {
                 let begun =
                     if first { self.applier.begin_install(replica, generation) } else { Ok(()) };
-                let accepted = accepted(
-                    begun.and_then(|()| self.applier.install_rows(replica, generation, chunk)),
-                )?
-                .is_some();
+                let written =
+                    begun.and_then(|()| self.applier.install_rows(replica, generation, chunk));
+                let accepted = accepted(written)?.is_some();
                 Some(StoreEvent::SnapshotRows { replica, generation, accepted })
             }
             StoreJob::FinishInstall { replica, generation, state } => {
@@ -210,14 +196,10 @@ impl<S: StateStore> StoreWorker<S> {
         bytes_max: usize,
     ) -> Result<Option<SnapshotRead>, ApplyError> {
         if first {
-            let Some(mut reader) = SnapshotReader::open(self.applier.store().view()?, replica)?
-            else {
+            let Some(reader) = SnapshotReader::open(self.applier.store().view()?, replica)? else {
                 return Ok(None);
             };
-            if let Some(kind) = self.not_in_snapshot {
-                reader.leave_out(kind);
-            }
-            self.sending.insert(transfer, reader);
+            self.sending.insert(transfer, reader.with_faults(self.faults));
         }
         let Some(reader) = self.sending.get_mut(&transfer) else { return Ok(None) };
         let chunk = match reader.next_chunk(bytes_max) {
@@ -247,7 +229,7 @@ fn accepted<T>(result: Result<T, InstallError>) -> Result<Option<T>, ApplyError>
     match result {
         Ok(value) => Ok(Some(value)),
         Err(InstallError::Apply(error)) => Err(error),
-        Err(InstallError::Refused { .. } | InstallError::NotUnderWay { .. }) => Ok(None),
+        Err(InstallError::Refused { .. } | InstallError::NotInProgress { .. }) => Ok(None),
     }
 }
 

@@ -16,15 +16,15 @@ pub fn run_range(job: RangeJob) -> Vec<Event> {
         }
         RangeJob::Page(to, read) => (to, read.replica, read.run()),
     };
-    let damage = if let Err(StoreError::Damaged(detail)) = &result {
-        Some(StoreEvent::Damaged { replica, detail: detail.clone() })
-    } else {
-        None
-    };
+    let mut events = Vec::new();
+    if let Err(StoreError::Damaged(detail)) = &result {
+        events.push(Event::Store(StoreEvent::Damaged { replica, detail: detail.clone() }));
+    }
     let reply = result.unwrap_or_else(|error| {
         Reply::Failed(Failure::not_applied(FailureReason::Damaged, error.to_string()))
     });
-    damage.into_iter().chain([StoreEvent::PartRead { to, reply }]).map(Event::Store).collect()
+    events.push(Event::Store(StoreEvent::PartRead { to, reply }));
+    events
 }
 
 /// Reads a key, on any thread. The event reports damaged rows.
@@ -38,10 +38,7 @@ fn read_reply<S: StateStore>(store: &S, job: &ReadJob, damage: &mut Option<Store
     let found = key::get_at(store, job.filing, &job.key, job.clock);
     // The rows may have been deleted meanwhile, after a snapshot or a move.
     if !matches!(found, Ok(Some(_)))
-        && matches!(
-            key::is_in_force(store, job.replica, job.filing.generation, &job.key),
-            Ok(false)
-        )
+        && matches!(key::is_current(store, job.replica, job.filing.generation, &job.key), Ok(false))
     {
         return Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED));
     }

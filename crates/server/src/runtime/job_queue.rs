@@ -104,24 +104,15 @@ impl<T> JobQueue<T> {
     fn wait(&self, timeout: Option<Duration>) -> std::sync::MutexGuard<'_, State<T>> {
         let mut state = self.lock();
         state.waiting += 1;
-        while state.jobs.is_empty() && !state.closed {
-            match timeout {
-                None => {
-                    state = self.shared.filled.wait(state).unwrap_or_else(PoisonError::into_inner)
-                }
-                Some(timeout) => {
-                    let (guard, result) = self
-                        .shared
-                        .filled
-                        .wait_timeout(state, timeout)
-                        .unwrap_or_else(PoisonError::into_inner);
-                    state = guard;
-                    if result.timed_out() {
-                        break;
-                    }
-                }
+        let filled = &self.shared.filled;
+        let must_wait = |state: &mut State<T>| state.jobs.is_empty() && !state.closed;
+        let mut state = match timeout {
+            None => filled.wait_while(state, must_wait).unwrap_or_else(PoisonError::into_inner),
+            Some(timeout) => {
+                let waited = filled.wait_timeout_while(state, timeout, must_wait);
+                waited.unwrap_or_else(PoisonError::into_inner).0
             }
-        }
+        };
         state.waiting -= 1;
         state
     }

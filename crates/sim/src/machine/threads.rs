@@ -59,7 +59,8 @@ impl World {
     pub(crate) fn begin_log_job(&mut self, number: HostNumber) {
         let now = self.now;
         let host = &mut self.hosts[number];
-        let (incarnation, slow) = (host.incarnation, host.slow_disk);
+        let incarnation = host.incarnation;
+        let slow = host.slow_disk;
         let Some(running) = host.running() else { return };
         if running.log_busy.is_some() || running.log_queue.is_empty() {
             return;
@@ -90,8 +91,12 @@ impl World {
             busy = (job.number, busy.1 | job.must_sync);
         }
         running.log_busy = Some(busy);
-        seen.into_iter().for_each(|capability| self.coverage.capability(capability, now));
-        written.iter().for_each(|record| self.watch_record(record));
+        for capability in seen {
+            self.coverage.capability(capability, now);
+        }
+        for record in &written {
+            self.watch_record(record);
+        }
         if let Some(error) = failed {
             return self.log_failed(number, &error);
         }
@@ -132,7 +137,8 @@ impl World {
     pub(crate) fn begin_store_job(&mut self, number: HostNumber) {
         let now = self.now;
         let host = &mut self.hosts[number];
-        let (incarnation, slow) = (host.incarnation, host.slow_store);
+        let incarnation = host.incarnation;
+        let slow = host.slow_store;
         let Some(running) = host.running() else { return };
         if running.store_busy.is_some() {
             return;
@@ -172,9 +178,13 @@ impl World {
         let effort_bytes_max = self.scenario.node.persist_bytes as u64 / 2;
         for event in running.finish_store_job(effort_bytes_max) {
             if let (true, StoreEvent::Applied(groups)) = (applies, &event) {
-                groups.iter().for_each(|group| self.observe_changes(group));
+                for group in groups {
+                    self.observe_changes(group);
+                }
                 let replicas: Vec<ReplicaKey> = groups.iter().map(|group| group.replica).collect();
-                replicas.into_iter().for_each(|replica| self.observe_hash(&store, replica));
+                for replica in replicas {
+                    self.observe_hash(&store, replica);
+                }
             }
             self.watch_store(&event);
             if let StoreEvent::SnapshotInstalled { state: Some(_), .. } = &event {
@@ -208,7 +218,8 @@ impl World {
     /// Finishes the running checkpoint. Sometimes the disk is full, and then it is repeated.
     pub(crate) fn finish_checkpoint(&mut self, number: HostNumber) {
         let host = &mut self.hosts[number];
-        let (incarnation, engine) = (host.incarnation, host.store.engine().clone());
+        let incarnation = host.incarnation;
+        let engine = host.store.engine().clone();
         if host.paused_until > self.now {
             return self
                 .queue
@@ -264,8 +275,10 @@ impl World {
         match read_state(store, replica) {
             Ok(Some(state)) => {
                 if self.trace.has_lines() {
-                    let (applied, version, keys, hash) =
-                        (state.applied.0, state.version, state.keys, state.hash);
+                    let applied = state.applied.0;
+                    let version = state.version;
+                    let keys = state.keys;
+                    let hash = state.hash;
                     self.trace.add_line(
                         self.now,
                         &format!(
@@ -293,7 +306,8 @@ impl World {
     pub(crate) fn run_read(&mut self, number: HostNumber, job: Box<ReadJob>) {
         let host = &mut self.hosts[number];
         if host.paused_until > self.now {
-            let (at, incarnation) = (host.paused_until, host.incarnation);
+            let at = host.paused_until;
+            let incarnation = host.incarnation;
             return self.queue.push(at, SimEvent::Read(number, incarnation, job));
         }
         let (reply, damage) = run_read(&host.store, &job);
@@ -315,10 +329,13 @@ impl World {
     pub(crate) fn run_scan(&mut self, number: HostNumber, job: Box<RangeJob>) {
         let host = &mut self.hosts[number];
         if host.paused_until > self.now {
-            let (at, incarnation) = (host.paused_until, host.incarnation);
+            let at = host.paused_until;
+            let incarnation = host.incarnation;
             return self.queue.push(at, SimEvent::Scan(number, incarnation, job));
         }
-        run_range(*job).into_iter().for_each(|event| self.deliver(number, event));
+        for event in run_range(*job) {
+            self.deliver(number, event);
+        }
     }
 }
 

@@ -46,38 +46,34 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    pub(crate) fn note_write(
-        &mut self,
-        Write { key, before, after, version, clock, keeps_value }: &Write,
-        position: Position,
-    ) {
-        let expired = before.filter(|head| head.is_expired(*clock));
+    pub(super) fn note_write(&mut self, write: &Write, position: Position) {
+        let key = write.key.as_bytes();
+        let expired = write.before.filter(|head| head.is_expired(write.clock));
         let removal = |position, kind, version| RecordedChange {
             position,
-            key: key.as_bytes(),
+            key,
             kind,
             version,
             deadline: None,
             value: &[],
         };
-        let Some(Stored { head, value }) = after else {
-            return self.push(&removal(
-                position,
-                expired.map_or(ChangeKind::Delete, |_| ChangeKind::Expire),
-                *version,
-            ));
+        let Some(Stored { head, value }) = &write.after else {
+            let kind = if expired.is_some() { ChangeKind::Expire } else { ChangeKind::Delete };
+            return self.push(&removal(position, kind, write.version));
         };
         if let Some(old) = expired {
             self.push(&removal(Position(position.0 - 1), ChangeKind::Expire, old.version));
         }
-        let kind = match before.xor(expired) {
-            None => ChangeKind::Create,
-            Some(_) if *keeps_value => ChangeKind::Deadline,
-            Some(_) => ChangeKind::Update,
+        let kind = if write.before.is_none() || expired.is_some() {
+            ChangeKind::Create
+        } else if write.keeps_value {
+            ChangeKind::Deadline
+        } else {
+            ChangeKind::Update
         };
         self.push(&RecordedChange {
             position,
-            key: key.as_bytes(),
+            key,
             kind,
             version: head.version,
             deadline: head.deadline,
@@ -91,11 +87,9 @@ impl Recorder {
             return;
         }
         self.open.put_u8(change.kind as u8);
-        for number in
-            [change.position.0, change.version.0, change.deadline.map_or(0, |deadline| deadline.0)]
-        {
-            self.open.put_u64_le(number);
-        }
+        self.open.put_u64_le(change.position.0);
+        self.open.put_u64_le(change.version.0);
+        self.open.put_u64_le(change.deadline.map_or(0, |deadline| deadline.0));
         for bytes in [change.key, change.value] {
             self.open.put_u32_le(bytes.len() as u32);
             self.open.put_slice(bytes);
@@ -122,7 +116,9 @@ impl Recorder {
         if !self.open.is_empty() {
             self.end_run();
         }
-        (!std::mem::take(&mut self.has_gap)).then_some(std::mem::take(&mut self.runs))
+        let runs = std::mem::take(&mut self.runs);
+        let has_gap = std::mem::take(&mut self.has_gap);
+        if has_gap { None } else { Some(runs) }
     }
 }
 
@@ -135,20 +131,15 @@ impl ChangeRun {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
             let kind = KINDS[usize::from(*rest.split_off_first()?)];
-            let [position, version, deadline] = [(); 3].map(|()| rest.get_u64_le());
-            let [key, value] = [(); 2].map(|()| {
-                let length = rest.get_u32_le() as usize;
-                rest.split_off(..length)
-            });
-            let deadline = (deadline > 0).then_some(Timestamp(deadline));
-            Some(RecordedChange {
-                position: Position(position),
-                key: key?,
-                kind,
-                version: Version(version),
-                deadline,
-                value: value?,
-            })
+            let position = Position(rest.get_u64_le());
+            let version = Version(rest.get_u64_le());
+            let deadline = match rest.get_u64_le() {
+                0 => None,
+                deadline => Some(Timestamp(deadline)),
+            };
+            let key = split_field(&mut rest)?;
+            let value = split_field(&mut rest)?;
+            Some(RecordedChange { position, key, kind, version, deadline, value })
         })
     }
 
@@ -168,4 +159,10 @@ impl ChangeRun {
             value,
         }
     }
+}
+
+/// Takes a length and that many bytes.
+fn split_field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = rest.get_u32_le() as usize;
+    rest.split_off(..length)
 }

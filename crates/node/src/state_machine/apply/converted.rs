@@ -5,7 +5,7 @@
 
 use super::entry_applier::EntryApplier;
 use super::idempotency::fingerprint;
-use super::{EntryError, LoadedReplica, StopReason};
+use super::{EntryError, StopReason};
 use crate::control::{ControlCommand, ControlState, Removal};
 use crate::state_machine::format::entry::{Item, Mutations};
 use crate::state_machine::maintenance::scrub;
@@ -61,26 +61,25 @@ impl<S: StateStore> EntryApplier<'_, S> {
     /// No client waits for the results: all nodes were stopped for the conversion.
     pub(crate) fn apply_converted_mutations(
         &mut self,
-        live: &mut LoadedReplica,
         index: LogIndex,
         data: &Bytes,
     ) -> Result<(), EntryError> {
         let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
         let mut mutations = Mutations::decode(content(data)).map_err(stop)?;
-        live.state.clock = live.state.clock.max(mutations.clock());
-        self.sweep_records(live);
+        self.loaded.advance_clock(mutations.clock());
+        self.sweep_records();
         while let Some(item) = mutations.next_item().map_err(stop)? {
             let Item::Mutation(mut mutation) = item else {
                 return Err(stop(DecodeError::Format("a step", MARK)));
             };
             let Some(id) = mutation.request_id.take() else {
-                self.apply_change(live, mutation)?;
+                self.apply_change(mutation)?;
                 continue;
             };
-            if live.idempotency.can_add(id, RECORDS_MAX) {
+            if self.loaded.idempotency.can_add(id, RECORDS_MAX) {
                 let fingerprint = fingerprint(&mutation);
-                let result = self.apply_change(live, mutation)?;
-                self.record_converted(live, id, fingerprint, result);
+                let result = self.apply_change(mutation)?;
+                self.record_converted(id, fingerprint, result);
             }
         }
         Ok(())

@@ -14,10 +14,24 @@ pub(crate) struct Stored {
     pub(crate) value: Bytes,
 }
 
-pub(crate) enum Effect {
+/// The effect of a mutation on its key.
+pub(crate) enum KeyUpdate {
     Keep,
     /// `None` deletes the key.
     Set(Option<Stored>),
+}
+
+type Evaluated = (MutationResult, KeyUpdate);
+
+/// A key before a mutation.
+struct KeyState<'a> {
+    /// `None` if the key is missing or has expired.
+    present: Option<&'a Stored>,
+    /// An expired key has rows until they are deleted.
+    has_rows: bool,
+    clock: Timestamp,
+    /// The version that a write gets.
+    version: Version,
 }
 
 /// A write gets `version`. The value of `before` must be loaded if the mutation
@@ -27,55 +41,65 @@ pub(crate) fn evaluate(
     before: Option<&Stored>,
     clock: Timestamp,
     version: Version,
-) -> (MutationResult, Effect) {
+) -> Evaluated {
     let present = before.filter(|stored| !stored.head.is_expired(clock));
-    let (old_version, old_deadline) = (
-        present.map(|stored| stored.head.version),
-        present.and_then(|stored| stored.head.deadline),
-    );
-    // A value in chunks is too long for a number, and an empty one is not a number either.
-    let number = present.map_or(&b"0"[..], |stored| &stored.value);
-
-    let set = |value: Bytes, deadline| {
-        Effect::Set(Some(Stored { head: KeyHead::of_value(version, &value, deadline), value }))
-    };
-    let put = |value, deadline| {
-        (MutationResult::Put { version, created: present.is_none() }, set(value, deadline))
-    };
-    let delete = |deleted| {
-        (MutationResult::Deleted { deleted }, before.map_or(Effect::Keep, |_| Effect::Set(None)))
-    };
-    let put_with = |value: &Bytes, ttl: Option<Ttl>| match ttl {
-        Some(Ttl::Until(deadline)) if deadline <= clock => delete(present.is_some()),
-        ttl => put(value.clone(), ttl.map(|ttl| ttl.deadline(clock))),
-    };
-    let refuse = |refusal| (MutationResult::Refused(refusal), Effect::Keep);
-    let fail = || (MutationResult::ConditionFailed { present: old_version }, Effect::Keep);
-
+    let key = KeyState { present, has_rows: before.is_some(), clock, version };
+    if !mutation.condition.holds(key.old_version()) {
+        return key.fail_condition();
+    }
     match &mutation.change {
-        _ if !mutation.condition.holds(old_version) => fail(),
-        Change::Put { value, ttl } => put_with(value, *ttl),
-        Change::Delete => delete(present.is_some()),
-        // The key may have a new value since the leader found it.
-        Change::Expire if present.is_some() => {
-            (MutationResult::Deleted { deleted: false }, Effect::Keep)
+        Change::Put { value, ttl } => key.put_with_ttl(value, *ttl),
+        Change::Delete => key.delete(),
+        Change::Expire => key.expire(),
+        Change::Increment { by } => key.increment(*by),
+        Change::Edit(edit) => key.edit(edit),
+    }
+}
+
+impl KeyState<'_> {
+    fn put(&self, value: Bytes, deadline: Option<Timestamp>) -> Evaluated {
+        let result = MutationResult::Put { version: self.version, created: self.present.is_none() };
+        (result, self.set(value, deadline))
+    }
+
+    fn put_with_ttl(&self, value: &Bytes, ttl: Option<Ttl>) -> Evaluated {
+        match ttl {
+            Some(Ttl::Until(deadline)) if deadline <= self.clock => self.delete(),
+            ttl => self.put(value.clone(), ttl.map(|ttl| ttl.deadline(self.clock))),
         }
-        Change::Expire => delete(before.is_some()),
-        Change::Increment { by } => match parse_integer(number).map(|old| old.checked_add(*by)) {
-            Some(Some(value)) => (
-                MutationResult::Incremented { value, version },
-                set(value.to_string().into(), old_deadline),
-            ),
-            Some(None) => refuse(WriteRefusal::Overflow),
-            None => refuse(WriteRefusal::NotAnInteger),
-        },
-        Change::Edit(edit) => match &**edit {
-            Edit::Replace(value) => put(value.clone(), old_deadline),
-            Edit::AddFloat(by) => {
-                float::add(number, by).map_or_else(refuse, |sum| put(sum.into(), old_deadline))
-            }
+    }
+
+    fn delete(&self) -> Evaluated {
+        let update = if self.has_rows { KeyUpdate::Set(None) } else { KeyUpdate::Keep };
+        (MutationResult::Deleted { deleted: self.present.is_some() }, update)
+    }
+
+    fn expire(&self) -> Evaluated {
+        // The key may have a new value since the leader found it.
+        let is_expired = self.has_rows && self.present.is_none();
+        let update = if is_expired { KeyUpdate::Set(None) } else { KeyUpdate::Keep };
+        (MutationResult::Deleted { deleted: is_expired }, update)
+    }
+
+    fn increment(&self, by: i64) -> Evaluated {
+        let Some(old) = parse_integer(self.old_number()) else {
+            return refuse(WriteRefusal::NotAnInteger);
+        };
+        let Some(value) = old.checked_add(by) else { return refuse(WriteRefusal::Overflow) };
+        let result = MutationResult::Incremented { value, version: self.version };
+        (result, self.set(value.to_string().into(), self.old_deadline()))
+    }
+
+    fn edit(&self, edit: &Edit) -> Evaluated {
+        let old_deadline = self.old_deadline();
+        match edit {
+            Edit::Replace(value) => self.put(value.clone(), old_deadline),
+            Edit::AddFloat(by) => match float::add(self.old_number(), by) {
+                Ok(sum) => self.put(sum.into(), old_deadline),
+                Err(refusal) => refuse(refusal),
+            },
             Edit::Splice { offset, bytes, value_bytes_max } => {
-                let old = present.map_or(&[][..], |stored| &stored.value);
+                let old = self.present.map_or(&[][..], |stored| &stored.value);
                 let start = offset.map_or(old.len(), |offset| offset as usize);
                 let end = start + bytes.len();
                 if end > *value_bytes_max as usize {
@@ -84,16 +108,42 @@ pub(crate) fn evaluate(
                 let mut value = vec![0; end.max(old.len())];
                 value[..old.len()].copy_from_slice(old);
                 value[start..end].copy_from_slice(bytes);
-                put(value.into(), old_deadline)
+                self.put(value.into(), old_deadline)
             }
             Edit::SetDeadline { ttl, rules } => {
-                let is_allowed = rules
-                    .iter()
-                    .all(|rule| rule.allows(old_deadline, ttl.map(|ttl| ttl.deadline(clock))));
-                present
-                    .filter(|_| is_allowed)
-                    .map_or_else(fail, |stored| put_with(&stored.value, *ttl))
+                let deadline = ttl.map(|ttl| ttl.deadline(self.clock));
+                let is_allowed = rules.iter().all(|rule| rule.allows(old_deadline, deadline));
+                match self.present {
+                    Some(stored) if is_allowed => self.put_with_ttl(&stored.value, *ttl),
+                    _ => self.fail_condition(),
+                }
             }
-        },
+        }
     }
+
+    fn fail_condition(&self) -> Evaluated {
+        (MutationResult::ConditionFailed { present: self.old_version() }, KeyUpdate::Keep)
+    }
+
+    fn set(&self, value: Bytes, deadline: Option<Timestamp>) -> KeyUpdate {
+        let head = KeyHead::of_value(self.version, &value, deadline);
+        KeyUpdate::Set(Some(Stored { head, value }))
+    }
+
+    fn old_version(&self) -> Option<Version> {
+        self.present.map(|stored| stored.head.version)
+    }
+
+    fn old_deadline(&self) -> Option<Timestamp> {
+        self.present?.head.deadline
+    }
+
+    /// Chunks need not be loaded: such a value is not a number, and neither is an empty one.
+    fn old_number(&self) -> &[u8] {
+        self.present.map_or(b"0", |stored| &stored.value)
+    }
+}
+
+fn refuse(refusal: WriteRefusal) -> Evaluated {
+    (MutationResult::Refused(refusal), KeyUpdate::Keep)
 }

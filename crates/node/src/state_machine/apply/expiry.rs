@@ -14,7 +14,7 @@ use super::{Applier, ApplyError, LoadedReplica};
 use crate::state_machine::format::rows::KeyHead;
 use flotilla_storage::store::layout::{self, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
-use flotilla_types::{Key, PlantedFault, ReplicaKey, Timestamp};
+use flotilla_types::{Key, ReplicaKey, Timestamp, planted_bug};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -51,6 +51,27 @@ impl ExpirySweep {
     pub(crate) fn restart(&mut self) {
         *self = ExpirySweep { soonest_written: Some(Timestamp(0)), ..ExpirySweep::default() };
     }
+
+    fn note_added(&mut self, deadline: Timestamp, key: &Key) {
+        let place = (deadline, key.clone());
+        if self.from.as_ref().is_some_and(|from| place < *from) {
+            self.from = Some(place);
+        }
+        if self.soonest_written.is_none_or(|soonest| deadline < soonest) {
+            self.soonest_written = Some(deadline);
+        }
+    }
+
+    fn note_removed(&mut self, deadline: Timestamp, key: &Key) {
+        if !self.found.is_empty() {
+            self.found.remove(&(deadline, key.clone()));
+        }
+    }
+
+    /// Continues the search at `place`, unless it is already beyond it.
+    fn skip_to(&mut self, place: Place) {
+        self.from = self.from.take().max(Some(place));
+    }
 }
 
 impl KeyHead {
@@ -71,42 +92,20 @@ impl<S: StateStore> EntryApplier<'_, S> {
     /// Updates the index after a change of the key.
     pub(crate) fn index_deadline(
         &mut self,
-        live: &mut LoadedReplica,
         key: &Key,
         before: Option<KeyHead>,
         after: Option<KeyHead>,
     ) {
-        let sweep = &mut live.expiry;
+        let new_deadline = after.and_then(|head| head.deadline);
         if let Some(deadline) = before.and_then(|head| head.deadline) {
-            if !sweep.found.is_empty() {
-                sweep.found.remove(&(deadline, key.clone()));
-            }
-            if after.and_then(|head| head.deadline) != Some(deadline) {
-                live.state.hash = self.writer.delete_row(
-                    &live.prefix,
-                    RowKind::Expiry,
-                    &index_rest(deadline, key),
-                    live.state.hash,
-                );
+            self.loaded.expiry.note_removed(deadline, key);
+            if new_deadline != Some(deadline) {
+                self.delete_row(RowKind::Expiry, &index_rest(deadline, key));
             }
         }
-        if let Some(head) = after
-            && let Some(deadline) = head.deadline
-        {
-            let (rest, bytes) = (index_rest(deadline, key), head.value_bytes.to_le_bytes());
-            live.state.hash = self.writer.put_row(
-                &live.prefix,
-                RowKind::Expiry,
-                &rest,
-                (&bytes, &[]),
-                live.state.hash,
-            );
-            let place = (deadline, key.clone());
-            if sweep.from.as_ref().is_some_and(|from| place < *from) {
-                sweep.from = Some(place);
-            }
-            sweep.soonest_written =
-                Some(sweep.soonest_written.map_or(deadline, |soonest| soonest.min(deadline)));
+        if let Some(KeyHead { deadline: Some(deadline), value_bytes, .. }) = after {
+            self.put_row(RowKind::Expiry, &index_rest(deadline, key), &value_bytes.to_le_bytes());
+            self.loaded.expiry.note_added(deadline, key);
         }
     }
 }
@@ -115,14 +114,12 @@ impl<S: StateStore> Applier<S> {
     /// Stops finding the keys that the shard's clock has passed, for a shard that cannot delete
     /// them. A restart finds them again.
     pub fn pass_over_expired(&mut self, replica: ReplicaKey) {
-        if let Some(live) = self.replicas.get_mut(&replica) {
-            let (sweep, clock) = (&mut live.expiry, live.state.clock);
-            sweep.found.retain(|(deadline, _)| *deadline > clock);
-            sweep.from = sweep
-                .from
-                .take()
-                .max(Key::new(&b"\0"[..]).ok().map(|first| (Timestamp(clock.0 + 1), first)));
-        }
+        let Some(LoadedReplica { state, expiry, .. }) = self.replicas.get_mut(&replica) else {
+            return;
+        };
+        expiry.found.retain(|(deadline, _)| *deadline > state.clock);
+        let first_key = Key::new(&b"\0"[..]).expect("one byte is a valid key");
+        expiry.skip_to((Timestamp(state.clock.0 + 1), first_key));
     }
 
     /// Finds keys that have expired at this clock or at the shard's clock, earliest deadline first.
@@ -133,12 +130,12 @@ impl<S: StateStore> Applier<S> {
         clock: Timestamp,
     ) -> Result<Result<ExpiredKeys, String>, ApplyError> {
         self.check()?;
-        let Some(live) = self.replicas.get_mut(&replica).filter(|live| live.stopped.is_none())
+        let Some(loaded) =
+            self.replicas.get_mut(&replica).filter(|loaded| loaded.stopped.is_none())
         else {
             return Ok(Ok(ExpiredKeys::default()));
         };
-        let ignores_locks = self.faults.has(PlantedFault::KeyExpiresWhileLocked);
-        let next = match live.go_through_index(&self.store, clock) {
+        let mut next = match loaded.search_index(&self.store, clock) {
             Ok(next) => next,
             Err(StoreError::Damaged(detail)) => return Ok(Err(detail)),
             Err(error) => {
@@ -146,20 +143,18 @@ impl<S: StateStore> Applier<S> {
                 return Err(error.into());
             }
         };
-        let free = live
-            .expiry
-            .found
-            .iter()
-            .filter(|(_, key)| ignores_locks || !live.state.transactions.is_locked(key));
-        let keys: Vec<Key> = free.take(FOUND_MAX).map(|(_, key)| key.clone()).collect();
+        let is_free = |key: &&Key| {
+            planted_bug!(self.faults, KeyExpiresWhileLocked, return true);
+            !loaded.state.transactions.is_locked(key)
+        };
+        let found = loaded.expiry.found.iter().map(|(_, key)| key);
+        let keys: Vec<Key> = found.filter(is_free).take(FOUND_MAX).cloned().collect();
         // Locked keys stay due.
-        let next = live
-            .expiry
-            .found
-            .first()
-            .filter(|_| keys.is_empty())
-            .map(|(deadline, _)| *deadline)
-            .or(next);
+        if keys.is_empty()
+            && let Some((deadline, _)) = loaded.expiry.found.first()
+        {
+            next = Some(*deadline);
+        }
         Ok(Ok(ExpiredKeys { keys, next }))
     }
 }
@@ -167,7 +162,7 @@ impl<S: StateStore> Applier<S> {
 impl LoadedReplica {
     /// Searches for more keys if all found ones are deleted or locked. Returns the earliest
     /// deadline after them.
-    fn go_through_index<S: StateStore>(
+    fn search_index<S: StateStore>(
         &mut self,
         store: &S,
         clock: Timestamp,
@@ -184,12 +179,14 @@ impl LoadedReplica {
         if let Some((deadline, key)) = &self.expiry.from {
             from.extend_from_slice(&index_rest(*deadline, key));
         }
-        let (locked, found, mut bytes, mut behind) =
-            (self.expiry.found.len(), &mut self.expiry.found, 0, None);
+        let found = &mut self.expiry.found;
+        let locked = found.len();
+        let mut bytes = 0;
+        let mut unread = None;
         store.view()?.try_scan(&from, &end, &mut |key, value| {
             let (place, value_bytes) = read_row(&key[GENERATION_PREFIX_BYTES..], value)?;
             if place.0 > clock || found.len() >= locked + FOUND_MAX || bytes >= FOUND_BYTES_MAX {
-                behind = Some(place);
+                unread = Some(place);
                 return Ok(ControlFlow::Break(()));
             }
             bytes += place.1.as_bytes().len() + value_bytes;
@@ -198,9 +195,12 @@ impl LoadedReplica {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let next = behind.as_ref().map(|(deadline, _)| *deadline);
-        self.expiry.from =
-            behind.or_else(|| self.expiry.found.last().cloned().max(self.expiry.from.take()));
+        let next = unread.as_ref().map(|(deadline, _)| *deadline);
+        if unread.is_some() {
+            self.expiry.from = unread;
+        } else if let Some(last) = found.last().cloned() {
+            self.expiry.skip_to(last);
+        }
         Ok(next)
     }
 }

@@ -13,27 +13,28 @@ const EXPONENT_MAX: i64 = 20_000;
 const SCALE: u128 = 10u128.pow(17);
 
 pub(crate) fn add(a: &[u8], b: &[u8]) -> Result<String, WriteRefusal> {
-    let (a, b) = parse(a).zip(parse(b)).ok_or(WriteRefusal::NotAFloat)?;
+    let a = parse(a).ok_or(WriteRefusal::NotAFloat)?;
+    let b = parse(b).ok_or(WriteRefusal::NotAFloat)?;
     let sum = (a + b).value;
     if sum.is_finite() { Ok(print(sum)) } else { Err(WriteRefusal::NotFinite) }
 }
 
 /// Whether the number may have hundreds of digits. Such a sum takes much longer.
 pub(crate) fn is_long(text: &[u8]) -> bool {
-    text.len() > 64
-        || text
-            .iter()
-            .rposition(|byte| b"eEpP".contains(byte))
-            .is_some_and(|at| text.len() - at > 4)
+    if text.len() > 64 {
+        return true;
+    }
+    let exponent_at = text.iter().rposition(|byte| b"eEpP".contains(byte));
+    exponent_at.is_some_and(|at| text.len() - at > 4)
 }
 
 /// The syntax of `strtold`. The library gets only well-formed numbers, because a panic here would
 /// stop all replicas.
 fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
-    let text = std::str::from_utf8(text)
-        .ok()
-        .filter(|text| text.len() <= TEXT_BYTES_MAX)?
-        .to_ascii_lowercase();
+    if text.len() > TEXT_BYTES_MAX {
+        return None;
+    }
+    let text = std::str::from_utf8(text).ok()?.to_ascii_lowercase();
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(&text);
     if matches!(unsigned, "inf" | "infinity") {
         return Some(X87DoubleExtended::INFINITY);
@@ -49,11 +50,8 @@ fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
         return None;
     }
     let exponent = exponent.parse::<i64>().ok()?.clamp(-EXPONENT_MAX, EXPONENT_MAX);
-    let parsed = X87DoubleExtended::from_str_r(
-        &format!("{prefix}0{whole}.{fraction}0{separator}{exponent}"),
-        Round::NearestTiesToEven,
-    )
-    .ok()?;
+    let canonical = format!("{prefix}0{whole}.{fraction}0{separator}{exponent}");
+    let parsed = X87DoubleExtended::from_str_r(&canonical, Round::NearestTiesToEven).ok()?;
     let is_in_range =
         parsed.value.is_finite() && !(parsed.value.is_zero() && parsed.status != Status::OK);
     is_in_range.then_some(if text.starts_with('-') { -parsed.value } else { parsed.value })
@@ -62,12 +60,13 @@ fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
 /// `%.17Lf` without trailing zeros.
 fn print(number: X87DoubleExtended) -> String {
     let bits = number.to_bits();
-    let (significand, exponent) =
-        (u128::from(bits as u64), ((bits >> 64) & 0x7FFF) as i32 - 16383 - 63);
+    let significand = u128::from(bits as u64);
+    let exponent = ((bits >> 64) & 0x7FFF) as i32 - 16383 - 63;
     let digits = if exponent >= 0 {
         print_integer(significand, exponent.unsigned_abs())
     } else {
-        let (exact, shift) = (significand * SCALE, exponent.unsigned_abs().min(126));
+        let exact = significand * SCALE;
+        let shift = exponent.unsigned_abs().min(126);
         // Rounds half to even.
         let scaled = (exact + (1 << (shift - 1)) - 1 + ((exact >> shift) & 1)) >> shift;
         format!("{}.{:017}", scaled / SCALE, scaled % SCALE)
@@ -82,21 +81,18 @@ fn print(number: X87DoubleExtended) -> String {
 fn print_integer(significand: u128, mut exponent: u32) -> String {
     let mut limbs = vec![significand % SCALE, significand / SCALE];
     while exponent > 0 {
-        let (shift, mut carry) = (exponent.min(56), 0);
+        let shift = exponent.min(56);
+        let mut carry = 0;
         for limb in &mut limbs {
             let product = (*limb << shift) + carry;
-            (*limb, carry) = (product % SCALE, product / SCALE);
+            *limb = product % SCALE;
+            carry = product / SCALE;
         }
         limbs.push(carry);
         exponent -= shift;
     }
-    limbs
-        .iter()
-        .rev()
-        .map(|limb| format!("{limb:017}"))
-        .collect::<String>()
-        .trim_start_matches('0')
-        .to_owned()
+    let digits: String = limbs.iter().rev().map(|limb| format!("{limb:017}")).collect();
+    digits.trim_start_matches('0').to_owned()
 }
 
 #[cfg(test)]
@@ -120,9 +116,11 @@ mod tests {
         }
     }
 
+    const NUMBER: &str = "[-+]?(0x)?0{0,3}[0-9]{0,40}[.]?0{0,30}[0-9]{0,40}([ep][-+]?[0-9]{0,6})?";
+
     proptest::proptest! {
         #[test]
-        fn sum_can_be_added_again(text in "[-+]?(0x)?0{0,3}[0-9]{0,40}[.]?0{0,30}[0-9]{0,40}([ep][-+]?[0-9]{0,6})?") {
+        fn sum_can_be_added_again(text in NUMBER) {
             if let Ok(sum) = add(text.as_bytes(), b"0") {
                 assert!(add(sum.as_bytes(), b"0").is_ok(), "{sum}");
             }

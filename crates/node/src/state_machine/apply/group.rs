@@ -1,15 +1,12 @@
 //! Applies the entries of one replica. Each entry takes effect completely or not at all.
 
-use super::effort::Effort;
 use super::entry_applier::EntryApplier;
 use super::{Applier, ApplyError, EntryError, GroupApplied, GroupApply, StopReason, converted};
-use crate::protocol::ownership::Ownership;
 use crate::protocol::watch::{Mark, Position};
 use crate::state_machine::format::state::DIGEST_EVERY;
 use crate::state_machine::maintenance::scrub;
-use flotilla_storage::store::StateStore;
-use flotilla_storage::store::layout;
-use flotilla_types::{EntryKind, GroupId, LogIndex, Term, Timestamp};
+use flotilla_storage::store::{StateStore, StoreError};
+use flotilla_types::{Entry, EntryKind, GroupId, LogIndex, Membership, ReplicaKey, Term};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Limits for the entries of one replica. They are checked between entries.
@@ -29,155 +26,152 @@ impl<S: StateStore> Applier<S> {
         &mut self,
         group: &mut GroupApply,
         limits: Limits,
-        seen_twice: &mut bool,
     ) -> Result<GroupApplied, ApplyError> {
         let replica = group.replica;
-        let mut result = GroupApplied {
-            replica,
-            applied: (LogIndex(0), Term(0)),
-            answers: Vec::new(),
-            transactions: Vec::new(),
-            changes: None,
-            position: Position(0),
-            restore: None,
-            ownership: Ownership::default(),
-            departures: Vec::new(),
-            marks: Vec::new(),
-            control: None,
-            control_answers: Vec::new(),
-            marked_digest: None,
-            scrub: None,
-            keys: 0,
-            bytes: 0,
-            clock: Timestamp(0),
-            deadline: None,
-            effort: Effort::default(),
-            stopped: None,
-        };
-        let Some(live) = self.replicas.get_mut(&replica) else {
+        let mut result = GroupApplied::new(replica);
+        let Some(mut applier) = self.entry_applier(replica) else {
             result.stopped = Some(StopReason::NoState);
             return Ok(result);
         };
-
-        let mut memberships = std::mem::take(&mut group.memberships).into_iter();
-        let mut work = EntryApplier::new(
-            &self.store,
-            &mut self.writer,
-            &mut self.row_key,
-            &mut self.written_bytes,
-            self.faults,
-        );
+        let mut last_mark = None;
         let mut entries = std::mem::take(&mut group.entries).into_iter();
-        while work.effort.bytes <= limits.effort_bytes
+        while applier.effort.bytes <= limits.effort_bytes
             && let Some(entry) = entries.next()
         {
-            let applied = live.state.applied.0;
-            if live.stopped.is_some() || entry.index <= applied {
+            if applier.loaded.stopped.is_some() || entry.index <= applier.loaded.state.applied.0 {
                 continue;
             }
-            assert!(
-                entry.index == applied.next(),
-                "{replica}: entry {} follows {applied}",
-                entry.index
-            );
-            let (index, term) = (entry.index, entry.term);
-            let before = (work.writer.batch.len(), live.counters());
-            let keeps_digest_paused = converted::keeps_digest_paused(live.state.hash, &entry);
-            live.state.hash = chain_entry(live.state.hash, index, term);
-            let mut is_mark = false;
-            let outcome = match entry.kind {
-                EntryKind::Membership => {
-                    let (_, membership) =
-                        memberships.find(|(at, _)| *at == index).unwrap_or_else(|| {
-                            panic!("{replica}: membership entry {index} has no configuration")
-                        });
-                    live.state.membership = membership;
-                    live.state.hash = xxh3_64_with_seed(&entry.data, live.state.hash);
-                    Ok(())
-                }
-                // The first entry of a new leader.
-                EntryKind::Normal if entry.data.is_empty() => Ok(()),
-                EntryKind::Normal if scrub::is_mark(&entry.data) => {
-                    is_mark = true;
-                    Ok(())
-                }
-                EntryKind::Normal if replica.group == GroupId::CONTROL => {
-                    work.apply_command(live, index, entry.data).map(|answer| {
-                        result.control = live.state.control.clone();
-                        if group.needs_answers {
-                            result.control_answers.push((index, term, answer));
-                        }
-                    })
-                }
-                EntryKind::Normal if converted::is_marked(&entry.data) => {
-                    work.apply_converted_mutations(live, index, &entry.data)
-                }
-                EntryKind::Normal => work
-                    .apply_mutations(live, index, entry.data, group.needs_answers)
-                    .map(|(leader_clock, answers)| {
-                        // A new leader may not know the time yet.
-                        if leader_clock > before.1.clock
-                            && std::mem::replace(&mut live.marked_term, term) != term
-                        {
-                            result.marks.push(Mark {
-                                since: before.1.clock,
-                                clock: live.state.clock,
-                                position: Position::of(before.1.version),
-                            });
-                        }
-                        if group.needs_answers {
-                            result.answers.push((index, term, answers));
-                        }
-                    }),
-            };
-            match outcome {
-                Ok(()) => {}
-                Err(EntryError::Stop(reason)) => {
-                    work.writer.batch.truncate(before.0);
-                    live.restore(before.1);
-                    live.stopped = Some(reason);
-                    continue;
-                }
-                Err(EntryError::Store(error)) => return Err(error.into()),
-            }
-            if keeps_digest_paused {
-                live.state.hash = converted::DIGEST_PAUSED;
-            }
-            live.state.applied = (index, term);
-            work.effort.entries += 1;
-            if index.0 % DIGEST_EVERY == 0 {
-                live.state.marked_digest = Some((index, live.state.hash));
-                result.marked_digest = live.state.marked_digest;
-            }
-            if is_mark || *work.written_bytes > limits.batch_bytes {
-                // Write everything up to this entry and nothing after it, so that the view of a
-                // scrub is at this index.
-                work.writer.put_own(&layout::state_key(replica), |out| live.state.encode_into(out));
-                work.writer.batch.keep_last_of_each_key();
-                self.store.write(std::mem::take(&mut work.writer.batch))?;
-                work.overlay.clear();
-                *work.written_bytes = 0;
-            }
+            let is_mark = entry.kind == EntryKind::Normal && scrub::is_mark(&entry.data);
+            applier.apply_entry(entry, group, &mut result)?;
             if is_mark {
-                result.scrub =
-                    Some(scrub::open(&mut self.scrubs, self.store.view()?, replica, &live.state));
+                // The view of a scrub must contain this entry and no later one.
+                applier.write_batch(replica)?;
+                last_mark = Some((applier.store.view()?, applier.loaded.state.clone()));
+            } else if *applier.written_bytes > limits.batch_bytes {
+                applier.write_batch(replica)?;
             }
         }
         group.entries = entries.collect();
-        group.memberships = memberships.collect();
-        result.effort = work.effort;
-        *seen_twice |= work.seen_twice;
-        (result.transactions, result.departures, result.ownership) =
-            (work.transactions, work.departures, live.state.ownership.clone());
-        (result.changes, result.position, result.restore) =
-            (work.writer.changes.take(), Position::of(live.state.version), live.state.restore);
-        result.applied = live.state.applied;
-        result.keys = live.state.keys;
-        result.bytes = live.state.bytes;
-        result.clock = live.state.clock;
-        result.deadline = live.expiry.soonest_written.take();
-        result.stopped = live.stopped.clone();
+        applier.finish(&mut result);
+        if let Some((view, state)) = last_mark {
+            result.scrub = Some(scrub::open(&mut self.scrubs, view, replica, &state));
+        }
         Ok(result)
+    }
+}
+
+impl<S: StateStore> EntryApplier<'_, S> {
+    /// Applies the next entry, or stops the replica before it.
+    fn apply_entry(
+        &mut self,
+        entry: Entry,
+        group: &GroupApply,
+        result: &mut GroupApplied,
+    ) -> Result<(), StoreError> {
+        let Entry { index, term, .. } = entry;
+        let applied = self.loaded.state.applied.0;
+        assert!(index == applied.next(), "{}: entry {index} follows {applied}", group.replica);
+        let rows_before = self.writer.batch.len();
+        let counters_before = self.loaded.counters();
+        let keeps_digest_paused = converted::keeps_digest_paused(self.loaded.state.hash, &entry);
+        self.loaded.state.hash = chain_entry(self.loaded.state.hash, index, term);
+        match self.apply_content(entry, group, result) {
+            Ok(()) => {}
+            Err(EntryError::Stop(reason)) => {
+                self.writer.batch.truncate(rows_before);
+                self.loaded.roll_back(counters_before);
+                self.loaded.stopped = Some(reason);
+                return Ok(());
+            }
+            Err(EntryError::Store(error)) => return Err(error),
+        }
+        let state = &mut self.loaded.state;
+        assert!(state.clock >= counters_before.clock, "entry {index} sets the clock back");
+        assert!(state.version >= counters_before.version, "entry {index} reuses versions");
+        if keeps_digest_paused {
+            state.hash = converted::DIGEST_PAUSED;
+        }
+        state.applied = (index, term);
+        self.effort.entries += 1;
+        if index.0 % DIGEST_EVERY == 0 {
+            state.marked_digest = Some((index, state.hash));
+            result.marked_digest = state.marked_digest;
+        }
+        Ok(())
+    }
+
+    fn apply_content(
+        &mut self,
+        entry: Entry,
+        group: &GroupApply,
+        result: &mut GroupApplied,
+    ) -> Result<(), EntryError> {
+        let Entry { index, term, kind, data } = entry;
+        match kind {
+            EntryKind::Membership => {
+                let state = &mut self.loaded.state;
+                state.membership = membership_at(group, index).clone();
+                state.hash = xxh3_64_with_seed(&data, state.hash);
+            }
+            // The first entry of a new leader is empty.
+            EntryKind::Normal if data.is_empty() || scrub::is_mark(&data) => {}
+            EntryKind::Normal if group.replica.group == GroupId::CONTROL => {
+                let answer = self.apply_command(index, data)?;
+                result.control = self.loaded.state.control.clone();
+                if group.needs_answers {
+                    result.control_answers.push((index, term, answer));
+                }
+            }
+            EntryKind::Normal if converted::is_marked(&data) => {
+                self.apply_converted_mutations(index, &data)?;
+            }
+            EntryKind::Normal => {
+                let start = self.loaded.start();
+                let (leader_clock, answers) =
+                    self.apply_mutations(index, data, group.needs_answers)?;
+                // A new leader may not know the time yet.
+                if leader_clock > start.clock && self.loaded.marked_term != term {
+                    self.loaded.marked_term = term;
+                    result.marks.push(Mark {
+                        since: start.clock,
+                        clock: self.loaded.state.clock,
+                        position: Position::of(start.version),
+                    });
+                }
+                if group.needs_answers {
+                    result.answers.push((index, term, answers));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the rows of all entries so far to the store.
+    fn write_batch(&mut self, replica: ReplicaKey) -> Result<(), StoreError> {
+        self.writer.put_state(replica, &self.loaded.state);
+        self.store.write(std::mem::take(&mut self.writer.batch))?;
+        self.overlay.clear();
+        *self.written_bytes = 0;
+        Ok(())
+    }
+
+    /// Adds the state after the last entry to the result.
+    fn finish(self, result: &mut GroupApplied) {
+        let state = &self.loaded.state;
+        result.applied = state.applied;
+        result.position = Position::of(state.version);
+        result.restore = state.restore;
+        result.ownership = state.ownership.clone();
+        result.keys = state.keys;
+        result.bytes = state.bytes;
+        result.clock = state.clock;
+        result.deadline = self.loaded.expiry.soonest_written.take();
+        result.idempotency = self.loaded.idempotency.usage();
+        result.stopped = self.loaded.stopped.clone();
+        result.changes = self.writer.changes.take();
+        result.effort = self.effort;
+        result.transactions = self.transactions;
+        result.departures = self.departures;
     }
 }
 
@@ -187,4 +181,11 @@ fn chain_entry(hash: u64, index: LogIndex, term: Term) -> u64 {
     place[..8].copy_from_slice(&index.0.to_le_bytes());
     place[8..].copy_from_slice(&term.0.to_le_bytes());
     xxh3_64_with_seed(&place, hash)
+}
+
+fn membership_at(group: &GroupApply, index: LogIndex) -> &Membership {
+    match group.memberships.iter().find(|(at, _)| *at == index) {
+        Some((_, membership)) => membership,
+        None => panic!("{}: membership entry {index} has no configuration", group.replica),
+    }
 }

@@ -34,8 +34,11 @@ pub(crate) const RESULT_BYTES_MAX: usize = 64 << 10;
 /// The table is full when the results of transactions have this many bytes. Those that are already
 /// prepared still add theirs.
 const TABLE_BYTES_MAX: usize = 32 << 20;
-/// A record besides the results of a transaction.
+/// The size of a record, without the results of a transaction.
 const RECORD_BYTES: usize = 64;
+/// The memory of a record in both trees of the table.
+const RECORD_MEMORY_BYTES: usize = 160;
+/// Limits the records with one timestamp, because an export cannot split them.
 const BYTES_PER_TIME_MAX: usize = 64 << 10;
 /// Begins the result of a transaction. No result of a mutation begins with it.
 const TRANSACTION: u8 = 0xFF;
@@ -50,8 +53,18 @@ pub(crate) struct IdempotencyTable {
     records: BTreeMap<RequestId, Record>,
     order: BTreeSet<(Timestamp, RequestId)>,
     bytes: usize,
-    /// The latest time of a record, and the bytes of the records with this time.
-    latest: (Timestamp, usize),
+    /// The latest time of a record.
+    latest: Timestamp,
+    /// The bytes of the records with that time.
+    latest_bytes: usize,
+}
+
+/// The memory that the results of one replica use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IdempotencyUsage {
+    pub bytes: usize,
+    /// From this time on, an entry deletes the oldest result.
+    pub frees_at: Timestamp,
 }
 
 #[derive(Debug)]
@@ -165,18 +178,24 @@ impl IdempotencyTable {
 
     fn insert(&mut self, id: RequestId, record: Record) {
         self.bytes += record.answer.bytes();
-        self.latest = self.latest.max((record.at, 0));
-        self.latest.1 +=
-            if record.at == self.latest.0 { RECORD_BYTES + record.answer.bytes() } else { 0 };
+        if record.at > self.latest {
+            self.latest = record.at;
+            self.latest_bytes = 0;
+        }
+        if record.at == self.latest {
+            self.latest_bytes += RECORD_BYTES + record.answer.bytes();
+        }
         self.order.insert((record.at, id));
         self.records.insert(id, record);
+        assert_eq!(self.order.len(), self.records.len(), "each record is in the order once");
     }
 
     fn remove(&mut self, id: RequestId) -> Option<Record> {
         let record = self.records.remove(&id)?;
         self.bytes -= record.answer.bytes();
-        self.latest.1 -=
-            if record.at == self.latest.0 { RECORD_BYTES + record.answer.bytes() } else { 0 };
+        if record.at == self.latest {
+            self.latest_bytes -= RECORD_BYTES + record.answer.bytes();
+        }
         self.order.remove(&(record.at, id));
         Some(record)
     }
@@ -189,14 +208,19 @@ impl IdempotencyTable {
         from: Timestamp,
         bytes_max: usize,
     ) -> (Vec<(RequestId, Bytes)>, Option<Timestamp>) {
-        let (mut rows, mut bytes, mut last) = (Vec::new(), 0, from);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut last = from;
         for (at, id) in self.order.range((from, RequestId(0))..) {
-            if std::mem::replace(&mut last, *at) != *at && bytes >= bytes_max {
+            if *at != last && bytes >= bytes_max {
                 return (rows, Some(*at));
             }
+            last = *at;
             let record = &self.records[id];
             bytes += RECORD_BYTES + record.answer.bytes();
-            rows.extend(record.answer.concerns(slots).then(|| (*id, encode(record))));
+            if record.answer.concerns(slots) {
+                rows.push((*id, encode(record)));
+            }
         }
         (rows, None)
     }
@@ -204,7 +228,15 @@ impl IdempotencyTable {
     /// Whether too many records share this timestamp. That happens when the clock stalls after a
     /// jump.
     fn is_crowded(&self, at: Timestamp) -> bool {
-        self.latest > (at, BYTES_PER_TIME_MAX)
+        self.latest > at || (self.latest == at && self.latest_bytes > BYTES_PER_TIME_MAX)
+    }
+
+    pub(super) fn usage(&self) -> IdempotencyUsage {
+        let Some((oldest, _)) = self.order.first() else { return IdempotencyUsage::default() };
+        IdempotencyUsage {
+            bytes: self.records.len() * RECORD_MEMORY_BYTES + self.bytes,
+            frees_at: Timestamp(oldest.0.saturating_add(RETENTION_MS)),
+        }
     }
 
     /// `None` if the id is new and the table has room.
@@ -255,75 +287,49 @@ pub(crate) fn fingerprint(mutation: &Mutation) -> u128 {
 }
 
 impl<S: StateStore> EntryApplier<'_, S> {
-    pub(crate) fn record(
-        &mut self,
-        live: &mut LoadedReplica,
-        id: RequestId,
-        fingerprint: u128,
-        answer: Recorded,
-    ) {
-        if live.idempotency.is_crowded(live.state.clock) {
-            live.state.clock.0 += 1;
+    pub(crate) fn record(&mut self, id: RequestId, fingerprint: u128, answer: Recorded) {
+        if self.loaded.idempotency.is_crowded(self.loaded.state.clock) {
+            self.loaded.state.clock.0 += 1;
         }
-        self.put_record(live, id, Record { fingerprint, at: live.state.clock, answer });
+        self.put_record(id, Record { fingerprint, at: self.loaded.state.clock, answer });
     }
 
     /// Stores a result as release 0.1 did: without its slot, and without advancing the clock.
     pub(crate) fn record_converted(
         &mut self,
-        live: &mut LoadedReplica,
         id: RequestId,
         fingerprint: u128,
         result: MutationResult,
     ) {
         let answer = Recorded::Mutation(result, None);
-        self.put_record(live, id, Record { fingerprint, at: live.state.clock, answer });
+        self.put_record(id, Record { fingerprint, at: self.loaded.state.clock, answer });
     }
 
     /// Adds a row from [`IdempotencyTable::export`].
-    pub(crate) fn import_record(
-        &mut self,
-        live: &mut LoadedReplica,
-        id: RequestId,
-        row: Bytes,
-    ) -> Result<(), EntryError> {
-        let record = decode(row).map_err(|source| {
-            EntryError::Stop(StopReason::UnknownEntry {
-                index: live.state.applied.0.next(),
-                source,
-            })
-        })?;
+    pub(crate) fn import_record(&mut self, id: RequestId, row: Bytes) -> Result<(), EntryError> {
+        let index = self.loaded.state.applied.0.next();
+        let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
+        let record = decode(row).map_err(stop)?;
         // The source's clock may be ahead. Later exports must find every new record at or after
         // their last time.
-        live.state.clock = live.state.clock.max(record.at);
-        self.put_record(live, id, record);
+        self.loaded.advance_clock(record.at);
+        self.put_record(id, record);
         Ok(())
     }
 
-    pub(crate) fn drop_foreign_records(&mut self, live: &mut LoadedReplica) {
-        let owned = live.state.ownership.slots.unwrap_or(Slots::ALL);
-        let foreign: Vec<RequestId> = live
-            .idempotency
-            .records
-            .iter()
-            .filter(|(_, record)| !record.answer.concerns(owned))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in foreign {
-            live.idempotency.remove(id);
-            live.state.hash = self.writer.delete_row(
-                &live.prefix,
-                RowKind::Idempotency,
-                &id.0.to_be_bytes(),
-                live.state.hash,
-            );
-            self.seen_twice = true;
+    pub(crate) fn drop_foreign_records(&mut self) {
+        let owned = self.loaded.state.ownership.slots.unwrap_or(Slots::ALL);
+        let records = self.loaded.idempotency.records.iter();
+        let foreign = records.filter(|(_, record)| !record.answer.concerns(owned));
+        let ids: Vec<RequestId> = foreign.map(|(id, _)| *id).collect();
+        for id in ids {
+            self.loaded.idempotency.remove(id);
+            self.delete_row(RowKind::Idempotency, &id.0.to_be_bytes());
         }
     }
 
-    fn put_record(&mut self, live: &mut LoadedReplica, id: RequestId, mut record: Record) {
-        if let Some(known) = live.idempotency.remove(id) {
-            self.seen_twice = true;
+    fn put_record(&mut self, id: RequestId, mut record: Record) {
+        if let Some(known) = self.loaded.idempotency.remove(id) {
             match (&known.answer, &record.answer) {
                 // The transaction has keys in both shards of a migration.
                 (Recorded::Transaction(old), Recorded::Transaction(new))
@@ -331,35 +337,24 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 {
                     let mut results = Results::decode(old);
                     results.by_slot.append(&mut Results::decode(new).by_slot);
-                    (record.at, record.answer) = (record.at.max(known.at), results.encode());
+                    record.at = record.at.max(known.at);
+                    record.answer = results.encode();
                 }
                 _ if known.at > record.at => record = known,
                 _ => {}
             }
         }
-        live.state.hash = self.writer.put_row(
-            &live.prefix,
-            RowKind::Idempotency,
-            &id.0.to_be_bytes(),
-            (&encode(&record), &[]),
-            live.state.hash,
-        );
-        live.idempotency.insert(id, record);
-        // This job may have deleted the row of an earlier result with this id.
-        self.seen_twice |= self.has_swept;
-        self.has_recorded = true;
+        self.put_row(RowKind::Idempotency, &id.0.to_be_bytes(), &encode(&record));
+        self.loaded.idempotency.insert(id, record);
     }
 
     /// Deletes the oldest results.
-    pub(crate) fn sweep_records(&mut self, live: &mut LoadedReplica) {
+    pub(crate) fn sweep_records(&mut self) {
         for _ in 0..SWEPT_PER_ENTRY {
-            let Some(id) = live.idempotency.pop_expired(live.state.clock) else { return };
-            let rest = id.0.to_be_bytes();
-            live.state.hash =
-                self.writer.delete_row(&live.prefix, RowKind::Idempotency, &rest, live.state.hash);
-            // If the clock has jumped, this job may have written the result that it deletes.
-            self.seen_twice |= self.has_recorded;
-            self.has_swept = true;
+            let Some(id) = self.loaded.idempotency.pop_expired(self.loaded.state.clock) else {
+                return;
+            };
+            self.delete_row(RowKind::Idempotency, &id.0.to_be_bytes());
         }
     }
 }
@@ -371,7 +366,9 @@ fn encode(record: &Record) -> Bytes {
     match &record.answer {
         Recorded::Mutation(result, slot) => {
             result.encode(&mut value);
-            slot.iter().for_each(|slot| value.write_value(slot));
+            if let Some(slot) = slot {
+                value.write_value(slot);
+            }
         }
         Recorded::Transaction(bytes) => {
             value.put_u8(TRANSACTION);
@@ -403,10 +400,9 @@ fn decode(body: Bytes) -> Result<Record, DecodeError> {
         let TransactionResult { succeeded, results } = reader.value("result")?;
         Results { succeeded, by_slot: BTreeMap::from([(None, results.into())]) }.encode()
     } else {
-        Recorded::Mutation(
-            MutationResult::decode(&mut reader)?,
-            (reader.remaining() > 0).then(|| reader.u16("slot")).transpose()?,
-        )
+        let result = MutationResult::decode(&mut reader)?;
+        let slot = if reader.remaining() > 0 { Some(reader.u16("slot")?) } else { None };
+        Recorded::Mutation(result, slot)
     };
     reader.finish()?;
     Ok(Record { fingerprint, at, answer })
@@ -420,16 +416,10 @@ mod tests {
 
     fn filled(count: usize) -> IdempotencyTable {
         let mut table = IdempotencyTable::default();
-        (0..count).for_each(|n| {
-            table.insert(
-                RequestId(n as u128),
-                Record {
-                    at: Timestamp(n as u64),
-                    fingerprint: 7,
-                    answer: Recorded::Mutation(DONE, Some(0)),
-                },
-            )
-        });
+        for n in 0..count as u64 {
+            let answer = Recorded::Mutation(DONE, Some(0));
+            table.insert(RequestId(n.into()), Record { at: Timestamp(n), fingerprint: 7, answer });
+        }
         table
     }
 

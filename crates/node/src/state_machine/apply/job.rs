@@ -2,13 +2,14 @@
 
 use super::changes::ChangeRun;
 use super::effort::Effort;
+use super::idempotency::IdempotencyUsage;
 use crate::control::{ControlAnswer, ControlState};
 use crate::protocol::migration::Departure;
 use crate::protocol::ownership::Ownership;
 use crate::protocol::request::Reply;
 use crate::protocol::restore::RestoreState;
 use crate::protocol::watch::{Mark, Position};
-use crate::state_machine::maintenance::scrub::{self, ScrubMark};
+use crate::state_machine::maintenance::scrub::ScrubMark;
 use crate::state_machine::transaction::open::TransactionChange;
 use flotilla_types::wire::DecodeError;
 use flotilla_types::{Entry, LogIndex, Membership, ReplicaKey, Term, Timestamp};
@@ -56,7 +57,7 @@ pub struct GroupApplied {
     pub control: Option<Arc<ControlState>>,
     /// The results of control commands, if they were requested.
     pub control_answers: Vec<(LogIndex, Term, ControlAnswer)>,
-    /// The last checkpoint in this job, with the digest there.
+    /// The last index in this job at which replicas compare their digests, with the digest there.
     pub marked_digest: Option<(LogIndex, u64)>,
     /// The last scrub mark in this job.
     pub scrub: Option<ScrubMark>,
@@ -69,8 +70,38 @@ pub struct GroupApplied {
     /// The earliest deadline that these entries set.
     pub deadline: Option<Timestamp>,
     pub effort: Effort,
+    pub idempotency: IdempotencyUsage,
     /// The replica applies no further entries.
     pub stopped: Option<StopReason>,
+}
+
+impl GroupApplied {
+    /// The result before the first entry.
+    pub(super) fn new(replica: ReplicaKey) -> GroupApplied {
+        GroupApplied {
+            replica,
+            applied: (LogIndex(0), Term(0)),
+            answers: Vec::new(),
+            transactions: Vec::new(),
+            changes: None,
+            position: Position(0),
+            restore: None,
+            ownership: Ownership::default(),
+            departures: Vec::new(),
+            marks: Vec::new(),
+            control: None,
+            control_answers: Vec::new(),
+            marked_digest: None,
+            scrub: None,
+            keys: 0,
+            bytes: 0,
+            clock: Timestamp(0),
+            deadline: None,
+            effort: Effort::default(),
+            idempotency: IdempotencyUsage::default(),
+            stopped: None,
+        }
+    }
 }
 
 /// Why a replica stopped. Other replicas of the node continue.

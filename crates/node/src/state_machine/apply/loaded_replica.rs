@@ -24,6 +24,7 @@ pub(crate) struct LoadedReplica {
     pub(crate) idempotency: IdempotencyTable,
     pub(crate) expiry: ExpirySweep,
     pub(crate) creations: Creations,
+    /// The term of the last mark for watches.
     pub(super) marked_term: Term,
 }
 
@@ -56,9 +57,7 @@ impl LoadedReplica {
             marked_term: Term(0),
         }
     }
-}
 
-impl LoadedReplica {
     pub(super) fn counters(&self) -> Counters {
         let ReplicaState { version, clock, hash, keys, bytes, restore, .. } = self.state;
         Counters {
@@ -72,7 +71,7 @@ impl LoadedReplica {
         }
     }
 
-    pub(super) fn restore(&mut self, counters: Counters) {
+    pub(super) fn roll_back(&mut self, counters: Counters) {
         let Counters { version, clock, hash, keys, bytes, restore, ownership } = counters;
         self.state = ReplicaState {
             version,
@@ -84,6 +83,16 @@ impl LoadedReplica {
             ownership,
             ..self.state.clone()
         };
+    }
+
+    /// The shard's clock never goes back.
+    pub(super) fn advance_clock(&mut self, to: Timestamp) {
+        self.state.clock = self.state.clock.max(to);
+    }
+
+    /// Later writes get versions above this one.
+    pub(super) fn raise_version(&mut self, to: Version) {
+        self.state.version = self.state.version.max(to);
     }
 
     pub(crate) fn reserve_versions(&mut self, count: usize) {

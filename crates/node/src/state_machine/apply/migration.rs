@@ -6,7 +6,7 @@ mod model;
 use super::entry_applier::EntryApplier;
 use super::{EntryError, LoadedReplica};
 use crate::protocol::migration::{
-    Copied, Departure, Migration, MigrationStep, Page, PageEnd, Phase,
+    Copied, Departure, Migration, MigrationStep, Page, PageEnd, Phase, Size,
 };
 use crate::protocol::request::{Failure, Reply};
 use crate::protocol::restore::RestoreState;
@@ -14,7 +14,7 @@ use crate::protocol::watch::Position;
 use crate::state_machine::maintenance::recovery::VERSION_MARGIN;
 use crate::state_machine::transaction::draft::Creations;
 use flotilla_storage::store::StateStore;
-use flotilla_types::{Key, PlantedFault, Slots, Version};
+use flotilla_types::{Key, Slots, planted_bug};
 
 impl LoadedReplica {
     pub(crate) fn moved(&self) -> Reply {
@@ -23,9 +23,9 @@ impl LoadedReplica {
 
     /// Continues with other slots, after a position of the other shard.
     fn set_slots(&mut self, slots: Slots, migration: Migration, after: Position) {
-        (self.state.ownership.slots, self.state.ownership.released) =
-            (Some(slots), migration.number);
-        self.state.version = self.state.version.max(after.version());
+        self.state.ownership.slots = Some(slots);
+        self.state.ownership.released = migration.number;
+        self.raise_version(after.version());
         self.reserve_versions(1);
         self.expiry.restart();
         self.creations = Creations::new(self.state.applied.0.next());
@@ -33,22 +33,20 @@ impl LoadedReplica {
 }
 
 impl<S: StateStore> EntryApplier<'_, S> {
-    pub(crate) fn owns(&self, live: &LoadedReplica, key: &Key) -> bool {
-        live.state.ownership.owns(key) || self.faults.has(PlantedFault::SlotsNotChecked)
+    pub(crate) fn owns(&self, key: &Key) -> bool {
+        planted_bug!(self.faults, SlotsNotChecked, return true);
+        self.loaded.state.ownership.owns(key)
     }
 
-    pub(crate) fn apply_migration(
-        &mut self,
-        live: &mut LoadedReplica,
-        step: MigrationStep,
-    ) -> Result<(), EntryError> {
-        let (is_restoring, own) =
-            (live.state.restore.is_some_and(RestoreState::is_closed), &mut live.state.ownership);
-        live.state.ownership.phase = match (step, own.phase.clone()) {
+    pub(crate) fn apply_migration(&mut self, step: MigrationStep) -> Result<(), EntryError> {
+        let is_restoring = self.loaded.state.restore.is_some_and(RestoreState::is_closed);
+        let own = &mut self.loaded.state.ownership;
+        self.loaded.state.ownership.phase = match (step, own.phase.clone()) {
             (MigrationStep::Begin { migration, owned }, Phase::Idle)
                 if migration.number > own.number && !is_restoring =>
             {
-                (own.slots, own.number) = (own.slots.or(Some(owned)), migration.number);
+                own.slots = own.slots.or(Some(owned));
+                own.number = migration.number;
                 if owned.covers(migration.slots) {
                     Phase::Sending(migration)
                 } else {
@@ -58,9 +56,12 @@ impl<S: StateStore> EntryApplier<'_, S> {
             (MigrationStep::Undo { number, owned, version }, Phase::Released(migration))
                 if number == migration.number =>
             {
-                (own.slots, own.released, own.foreign) = (Some(owned), 0, Default::default());
-                live.state.version = version.max(Version(live.state.version.0 + VERSION_MARGIN));
-                live.expiry.restart();
+                own.slots = Some(owned);
+                own.released = 0;
+                own.foreign = Size::default();
+                self.loaded.state.version.0 += VERSION_MARGIN;
+                self.loaded.raise_version(version);
+                self.loaded.expiry.restart();
                 // Watches must not follow the release.
                 self.writer.changes.has_gap = true;
                 Phase::Cleaning(None)
@@ -73,36 +74,23 @@ impl<S: StateStore> EntryApplier<'_, S> {
             (MigrationStep::Undo { number, .. }, Phase::Aborted(migration))
                 if number == migration.number =>
             {
-                self.drop_foreign_records(live);
+                self.drop_foreign_records();
                 Phase::Cleaning(None)
             }
             (MigrationStep::Abort { migration, position }, _) if own.may_abort(migration) => {
                 own.number = migration.number;
                 // Watches that have followed the release wait here. Their positions must expire.
-                live.state.version = live.state.version.max(position.version());
+                self.loaded.raise_version(position.version());
                 self.writer.changes.has_gap = true;
                 Phase::Aborted(migration)
             }
             (MigrationStep::Release { number, size, position }, Phase::Sending(migration))
                 if number == migration.number =>
             {
-                if live.state.transactions.has_locks_in(migration.slots)
-                    && !self.faults.has(PlantedFault::ReleaseIgnoresLocks)
-                {
+                if self.has_locks_in(migration.slots) {
                     return Ok(());
                 }
-                own.foreign = own.foreign.plus(size);
-                live.set_slots(
-                    live.state.ownership.slots.unwrap_or_default().before(migration.slots),
-                    migration,
-                    position,
-                );
-                let position = Position::of(live.state.version);
-                self.departures.push(Departure {
-                    position,
-                    slots: migration.slots,
-                    target: migration.target,
-                });
+                self.release_slots(migration, size, position);
                 Phase::Released(migration)
             }
             (MigrationStep::Clean { number }, Phase::Released(migration))
@@ -115,30 +103,56 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 if page.serial == own.serial
                     && let PageEnd::Abort(position) = page.end =>
             {
-                return self.apply_migration(live, MigrationStep::Abort { migration, position });
+                return self.apply_migration(MigrationStep::Abort { migration, position });
             }
             (MigrationStep::Load(page), phase) if page.serial == own.serial => {
-                self.load_page(live, *page, phase)?
+                self.load_page(*page, phase)?
             }
             _ => return Ok(()),
         };
-        let own = &mut live.state.ownership;
+        let own = &mut self.loaded.state.ownership;
         own.serial += 1;
         if own.phase == Phase::Idle {
-            (own.foreign, own.is_recovered) = Default::default();
+            own.foreign = Size::default();
+            own.is_recovered = false;
         }
         Ok(())
     }
 
+    fn has_locks_in(&self, slots: Slots) -> bool {
+        planted_bug!(self.faults, ReleaseIgnoresLocks, return false);
+        self.loaded.state.transactions.has_locks_in(slots)
+    }
+
+    /// The source gives up the moving slots. Their rows, of this size, stay as foreign rows.
+    fn release_slots(&mut self, migration: Migration, size: Size, after: Position) {
+        let own = &mut self.loaded.state.ownership;
+        own.foreign = own.foreign.plus(size);
+        let remaining = own.slots.unwrap_or_default().before(migration.slots);
+        self.loaded.set_slots(remaining, migration, after);
+        let position = Position::of(self.loaded.state.version);
+        self.departures.push(Departure {
+            position,
+            slots: migration.slots,
+            target: migration.target,
+        });
+    }
+
+    /// The target takes over the moving slots.
+    fn open_slots(&mut self, migration: Migration, mut after: Position) {
+        planted_bug!(self.faults, VersionNotCopied, after = Position(0));
+        let slots = self.loaded.state.ownership.slots.unwrap_or_default().with(migration.slots);
+        self.loaded.set_slots(slots, migration, after);
+    }
+
     /// Returns the next phase.
-    fn load_page(
-        &mut self,
-        live: &mut LoadedReplica,
-        page: Page,
-        phase: Phase,
-    ) -> Result<Phase, EntryError> {
-        page.changes.into_iter().try_for_each(|change| self.write_copy(live, change))?;
-        page.results.into_iter().try_for_each(|(id, row)| self.import_record(live, id, row))?;
+    fn load_page(&mut self, page: Page, phase: Phase) -> Result<Phase, EntryError> {
+        for change in page.changes {
+            self.write_copy(change)?;
+        }
+        for (id, row) in page.results {
+            self.import_record(id, row)?;
+        }
         Ok(match (page.end, phase) {
             (PageEnd::Copied(copied, _), Phase::Receiving(migration, _)) => {
                 Phase::Receiving(migration, copied)
@@ -147,37 +161,27 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 PageEnd::Open { position, clock, restore, is_recovered },
                 Phase::Receiving(migration, _),
             ) => {
-                let position = if self.faults.has(PlantedFault::VersionNotCopied) {
-                    Position(0)
-                } else {
-                    position
-                };
-                live.set_slots(
-                    live.state.ownership.slots.unwrap_or_default().with(migration.slots),
-                    migration,
-                    position,
-                );
-                (live.state.clock, live.state.restore) =
-                    (live.state.clock.max(clock), live.state.restore.or(restore));
+                self.open_slots(migration, position);
+                self.loaded.advance_clock(clock);
+                self.loaded.state.restore = self.loaded.state.restore.or(restore);
                 // Watches may have seen changes that the source has lost.
                 self.writer.changes.has_gap |= is_recovered;
                 Phase::Idle
             }
-            (PageEnd::Restart, Phase::Receiving(migration, _))
-                if self.faults.has(PlantedFault::OldRowsKept) =>
-            {
-                Phase::Receiving(migration, Copied::default())
-            }
             (PageEnd::Restart, Phase::Receiving(migration, _)) => {
+                planted_bug!(self.faults, OldRowsKept, {
+                    return Ok(Phase::Receiving(migration, Copied::default()));
+                });
                 // A recovery of the source may have undone their requests.
-                self.drop_foreign_records(live);
+                self.drop_foreign_records();
                 // The same migration can begin again.
-                live.state.ownership.number = migration.number - 1;
+                self.loaded.state.ownership.number = migration.number - 1;
                 Phase::Cleaning(None)
             }
             (PageEnd::Cleaned(rows, after), Phase::Cleaning(_)) => {
-                rows.into_iter()
-                    .try_for_each(|(key, head)| self.write_rows(live, key, Some(head), None))?;
+                for (key, head) in rows {
+                    self.write_rows(key, Some(head), None)?;
+                }
                 after.map_or(Phase::Idle, |key| Phase::Cleaning(Some(key)))
             }
             (_, phase) => phase,

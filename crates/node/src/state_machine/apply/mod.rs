@@ -13,18 +13,19 @@
 
 pub mod changes;
 pub mod converted;
-pub(crate) mod effort;
-pub(crate) mod entry_applier;
-pub(crate) mod evaluate;
-pub mod expiry;
-pub(crate) mod float;
+pub(super) mod effort;
+pub(super) mod entry_applier;
+pub(super) mod evaluate;
+pub(super) mod expiry;
+pub(super) mod float;
 mod group;
-pub(crate) mod idempotency;
+pub(super) mod idempotency;
 mod job;
 mod loaded_replica;
-pub(crate) mod migration;
-pub(crate) mod restore;
-pub(crate) mod write;
+mod migration;
+pub(super) mod overlay;
+mod restore;
+pub(super) mod write;
 
 pub(crate) use group::Limits;
 pub use job::{GroupApplied, GroupApply, StopReason};
@@ -33,14 +34,13 @@ pub(crate) use loaded_replica::LoadedReplica;
 use super::format::rows::RowWriter;
 use super::format::snapshot::Incoming;
 use super::format::state::ReplicaState;
+use super::maintenance::load::{Found, read_states};
 use super::maintenance::scrub::Scrub;
 use crate::protocol::request::Reply;
 use crate::protocol::transaction::ShardRead;
 use bytes::Bytes;
-use entry_applier::EntryApplier;
-use flotilla_storage::store::layout;
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{LogIndex, PlantedFault, ReplicaKey, Timestamp};
+use flotilla_types::{LogIndex, PlantedFault, ReplicaKey, Timestamp, planted_bug};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A larger batch is written before the next entry. Small entries can rewrite large values.
@@ -62,32 +62,32 @@ pub struct StateMachineFaults {
 }
 
 impl StateMachineFaults {
-    pub(crate) fn has(self, fault: PlantedFault) -> bool {
+    pub(crate) fn has_fault(self, fault: PlantedFault) -> bool {
         PlantedFault::ENABLED && self.planted == Some(fault)
     }
 }
 
-/// Applies entries to the store. Has the state of every replica on this node.
+/// Applies entries to the store. Owns the state of every replica on this node.
 #[derive(Debug)]
 pub struct Applier<S: StateStore> {
-    pub(crate) store: S,
-    pub(crate) replicas: BTreeMap<ReplicaKey, LoadedReplica>,
+    pub(super) store: S,
+    pub(super) replicas: BTreeMap<ReplicaKey, LoadedReplica>,
     /// Generations whose rows will be deleted. Includes those being installed: a crash ends the
     /// installation.
-    pub(crate) dead: BTreeSet<(ReplicaKey, u32)>,
-    pub(crate) installing: BTreeMap<(ReplicaKey, u32), Incoming>,
+    pub(super) dead: BTreeSet<(ReplicaKey, u32)>,
+    pub(super) installing: BTreeMap<(ReplicaKey, u32), Incoming>,
     /// The next row to delete in the first dead generation.
-    pub(crate) sweep_from: Option<((ReplicaKey, u32), Bytes)>,
+    pub(super) sweep_from: Option<((ReplicaKey, u32), Bytes)>,
     /// Dead generations with an unreadable row.
-    pub(crate) unsweepable: BTreeSet<(ReplicaKey, u32)>,
+    pub(super) unsweepable: BTreeSet<(ReplicaKey, u32)>,
     /// Views for scrubs in progress.
-    pub(crate) scrubs: BTreeMap<ReplicaKey, Scrub<S::View>>,
-    pub(crate) failed: bool,
+    pub(super) scrubs: BTreeMap<ReplicaKey, Scrub<S::View>>,
+    pub(super) failed: bool,
     damaged: Vec<(ReplicaKey, String)>,
-    pub(crate) writer: RowWriter,
+    pub(super) writer: RowWriter,
     written_bytes: u64,
     row_key: Vec<u8>,
-    pub(crate) faults: StateMachineFaults,
+    pub(super) faults: StateMachineFaults,
 }
 
 pub(crate) enum EntryError {
@@ -112,20 +112,20 @@ impl<S: StateStore> Applier<S> {
         store: S,
         faults: StateMachineFaults,
     ) -> Result<(Applier<S>, BTreeMap<ReplicaKey, ReplicaState>), ApplyError> {
-        let super::maintenance::load::Found { mut replicas, mut idempotency, dead, damaged } =
-            super::maintenance::load::read_states(&store)?;
-        if faults.has(PlantedFault::ApplyTwiceAfterRestart) {
+        let Found { mut replicas, mut idempotency, dead, damaged } = read_states(&store)?;
+        planted_bug!(faults, ApplyTwiceAfterRestart, {
             for state in replicas.values_mut() {
                 state.applied.0 = LogIndex(state.applied.0.0.saturating_sub(1));
             }
-        }
-        let mut live = |(replica, state): (&ReplicaKey, &ReplicaState)| {
+        });
+        let mut loaded = BTreeMap::new();
+        for (replica, state) in &replicas {
             let table = idempotency.remove(replica).unwrap_or_default();
-            (*replica, LoadedReplica::new(*replica, state.clone(), table))
-        };
+            loaded.insert(*replica, LoadedReplica::new(*replica, state.clone(), table));
+        }
         let applier = Applier {
             store,
-            replicas: replicas.iter().map(&mut live).collect(),
+            replicas: loaded,
             dead,
             installing: BTreeMap::new(),
             sweep_from: None,
@@ -149,7 +149,7 @@ impl<S: StateStore> Applier<S> {
 
     /// The state after all applied entries.
     pub fn state(&self, replica: ReplicaKey) -> Option<&ReplicaState> {
-        self.replicas.get(&replica).map(|live| &live.state)
+        self.replicas.get(&replica).map(|loaded| &loaded.state)
     }
 
     pub fn store(&self) -> &S {
@@ -180,11 +180,11 @@ impl<S: StateStore> Applier<S> {
         effort_bytes: u64,
     ) -> Result<Vec<GroupApplied>, ApplyError> {
         let mut results = Vec::with_capacity(groups.len());
-        let mut seen_twice = false;
-        (self.written_bytes, self.writer.changes.job_bytes) = (0, 0);
+        self.written_bytes = 0;
+        self.writer.changes.job_bytes = 0;
         let mut limits = Limits { batch_bytes: BATCH_BYTES_MAX, effort_bytes };
         while let Some(mut group) = groups.pop_front() {
-            let result = self.apply_group(&mut group, limits, &mut seen_twice)?;
+            let result = self.apply_group(&mut group, limits)?;
             self.put_state(result.replica);
             let unused = limits.effort_bytes.checked_sub(result.effort.bytes);
             results.push(result);
@@ -195,9 +195,6 @@ impl<S: StateStore> Applier<S> {
                 break;
             };
             limits.effort_bytes = unused;
-        }
-        if seen_twice {
-            self.writer.batch.keep_last_of_each_key();
         }
         self.store.write(std::mem::take(&mut self.writer.batch))?;
         Ok(results)
@@ -210,34 +207,38 @@ impl<S: StateStore> Applier<S> {
         read: &ShardRead,
         now: Timestamp,
     ) -> Option<Result<Reply, StoreError>> {
-        let live =
-            self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
         let ShardRead::Part { part, known } = read else { return None };
-        let reply = EntryApplier::new(
-            &self.store,
-            &mut self.writer,
-            &mut self.row_key,
-            &mut 0,
-            self.faults,
-        )
-        .read_part(live, part, *known, now);
+        self.running(replica)?;
+        let reply = self.entry_applier(replica)?.read_part(part, *known, now);
         Some(reply.map(Reply::Shard))
+    }
+
+    /// `None` if the replica has stopped or left.
+    pub(super) fn running(&self, replica: ReplicaKey) -> Option<&LoadedReplica> {
+        if self.failed {
+            return None;
+        }
+        self.replicas.get(&replica).filter(|loaded| loaded.stopped.is_none())
     }
 
     /// Written directly after the rows of its group, because a scrub mark may end the batch.
     fn put_state(&mut self, replica: ReplicaKey) {
-        if let Some(live) = self.replicas.get(&replica) {
-            self.writer.put_own(&layout::state_key(replica), |out| live.state.encode_into(out));
+        if let Some(loaded) = self.replicas.get(&replica) {
+            self.writer.put_state(replica, &loaded.state);
         }
     }
 
     /// The applied index of each replica. All are durable after the next [`StateStore::persist`].
     pub fn applied(&self) -> Result<BTreeMap<ReplicaKey, LogIndex>, ApplyError> {
         self.check()?;
-        Ok(self.replicas.iter().map(|(replica, live)| (*replica, live.state.applied.0)).collect())
+        Ok(self
+            .replicas
+            .iter()
+            .map(|(replica, loaded)| (*replica, loaded.state.applied.0))
+            .collect())
     }
 
-    pub(crate) fn check(&self) -> Result<(), ApplyError> {
+    pub(super) fn check(&self) -> Result<(), ApplyError> {
         if self.failed { Err(ApplyError::FailedBefore) } else { Ok(()) }
     }
 }

@@ -58,11 +58,9 @@ impl MutationBatch {
     /// The rows of an entry must fit into memory together, so it has at most one item that may
     /// rewrite large values.
     fn add(&mut self, bytes: usize, rewrites: bool, encode: impl FnOnce(&mut BytesMut)) -> bool {
-        if self.count > 0
-            && (self.count >= ENTRY_KEYS_MAX
-                || self.bytes.len() + bytes > ENTRY_BYTES_MAX
-                || (rewrites && self.rewrites))
-        {
+        let is_full = self.count >= ENTRY_KEYS_MAX || self.bytes.len() + bytes > ENTRY_BYTES_MAX;
+        let rewrites_twice = rewrites && self.rewrites;
+        if self.count > 0 && (is_full || rewrites_twice) {
             return false;
         }
         self.begin(bytes);
@@ -76,7 +74,8 @@ impl MutationBatch {
     pub fn finish(&mut self, clock: Timestamp) -> Bytes {
         self.begin(0);
         self.bytes[1..HEADER_BYTES].copy_from_slice(&clock.0.to_le_bytes());
-        (self.count, self.rewrites) = (0, false);
+        self.count = 0;
+        self.rewrites = false;
         self.bytes.split().freeze()
     }
 

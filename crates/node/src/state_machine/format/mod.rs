@@ -1,6 +1,6 @@
 //! The bytes of entries, rows and snapshots (docs/formats.md).
 
-pub mod entry;
-pub mod rows;
-pub mod snapshot;
-pub mod state;
+pub(crate) mod entry;
+pub(crate) mod rows;
+pub(crate) mod snapshot;
+pub(crate) mod state;

@@ -4,14 +4,15 @@
 //! prefix, which contains the replica's id. Each row write updates the digest, so it does not
 //! depend on how entries are combined into jobs.
 
-pub use crate::protocol::migration::KeyHead;
+use super::state::ReplicaState;
+pub(crate) use crate::protocol::migration::KeyHead;
 use crate::state_machine::apply::changes::Recorder;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{
     self, CHECKSUM_BYTES, CHUNK_BYTES, GENERATION_PREFIX_BYTES, INLINE_VALUE_BYTES_MAX, RowKind,
 };
 use flotilla_storage::store::{StoreError, WriteBatch};
-use flotilla_types::{Key, Timestamp, Version};
+use flotilla_types::{Key, ReplicaKey, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Makes the digest of a delete different from that of a put with the same bytes.
@@ -72,12 +73,11 @@ impl KeyHead {
                 Ok((KeyHead { version, value_bytes: rest.len() as u32, chunks: 0, deadline }, rest))
             }
             TAG_CHUNKED => {
-                let Ok(numbers) = <[u8; 8]>::try_from(&rest[..]) else {
+                if rest.len() != 8 {
                     return Err(wrong("has no length and chunk count"));
-                };
-                let [a, b, c, d, e, f, g, h] = numbers;
-                let (value_bytes, chunks) =
-                    (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]));
+                }
+                let value_bytes = rest.get_u32_le();
+                let chunks = rest.get_u32_le();
                 let head = KeyHead { version, value_bytes, chunks, deadline };
                 Ok((head, Bytes::new()))
             }
@@ -102,26 +102,27 @@ fn make_room(buffer: &mut BytesMut, bytes: usize) {
 }
 
 impl RowWriter {
-    /// Writes a data row with the value `head`, `tail` and their checksum. Returns the new digest.
+    /// Writes a data row with the joined parts of `value` and a checksum. Returns the new digest.
     pub(crate) fn put_row(
         &mut self,
         prefix: &[u8; GENERATION_PREFIX_BYTES],
         kind: RowKind,
         rest: &[u8],
-        value: (&[u8], &[u8]),
+        value: &[&[u8]],
         hash: u64,
     ) -> u64 {
-        let (head, tail) = value;
+        let value_bytes: usize = value.iter().map(|part| part.len()).sum();
         let buffer = &mut self.buffer;
         debug_assert!(buffer.is_empty());
         let key_bytes = GENERATION_PREFIX_BYTES + 1 + rest.len();
-        make_room(buffer, key_bytes + CHECKSUM_BYTES + head.len() + tail.len());
+        make_room(buffer, key_bytes + CHECKSUM_BYTES + value_bytes);
         buffer.put_slice(prefix);
         buffer.put_u8(kind as u8);
         buffer.put_slice(rest);
         buffer.put_u32_le(0);
-        buffer.put_slice(head);
-        buffer.put_slice(tail);
+        for part in value {
+            buffer.put_slice(part);
+        }
         let body = key_bytes + CHECKSUM_BYTES;
         let sum = layout::checksum(&buffer[GENERATION_PREFIX_BYTES..key_bytes], &buffer[body..]);
         buffer[key_bytes..body].copy_from_slice(&sum.to_le_bytes());
@@ -171,22 +172,16 @@ impl RowWriter {
         }
         if head.chunks == 0 {
             hash =
-                self.put_row(prefix, RowKind::Key, key.as_bytes(), (&header[..end], value), hash);
+                self.put_row(prefix, RowKind::Key, key.as_bytes(), &[&header[..end], value], hash);
         } else {
             header[end..][..4].copy_from_slice(&head.value_bytes.to_le_bytes());
             header[end + 4..][..4].copy_from_slice(&head.chunks.to_le_bytes());
-            hash =
-                self.put_row(prefix, RowKind::Key, key.as_bytes(), (&header[..end + 8], &[]), hash);
+            hash = self.put_row(prefix, RowKind::Key, key.as_bytes(), &[&header[..end + 8]], hash);
             for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate() {
                 // The version shows that a chunk belongs to its key row.
                 let version = head.version.0.to_le_bytes();
-                hash = self.put_row(
-                    prefix,
-                    RowKind::Chunk,
-                    &chunk_rest(key, number as u32),
-                    (&version, chunk),
-                    hash,
-                );
+                let rest = chunk_rest(key, number as u32);
+                hash = self.put_row(prefix, RowKind::Chunk, &rest, &[&version, chunk], hash);
             }
         }
         self.delete_chunks(prefix, key, head.chunks..before.map_or(0, |before| before.chunks), hash)
@@ -225,7 +220,11 @@ impl RowWriter {
         value: &[u8],
         hash: u64,
     ) -> u64 {
-        self.put_row(prefix, RowKind::Control, name, (value, &[]), hash)
+        self.put_row(prefix, RowKind::Control, name, &[value], hash)
+    }
+
+    pub(crate) fn put_state(&mut self, replica: ReplicaKey, state: &ReplicaState) {
+        self.put_own(&layout::state_key(replica), |out| state.encode_into(out));
     }
 
     /// Writes a row that is not a data row. Its checksum covers the whole key. It is not part of

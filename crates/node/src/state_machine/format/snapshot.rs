@@ -5,12 +5,13 @@
 //! in order. The last one has the number of rows.
 
 use super::state::ReplicaState;
+use crate::state_machine::StateMachineFaults;
 use crate::state_machine::maintenance::load::decode_state;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
 use flotilla_storage::store::{StoreError, StoreView, WriteBatch};
 use flotilla_types::wire::{DecodeError, Reader, Write};
-use flotilla_types::{LogIndex, ReplicaKey};
+use flotilla_types::{LogIndex, ReplicaKey, planted_bug};
 use std::ops::ControlFlow;
 
 const FORMAT: u8 = 1;
@@ -61,8 +62,7 @@ pub struct SnapshotReader<V: StoreView> {
     totals: Totals,
     rows_done: bool,
     finished: bool,
-    /// A planted bug: rows of this kind are skipped.
-    left_out: Option<RowKind>,
+    faults: StateMachineFaults,
 }
 
 impl Totals {
@@ -93,13 +93,12 @@ impl<V: StoreView> SnapshotReader<V> {
             totals: Totals::default(),
             rows_done: false,
             finished: false,
-            left_out: None,
+            faults: StateMachineFaults::default(),
         }))
     }
 
-    /// Plants a bug: rows of this kind are skipped.
-    pub(crate) fn leave_out(&mut self, kind: RowKind) {
-        self.left_out = Some(kind);
+    pub(crate) fn with_faults(self, faults: StateMachineFaults) -> SnapshotReader<V> {
+        SnapshotReader { faults, ..self }
     }
 
     /// The replica's state in the view. The control state is sent as rows.
@@ -138,25 +137,28 @@ impl<V: StoreView> SnapshotReader<V> {
     }
 
     fn read_rows(&mut self, out: &mut BytesMut, bytes_max: usize) -> Result<(), StoreError> {
-        // Start after the last row.
-        let from = self.last.take().map_or_else(
-            || self.prefix.to_vec(),
-            |mut last| {
-                last.push(0);
-                last
-            },
-        );
-        let (mut last, totals, left_out) =
-            (None, &mut self.totals, self.left_out.map(|kind| kind as u8));
+        let from = match self.last.take() {
+            // The first key after the last row.
+            Some(last) => [&last[..], &[0]].concat(),
+            None => self.prefix.to_vec(),
+        };
+        let mut last = None;
         self.view.try_scan(&from, &layout::prefix_end(&self.prefix), &mut |key, value| {
             let relative_key = &key[GENERATION_PREFIX_BYTES..];
-            if left_out == Some(relative_key[0]) {
-                return Ok(ControlFlow::Continue(()));
-            }
+            planted_bug!(self.faults, TableNotInSnapshot, {
+                if relative_key[0] == RowKind::Idempotency as u8 {
+                    return Ok(ControlFlow::Continue(()));
+                }
+            });
+            planted_bug!(self.faults, RowsNotInSnapshot, {
+                if relative_key[0] == RowKind::Transaction as u8 {
+                    return Ok(ControlFlow::Continue(()));
+                }
+            });
             layout::verify(relative_key, value)?;
             out.write_bytes(relative_key);
             out.write_bytes(value);
-            totals.count(relative_key, value);
+            self.totals.count(relative_key, value);
             if out.len() < bytes_max {
                 return Ok(ControlFlow::Continue(()));
             }
@@ -213,7 +215,8 @@ impl Incoming {
         match kind {
             KIND_ROWS => self.take_rows(reader),
             KIND_END => {
-                let (rows, bytes) = (reader.u64("row count")?, reader.u64("byte count")?);
+                let rows = reader.u64("row count")?;
+                let bytes = reader.u64("byte count")?;
                 reader.finish()?;
                 if (rows, bytes) != (self.totals.rows, self.totals.bytes) {
                     let Totals { rows: found, bytes: found_bytes, .. } = self.totals;
@@ -233,7 +236,8 @@ impl Incoming {
     fn take_rows(&mut self, mut reader: Reader) -> Result<WriteBatch, ChunkError> {
         let mut batch = WriteBatch::default();
         while reader.remaining() > 0 {
-            let (relative_key, value) = (reader.bytes("row key")?, reader.bytes("row value")?);
+            let relative_key = reader.bytes("row key")?;
+            let value = reader.bytes("row value")?;
             let kind = relative_key.first().copied().unwrap_or(0);
             if RowKind::from_byte(kind).is_none() {
                 return Err(ChunkError::Unknown(format!("row kind {kind}")));

@@ -118,14 +118,18 @@ impl ReplicaState {
         if has_slots {
             out.write_value(&self.ownership);
         }
-        self.restore.iter().for_each(|restore| out.write_value(restore));
+        if let Some(restore) = &self.restore {
+            out.write_value(restore);
+        }
     }
 
     /// Includes the control state. The log stores the first state of a replica in this encoding.
     pub fn encode_with_control(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.write_bytes(&self.encode());
-        out.put_slice(&self.control.as_ref().map(|control| control.encode()).unwrap_or_default());
+        if let Some(control) = &self.control {
+            out.put_slice(&control.encode());
+        }
         out.freeze()
     }
 
@@ -155,15 +159,18 @@ impl ReplicaState {
             version: Version(r.u64("version")?),
             clock: Timestamp(r.u64("clock")?),
             hash: r.u64("hash")?,
-            marked_digest: Some((LogIndex(r.u64("checkpoint index")?), r.u64("checkpoint hash")?))
-                .filter(|(index, _)| index.0 > 0),
+            marked_digest: Some((
+                LogIndex(r.u64("index of the marked digest")?),
+                r.u64("marked digest")?,
+            ))
+            .filter(|(index, _)| index.0 > 0),
             keys: r.u64("keys")?,
             bytes: r.u64("bytes")?,
             filed_under: Some(ReplicaId(r.u64("replica id of the rows")?))
                 .filter(|replica| replica.0 != 0),
             membership: Membership::decode(r)?,
             ownership: if has_slots { r.value("slots")? } else { Ownership::default() },
-            restore: (r.remaining() > 0).then(|| r.value("restore")).transpose()?,
+            restore: if r.remaining() > 0 { Some(r.value("restore")?) } else { None },
             control: None,
             transactions: OpenTransactions::default(),
         };

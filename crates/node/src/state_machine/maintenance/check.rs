@@ -9,8 +9,7 @@
 
 use super::load::decode_state;
 use crate::control::{ControlState, RowKey};
-use crate::state_machine::apply::expiry;
-use crate::state_machine::apply::idempotency;
+use crate::state_machine::apply::{expiry, idempotency};
 use crate::state_machine::format::rows::KeyHead;
 use crate::state_machine::format::state::ReplicaState;
 use bytes::Bytes;
@@ -46,15 +45,16 @@ struct Generation {
     filing: Filing,
     keys: u64,
     bytes: u64,
-    long: BTreeMap<Bytes, Long>,
+    long: BTreeMap<Bytes, LongValue>,
     control: Vec<(RowKey, Bytes)>,
     /// The sum over the deadlines of all keys, minus the sum over the index. It must be 0 at the
     /// end.
     deadlines: u64,
 }
 
+/// A long value, and the chunks that were found of it.
 #[derive(Debug)]
-struct Long {
+struct LongValue {
     head: KeyHead,
     chunks: u32,
     bytes: u64,
@@ -74,21 +74,18 @@ impl RowCheck {
     /// Checks the next row.
     pub fn take(&mut self, key: &[u8], value: &[u8], report: RowVerdict<'_>) {
         self.rows += 1;
-        let generation = layout::parse_generation(key);
-        match (key.first(), generation) {
+        let filing =
+            layout::parse_generation(key).map(|(under, generation)| Filing { under, generation });
+        match (key.first(), filing) {
             (Some(&layout::TABLE_STATE), _) if key.len() == REPLICA_PREFIX_BYTES => {
-                self.state(key, value, report)
+                self.check_state_row(key, value, report)
             }
-            (Some(&layout::TABLE_DATA), Some(generation))
-                if key.len() > GENERATION_PREFIX_BYTES =>
-            {
-                self.data(generation, key, value, report)
+            (Some(&layout::TABLE_DATA), Some(filing)) if key.len() > GENERATION_PREFIX_BYTES => {
+                self.check_data_row(filing, key, value, report)
             }
-            (Some(&layout::TABLE_DEAD), Some(generation))
-                if key.len() == GENERATION_PREFIX_BYTES =>
-            {
+            (Some(&layout::TABLE_DEAD), Some(filing)) if key.len() == GENERATION_PREFIX_BYTES => {
                 self.close(report);
-                self.dead(generation, key, value, report);
+                self.check_dead_row(filing, key, value, report);
             }
             _ => report(None, format!("unknown row \"{}\"", shown(key))),
         }
@@ -117,7 +114,7 @@ impl RowCheck {
         report(Some(replica), what);
     }
 
-    fn state(&mut self, key: &[u8], value: &[u8], report: RowVerdict<'_>) {
+    fn check_state_row(&mut self, key: &[u8], value: &[u8], report: RowVerdict<'_>) {
         let Some(replica) = layout::parse_replica(key) else { return };
         match decode_state(key, value) {
             Ok(state) => {
@@ -128,14 +125,9 @@ impl RowCheck {
         }
     }
 
-    fn dead(
-        &mut self,
-        (under, generation): (ReplicaKey, u32),
-        key: &[u8],
-        value: &[u8],
-        report: RowVerdict<'_>,
-    ) {
-        let holder = self.current.get(&Filing { under, generation }).copied();
+    fn check_dead_row(&mut self, filing: Filing, key: &[u8], value: &[u8], report: RowVerdict<'_>) {
+        let Filing { under, generation } = filing;
+        let holder = self.current.get(&filing).copied();
         let replica = holder.unwrap_or(under);
         if let Err(error) = layout::verify(key, value) {
             self.add_damage(replica, format!("list of dead generations: {error}"), report);
@@ -150,25 +142,19 @@ impl RowCheck {
         self.others.remove(&(under, generation));
     }
 
-    fn data(
-        &mut self,
-        (under, generation): (ReplicaKey, u32),
-        key: &[u8],
-        value: &[u8],
-        report: RowVerdict<'_>,
-    ) {
-        let filing = Filing { under, generation };
+    fn check_data_row(&mut self, filing: Filing, key: &[u8], value: &[u8], report: RowVerdict<'_>) {
         if self.open.as_ref().is_none_or(|open| open.filing != filing) {
             self.close(report);
             let Some(replica) = self.current.get(&filing) else {
-                *self.others.entry((under, generation)).or_default() += 1;
+                *self.others.entry((filing.under, filing.generation)).or_default() += 1;
                 return;
             };
             self.open = Some(Generation::new(*replica, filing));
         }
         let open = self.open.as_mut().expect("it was just opened");
         let replica = open.replica;
-        let (keys, version) = (open.keys, self.states[&replica].version);
+        let keys = open.keys;
+        let version = self.states[&replica].version;
         let taken = open.take(&key[GENERATION_PREFIX_BYTES..], value);
         self.keys += open.keys - keys;
         match taken {
@@ -193,6 +179,12 @@ impl RowCheck {
         if let Err(what) = open.compare(state) {
             self.add_damage(replica, what, report);
         }
+    }
+}
+
+impl LongValue {
+    fn is_complete(&self) -> bool {
+        self.chunks == self.head.chunks && self.bytes == u64::from(self.head.value_bytes)
     }
 }
 
@@ -222,15 +214,14 @@ impl Generation {
                 self.keys += 1;
                 self.bytes += rest.len() as u64 + u64::from(head.value_bytes);
                 if let Some(deadline) = head.deadline {
-                    self.deadlines = self.deadlines.wrapping_add(xxh3_64(&expiry::index_row(
-                        deadline,
-                        &key,
-                        head.value_bytes,
-                    )));
+                    let row = expiry::index_row(deadline, &key, head.value_bytes);
+                    self.deadlines = self.deadlines.wrapping_add(xxh3_64(&row));
                 }
                 if head.chunks > 0 {
-                    self.long
-                        .insert(Bytes::copy_from_slice(rest), Long { head, chunks: 0, bytes: 0 });
+                    self.long.insert(
+                        Bytes::copy_from_slice(rest),
+                        LongValue { head, chunks: 0, bytes: 0 },
+                    );
                 }
                 return Ok(Some(head));
             }
@@ -258,26 +249,23 @@ impl Generation {
             Some(RowKind::Expiry) => {
                 let ((deadline, key), value_bytes) =
                     expiry::read_row(relative_key, value).map_err(text)?;
-                self.deadlines = self.deadlines.wrapping_sub(xxh3_64(&expiry::index_row(
-                    deadline,
-                    &key,
-                    value_bytes as u32,
-                )));
+                let row = expiry::index_row(deadline, &key, value_bytes as u32);
+                self.deadlines = self.deadlines.wrapping_sub(xxh3_64(&row));
             }
             Some(RowKind::Idempotency) => {
-                _ = idempotency::read_row(relative_key, value).map_err(text)?
+                idempotency::read_row(relative_key, value).map_err(text)?;
             }
-            Some(RowKind::Transaction) => _ = layout::verify(relative_key, value).map_err(text)?,
+            Some(RowKind::Transaction) => {
+                layout::verify(relative_key, value).map_err(text)?;
+            }
             Some(RowKind::History) | None => return Err(wrong("has an unknown kind")),
         }
         Ok(None)
     }
 
     fn compare(self, state: &mut ReplicaState) -> Result<(), String> {
-        if let Some((key, long)) = self.long.iter().find(|(_, long)| {
-            (long.chunks, long.bytes) != (long.head.chunks, u64::from(long.head.value_bytes))
-        }) {
-            let Long { head, chunks, bytes } = long;
+        if let Some((key, long)) = self.long.iter().find(|(_, long)| !long.is_complete()) {
+            let LongValue { head, chunks, bytes } = long;
             return Err(format!(
                 "the value of key \"{}\" has {chunks} chunks with {bytes} bytes, not {} with {}",
                 shown(key),

@@ -13,7 +13,7 @@ use crate::state_machine::format::state::ReplicaState;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing};
 use flotilla_storage::store::{StateStore, StoreError, StoreView, WriteBatch};
-use flotilla_types::{PlantedFault, ReplicaKey};
+use flotilla_types::{ReplicaKey, planted_bug};
 use std::ops::ControlFlow;
 
 /// Rows deleted per batch before a generation is reused.
@@ -32,7 +32,7 @@ pub enum InstallError {
         source: ChunkError,
     },
     #[error("no snapshot is being installed as generation {generation} of {replica}")]
-    NotUnderWay { replica: ReplicaKey, generation: u32 },
+    NotInProgress { replica: ReplicaKey, generation: u32 },
     #[error(transparent)]
     Apply(#[from] ApplyError),
 }
@@ -57,8 +57,8 @@ impl<S: StateStore> Applier<S> {
             "{replica}: generation above the highest"
         );
         let mut writer = RowWriter::default();
-        let live = LoadedReplica::new(replica, state, IdempotencyTable::default());
-        let generation = (replica, live.state.generation);
+        let loaded = LoadedReplica::new(replica, state, IdempotencyTable::default());
+        let generation = (replica, loaded.state.generation);
         if self.dead.contains(&generation) {
             // Before a crash, the store created the replica but the log did not, so it was
             // destroyed at the restart.
@@ -72,16 +72,16 @@ impl<S: StateStore> Applier<S> {
             ))
             .into());
         }
-        if let Some(control) = &live.state.control {
+        if let Some(control) = &loaded.state.control {
             for key in control.row_keys() {
                 let value = control.encode_row(key).expect("row_keys lists rows that exist");
-                writer.put_control(&live.prefix, &key.encode(), &value, 0);
+                writer.put_control(&loaded.prefix, &key.encode(), &value, 0);
             }
         }
-        writer.put_own(&layout::state_key(replica), |out| live.state.encode_into(out));
+        writer.put_state(replica, &loaded.state);
         self.write(writer.batch)?;
         self.dead.remove(&generation);
-        self.replicas.insert(replica, live);
+        self.replicas.insert(replica, loaded);
         Ok(())
     }
 
@@ -90,12 +90,12 @@ impl<S: StateStore> Applier<S> {
     pub fn destroy(&mut self, replica: ReplicaKey) -> Result<(), ApplyError> {
         self.check()?;
         let generations = match self.replicas.get(&replica) {
-            Some(live) => vec![live.state.filing(replica)],
+            Some(loaded) => vec![loaded.state.filing(replica)],
             // The state is damaged, so the generations are unknown. A recovered replica may use one
             // of them.
             None => {
                 let is_used = |filing: &Filing| {
-                    self.replicas.iter().any(|(key, live)| live.state.filing(*key) == *filing)
+                    self.replicas.iter().any(|(key, loaded)| loaded.state.filing(*key) == *filing)
                 };
                 let found = self
                     .generations_of(replica)?
@@ -113,16 +113,14 @@ impl<S: StateStore> Applier<S> {
         self.replicas.remove(&replica);
         self.scrubs.remove(&replica);
         // Generations being installed are already in the list of dead ones.
-        self.installing.retain(|(r, _), _| *r != replica);
+        self.installing.retain(|(owner, _), _| *owner != replica);
         self.dead.extend(generations.into_iter().map(|filing| (filing.under, filing.generation)));
         Ok(())
     }
 
     fn generations_of(&self, replica: ReplicaKey) -> Result<Vec<u32>, ApplyError> {
-        let (mut from, end) = (
-            layout::data_prefix(replica, 0).to_vec(),
-            layout::prefix_end(&layout::data_prefix(replica, u32::MAX)),
-        );
+        let mut from = layout::data_prefix(replica, 0).to_vec();
+        let end = layout::prefix_end(&layout::data_prefix(replica, u32::MAX));
         let mut generations = Vec::new();
         loop {
             let mut found = None;
@@ -144,19 +142,19 @@ impl<S: StateStore> Applier<S> {
         generation: u32,
     ) -> Result<(), InstallError> {
         self.check()?;
-        let Some(live) = self.replicas.get(&replica) else {
-            return Err(InstallError::NotUnderWay { replica, generation });
+        let Some(loaded) = self.replicas.get(&replica) else {
+            return Err(InstallError::NotInProgress { replica, generation });
         };
         assert!(
-            live.state.generation != generation,
+            loaded.state.generation != generation,
             "{replica}: generation {generation} is already current"
         );
-        let mut state = live.state.clone();
+        let mut state = loaded.state.clone();
         self.clear(replica, generation)?;
         state.generation_highest = state.generation_highest.max(generation);
         let mut writer = RowWriter::default();
         put_dead(&mut writer, replica, generation);
-        writer.put_own(&layout::state_key(replica), |out| state.encode_into(out));
+        writer.put_state(replica, &state);
         self.write(writer.batch)?;
         self.replicas.get_mut(&replica).expect("just found").state = state;
         self.dead.insert((replica, generation));
@@ -177,9 +175,10 @@ impl<S: StateStore> Applier<S> {
         let incoming = self
             .installing
             .get_mut(&(replica, generation))
-            .ok_or(InstallError::NotUnderWay { replica, generation })?;
+            .ok_or(InstallError::NotInProgress { replica, generation })?;
         let has_room = self.store.has_room(chunk.len());
-        match if has_room { incoming.take(chunk) } else { Err(ChunkError::DiskFull) } {
+        let rows = if has_room { incoming.take(chunk) } else { Err(ChunkError::DiskFull) };
+        match rows {
             Ok(batch) => Ok(self.write(batch)?),
             Err(source) => {
                 self.installing.remove(&(replica, generation));
@@ -200,39 +199,44 @@ impl<S: StateStore> Applier<S> {
         let incoming = self
             .installing
             .remove(&(replica, generation))
-            .ok_or(InstallError::NotUnderWay { replica, generation })?;
+            .ok_or(InstallError::NotInProgress { replica, generation })?;
         let refused = |source| InstallError::Refused { replica, source };
         incoming.check_complete(&state).map_err(refused)?;
-        let live =
-            self.replicas.get(&replica).ok_or(InstallError::NotUnderWay { replica, generation })?;
-        let old = live.state.filing(replica);
+        let loaded = self
+            .replicas
+            .get(&replica)
+            .ok_or(InstallError::NotInProgress { replica, generation })?;
+        let old = loaded.state.filing(replica);
         // The replica has applied newer entries during the transfer. The snapshot would undo them.
-        if state.applied.0 < live.state.applied.0 {
+        if state.applied.0 < loaded.state.applied.0 {
             return Err(refused(ChunkError::Stale {
                 snapshot: state.applied.0,
-                applied: live.state.applied.0,
+                applied: loaded.state.applied.0,
             }));
         }
         if !self.store.has_room(0) {
             return Err(refused(ChunkError::DiskFull));
         }
-        let generation_highest = live.state.generation_highest;
+        let generation_highest = loaded.state.generation_highest;
         let mut state = ReplicaState { generation, generation_highest, filed_under: None, ..state };
         let idempotency = read_tables(&self.store.view()?, replica, &mut state)?;
         let mut writer = RowWriter::default();
-        writer.put_own(&layout::state_key(replica), |out| state.encode_into(out));
+        writer.put_state(replica, &state);
         writer.batch.delete(Bytes::copy_from_slice(&layout::dead_key(replica, generation)));
         put_dead(&mut writer, old.under, old.generation);
         self.write(writer.batch)?;
-        if !self.faults.has(PlantedFault::SnapshotSwitchedBeforeDurable) {
-            self.store.persist().inspect_err(|_| self.failed = true)?;
-        }
+        self.persist_switch()?;
         self.dead.remove(&(replica, generation));
         self.dead.insert((old.under, old.generation));
         // The scrub reads rows of the old generation.
         self.scrubs.remove(&replica);
         self.replicas.insert(replica, LoadedReplica::new(replica, state.clone(), idempotency));
         Ok(state)
+    }
+
+    fn persist_switch(&mut self) -> Result<(), StoreError> {
+        planted_bug!(self.faults, SnapshotSwitchedBeforeDurable, return Ok(()));
+        self.store.persist().inspect_err(|_| self.failed = true)
     }
 
     /// The rows written so far are deleted later.
@@ -262,7 +266,9 @@ impl<S: StateStore> Applier<S> {
         let mut batch = WriteBatch::with_capacity(rows.len() + 1);
         let last = rows.last().cloned();
 
-        rows.into_iter().for_each(|key| batch.delete(key));
+        for key in rows {
+            batch.delete(key);
+        }
         if done {
             batch.delete(Bytes::copy_from_slice(&layout::dead_key(generation.0, generation.1)));
             self.dead.remove(&generation);
@@ -274,10 +280,8 @@ impl<S: StateStore> Applier<S> {
     }
 
     fn next_to_sweep(&self) -> Option<(ReplicaKey, u32)> {
-        self.dead
-            .iter()
-            .find(|g| !self.installing.contains_key(g) && !self.unsweepable.contains(g))
-            .copied()
+        let mut abandoned = self.dead.iter().filter(|dead| !self.installing.contains_key(dead));
+        abandoned.find(|dead| !self.unsweepable.contains(dead)).copied()
     }
 
     /// Up to `count` row keys of a generation, and whether they are the last ones.
@@ -288,17 +292,16 @@ impl<S: StateStore> Applier<S> {
         count: usize,
     ) -> Result<(Vec<Bytes>, bool), StoreError> {
         let prefix = layout::data_prefix(generation.0, generation.1);
-        let (mut rows, mut bytes, mut has_room) = (Vec::new(), 0, true);
-        self.store.view()?.scan(
-            from.unwrap_or(&prefix),
-            &layout::prefix_end(&prefix),
-            &mut |key, value| {
-                rows.push(Bytes::copy_from_slice(key));
-                bytes += value.len();
-                has_room = rows.len() < count && bytes < SWEEP_BYTES;
-                if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            },
-        )?;
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut has_room = true;
+        let end = layout::prefix_end(&prefix);
+        self.store.view()?.scan(from.unwrap_or(&prefix), &end, &mut |key, value| {
+            rows.push(Bytes::copy_from_slice(key));
+            bytes += value.len();
+            has_room = rows.len() < count && bytes < SWEEP_BYTES;
+            if has_room { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
         Ok((rows, has_room))
     }
 
@@ -309,7 +312,9 @@ impl<S: StateStore> Applier<S> {
                 return Ok(());
             }
             let mut batch = WriteBatch::with_capacity(rows.len());
-            rows.into_iter().for_each(|key| batch.delete(key));
+            for key in rows {
+                batch.delete(key);
+            }
             self.write(batch)?;
         }
     }

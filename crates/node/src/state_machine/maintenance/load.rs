@@ -15,6 +15,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// The content of a store when it is opened.
+#[derive(Default)]
 pub(crate) struct Found {
     pub(crate) replicas: BTreeMap<ReplicaKey, ReplicaState>,
     pub(crate) idempotency: BTreeMap<ReplicaKey, IdempotencyTable>,
@@ -44,12 +45,7 @@ pub fn preview_states(
 }
 
 fn read_state_rows(view: &impl StoreView) -> Result<Found, StoreError> {
-    let mut found = Found {
-        replicas: BTreeMap::new(),
-        idempotency: BTreeMap::new(),
-        dead: BTreeSet::new(),
-        damaged: Vec::new(),
-    };
+    let mut found = Found::default();
     let mut unknown = None;
     view.try_scan(&[layout::TABLE_STATE], &[layout::TABLE_STATE + 1], &mut |key, value| {
         let Some(replica) = layout::parse_replica(key) else {
@@ -57,7 +53,9 @@ fn read_state_rows(view: &impl StoreView) -> Result<Found, StoreError> {
             return Ok(ControlFlow::Break(()));
         };
         match decode_state(key, value) {
-            Ok(state) => drop(found.replicas.insert(replica, state)),
+            Ok(state) => {
+                found.replicas.insert(replica, state);
+            }
             // The row is intact, so another release wrote it. A repair would destroy the replica.
             Err(detail) if layout::verify(key, value).is_ok() => {
                 return Err(StoreError::Format(format!("{replica}: {detail}")));

@@ -9,12 +9,12 @@ use super::load;
 use crate::control::{ControlAnswer, ControlCommand, ControlState};
 use crate::protocol::ownership::Assignment;
 use crate::protocol::watch::Position;
-use crate::state_machine::apply::converted;
 use crate::state_machine::apply::{
-    Applier, ApplyError, GroupApply, Limits, LoadedReplica, StopReason,
+    Applier, ApplyError, GroupApply, Limits, LoadedReplica, StopReason, converted,
 };
 use crate::state_machine::format::state::{GENESIS_START, ReplicaState};
 use bytes::Bytes;
+use flotilla_storage::store::layout::RowKind;
 use flotilla_storage::store::{StateStore, layout};
 use flotilla_types::{
     Entry, Member, Membership, NodeId, ReplicaId, ReplicaKey, Timestamp, Version,
@@ -25,6 +25,9 @@ use std::sync::Arc;
 /// versions. At a million writes per second, this is enough for twelve days. 2^53 versions are
 /// enough for thousands of recoveries.
 pub const VERSION_MARGIN: u64 = 1 << 40;
+
+/// Half of all versions, so that many recoveries cannot use up the versions.
+const VERSION_FLOOR_MAX: u64 = 1 << 52;
 
 /// Each recovery raises the next replica id by at least 2^20. So the higher bits count the
 /// recoveries.
@@ -80,44 +83,10 @@ impl<S: StateStore> Applier<S> {
         from: ReplicaKey,
         job: RecoveryJob,
     ) -> Result<Result<ReplicaState, String>, ApplyError> {
-        let RecoveryJob { to, node, mut entries, control, now, assignment, .. } = job;
-        let control = loop {
-            // If the replica stopped, its memory may be ahead of its rows.
-            self.writer.batch.truncate(0);
-            self.replicas.insert(from, load::read_replica(&self.store, from)?);
-            let mut tail = GroupApply {
-                replica: from,
-                entries: entries.clone(),
-                memberships: Vec::new(),
-                needs_answers: false,
-            };
-            let applied = self.apply_group(&mut tail, Limits::NONE, &mut false)?;
-            match applied.stopped {
-                None => {
-                    let was = &self.replicas[&from].state.control;
-                    match control
-                        .as_ref()
-                        .map(|control| after_recovery(was.clone(), control))
-                        .transpose()
-                    {
-                        Ok(control) => break control,
-                        Err(why) => {
-                            match entries.iter_mut().rfind(|entry| may_block_recovery(entry)) {
-                                Some(entry) => entry.data = Bytes::new(),
-                                None => return Ok(Err(why)),
-                            }
-                        }
-                    }
-                }
-                // No better replica is left. Continue without the entry that needs a damaged row,
-                // and without later ones.
-                Some(StopReason::Damaged(_)) => {
-                    entries.retain(|entry| entry.index <= applied.applied.0)
-                }
-                Some(reason) => {
-                    return Ok(Err(format!("{from} cannot apply the rest of its log: {reason}")));
-                }
-            }
+        let RecoveryJob { to, node, entries, control, now, assignment, .. } = job;
+        let control = match self.apply_rest_of_log(from, entries, control.as_ref())? {
+            Ok(control) => control,
+            Err(why) => return Ok(Err(why)),
         };
         let LoadedReplica { state, prefix, idempotency, .. } =
             self.replicas.remove(&from).expect("its entries were just applied");
@@ -128,12 +97,8 @@ impl<S: StateStore> Applier<S> {
         assign(&mut state, to, assignment, now);
         // A later control state may lack some groups.
         for key in state.control.iter().flat_map(|control| control.row_keys()) {
-            state.hash = self.writer.delete_row(
-                &prefix,
-                layout::RowKind::Control,
-                &key.encode(),
-                state.hash,
-            );
+            state.hash =
+                self.writer.delete_row(&prefix, RowKind::Control, &key.encode(), state.hash);
         }
         state.control = control.or(state.control);
         if let Some(control) = &state.control {
@@ -143,9 +108,7 @@ impl<S: StateStore> Applier<S> {
             }
         }
         self.writer.batch.delete(Bytes::copy_from_slice(&layout::state_key(from)));
-        self.writer.put_own(&layout::state_key(to), |out| state.encode_into(out));
-        // A key, or a row of the control state, may have been written twice.
-        self.writer.batch.keep_last_of_each_key();
+        self.writer.put_state(to, &state);
         self.store.write(std::mem::take(&mut self.writer.batch))?;
         self.store.persist()?;
         self.scrubs.remove(&from);
@@ -153,6 +116,51 @@ impl<S: StateStore> Applier<S> {
         self.installing.retain(|(replica, _), _| *replica != from);
         self.replicas.insert(to, LoadedReplica::new(to, state.clone(), idempotency));
         Ok(Ok(state))
+    }
+
+    /// Applies as many entries as possible, without writing the batch. Returns the control state
+    /// after the recovery.
+    fn apply_rest_of_log(
+        &mut self,
+        replica: ReplicaKey,
+        mut entries: Vec<Entry>,
+        next: Option<&NextControlState>,
+    ) -> Result<Result<Option<Arc<ControlState>>, String>, ApplyError> {
+        // Each further attempt has fewer entries or commands.
+        loop {
+            // If the replica stopped, its memory may be ahead of its rows.
+            self.writer.batch.truncate(0);
+            self.replicas.insert(replica, load::read_replica(&self.store, replica)?);
+            let mut tail = GroupApply {
+                replica,
+                entries: entries.clone(),
+                memberships: Vec::new(),
+                needs_answers: false,
+            };
+            let applied = self.apply_group(&mut tail, Limits::NONE)?;
+            match applied.stopped {
+                None => {}
+                // No better replica is left. Continue without the entry that needs a damaged row,
+                // and without later ones.
+                Some(StopReason::Damaged(_)) => {
+                    entries.retain(|entry| entry.index <= applied.applied.0);
+                    continue;
+                }
+                Some(reason) => {
+                    let why = format!("{replica} cannot apply the rest of its log: {reason}");
+                    return Ok(Err(why));
+                }
+            }
+            let Some(next) = next else { return Ok(Ok(None)) };
+            let why = match after_recovery(self.replicas[&replica].state.control.clone(), next) {
+                Ok(control) => return Ok(Ok(Some(control))),
+                Err(why) => why,
+            };
+            match entries.iter_mut().rfind(|entry| may_block_recovery(entry)) {
+                Some(entry) => entry.data = Bytes::new(),
+                None => return Ok(Err(why)),
+            }
+        }
     }
 
     fn recover_empty(
@@ -223,9 +231,6 @@ fn first_state(state: ReplicaState, to: ReplicaKey, node: NodeId) -> ReplicaStat
         ..state
     }
 }
-
-/// Half of all versions, so that many recoveries cannot use up the versions.
-const VERSION_FLOOR_MAX: u64 = 1 << 52;
 
 fn after_recovery(
     was: Option<Arc<ControlState>>,

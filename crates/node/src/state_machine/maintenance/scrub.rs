@@ -107,7 +107,8 @@ pub(crate) fn open<V: StoreView>(
 impl<V: StoreView> Scrub<V> {
     fn step(&mut self, replica: ReplicaKey, bytes_max: u64) -> Result<ScrubStep, StoreError> {
         let Scrub { view, prefix, from, hash, keys, .. } = self;
-        let (mut bytes, mut last) = (0, None);
+        let mut bytes = 0;
+        let mut last = None;
         view.try_scan(from, &layout::prefix_end(&prefix[..]), &mut |key, value| {
             let relative_key = &key[GENERATION_PREFIX_BYTES..];
             layout::verify(relative_key, value)?;
@@ -126,9 +127,10 @@ impl<V: StoreView> Scrub<V> {
             return Ok(ScrubStep::More { bytes });
         }
         if self.keys != self.keys_counted {
-            let (held, counted) = (self.keys, self.keys_counted);
+            let found = self.keys;
+            let counted = self.keys_counted;
             return Ok(ScrubStep::Incomplete(format!(
-                "{replica} counts {counted} keys at {}, but the store has {held}",
+                "{replica} counts {counted} keys at {}, but the store has {found}",
                 self.index
             )));
         }

@@ -5,7 +5,7 @@
 //!
 //! The caller passes the current generation. During the read, a snapshot may replace that
 //! generation, the replica may be removed, or the key may move. Then rows are missing. So a caller
-//! that finds no key must check [`is_in_force`].
+//! that finds no key must check [`is_current`].
 
 use crate::state_machine::format::rows::{KeyHead, chunk_rest};
 use crate::state_machine::format::state::ReplicaState;
@@ -51,7 +51,7 @@ pub fn get_at<S: StateStore>(
 }
 
 /// Whether a read that ended before this call can have missed no row of the key.
-pub fn is_in_force<S: StateStore>(
+pub fn is_current<S: StateStore>(
     store: &S,
     replica: ReplicaKey,
     generation: u32,
@@ -63,7 +63,7 @@ pub fn is_in_force<S: StateStore>(
 
 /// The shard's clock if the generation is current in this view. Then the view contains all of its
 /// rows.
-pub(crate) fn clock_in_force(
+pub(crate) fn clock_if_current(
     view: &dyn StoreView,
     replica: ReplicaKey,
     generation: u32,

@@ -8,10 +8,11 @@ use crate::protocol::migration::{Copied, Pace, Page, PageEnd};
 use crate::protocol::request::Reply;
 use crate::protocol::transaction::ShardReply;
 use crate::protocol::watch::{Filter, KeyChange, ListPage, ListRequest, Listed, Position};
+use crate::state_machine::ReplicaState;
 use crate::state_machine::apply::{Applier, LoadedReplica};
 use flotilla_storage::store::layout::Filing;
 use flotilla_storage::store::{StateStore, StoreError};
-use flotilla_types::{Key, KeyRange, PlantedFault, ReplicaKey, Slots, Timestamp};
+use flotilla_types::{Key, KeyRange, ReplicaKey, Slots, Timestamp, planted_bug};
 use std::sync::Arc;
 
 const SIZES_BYTES: usize = 1 << 20;
@@ -72,6 +73,16 @@ enum ReadKind {
     },
 }
 
+/// The end of the last page of a migration.
+fn open_at(state: &ReplicaState) -> PageEnd {
+    PageEnd::Open {
+        position: Position::of(state.version),
+        clock: state.clock,
+        restore: state.restore,
+        is_recovered: state.ownership.is_recovered,
+    }
+}
+
 fn reply_of(page: Page) -> Reply {
     Reply::Shard(ShardReply::Page(Box::new(page)))
 }
@@ -83,13 +94,12 @@ impl<S: StateStore> Applier<S> {
         replica: ReplicaKey,
         job: PageJob,
     ) -> Option<Result<PageStart, StoreError>> {
-        let live @ LoadedReplica { state, .. } =
-            self.replicas.get(&replica).filter(|live| live.stopped.is_none() && !self.failed)?;
+        let loaded @ LoadedReplica { state, .. } = self.running(replica)?;
         let position = Position::of(state.version);
         let kind = match job {
             // With a position after the release, a watch would never notice it.
             PageJob::List(request) if !state.ownership.covers(request.slots) => {
-                return Some(Ok(PageStart::Done(live.moved())));
+                return Some(Ok(PageStart::Done(loaded.moved())));
             }
             PageJob::List(request) => ReadKind::List(request, position, state.clock),
             PageJob::Sizes(after) => ReadKind::Sizes(after),
@@ -100,34 +110,23 @@ impl<S: StateStore> Applier<S> {
                 owned: state.ownership.slots.unwrap_or(Slots::ALL),
             },
             PageJob::Copy { serial, slots, changes, mut copied, pace, may_open, bytes_max } => {
-                let exported = if self.faults.has(PlantedFault::ResultsNotCopied) {
-                    Slots::NONE
-                } else {
-                    slots
-                };
+                let mut exported = slots;
+                planted_bug!(self.faults, ResultsNotCopied, exported = Slots::NONE);
                 let (results, rest) =
-                    live.idempotency.export(exported, copied.results_from, RESULTS_BYTES);
+                    loaded.idempotency.export(exported, copied.results_from, RESULTS_BYTES);
                 copied.results_from = rest.unwrap_or(state.clock);
-                let (clock, restore, is_recovered) =
-                    (state.clock, state.restore, state.ownership.is_recovered);
-                let open = (may_open && rest.is_none()).then_some(PageEnd::Open {
-                    position,
-                    clock,
-                    restore,
-                    is_recovered,
-                });
-                let (is_listed, after) = (copied.listed == Listed::All, copied.listed.cursor());
-                let page = Page {
-                    serial,
-                    changes,
-                    results,
-                    end: PageEnd::Copied(copied, rest.map_or(pace, |_| Pace::Urgent)),
-                };
+                let has_all_results = rest.is_none();
+                let open = (may_open && has_all_results).then(|| open_at(state));
+                let is_listed = copied.listed == Listed::All;
+                let after = copied.listed.cursor();
+                let pace = if has_all_results { pace } else { Pace::Urgent };
+                let mut page =
+                    Page { serial, changes, results, end: PageEnd::Copied(copied, pace) };
                 if is_listed || bytes_max == 0 {
-                    return Some(Ok(PageStart::Done(reply_of(Page {
-                        end: open.filter(|_| is_listed).unwrap_or(page.end),
-                        ..page
-                    }))));
+                    if is_listed && let Some(open) = open {
+                        page.end = open;
+                    }
+                    return Some(Ok(PageStart::Done(reply_of(page))));
                 }
                 let request = ListRequest {
                     slots,
@@ -152,12 +151,8 @@ impl<S: StateStore> Applier<S> {
 impl PageRead {
     pub(crate) fn run(self) -> Result<Reply, StoreError> {
         let rows = |range, after: &Option<Key>| {
-            Source::new(
-                &*self.view.0,
-                self.replica,
-                self.filing,
-                &range_after(range, after.as_ref()),
-            )
+            let range = range_after(range, after.as_ref());
+            Source::new(&*self.view.0, self.replica, self.filing, &range)
         };
         let list =
             |request: &ListRequest| rows(request.filter.range(), &request.after).list(request);
@@ -191,17 +186,10 @@ impl PageRead {
                     foreign.push((key, head));
                     Ok(head.chunks as usize * CHUNK_COST)
                 };
-                let listed = rows(KeyRange::default(), &after).walk(
-                    bytes_max as usize,
-                    |slot| !owned.contains(slot),
-                    add,
-                )?;
-                reply_of(Page {
-                    serial,
-                    changes: Vec::new(),
-                    results: Vec::new(),
-                    end: PageEnd::Cleaned(foreign, listed.cursor()),
-                })
+                let source = rows(KeyRange::default(), &after);
+                let listed = source.walk(bytes_max as usize, |slot| !owned.contains(slot), add)?;
+                let end = PageEnd::Cleaned(foreign, listed.cursor());
+                reply_of(Page { serial, changes: Vec::new(), results: Vec::new(), end })
             }
         })
     }

@@ -3,7 +3,7 @@
 //! It reads a few rows ahead in each shard and merges them. Values in chunks are read only when
 //! their key is returned.
 
-use super::key::{clock_in_force, read_chunks};
+use super::key::{clock_if_current, read_chunks};
 use crate::protocol::request::{Failure, FailureReason};
 use crate::protocol::scan::{ITEM_BYTES, ScanChunk, ScanItem, ScanRequest};
 use crate::protocol::watch::{ChangeKind, KeyChange, ListRequest, Listed};
@@ -61,7 +61,8 @@ pub fn run_scan(job: &ScanJob) -> Scanned {
             None => format!("cannot scan: {error}"),
         };
         let failure = Failure::not_applied(FailureReason::Damaged, detail);
-        (failure, at.filter(|_| matches!(error, StoreError::Damaged(_))))
+        let damaged = if matches!(error, StoreError::Damaged(_)) { at } else { None };
+        (failure, damaged)
     })
 }
 
@@ -70,32 +71,41 @@ fn scan(
     job: &ScanJob,
     at: &mut Option<ReplicaKey>,
 ) -> Result<(ScanChunk, Vec<GroupId>), StoreError> {
-    let request = &job.request;
-    let rows_ahead =
-        (request.items_max as usize / job.shards.len().max(1)).max(READ_AHEAD_ROWS_MIN) + 1;
-    let bytes_ahead = (request.bytes_max as usize / job.shards.len().max(1)).min(READ_AHEAD_BYTES);
-    let mut gone = Vec::new();
+    let mut replaced = Vec::new();
     let mut sources: Vec<Source> = Vec::new();
     for (replica, filing, slots, SharedView(view)) in &job.shards {
         *at = Some(*replica);
         let skips_damage = job.skipping.contains(&replica.group);
         // Check in the same view: rows of an old generation may be partly deleted.
-        match clock_in_force(&**view, *replica, filing.generation)? {
+        match clock_if_current(&**view, *replica, filing.generation)? {
             Some(clock) => sources.push(Source {
                 clock,
                 slots: *slots,
                 skips_damage,
-                ..Source::new(&**view, *replica, *filing, &request.range)
+                ..Source::new(&**view, *replica, *filing, &job.request.range)
             }),
-            None => gone.push(replica.group),
+            None => replaced.push(replica.group),
         }
     }
-    // No key belongs to two shards.
+    let read_ahead = ReadAhead::of(job);
+    Ok((merge(sources, &job.request, read_ahead, at)?, replaced))
+}
+
+/// Takes rows from all sources in key order, until the chunk is full.
+fn merge(
+    mut sources: Vec<Source>,
+    request: &ScanRequest,
+    read_ahead: ReadAhead,
+    at: &mut Option<ReplicaKey>,
+) -> Result<ScanChunk, StoreError> {
+    // The next key of each source. No key belongs to two shards.
     let mut next: BTreeMap<Key, usize> = BTreeMap::new();
     for (number, source) in sources.iter_mut().enumerate() {
         *at = Some(source.replica);
-        source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
-        next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
+        source.read_ahead(read_ahead)?;
+        if let Some(row) = source.ahead.front() {
+            next.insert(row.key.clone(), number);
+        }
     }
     let mut chunk = ScanChunk::default();
     let mut bytes = 0;
@@ -127,11 +137,13 @@ fn scan(
             });
         }
         if source.ahead.is_empty() {
-            source.read_ahead(request.reverse, (rows_ahead, bytes_ahead))?;
+            source.read_ahead(read_ahead)?;
         }
-        next.extend(source.ahead.front().map(|row| (row.key.clone(), number)));
+        if let Some(row) = source.ahead.front() {
+            next.insert(row.key.clone(), number);
+        }
     }
-    Ok((chunk, gone))
+    Ok(chunk)
 }
 
 pub(crate) fn range_after(range: KeyRange, after: Option<&Key>) -> KeyRange {
@@ -160,11 +172,29 @@ pub(crate) struct Source<'a> {
     ahead: VecDeque<Row>,
 }
 
+/// How far a scan reads ahead in each shard.
+#[derive(Clone, Copy)]
+struct ReadAhead {
+    reverse: bool,
+    rows_max: usize,
+    bytes_max: usize,
+}
+
+impl ReadAhead {
+    fn of(ScanJob { request, shards, .. }: &ScanJob) -> ReadAhead {
+        let shards = shards.len().max(1);
+        ReadAhead {
+            reverse: request.reverse,
+            rows_max: (request.items_max as usize / shards).max(READ_AHEAD_ROWS_MIN) + 1,
+            bytes_max: (request.bytes_max as usize / shards).min(READ_AHEAD_BYTES),
+        }
+    }
+}
+
 impl Row {
     fn bytes(&self, request: &ScanRequest) -> usize {
-        ITEM_BYTES
-            + self.key.as_bytes().len()
-            + if request.keys_only { 0 } else { self.head.value_bytes as usize }
+        let value_bytes = if request.keys_only { 0 } else { self.head.value_bytes as usize };
+        ITEM_BYTES + self.key.as_bytes().len() + value_bytes
     }
 }
 
@@ -223,13 +253,13 @@ impl<'a> Source<'a> {
     pub(crate) fn walk(
         &self,
         mut budget: usize,
-        wants: impl Fn(Slot) -> bool,
+        is_selected: impl Fn(Slot) -> bool,
         mut visit: impl FnMut(Row) -> Result<usize, StoreError>,
     ) -> Result<Listed, StoreError> {
         let mut listed = Listed::All;
         if self.from < self.to {
             self.view.try_scan(&self.from, &self.to, &mut |row_key, row| {
-                let cost = if wants(Slot::of(&row_key[KEY_AT..])) {
+                let cost = if is_selected(Slot::of(&row_key[KEY_AT..])) {
                     visit(read_row(row_key, row)?)?
                 } else {
                     0
@@ -245,35 +275,35 @@ impl<'a> Source<'a> {
         Ok(listed)
     }
 
-    /// Reads up to `rows_max` rows and `bytes_max` bytes ahead.
-    fn read_ahead(
-        &mut self,
-        reverse: bool,
-        (rows_max, bytes_max): (usize, usize),
-    ) -> Result<(), StoreError> {
-        let (view, ahead, clock, slots) = (self.view, &mut self.ahead, self.clock, self.slots);
-        let (mut failed, mut bytes, mut last) = (None, 0, None);
-        let is_own = |row_key: &[u8]| slots.contains(Slot::of(&row_key[KEY_AT..]));
-        let mut visit = |row_key: &[u8], row: &[u8]| match is_own(row_key)
-            .then(|| read_row(row_key, row))
-            .transpose()
-        {
-            Ok(None) => ControlFlow::Continue(()),
-            Ok(Some(found)) if found.head.is_expired(clock) => ControlFlow::Continue(()),
-            Ok(Some(found)) => {
-                bytes += row_key.len() + row.len();
-                ahead.push_back(found);
-                if ahead.len() < rows_max && bytes < bytes_max {
+    /// Reads the next rows into `ahead`.
+    fn read_ahead(&mut self, read_ahead: ReadAhead) -> Result<(), StoreError> {
+        let ReadAhead { reverse, rows_max, bytes_max } = read_ahead;
+        let Source { view, clock, slots, .. } = *self;
+        let ahead = &mut self.ahead;
+        let mut failed = None;
+        let mut bytes = 0;
+        let mut last = None;
+        let mut visit = |row_key: &[u8], row: &[u8]| {
+            if !slots.contains(Slot::of(&row_key[KEY_AT..])) {
+                return ControlFlow::Continue(());
+            }
+            match read_row(row_key, row) {
+                Ok(found) if found.head.is_expired(clock) => return ControlFlow::Continue(()),
+                Ok(found) => ahead.push_back(found),
+                Err(StoreError::Damaged(_)) if self.skips_damage => {
                     return ControlFlow::Continue(());
                 }
-                last = Some(row_key.to_vec());
-                ControlFlow::Break(())
+                Err(error) => {
+                    failed = Some(error);
+                    return ControlFlow::Break(());
+                }
             }
-            Err(StoreError::Damaged(_)) if self.skips_damage => ControlFlow::Continue(()),
-            Err(error) => {
-                failed = Some(error);
-                ControlFlow::Break(())
+            bytes += row_key.len() + row.len();
+            if ahead.len() < rows_max && bytes < bytes_max {
+                return ControlFlow::Continue(());
             }
+            last = Some(row_key.to_vec());
+            ControlFlow::Break(())
         };
         if reverse {
             view.scan_back(&self.from, &self.to, &mut visit)?

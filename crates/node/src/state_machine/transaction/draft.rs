@@ -3,10 +3,10 @@
 
 use crate::protocol::transaction::{Part, ShardReply, Vote};
 use crate::state_machine::apply::entry_applier::EntryApplier;
-use crate::state_machine::apply::evaluate::{Effect, Stored, evaluate};
-use crate::state_machine::apply::float;
+use crate::state_machine::apply::evaluate::{KeyUpdate, Stored, evaluate};
+use crate::state_machine::apply::overlay::Overlay;
 use crate::state_machine::apply::write::Write;
-use crate::state_machine::apply::{EntryError, LoadedReplica};
+use crate::state_machine::apply::{EntryError, LoadedReplica, float};
 use crate::state_machine::format::rows::KeyHead;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_storage::store::{StateStore, StoreError};
@@ -14,7 +14,6 @@ use flotilla_types::{
     Change, Check, Edit, Expected, Head, Key, LogIndex, Mutation, MutationResult, Operation,
     OperationResult, Timestamp, Version, WriteRefusal,
 };
-use std::collections::BTreeMap;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 /// Bytes of old values that one branch may copy. A small request could otherwise need any amount of
@@ -31,16 +30,34 @@ pub struct Start {
     pub(crate) version: Version,
 }
 
-#[derive(Default)]
+/// The results and the writes of one branch.
 pub(crate) struct Draft {
+    clock: Timestamp,
+    /// The version of its last mutation.
+    version: Version,
+    overlay: Overlay,
+    /// The bytes of old values that its mutations have copied.
+    rewritten: u64,
     pub(crate) results: Vec<OperationResult>,
     /// The length of all values that its gets have found.
     returned: u64,
-    /// All of them in order, because watches must see each one.
+    /// Includes replaced writes, because watches must see each one.
     writes: Vec<Write>,
 }
 
 impl Draft {
+    fn new(Start { clock, version }: Start) -> Draft {
+        Draft {
+            clock,
+            version,
+            overlay: Overlay::default(),
+            rewritten: 0,
+            results: Vec::new(),
+            returned: 0,
+            writes: Vec::new(),
+        }
+    }
+
     /// A write must not take effect if the values that it replaces cannot be returned.
     pub(crate) fn check_space(self, part: &Part) -> Result<Draft, ShardReply> {
         if self.returned <= part.value_bytes_max.into() {
@@ -57,11 +74,12 @@ pub(crate) fn rewritten_bytes(mutation: &Mutation, present: Option<&Stored>) -> 
         Change::Edit(edit) if let Edit::AddFloat(text) = &**edit => {
             // Replicas differ in whether they have loaded the chunks of a value.
             let is_long = |stored: &Stored| stored.head.chunks > 0 || float::is_long(&stored.value);
-            LONG_FLOAT_BYTES * u64::from(float::is_long(text) || present.is_some_and(is_long))
+            if float::is_long(text) || present.is_some_and(is_long) { LONG_FLOAT_BYTES } else { 0 }
         }
-        _ => present
-            .filter(|_| mutation.rewrites_value())
-            .map_or(0, |stored| stored.head.value_bytes.into()),
+        _ if mutation.rewrites_value() => {
+            present.map_or(0, |stored| stored.head.value_bytes.into())
+        }
+        _ => 0,
     }
 }
 
@@ -91,27 +109,19 @@ impl LoadedReplica {
 }
 
 impl<S: StateStore> EntryApplier<'_, S> {
-    fn find_unexpired(
-        &mut self,
-        live: &LoadedReplica,
-        key: &Key,
-    ) -> Result<Option<Stored>, StoreError> {
-        Ok(self.find(live, key)?.filter(|stored| !stored.head.is_expired(live.state.clock)))
+    fn find_unexpired(&mut self, key: &Key) -> Result<Option<Stored>, StoreError> {
+        Ok(self.find(key)?.filter(|stored| !stored.head.is_expired(self.loaded.state.clock)))
     }
 
-    pub(crate) fn checks_hold(
-        &mut self,
-        live: &LoadedReplica,
-        part: &Part,
-    ) -> Result<bool, StoreError> {
+    pub(crate) fn checks_hold(&mut self, part: &Part) -> Result<bool, StoreError> {
         for Check { key, expected } in &part.transaction.checks {
-            let holds = match (expected, self.find_unexpired(live, key)?) {
+            let holds = match (expected, self.find_unexpired(key)?) {
                 (Expected::Exists(exists), present) => present.is_some() == *exists,
                 (Expected::Version(version), Some(stored)) => stored.head.version == *version,
                 (Expected::Value(value), Some(mut stored))
                     if value.len() == stored.head.value_bytes as usize =>
                 {
-                    self.load(live, key, &mut stored)?;
+                    self.load(key, &mut stored)?;
                     stored.value == value
                 }
                 _ => false,
@@ -126,28 +136,25 @@ impl<S: StateStore> EntryApplier<'_, S> {
     /// If the values exceed `space`, the results are incomplete. The changes do not depend on it.
     pub(crate) fn draft(
         &mut self,
-        live: &LoadedReplica,
         operations: &[Operation],
         start: Start,
         space: u32,
     ) -> Result<Draft, StoreError> {
-        let Start { clock, mut version } = start;
-        let (mut draft, mut latest, mut rewritten) =
-            (Draft::default(), BTreeMap::<&Key, usize>::new(), 0);
+        let mut draft = Draft::new(start);
         for operation in operations {
             let key = operation.key();
-            let mut current = match latest.get(key) {
-                Some(at) => draft.writes[*at].after.clone(),
-                None => self.find(live, key)?,
+            let mut current = match draft.overlay.get(key) {
+                Some(written) => written.clone(),
+                None => self.find(key)?,
             };
-            let present = current.as_mut().filter(|stored| !stored.head.is_expired(clock));
+            let present = current.as_mut().filter(|stored| !stored.head.is_expired(start.clock));
             let result = match (operation, present) {
                 (Operation::Get(_) | Operation::Head(_), None) => OperationResult::Absent,
                 (Operation::Head(_), Some(Stored { head, .. })) => OperationResult::Head(Head {
                     version: head.version,
                     value_bytes: head.value_bytes,
                     expires_at: head.deadline,
-                    read_at: clock,
+                    read_at: start.clock,
                 }),
                 (Operation::Get(_), Some(stored)) => {
                     let KeyHead { version, value_bytes, deadline, .. } = stored.head;
@@ -156,42 +163,12 @@ impl<S: StateStore> EntryApplier<'_, S> {
                         continue;
                     }
                     self.effort.add(key, value_bytes.into());
-                    self.load(live, key, stored)?;
-                    OperationResult::Value {
-                        version,
-                        value: stored.value.clone(),
-                        expires_at: deadline,
-                    }
+                    self.load(key, stored)?;
+                    let value = std::mem::take(&mut stored.value);
+                    OperationResult::Value { version, value, expires_at: deadline }
                 }
-                (Operation::Write(mutation), present)
-                    if rewritten >= REWRITTEN_BYTES_MAX
-                        && rewritten_bytes(mutation, present.as_deref()) > 0 =>
-                {
-                    OperationResult::Written(MutationResult::Refused(WriteRefusal::TooManyRewrites))
-                }
-                (Operation::Write(mutation), present) => {
-                    let bytes = rewritten_bytes(mutation, present.as_deref());
-                    rewritten += bytes;
-                    self.effort.add(key, bytes);
-                    if let Some(stored) = present.filter(|_| mutation.rewrites_value()) {
-                        self.load(live, key, stored)?;
-                    }
-                    version.0 += 1;
-                    let (result, effect) = evaluate(mutation, current.as_ref(), clock, version);
-                    if let Effect::Set(after) = effect {
-                        latest.insert(key, draft.writes.len());
-                        let (before, keeps_value) =
-                            (current.map(|stored| stored.head), mutation.keeps_value());
-                        draft.writes.push(Write {
-                            key: key.clone(),
-                            before,
-                            after,
-                            version,
-                            clock,
-                            keeps_value,
-                        });
-                    }
-                    OperationResult::Written(result)
+                (Operation::Write(mutation), _) => {
+                    OperationResult::Written(self.draft_mutation(&mut draft, mutation, current)?)
                 }
             };
             draft.results.push(result);
@@ -199,16 +176,47 @@ impl<S: StateStore> EntryApplier<'_, S> {
         Ok(draft)
     }
 
-    /// Writes the changes of a draft, and returns its results.
-    pub(crate) fn write_draft(
+    fn draft_mutation(
         &mut self,
-        live: &mut LoadedReplica,
-        draft: Draft,
-    ) -> Result<Vec<OperationResult>, EntryError> {
+        draft: &mut Draft,
+        mutation: &Mutation,
+        mut current: Option<Stored>,
+    ) -> Result<MutationResult, StoreError> {
+        let key = &mutation.key;
+        let present = current.as_mut().filter(|stored| !stored.head.is_expired(draft.clock));
+        let bytes = rewritten_bytes(mutation, present.as_deref());
+        if bytes > 0 && draft.rewritten >= REWRITTEN_BYTES_MAX {
+            return Ok(MutationResult::Refused(WriteRefusal::TooManyRewrites));
+        }
+        draft.rewritten += bytes;
+        self.effort.add(key, bytes);
+        if mutation.rewrites_value()
+            && let Some(stored) = present
+        {
+            self.load(key, stored)?;
+        }
+        draft.version.0 += 1;
+        let (result, update) = evaluate(mutation, current.as_ref(), draft.clock, draft.version);
+        if let KeyUpdate::Set(after) = update {
+            draft.overlay.set(key.clone(), after.clone());
+            draft.writes.push(Write {
+                key: key.clone(),
+                before: current.map(|stored| stored.head),
+                after,
+                version: draft.version,
+                clock: draft.clock,
+                keeps_value: mutation.keeps_value(),
+            });
+        }
+        Ok(result)
+    }
+
+    /// Writes the changes of a draft, and returns its results.
+    pub(crate) fn write_draft(&mut self, draft: Draft) -> Result<Vec<OperationResult>, EntryError> {
         for write in draft.writes {
             // A recovered shard may have a prepared transaction with keys that have left since.
-            if live.state.ownership.keeps(&write.key) {
-                self.write(live, write)?;
+            if self.loaded.state.ownership.keeps(&write.key) {
+                self.write(write)?;
             }
         }
         Ok(draft.results)
@@ -216,44 +224,43 @@ impl<S: StateStore> EntryApplier<'_, S> {
 
     pub(crate) fn vote(
         &mut self,
-        live: &LoadedReplica,
         part: &Part,
         start: Start,
         holds: bool,
     ) -> Result<Result<Vote, ShardReply>, StoreError> {
-        let mut draft = |operations| {
-            self.draft(live, operations, start, part.value_bytes_max)
-                .map(|draft| draft.check_space(part))
-        };
-        let (then, otherwise) = (
-            draft(if holds { &part.transaction.then[..] } else { &[] })?,
-            draft(&part.transaction.otherwise)?,
-        );
-        Ok(then
-            .and_then(|then| Ok(Vote { holds, then: then.results, otherwise: otherwise?.results })))
+        let then = if holds { &part.transaction.then[..] } else { &[] };
+        let then = self.draft(then, start, part.value_bytes_max)?;
+        let otherwise = self.draft(&part.transaction.otherwise, start, part.value_bytes_max)?;
+        Ok(match (then.check_space(part), otherwise.check_space(part)) {
+            (Ok(then), Ok(otherwise)) => {
+                Ok(Vote { holds, then: then.results, otherwise: otherwise.results })
+            }
+            (Err(refusal), _) | (_, Err(refusal)) => Err(refusal),
+        })
     }
 
     /// `now` is the leader's time. The clock of a shard without writes is older.
     pub(crate) fn read_part(
         &mut self,
-        live: &LoadedReplica,
         part: &Part,
         known: Option<u128>,
         now: Timestamp,
     ) -> Result<ShardReply, StoreError> {
         let mut states = Vec::new();
         for key in part.transaction.keys() {
-            let state = self
-                .find_unexpired(live, key)?
-                .map_or_else(|| !live.creations.last(key).0, |stored| stored.head.version.0);
+            let state = match self.find_unexpired(key)? {
+                Some(stored) => stored.head.version.0,
+                // Inverted, so that it differs from every version.
+                None => !self.loaded.creations.last(key).0,
+            };
             states.extend(state.to_le_bytes());
         }
         let stamp = xxh3_128(&states);
         if known == Some(stamp) {
             return Ok(ShardReply::Read { stamp, vote: None });
         }
-        let holds = self.checks_hold(live, part)?;
-        let mut vote = match self.vote(live, part, live.start(), holds)? {
+        let holds = self.checks_hold(part)?;
+        let mut vote = match self.vote(part, self.loaded.start(), holds)? {
             Ok(vote) => vote,
             Err(refusal) => return Ok(refusal),
         };

@@ -4,27 +4,19 @@
 //! versions of its prepare, so its effects match the results that the client already has.
 
 pub(crate) mod draft;
-pub mod open;
+pub(crate) mod open;
 
+use super::apply::EntryError;
 use super::apply::entry_applier::EntryApplier;
 use super::apply::idempotency::{RESULT_BYTES_MAX, Recorded};
-use super::apply::{EntryError, LoadedReplica};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::transaction::{
     Decision, Part, Prepare, ShardReply, Step, TransactionId, Vote,
 };
 use draft::Draft;
 use flotilla_storage::store::StateStore;
-use flotilla_types::{OperationResult, PlantedFault, TransactionResult};
+use flotilla_types::{OperationResult, TransactionResult, planted_bug};
 use open::OpenTransaction;
-
-/// Leaders do not propose writes of locked keys. If one does, it costs a retry, not data.
-pub(crate) fn locked() -> Reply {
-    Reply::Failed(Failure::not_applied(
-        FailureReason::Locked,
-        "a transaction has locked the key: try again",
-    ))
-}
 
 /// The refusal of a transaction whose results must be recorded, and are too large for that.
 fn refusal_of_results(part: &Part, results: &[OperationResult]) -> Option<Reply> {
@@ -39,121 +31,105 @@ impl<S: StateStore> EntryApplier<'_, S> {
     /// Without `needs_answers`, the reply may lack results.
     pub(crate) fn apply_step(
         &mut self,
-        live: &mut LoadedReplica,
         step: Step,
         needs_answers: bool,
     ) -> Result<Reply, EntryError> {
         match step {
-            Step::Run(part) => self.run(live, &part, needs_answers),
+            Step::Run(part) => self.run(&part, needs_answers),
             Step::Prepare(prepare) => {
                 let id = prepare.id;
-                let reply = self.prepare(live, prepare, needs_answers)?;
+                let reply = self.prepare(prepare, needs_answers)?;
                 if !matches!(reply, Reply::Shard(ShardReply::Prepared(_))) {
                     // The leader has locked its keys in advance.
-                    self.transactions.push((id, live.state.transactions.get(id)));
+                    self.transactions.push((id, self.loaded.state.transactions.get(id)));
                 }
                 Ok(reply)
             }
-            Step::Resolve(id, decision) => self.resolve(live, id, decision).map(Reply::Shard),
-            Step::Restore(step) => self
-                .apply_restore(live, step)
-                .map(|()| Reply::Shard(ShardReply::Restored(live.state.restore))),
-            Step::Migrate(step) => self.apply_migration(live, step).map(|()| Reply::Absent),
+            Step::Resolve(id, decision) => self.resolve(id, decision).map(Reply::Shard),
+            Step::Restore(step) => {
+                self.apply_restore(step)?;
+                Ok(Reply::Shard(ShardReply::Restored(self.loaded.state.restore)))
+            }
+            Step::Migrate(step) => self.apply_migration(step).map(|()| Reply::Absent),
             Step::Forget(ids) => {
                 for id in ids {
-                    self.forget(live, id);
+                    self.forget(id);
                 }
                 Ok(Reply::Absent)
             }
             Step::Fence(ids) => {
                 for id in ids {
-                    self.fence(live, id.coordinator);
-                    self.forget(live, id);
+                    self.fence(id.coordinator);
+                    self.forget(id);
                 }
                 Ok(Reply::Absent)
             }
         }
     }
 
-    fn forget(&mut self, live: &mut LoadedReplica, id: TransactionId) {
-        if let Some(OpenTransaction::Committed { .. }) = live.state.transactions.get(id).as_deref()
+    fn forget(&mut self, id: TransactionId) {
+        if let Some(OpenTransaction::Committed { .. }) =
+            self.loaded.state.transactions.get(id).as_deref()
         {
-            self.set_transaction(live, id, None);
+            self.set_transaction(id, None);
         }
     }
 
     /// The reply to a part that must not run: a refusal, or the result of its first run.
-    fn early_reply(&self, live: &LoadedReplica, part: &Part) -> Option<Reply> {
-        if !part.transaction.keys().all(|key| self.owns(live, key)) {
-            return Some(live.moved());
-        }
-        if let Some(refusal) = self.refusal_by_restore(live, part.transaction.request_id) {
+    fn early_reply(&self, part: &Part) -> Option<Reply> {
+        let transaction = &part.transaction;
+        if let Some(refusal) = self.refusal_of_write(transaction.keys(), transaction.request_id) {
             return Some(refusal);
         }
-        if part.transaction.keys().any(|key| live.state.transactions.is_locked(key)) {
-            return Some(locked());
-        }
-        live.first_reply(
-            part.transaction
-                .request_id
-                .filter(|_| !self.faults.has(PlantedFault::RetryIgnoresRecord))?,
-            part.fingerprint,
-            Some(&part.transaction),
-        )
+        planted_bug!(self.faults, RetryIgnoresRecord, return None);
+        self.loaded.first_reply(transaction.request_id?, part.fingerprint, Some(transaction))
     }
 
-    fn run(
-        &mut self,
-        live: &mut LoadedReplica,
-        part: &Part,
-        needs_answers: bool,
-    ) -> Result<Reply, EntryError> {
-        if let Some(reply) = self.early_reply(live, part) {
+    /// The reply to a prepare that the shard has promised to refuse.
+    fn refusal_of_late_prepare(&self, id: TransactionId) -> Option<ShardReply> {
+        let transactions = &self.loaded.state.transactions;
+        if transactions.is_fenced(id.coordinator) {
+            return Some(ShardReply::Fenced);
+        }
+        planted_bug!(self.faults, LatePrepare, return None);
+        let floor = transactions.floor(id.coordinator);
+        (id.number <= floor).then_some(ShardReply::Absent { floor })
+    }
+
+    fn run(&mut self, part: &Part, needs_answers: bool) -> Result<Reply, EntryError> {
+        if let Some(reply) = self.early_reply(part) {
             return Ok(reply);
         }
-        let succeeded = self.checks_hold(live, part)?;
-        let space = if needs_answers || part.transaction.request_id.is_some() {
-            part.value_bytes_max
-        } else {
-            0
-        };
-        let draft = match self
-            .draft(live, part.transaction.branch(succeeded), live.start(), space)?
-            .check_space(part)
-        {
+        let succeeded = self.checks_hold(part)?;
+        let needs_results = needs_answers || part.transaction.request_id.is_some();
+        let space = if needs_results { part.value_bytes_max } else { 0 };
+        let draft = self.draft(part.transaction.branch(succeeded), self.loaded.start(), space)?;
+        let draft = match draft.check_space(part) {
             Ok(draft) => draft,
             Err(refusal) => return Ok(Reply::Shard(refusal)),
         };
         if let Some(refusal) = refusal_of_results(part, &draft.results) {
             return Ok(refusal);
         }
-        live.reserve_versions(part.transaction.mutations().count());
-        self.commit(live, part, succeeded, draft).map(Reply::Transaction)
+        self.loaded.reserve_versions(part.transaction.mutations().count());
+        self.commit(part, succeeded, draft).map(Reply::Transaction)
     }
 
-    fn prepare(
-        &mut self,
-        live: &mut LoadedReplica,
-        prepare: Prepare,
-        needs_answers: bool,
-    ) -> Result<Reply, EntryError> {
-        let (id, part) = (prepare.id, &prepare.part);
-        if live.state.transactions.is_fenced(id.coordinator) {
-            return Ok(Reply::Shard(ShardReply::Fenced));
+    fn prepare(&mut self, prepare: Prepare, needs_answers: bool) -> Result<Reply, EntryError> {
+        let id = prepare.id;
+        let part = &prepare.part;
+        if let Some(refusal) = self.refusal_of_late_prepare(id) {
+            return Ok(Reply::Shard(refusal));
         }
-        let floor = live.state.transactions.floor(id.coordinator);
-        if id.number <= floor && !self.faults.has(PlantedFault::LatePrepare) {
-            return Ok(Reply::Shard(ShardReply::Absent { floor }));
-        }
-        if let Some(reply) = self.early_reply(live, part) {
+        if let Some(reply) = self.early_reply(part) {
             return Ok(reply);
         }
-        let (start, holds) = (live.start(), self.checks_hold(live, part)?);
+        let start = self.loaded.start();
+        let holds = self.checks_hold(part)?;
         // All replicas must refuse the same parts.
         let needs_results =
             needs_answers || part.transaction.request_id.is_some() || part.transaction.has_gets();
-        let vote =
-            if needs_results { self.vote(live, part, start, holds)? } else { Ok(Vote::default()) };
+        let vote = if needs_results { self.vote(part, start, holds)? } else { Ok(Vote::default()) };
         let vote = match vote {
             Ok(vote) => vote,
             Err(refusal) => return Ok(Reply::Shard(refusal)),
@@ -163,12 +139,9 @@ impl<S: StateStore> EntryApplier<'_, S> {
         {
             return Ok(refusal);
         }
-        live.reserve_versions(part.transaction.mutations().count());
-        self.set_transaction(
-            live,
-            id,
-            Some(OpenTransaction::Prepared { prepare: Box::new(prepare), start, holds }),
-        );
+        self.loaded.reserve_versions(part.transaction.mutations().count());
+        let prepared = OpenTransaction::Prepared { prepare: Box::new(prepare), start, holds };
+        self.set_transaction(id, Some(prepared));
         Ok(Reply::Shard(ShardReply::Prepared(vote)))
     }
 
@@ -176,62 +149,50 @@ impl<S: StateStore> EntryApplier<'_, S> {
     /// ones. They change nothing.
     fn resolve(
         &mut self,
-        live: &mut LoadedReplica,
         id: TransactionId,
         decision: Option<Decision>,
     ) -> Result<ShardReply, EntryError> {
-        match (live.state.transactions.get(id).as_deref(), decision) {
+        match (self.loaded.state.transactions.get(id).as_deref(), decision) {
             (Some(OpenTransaction::Committed { succeeded, .. }), _) => {
                 return Ok(ShardReply::Committed { succeeded: *succeeded });
             }
             (Some(OpenTransaction::Prepared { prepare, start, holds }), None) => {
                 let without_results = Vote { holds: *holds, ..Vote::default() };
-                return Ok(ShardReply::Prepared(
-                    self.vote(live, &prepare.part, *start, *holds)?.unwrap_or(without_results),
-                ));
+                let vote = self.vote(&prepare.part, *start, *holds)?;
+                return Ok(ShardReply::Prepared(vote.unwrap_or(without_results)));
             }
             (
                 Some(OpenTransaction::Prepared { prepare, start, .. }),
                 Some(Decision::Commit { succeeded }),
             ) => {
                 let Prepare { part, participants, .. } = &**prepare;
-                let space = part.transaction.request_id.map_or(0, |_| part.value_bytes_max);
-                let draft = self.draft(live, part.transaction.branch(succeeded), *start, space)?;
-                self.commit(live, part, succeeded, draft)?;
-                self.set_transaction(
-                    live,
-                    id,
-                    Some(OpenTransaction::Committed {
-                        participants: participants.clone(),
-                        succeeded,
-                    }),
-                );
+                let needs_results = part.transaction.request_id.is_some();
+                let space = if needs_results { part.value_bytes_max } else { 0 };
+                let draft = self.draft(part.transaction.branch(succeeded), *start, space)?;
+                self.commit(part, succeeded, draft)?;
+                let participants = participants.clone();
+                let committed = OpenTransaction::Committed { participants, succeeded };
+                self.set_transaction(id, Some(committed));
                 return Ok(ShardReply::Committed { succeeded });
             }
-            (Some(_), Some(Decision::Abort)) => self.set_transaction(live, id, None),
-            (None, _) => self.raise_floor(live, id),
+            (Some(_), Some(Decision::Abort)) => self.set_transaction(id, None),
+            (None, _) => self.raise_floor(id),
         }
-        if live.state.transactions.is_fenced(id.coordinator) {
+        if self.loaded.state.transactions.is_fenced(id.coordinator) {
             return Ok(ShardReply::Fenced);
         }
-        Ok(ShardReply::Absent { floor: live.state.transactions.floor(id.coordinator) })
+        Ok(ShardReply::Absent { floor: self.loaded.state.transactions.floor(id.coordinator) })
     }
 
     fn commit(
         &mut self,
-        live: &mut LoadedReplica,
         part: &Part,
         succeeded: bool,
         draft: Draft,
     ) -> Result<TransactionResult, EntryError> {
-        let result = TransactionResult { succeeded, results: self.write_draft(live, draft)? };
+        let result = TransactionResult { succeeded, results: self.write_draft(draft)? };
         if let Some(id) = part.transaction.request_id {
-            self.record(
-                live,
-                id,
-                part.fingerprint,
-                Recorded::of_transaction(&part.transaction, &result),
-            );
+            self.record(id, part.fingerprint, Recorded::of_transaction(&part.transaction, &result));
         }
         Ok(result)
     }

@@ -3,7 +3,6 @@
 
 use super::draft::Start;
 use crate::protocol::transaction::{Prepare, TransactionId};
-use crate::state_machine::apply::LoadedReplica;
 use crate::state_machine::apply::entry_applier::EntryApplier;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_storage::store::layout::{self, CHUNK_BYTES, GENERATION_PREFIX_BYTES, RowKind};
@@ -20,11 +19,11 @@ const FENCE_ROW: u64 = 0;
 /// to only one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OpenTransactions {
-    /// Each with the number of its rows.
+    /// Each transaction, with the number of its rows.
     open: BTreeMap<TransactionId, (Arc<OpenTransaction>, usize)>,
     /// For each coordinator, the highest number that the shard has promised not to prepare.
     floors: BTreeMap<NodeId, u64>,
-    /// Removed coordinators whose transactions other nodes have had forgotten.
+    /// Removed coordinators whose transactions were finished and forgotten by other nodes.
     fenced: BTreeSet<NodeId>,
     locked: BTreeSet<Key>,
     request_ids: BTreeSet<RequestId>,
@@ -37,7 +36,7 @@ pub enum OpenTransaction {
 }
 
 /// The new state of a transaction. `None`: it has ended, or was refused.
-pub type TransactionChange = (TransactionId, Option<Arc<OpenTransaction>>);
+pub(crate) type TransactionChange = (TransactionId, Option<Arc<OpenTransaction>>);
 
 impl OpenTransaction {
     fn prepared(&self) -> Option<&Transaction> {
@@ -58,33 +57,31 @@ impl OpenTransactions {
         let damaged =
             || StoreError::Damaged(format!("{replica} has an invalid row of a transaction"));
         let prefix = layout::data_row(replica, generation, RowKind::Transaction, &[]);
-        let (mut table, mut joined) =
-            (OpenTransactions::default(), BTreeMap::<TransactionId, Vec<u8>>::new());
+        let mut table = OpenTransactions::default();
+        let mut joined: BTreeMap<TransactionId, Vec<u8>> = BTreeMap::new();
         view.try_scan(&prefix, &layout::prefix_end(&prefix), &mut |key, value| {
             let body = layout::verify(&key[GENERATION_PREFIX_BYTES..], value)?;
             let numbers: Vec<u64> =
                 key[prefix.len()..].as_chunks().0.iter().copied().map(u64::from_be_bytes).collect();
             match numbers[..] {
                 [node] => {
-                    _ = table
-                        .floors
-                        .insert(NodeId(node), borsh::from_slice(body).map_err(|_| damaged())?)
+                    let floor = borsh::from_slice(body).map_err(|_| damaged())?;
+                    table.floors.insert(NodeId(node), floor);
                 }
-                [node, FENCE_ROW] => _ = table.fenced.insert(NodeId(node)),
-                [node, run, number] => joined
-                    .entry(TransactionId { coordinator: NodeId(node), run, number })
-                    .or_default()
-                    .extend(body),
+                [node, FENCE_ROW] => {
+                    table.fenced.insert(NodeId(node));
+                }
+                [node, run, number] => {
+                    let id = TransactionId { coordinator: NodeId(node), run, number };
+                    joined.entry(id).or_default().extend(body);
+                }
                 _ => return Err(damaged()),
             }
             Ok(ControlFlow::Continue(()))
         })?;
         for (id, bytes) in joined {
-            table.insert(
-                id,
-                Arc::new(borsh::from_slice(&bytes).map_err(|_| damaged())?),
-                bytes.len().div_ceil(CHUNK_BYTES),
-            );
+            let open = borsh::from_slice(&bytes).map_err(|_| damaged())?;
+            table.insert(id, Arc::new(open), bytes.len().div_ceil(CHUNK_BYTES));
         }
         Ok(table)
     }
@@ -121,6 +118,12 @@ impl OpenTransactions {
         self.request_ids.contains(&id)
     }
 
+    /// Whether a prepared transaction owns a key of this one.
+    fn conflicts_with(&self, open: &OpenTransaction) -> bool {
+        let Some(transaction) = open.prepared() else { return false };
+        transaction.keys().any(|key| self.is_locked(key))
+    }
+
     fn insert(&mut self, id: TransactionId, open: Arc<OpenTransaction>, rows: usize) {
         if let Some(transaction) = open.prepared() {
             self.locked.extend(transaction.keys().cloned());
@@ -133,8 +136,12 @@ impl OpenTransactions {
     fn remove(&mut self, id: TransactionId) -> usize {
         let Some((open, rows)) = self.open.remove(&id) else { return 0 };
         if let Some(transaction) = open.prepared() {
-            transaction.keys().for_each(|key| _ = self.locked.remove(key));
-            transaction.request_id.iter().for_each(|id| _ = self.request_ids.remove(id));
+            for key in transaction.keys() {
+                self.locked.remove(key);
+            }
+            if let Some(id) = &transaction.request_id {
+                self.request_ids.remove(id);
+            }
         }
         rows
     }
@@ -142,68 +149,46 @@ impl OpenTransactions {
 
 /// The relative key of a row, without its kind.
 fn row_rest(id: TransactionId, piece: usize) -> Vec<u8> {
-    [
-        [id.coordinator.0, id.run, id.number].map(u64::to_be_bytes).as_flattened(),
-        &(piece as u32).to_be_bytes(),
-    ]
-    .concat()
+    let id = [id.coordinator.0, id.run, id.number].map(u64::to_be_bytes);
+    [id.as_flattened(), &(piece as u32).to_be_bytes()].concat()
 }
 
 impl<S: StateStore> EntryApplier<'_, S> {
-    pub(crate) fn set_transaction(
-        &mut self,
-        live: &mut LoadedReplica,
-        id: TransactionId,
-        open: Option<OpenTransaction>,
-    ) {
-        let LoadedReplica { state, prefix, .. } = live;
-        let bytes = open
-            .as_ref()
-            .map(|open| borsh::to_vec(open).expect("lengths are below 4 GiB"))
-            .unwrap_or_default();
+    pub(crate) fn set_transaction(&mut self, id: TransactionId, open: Option<OpenTransaction>) {
+        let bytes = match &open {
+            Some(open) => borsh::to_vec(open).expect("lengths are below 4 GiB"),
+            None => Vec::new(),
+        };
         let rows = bytes.len().div_ceil(CHUNK_BYTES);
+        let rows_before = self.loaded.state.transactions.remove(id);
         for (number, piece) in bytes.chunks(CHUNK_BYTES).enumerate() {
-            state.hash = self.writer.put_row(
-                prefix,
-                RowKind::Transaction,
-                &row_rest(id, number),
-                (piece, &[]),
-                state.hash,
-            );
+            self.put_row(RowKind::Transaction, &row_rest(id, number), piece);
         }
-        for number in rows..state.transactions.remove(id) {
-            state.hash = self.writer.delete_row(
-                prefix,
-                RowKind::Transaction,
-                &row_rest(id, number),
-                state.hash,
-            );
+        for number in rows..rows_before {
+            self.delete_row(RowKind::Transaction, &row_rest(id, number));
         }
         let open = open.map(Arc::new);
         if let Some(open) = &open {
-            state.transactions.insert(id, Arc::clone(open), rows);
+            let table = &mut self.loaded.state.transactions;
+            assert!(!table.conflicts_with(open), "{id:?} is prepared with a locked key");
+            table.insert(id, Arc::clone(open), rows);
         }
-        self.seen_twice |= !self.transactions.is_empty();
         self.transactions.push((id, open));
     }
 
-    pub(crate) fn fence(&mut self, live: &mut LoadedReplica, coordinator: NodeId) {
-        let LoadedReplica { state, prefix, .. } = live;
-        if state.transactions.fenced.insert(coordinator) {
+    pub(crate) fn fence(&mut self, coordinator: NodeId) {
+        if self.loaded.state.transactions.fenced.insert(coordinator) {
             let rest = [coordinator.0, FENCE_ROW].map(u64::to_be_bytes).concat();
-            state.hash =
-                self.writer.put_row(prefix, RowKind::Transaction, &rest, (&[], &[]), state.hash);
+            self.put_row(RowKind::Transaction, &rest, &[]);
         }
     }
 
-    pub(crate) fn raise_floor(&mut self, live: &mut LoadedReplica, id: TransactionId) {
-        let LoadedReplica { state, prefix, .. } = live;
-        if id.number > state.transactions.floor(id.coordinator) {
-            state.transactions.floors.insert(id.coordinator, id.number);
-            let (rest, value) = (id.coordinator.0.to_be_bytes(), id.number.to_le_bytes());
-            state.hash =
-                self.writer.put_row(prefix, RowKind::Transaction, &rest, (&value, &[]), state.hash);
-            self.seen_twice = true;
+    pub(crate) fn raise_floor(&mut self, id: TransactionId) {
+        let table = &mut self.loaded.state.transactions;
+        if id.number > table.floor(id.coordinator) {
+            table.floors.insert(id.coordinator, id.number);
+            let rest = id.coordinator.0.to_be_bytes();
+            self.put_row(RowKind::Transaction, &rest, &id.number.to_le_bytes());
         }
     }
 }

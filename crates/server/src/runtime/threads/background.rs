@@ -1,8 +1,9 @@
 //! The checkpoint thread and the merge thread. They write tables beside the apply thread.
 
-use super::{StoreNumbers, lower_priority};
+use super::{StoreNumbers, spawn};
 use crate::host::clock::Clock;
 use crate::host::data_dir::StoreFailure;
+use crate::host::priority::lower_priority;
 use crate::runtime::job_queue::{JobQueue, Waited};
 use crate::runtime::mailbox::{Mailbox, Report};
 use crate::runtime::unread_replies::UnreadReplies;
@@ -10,7 +11,9 @@ use flotilla_node::store_worker::{Checkpoint, StoreWorker};
 use flotilla_node::turn::event::{Event, StoreEvent};
 use flotilla_storage::store::{StateStore, StoreError};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Wait between attempts to write a checkpoint to a full disk.
@@ -20,16 +23,48 @@ const MERGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The threads that write checkpoints and merge tables.
 pub(super) struct Background<S: StateStore> {
-    pub(super) checkpoints: JobQueue<Checkpoint<S>>,
+    checkpoints: JobQueue<Checkpoint<S>>,
     /// Whether a checkpoint is waiting or running.
-    pub(super) has_checkpoint: AtomicBool,
-    pub(super) merges: JobQueue<()>,
-    pub(super) store: S,
-    pub(super) failure: StoreFailure,
-    pub(super) unread: UnreadReplies,
+    has_checkpoint: AtomicBool,
+    merges: JobQueue<()>,
+    store: S,
+    failure: StoreFailure,
+    unread: UnreadReplies,
 }
 
 impl<S: StateStore> Background<S> {
+    pub(super) fn new(store: S, failure: StoreFailure, unread: UnreadReplies) -> Background<S> {
+        Background {
+            checkpoints: JobQueue::default(),
+            has_checkpoint: AtomicBool::new(false),
+            merges: JobQueue::default(),
+            store,
+            failure,
+            unread,
+        }
+    }
+
+    /// Starts both threads. They run until [`Background::stop`].
+    pub(super) fn start(
+        self: &Arc<Self>,
+        clock: Clock,
+        numbers: Arc<StoreNumbers>,
+        mailbox: Arc<Mailbox>,
+    ) -> [JoinHandle<()>; 2] {
+        let shared = Arc::clone(self);
+        let checkpoints = spawn("checkpoint", Arc::clone(&mailbox), move |mailbox| {
+            shared.run_checkpoints(&clock, &numbers, mailbox)
+        });
+        let shared = Arc::clone(self);
+        let merges = spawn("merge", mailbox, move |mailbox| shared.run_merges(mailbox));
+        self.request_merge();
+        [checkpoints, merges]
+    }
+
+    pub(super) fn request_merge(&self) {
+        self.merges.push_all([()]);
+    }
+
     /// Begins a checkpoint, unless one is in progress. Its result then also answers this call.
     pub(super) fn begin_checkpoint(&self, worker: &StoreWorker<S>) {
         if !self.has_checkpoint.swap(true, Ordering::Relaxed) {
@@ -37,7 +72,7 @@ impl<S: StateStore> Background<S> {
         }
     }
 
-    pub(super) fn run_checkpoints(&self, clock: &Clock, numbers: &StoreNumbers, mailbox: &Mailbox) {
+    fn run_checkpoints(&self, clock: &Clock, numbers: &StoreNumbers, mailbox: &Mailbox) {
         while let Some(mut checkpoint) = self.checkpoints.take_one() {
             let began = clock.instant();
             let event = loop {
@@ -51,11 +86,11 @@ impl<S: StateStore> Background<S> {
             numbers.persist_time.record(clock.instant().saturating_since(began));
             self.has_checkpoint.store(false, Ordering::Relaxed);
             self.post(event, mailbox);
-            self.merges.push_all([()]);
+            self.request_merge();
         }
     }
 
-    pub(super) fn run_merges(&self, mailbox: &Mailbox) {
+    fn run_merges(&self, mailbox: &Mailbox) {
         lower_priority();
         if self.failure.reason().is_some() {
             self.post(StoreEvent::TableDamaged, mailbox);

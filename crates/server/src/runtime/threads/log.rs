@@ -47,7 +47,17 @@ impl LogThread {
         let numbers = LogNumbers::default();
         numbers.publish(&log);
         Worker::spawn("log", mailbox, numbers, move |jobs, watch, mailbox, numbers| {
-            if let Err(error) = run(log, jobs, watch, &clock, mailbox, numbers) {
+            let mut writer = LogWriter {
+                log,
+                jobs: VecDeque::new(),
+                is_sealed: true,
+                disk_full: None,
+                watch,
+                clock,
+                mailbox,
+                numbers,
+            };
+            if let Err(error) = writer.run(jobs) {
                 mailbox.post(Report::Fatal(describe(&error)));
             }
         })
@@ -57,8 +67,8 @@ impl LogThread {
 impl LogNumbers {
     fn record_sync(&self, time: Duration) {
         self.sync_time.record(time);
-        let (average, nanos) =
-            (self.sync_nanos_recent.get(), u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
+        let average = self.sync_nanos_recent.get();
+        let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         self.sync_nanos_recent.set(average - average / SYNCS_AVERAGED + nanos / SYNCS_AVERAGED);
     }
 
@@ -73,84 +83,104 @@ impl LogNumbers {
     }
 }
 
-fn run(
-    mut log: RaftLog<FileDisk>,
-    queue: &JobQueue<LogJob>,
-    watch: &Watch,
-    clock: &Clock,
-    mailbox: &Mailbox,
-    numbers: &LogNumbers,
-) -> Result<(), LogError> {
-    let mut check_due = clock.instant();
-    let mut segments = KnownSegments::default();
-    let mut jobs = VecDeque::new();
-    let mut unsealed = false;
-    // The error of the first job if the disk is full.
-    let mut full: Option<LogError> = None;
-    let mut was_full = false;
-    loop {
-        if clock.instant() >= check_due {
-            check_due = watch.begin(clock) + CHECK_INTERVAL;
-            if let Err(lost) = log.check_files(&mut segments) {
-                mailbox.post(files::fatal(&lost));
-                return Ok(());
-            }
-            numbers.publish(&log);
-            log.trim_spares(log.free_bytes());
-            watch.end();
-        }
-        let patience = match (&full, unsealed) {
-            (Some(_), _) => FULL_PAUSE,
-            (None, true) => IDLE_TIME,
-            (None, false) => CHECK_INTERVAL,
-        };
-        match (queue.take_all(&mut jobs, Some(patience)), full.take()) {
-            (Waited::Jobs, _) => {}
-            (Waited::Idle, Some(_)) => {}
-            (Waited::Closed, Some(error)) => return Err(error),
-            (Waited::Idle | Waited::Closed, None) if unsealed => {
-                watch.begin(clock);
-                // On a full disk, the seal is omitted. It only limits what a crash may cut off.
-                match log.seal() {
-                    Err(error) if !error.is_disk_full() => return Err(error),
-                    _ => unsealed = false,
+/// The state of the log thread.
+struct LogWriter<'a> {
+    log: RaftLog<FileDisk>,
+    jobs: VecDeque<LogJob>,
+    is_sealed: bool,
+    /// The error of the first job, if the disk is full.
+    disk_full: Option<LogError>,
+    watch: &'a Watch,
+    clock: Clock,
+    mailbox: &'a Mailbox,
+    numbers: &'a LogNumbers,
+}
+
+impl LogWriter<'_> {
+    fn run(&mut self, queue: &JobQueue<LogJob>) -> Result<(), LogError> {
+        let mut check_due = self.clock.instant();
+        let mut segments = KnownSegments::default();
+        loop {
+            if self.clock.instant() >= check_due {
+                check_due = self.watch.begin(&self.clock) + CHECK_INTERVAL;
+                if let Err(lost) = self.log.check_files(&mut segments) {
+                    self.mailbox.post(files::fatal(&lost));
+                    return Ok(());
                 }
-                numbers.publish(&log);
-                watch.end();
-                continue;
+                self.numbers.publish(&self.log);
+                self.log.trim_spares(self.log.free_bytes());
+                self.watch.end();
             }
-            (Waited::Idle, None) => continue,
-            (Waited::Closed, None) => return Ok(()),
+            let timeout = self.timeout();
+            match queue.take_all(&mut self.jobs, Some(timeout)) {
+                Waited::Jobs => self.write_jobs()?,
+                Waited::Idle if self.disk_full.is_some() => self.write_jobs()?,
+                Waited::Idle => self.seal()?,
+                Waited::Closed => return self.disk_full.take().map_or_else(|| self.seal(), Err),
+            }
         }
-        watch.begin(clock);
-        let (mut last, mut must_sync) = (None, false);
+    }
+
+    /// How long the thread waits for jobs.
+    fn timeout(&self) -> Duration {
+        if self.disk_full.is_some() {
+            FULL_PAUSE
+        } else if self.is_sealed {
+            CHECK_INTERVAL
+        } else {
+            IDLE_TIME
+        }
+    }
+
+    fn write_jobs(&mut self) -> Result<(), LogError> {
+        self.watch.begin(&self.clock);
+        let was_full = self.disk_full.take().is_some();
+        let mut last = None;
+        let mut must_sync = false;
         // Jobs must be written in order. So the first one that does not fit stops all later ones.
-        while let Some(job) = jobs.front() {
-            match log.append(&job.batch) {
-                Ok(()) => (last, must_sync) = (Some(job.number), must_sync || job.must_sync),
+        while let Some(job) = self.jobs.front() {
+            match self.log.append(&job.batch) {
+                Ok(()) => {}
                 Err(error) if error.is_disk_full() => {
-                    full = Some(error);
+                    self.disk_full = Some(error);
                     break;
                 }
                 Err(error) => return Err(error),
             }
-            jobs.pop_front();
+            last = Some(job.number);
+            must_sync |= job.must_sync;
+            self.jobs.pop_front();
+        }
+        if must_sync {
+            let began = self.clock.instant();
+            self.log.sync()?;
+            self.numbers.record_sync(self.clock.instant().saturating_since(began));
+            self.is_sealed = false;
         }
         if let Some(job) = last {
-            if must_sync {
-                let began = clock.instant();
-                log.sync()?;
-                numbers.record_sync(clock.instant().saturating_since(began));
-                unsealed = true;
-            }
-            mailbox.post(Report::Event(Event::LogSynced { job }));
+            self.mailbox.post(Report::Event(Event::LogSynced { job }));
         }
-        watch.end();
-        // `LogSynced` tells the node that the disk has space again.
-        if full.is_some() && (!was_full || last.is_some()) {
-            mailbox.post(Report::Event(Event::LogDiskFull));
+        self.watch.end();
+        // After `LogSynced`, the node assumes that the disk has space again.
+        if self.disk_full.is_some() && (!was_full || last.is_some()) {
+            self.mailbox.post(Report::Event(Event::LogDiskFull));
         }
-        was_full = full.is_some();
+        Ok(())
+    }
+
+    fn seal(&mut self) -> Result<(), LogError> {
+        if self.is_sealed {
+            return Ok(());
+        }
+        self.watch.begin(&self.clock);
+        // On a full disk, the seal is omitted. It only limits what a crash may cut off.
+        match self.log.seal() {
+            Err(error) if !error.is_disk_full() => return Err(error),
+            _ => self.is_sealed = true,
+        }
+        self.numbers.publish(&self.log);
+        self.watch.end();
+        Ok(())
     }
 }
 
@@ -169,7 +199,9 @@ mod tests {
     fn recent_average_follows_slow_disk_but_not_one_slow_sync() {
         let numbers = LogNumbers::default();
         let sync = |count: usize, ms: u64| {
-            (0..count).for_each(|_| numbers.record_sync(Duration::from_millis(ms)));
+            for _ in 0..count {
+                numbers.record_sync(Duration::from_millis(ms));
+            }
             numbers.sync_nanos_recent.get() / 1_000_000
         };
         assert!((9..=10).contains(&sync(200, 10)));

@@ -12,7 +12,7 @@ mod store;
 
 pub(crate) use files::FilesThread;
 pub(crate) use log::{LogNumbers, LogThread};
-pub(crate) use read::Readers;
+pub(crate) use read::{Reader, Readers};
 pub(crate) use store::{StoreNumbers, StoreThread};
 
 use crate::host::clock::Clock;
@@ -56,7 +56,7 @@ impl Watch {
     }
 }
 
-/// A thread that takes all waiting jobs at once, as the loop uses it.
+/// The loop's handle of a thread that takes all waiting jobs at once.
 pub(crate) struct Worker<J, N> {
     jobs: JobQueue<J>,
     watch: Watch,
@@ -71,8 +71,12 @@ impl<J: Send + 'static, N: Send + Sync + 'static> Worker<J, N> {
         numbers: N,
         run: impl FnOnce(&JobQueue<J>, &Watch, &Mailbox, &Arc<N>) + Send + 'static,
     ) -> Worker<J, N> {
-        let (jobs, watch, numbers) = (JobQueue::default(), Watch::default(), Arc::new(numbers));
-        let (queue, busy, counted) = (jobs.clone(), watch.clone(), Arc::clone(&numbers));
+        let jobs = JobQueue::default();
+        let watch = Watch::default();
+        let numbers = Arc::new(numbers);
+        let queue = jobs.clone();
+        let busy = watch.clone();
+        let counted = Arc::clone(&numbers);
         let thread = spawn(name, mailbox, move |mailbox| run(&queue, &busy, mailbox, &counted));
         Worker { jobs, watch, numbers, thread: Some(thread) }
     }

@@ -12,7 +12,7 @@ use flotilla_node::turn::effect::{RangeJob, ReadJob};
 use flotilla_node::turn::event::StoreEvent;
 use flotilla_node::{Event, run_range, run_read};
 use flotilla_storage::store::StateStore;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -24,12 +24,18 @@ const THREADS: usize = 2;
 const SCAN_THREADS: usize = 2;
 
 pub(crate) struct Readers<S> {
+    reader: Reader<S>,
+    scans: JobQueue<RangeJob>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+/// Starts gets on any thread.
+#[derive(Clone)]
+pub(crate) struct Reader<S> {
     store: S,
     unread: UnreadReplies,
     jobs: JobQueue<ReadJob>,
-    scans: JobQueue<RangeJob>,
-    threads: Vec<JoinHandle<()>>,
-    pace: Pace,
+    pace: Arc<Mutex<Pace>>,
 }
 
 /// Decides where reads run.
@@ -43,47 +49,47 @@ impl<S: StateStore> Readers<S> {
     pub(crate) fn start(store: S, mailbox: &Arc<Mailbox>, unread: UnreadReplies) -> Readers<S> {
         let jobs = JobQueue::<ReadJob>::default();
         let scans = JobQueue::<RangeJob>::default();
-        let mut threads: Vec<_> = (0..THREADS)
-            .map(|_| {
-                let (store, jobs, unread) = (store.clone(), jobs.clone(), unread.clone());
-                spawn("read", Arc::clone(mailbox), move |mailbox| {
-                    while let Some(job) = jobs.take_one() {
-                        let start = Instant::now();
-                        let (reply, damage) = run_read(&store, &job);
-                        let reply = unread.add_reply(reply);
-                        if let Some(damage) = damage {
-                            mailbox.post(Report::Event(Event::Store(damage)));
-                        }
-                        mailbox.post(Report::Read { to: job.to, reply, took: start.elapsed() });
+        let reader = Reader { store, unread: unread.clone(), jobs, pace: Arc::default() };
+        let mut threads = Vec::new();
+        for _ in 0..THREADS {
+            let reader = reader.clone();
+            threads.push(spawn("read", Arc::clone(mailbox), move |mailbox| {
+                while let Some(job) = reader.jobs.take_one() {
+                    let start = Instant::now();
+                    let (reply, damage) = reader.read(&job);
+                    if let Some(damage) = damage {
+                        mailbox.post(Report::Event(Event::Store(damage)));
                     }
-                })
-            })
-            .collect();
+                    mailbox.post(Report::Read { to: job.to, reply, took: start.elapsed() });
+                }
+            }));
+        }
         threads.extend((0..SCAN_THREADS).map(|_| {
-            let (scans, unread) = (scans.clone(), unread.clone());
+            let scans = scans.clone();
+            let unread = unread.clone();
             spawn("scan", Arc::clone(mailbox), move |mailbox| {
                 while let Some(job) = scans.take_one() {
-                    run_range(job)
-                        .into_iter()
-                        .for_each(|event| mailbox.post(Report::Event(unread.add_event(event))));
+                    for event in run_range(job) {
+                        mailbox.post(Report::Event(unread.add_event(event)));
+                    }
                 }
             })
         }));
-        Readers { store, unread, jobs, scans, threads, pace: Pace::default() }
+        Readers { reader, scans, threads }
     }
 
-    /// Runs a read and returns its reply, with the damage that it found. On a thread, both go to
-    /// the mailbox instead.
-    pub(crate) fn run(&mut self, job: ReadJob) -> Option<(Reply, Option<StoreEvent>)> {
-        if self.pace.use_threads {
-            self.jobs.push_all([job]);
-            return None;
-        }
-        let start = Instant::now();
-        let (reply, damage) = run_read(&self.store, &job);
-        let reply = self.unread.add_reply(reply);
-        self.pace.note(start.elapsed());
-        Some((reply, damage))
+    pub(crate) fn reader(&self) -> Reader<S> {
+        self.reader.clone()
+    }
+
+    /// See [`Reader::run`].
+    pub(crate) fn run(&self, job: ReadJob) -> Option<(Reply, Option<StoreEvent>)> {
+        self.reader.run(job)
+    }
+
+    /// Records the duration of a read on a thread.
+    pub(crate) fn note(&self, took: Duration) {
+        self.reader.pace().note(took);
     }
 
     /// Passes scans to their threads. The results go to the mailbox.
@@ -94,30 +100,48 @@ impl<S: StateStore> Readers<S> {
     }
 
     pub(crate) fn store(&self) -> &S {
-        &self.store
-    }
-
-    /// Records the duration of a read on a thread.
-    pub(crate) fn note(&mut self, took: Duration) {
-        self.pace.note(took);
+        &self.reader.store
     }
 
     /// Returns the store after the last read.
     pub(crate) fn finish(&mut self) -> &S {
-        self.jobs.close();
+        self.reader.jobs.close();
         self.scans.close();
         for thread in self.threads.drain(..) {
             // The thread has already reported a panic.
             let _ = thread.join();
         }
-        &self.store
+        &self.reader.store
     }
 }
 
 impl<S> Drop for Readers<S> {
     fn drop(&mut self) {
-        self.jobs.close();
+        self.reader.jobs.close();
         self.scans.close();
+    }
+}
+
+impl<S: StateStore> Reader<S> {
+    /// Runs a read and returns its reply, with the damage that it found. On a thread, both go to
+    /// the mailbox instead.
+    pub(crate) fn run(&self, job: ReadJob) -> Option<(Reply, Option<StoreEvent>)> {
+        if self.pace().use_threads {
+            self.jobs.push_all([job]);
+            return None;
+        }
+        Some(self.read(&job))
+    }
+
+    fn read(&self, job: &ReadJob) -> (Reply, Option<StoreEvent>) {
+        let start = Instant::now();
+        let (reply, damage) = run_read(&self.store, job);
+        self.pace().note(start.elapsed());
+        (self.unread.add_reply(reply), damage)
+    }
+
+    fn pace(&self) -> MutexGuard<'_, Pace> {
+        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,10 +2,9 @@
 //! they share one batch. Checkpoints and merges of tables have a thread each.
 
 use super::background::Background;
-use super::{Watch, Worker, spawn};
+use super::{Watch, Worker};
 use crate::host::clock::Clock;
 use crate::host::data_dir::StoreFailure;
-use crate::host::priority::lower_priority;
 use crate::metrics::{Counter, Histogram};
 use crate::runtime::job_queue::{JobQueue, Waited};
 use crate::runtime::mailbox::Mailbox;
@@ -17,7 +16,6 @@ use flotilla_storage::store::StateStore;
 use flotilla_types::Instant;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// Runs of entries in a merged job. The first results wait for the last ones.
@@ -50,95 +48,110 @@ impl StoreThread {
     ) -> StoreThread {
         let numbers = StoreNumbers::default();
         numbers.disk_bytes.set(worker.store().disk_bytes());
-        let background = Arc::new(Background {
-            checkpoints: JobQueue::default(),
-            has_checkpoint: AtomicBool::new(false),
-            merges: JobQueue::default(),
-            store: worker.store().clone(),
-            failure,
-            unread,
-        });
-        let to = Arc::clone(&mailbox);
-        Worker::spawn("apply", mailbox, numbers, move |jobs, watch, mailbox, numbers| {
-            let (checkpoints, merges, own_numbers) =
-                (Arc::clone(&background), Arc::clone(&background), Arc::clone(numbers));
-            let threads = [
-                spawn("checkpoint", Arc::clone(&to), move |mailbox| {
-                    checkpoints.run_checkpoints(&clock, &own_numbers, mailbox)
-                }),
-                spawn("merge", to, move |mailbox| merges.run_merges(mailbox)),
-            ];
-            run(worker, &background, jobs, watch, &clock, numbers, mailbox);
+        let background = Arc::new(Background::new(worker.store().clone(), failure, unread));
+        let shared_mailbox = Arc::clone(&mailbox);
+        Worker::spawn("apply", mailbox, numbers, move |queue, watch, mailbox, numbers| {
+            let threads = background.start(clock, Arc::clone(numbers), shared_mailbox);
+            let apply = ApplyThread {
+                worker,
+                jobs: VecDeque::new(),
+                published: Instant::ZERO,
+                background: &background,
+                watch,
+                clock,
+                numbers,
+                mailbox,
+            };
+            apply.run(queue);
             background.stop();
-            // A thread has already reported its panic.
-            threads.into_iter().for_each(|thread| drop(thread.join()));
+            for thread in threads {
+                // The thread has already reported a panic.
+                let _ = thread.join();
+            }
         })
     }
 }
 
-fn run<S: StateStore>(
-    mut worker: StoreWorker<S>,
-    background: &Background<S>,
-    queue: &JobQueue<StoreJob>,
-    watch: &Watch,
-    clock: &Clock,
-    numbers: &StoreNumbers,
-    mailbox: &Mailbox,
-) {
-    let mut jobs = VecDeque::new();
-    let mut published = Instant::ZERO;
-    background.merges.push_all([()]);
-    while queue.take_all(&mut jobs, None) != Waited::Closed {
-        while let Some(mut job) = jobs.pop_front() {
-            if let StoreJob::Apply(runs) = &mut job {
-                while runs.len() < MERGED_RUNS_MAX
-                    && let Some(StoreJob::Apply(_)) = jobs.front()
+/// The state of the apply thread.
+struct ApplyThread<'a, S: StateStore> {
+    worker: StoreWorker<S>,
+    /// Jobs that were taken from the queue and have not run yet.
+    jobs: VecDeque<StoreJob>,
+    /// When the size of the store was last published.
+    published: Instant,
+    background: &'a Background<S>,
+    watch: &'a Watch,
+    clock: Clock,
+    numbers: &'a StoreNumbers,
+    mailbox: &'a Mailbox,
+}
+
+impl<S: StateStore> ApplyThread<'_, S> {
+    fn run(mut self, queue: &JobQueue<StoreJob>) {
+        while queue.take_all(&mut self.jobs, None) != Waited::Closed {
+            while let Some(job) = self.next_job() {
+                let is_persist = matches!(job, StoreJob::Persist);
+                if is_persist || self.worker.store().is_persist_due() {
+                    self.background.begin_checkpoint(&self.worker);
+                }
+                if is_persist {
+                    continue;
+                }
+                let has_backlog = self.run_job(job) > EFFORT_BYTES_MAX;
+                // New jobs may pass a backlog. A stop does not wait for it: the log has its
+                // entries.
+                if has_backlog
+                    && queue.take_all(&mut self.jobs, Some(Duration::ZERO)) == Waited::Closed
                 {
-                    let Some(StoreJob::Apply(more)) = jobs.pop_front() else {
-                        unreachable!("just seen")
-                    };
-                    more.into_iter().for_each(|run| StoreJob::add_run(runs, run));
+                    return;
                 }
             }
-            let is_persist = matches!(job, StoreJob::Persist);
-            if is_persist || worker.store().is_persist_due() {
-                background.begin_checkpoint(&worker);
-            }
-            if is_persist {
-                continue;
-            }
-            let adds_tables = matches!(job, StoreJob::FinishInstall { .. } | StoreJob::Recover(_));
-            let began = watch.begin(clock);
-            let event = worker.run_some(job, EFFORT_BYTES_MAX, &mut jobs);
-            watch.end();
-            if adds_tables {
-                background.merges.push_all([()]);
-            }
-            let ended = clock.instant();
-            let took = ended.saturating_since(began);
-            let mut effort_bytes = 0;
-            if let Some(StoreEvent::Applied(groups)) = &event {
-                effort_bytes = groups.iter().map(|group| group.effort.bytes).sum();
-                numbers.entries.add(groups.iter().map(|group| group.effort.entries).sum());
-                numbers.apply_time.record(took);
-            }
-            if took > STALL_TIME {
-                numbers.stalls.add(1);
-            }
-            if ended.saturating_since(published) >= PUBLISH_INTERVAL {
-                published = ended;
-                numbers.disk_bytes.set(worker.store().disk_bytes());
-            }
-            event
-                .into_iter()
-                .chain(worker.take_damage())
-                .for_each(|event| background.post(event, mailbox));
-            // New jobs may pass a backlog. A stop does not wait for it: the log has its entries.
-            if effort_bytes > EFFORT_BYTES_MAX
-                && queue.take_all(&mut jobs, Some(Duration::ZERO)) == Waited::Closed
+        }
+    }
+
+    /// Consecutive apply jobs become one.
+    fn next_job(&mut self) -> Option<StoreJob> {
+        let mut job = self.jobs.pop_front()?;
+        if let StoreJob::Apply(runs) = &mut job {
+            while runs.len() < MERGED_RUNS_MAX
+                && let Some(StoreJob::Apply(more)) = self.jobs.front_mut()
             {
-                return;
+                for run in more.drain(..) {
+                    StoreJob::add_run(runs, run);
+                }
+                self.jobs.pop_front();
             }
         }
+        Some(job)
+    }
+
+    /// Runs a job and posts its result. Returns its effort in bytes.
+    fn run_job(&mut self, job: StoreJob) -> u64 {
+        let adds_tables = matches!(job, StoreJob::FinishInstall { .. } | StoreJob::Recover(_));
+        let began = self.watch.begin(&self.clock);
+        let event = self.worker.run_some(job, EFFORT_BYTES_MAX, &mut self.jobs);
+        self.watch.end();
+        if adds_tables {
+            self.background.request_merge();
+        }
+        let ended = self.clock.instant();
+        let took = ended.saturating_since(began);
+        let mut effort_bytes = 0;
+        if let Some(StoreEvent::Applied(groups)) = &event {
+            effort_bytes = groups.iter().map(|group| group.effort.bytes).sum();
+            self.numbers.entries.add(groups.iter().map(|group| group.effort.entries).sum());
+            self.numbers.apply_time.record(took);
+        }
+        if took > STALL_TIME {
+            self.numbers.stalls.add(1);
+        }
+        if ended.saturating_since(self.published) >= PUBLISH_INTERVAL {
+            self.published = ended;
+            self.numbers.disk_bytes.set(self.worker.store().disk_bytes());
+        }
+        for event in event.into_iter().chain(self.worker.take_damage()) {
+            self.background.post(event, self.mailbox);
+        }
+        effort_bytes
     }
 }
