@@ -1,7 +1,7 @@
 //! The first phase of a start. It only reads, and makes all refusals that depend on the data
 //! directory. So a refused start changes no file.
 
-use super::{log_error, log_options};
+use super::storage::{log_error, log_options};
 use crate::config::ServerConfig;
 use crate::convert::{self, Conversion, ConvertError};
 use crate::error::chain;

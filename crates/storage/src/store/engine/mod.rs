@@ -6,6 +6,7 @@
 //! - The engine shares our byte strings (its feature `bytes_1`), so rows are not copied.
 
 mod closed;
+mod error;
 mod files;
 mod fjall;
 mod gaps;
@@ -21,6 +22,7 @@ use super::row_cache::RowCache;
 use super::{CheckpointAdvice, RowWrite, StateStore, StoreError, WriteBatch};
 use crate::disk::{Disk, DiskError, FileDisk, KnownFiles, LostFile};
 use bytes::Bytes;
+use error::{is_damage, store_error};
 use flotilla_types::ByteSize;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
@@ -483,40 +485,4 @@ fn pause_count(runs: usize) -> usize {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no thread panics with this lock")
-}
-
-fn store_error(attempted: &str, error: lsm_tree::Error) -> StoreError {
-    let detail = match &error {
-        lsm_tree::Error::ChecksumMismatch { .. } => {
-            format!("{attempted}: a block does not match its checksum")
-        }
-        lsm_tree::Error::Io(source) => format!("{attempted}: {source}"),
-        _ => format!("{attempted}: {error:?}"),
-    };
-    match error {
-        _ if is_damage(&error) => StoreError::Damaged(detail),
-        lsm_tree::Error::Io(source)
-            if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
-        {
-            StoreError::DiskFull(source)
-        }
-        lsm_tree::Error::Io(source) => StoreError::Io { detail, source: Some(source) },
-        _ => StoreError::Format(detail),
-    }
-}
-
-fn is_damage(error: &lsm_tree::Error) -> bool {
-    match error {
-        // The table is too short, has invalid content, or is missing.
-        lsm_tree::Error::Io(source) => {
-            matches!(
-                source.kind(),
-                ErrorKind::UnexpectedEof
-                    | ErrorKind::InvalidData
-                    | ErrorKind::InvalidInput
-                    | ErrorKind::NotFound
-            )
-        }
-        error => !matches!(error, lsm_tree::Error::InvalidVersion(_)),
-    }
 }

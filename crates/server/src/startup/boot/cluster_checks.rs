@@ -1,0 +1,106 @@
+//! Refuses a start whose addresses or data directory do not fit the cluster.
+
+use crate::config::ServerConfig;
+use crate::host::data_dir::DataDir;
+use crate::host::route::leads_to;
+use crate::peer;
+use crate::startup::ServerError;
+use crate::startup::join::{ClusterInfo, Seeds};
+use crate::startup::loopback::LoopbackConflict;
+use crate::tls::NodeKey;
+use flotilla_client::Endpoint;
+use flotilla_node::boot::Identity;
+use flotilla_node::protocol::request::NodeProfile;
+
+/// Refuses a join that cannot succeed. All nodes may have the same `--join`, which includes them.
+pub(super) fn check_join(config: &ServerConfig, profile: &NodeProfile) -> Result<(), ServerError> {
+    let Some(first) = config.join.first() else { return Ok(config.check_may_create()?) };
+    let is_own = |target: &Endpoint| {
+        let address = target.authority();
+        address == profile.http
+            || address.parse().is_ok_and(|address| leads_to(address, config.http_addr))
+    };
+    if config.join.iter().all(is_own) {
+        return Err(ServerError::Mismatch(format!(
+            "{first} of --join is this node itself: give the URL of another node, or leave --join \
+             out to create a cluster"
+        )));
+    }
+    Ok(())
+}
+
+/// Asks the nodes of `--join` for their cluster. A single node also tries its token: it may have
+/// created a cluster by mistake.
+pub(super) async fn find_cluster(
+    config: &ServerConfig,
+    key: &NodeKey,
+    with_token: &Seeds,
+    identity: &Identity,
+) -> Option<ClusterInfo> {
+    let control = identity.last_control().ok()??;
+    let seeds = Seeds::for_member(config, key, &control);
+    // Another cluster with our authority is a thief, who must not keep this node from starting.
+    let found = seeds
+        .find_cluster(identity.node)
+        .await
+        .filter(|found| !seeds.use_tls() || found.cluster == control.cluster);
+    let is_foreign = config
+        .join_token
+        .as_ref()
+        .is_some_and(|token| control.join_tokens.iter().all(|own| own.hash.0 != token.sha256()));
+    if found.is_none() && is_foreign && control.members().count() == 1 {
+        with_token.find_cluster(identity.node).await
+    } else {
+        found
+    }
+}
+
+/// Refuses to start a member with the address of another cluster in `--join`, with addresses that
+/// the others cannot reach, or from a copy of a data directory whose node runs.
+pub(super) async fn check_cluster(
+    seen: Option<ClusterInfo>,
+    data_dir: &DataDir,
+    identity: &Identity,
+    profile: &NodeProfile,
+) -> Result<(), ServerError> {
+    let path = data_dir.path().display();
+    let cluster = identity.cluster.expect("a restarted node has a cluster");
+    if let Some(ClusterInfo { target, cluster: other, .. }) =
+        seen.as_ref().filter(|seen| seen.cluster != cluster)
+    {
+        return Err(ServerError::Mismatch(format!(
+            "data directory {path} belongs to cluster {cluster}, but {target} of --join belongs \
+             to cluster {other}: correct --join, or use an empty data directory to join that \
+             cluster"
+        )));
+    }
+    let last_control = identity.last_control().ok().flatten();
+    let own = NodeProfile { name: identity.name.clone(), ..profile.clone() };
+    let others = last_control
+        .iter()
+        .flat_map(|state| state.members())
+        .filter(|(node, _)| *node != identity.node);
+    // If all nodes move to other addresses, the recorded addresses of the others may still be
+    // loopback.
+    let conflict = LoopbackConflict::find(&own, others.map(|(_, record)| &record.profile));
+    if let Some(conflict) = conflict.filter(|conflict| conflict.node() == own.name) {
+        return Err(ServerError::Mismatch(conflict.to_string()));
+    }
+    // Its address when it last ran, and the address that the cluster knows now.
+    let last = last_control
+        .as_ref()
+        .and_then(|state| Some(state.nodes.get(&identity.node)?.profile.peer.clone()));
+    for address in last
+        .into_iter()
+        .chain(seen.and_then(|seen| seen.own_peer))
+        .filter(|address| *address != own.peer)
+    {
+        if peer::runs_at(&address, cluster, identity.node).await {
+            return Err(ServerError::Mismatch(format!(
+                "data directory {path} is a copy: its node runs at {address}, and two nodes with \
+                 one id would lose data; use an empty data directory to join as another node"
+            )));
+        }
+    }
+    Ok(())
+}

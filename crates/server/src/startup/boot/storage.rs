@@ -1,0 +1,93 @@
+//! Opens the log and the store with the node's settings.
+
+use super::off_loop;
+use crate::config::Limits;
+use crate::host::data_dir::{DataDir, DataDirError};
+use crate::host::random::random_bytes;
+use crate::startup::ServerError;
+use crate::startup::progress::StartProgress;
+use flotilla_node::state_machine::ApplyError;
+use flotilla_node::{StoreWorker, StoredStates};
+use flotilla_storage::disk::{DiskError, FileDisk};
+use flotilla_storage::log::{ClosedLog, LogBatch, LogError, LogOptions, RaftLog, Recovered};
+use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, StoreError};
+use flotilla_storage::verify::Silent;
+
+/// Opens the log for writing. Reads it first, unless that is done.
+pub(super) async fn open_log(
+    read: Option<(ClosedLog<FileDisk>, Recovered)>,
+    limits: &Limits,
+    data_dir: &DataDir,
+    progress: &StartProgress,
+) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
+    progress.set("opening the Raft log");
+    let options = log_options(limits)?;
+    let directory = data_dir.log();
+    let opened = off_loop(move || {
+        let (closed, recovered) = match read {
+            Some(read) => read,
+            None => ClosedLog::read(FileDisk::open(directory).map_err(LogError::Disk)?, options)?,
+        };
+        let mut log = closed.open()?;
+        log.trim_spares(log.free_bytes());
+        Ok((log, recovered))
+    });
+    opened.await.map_err(|error| log_error(data_dir, error))
+}
+
+pub(super) fn log_options(limits: &Limits) -> Result<LogOptions, ServerError> {
+    let usual = LogOptions::default();
+    let segment_count_max = (limits.log_bytes_max.0 / usual.segment_bytes).max(2);
+    let secret = random_bytes()
+        .map_err(|source| ServerError::System { attempted: "read random bytes", source })?;
+    let first_segment = (u64::from_le_bytes(secret) >> 17 << 16) + 1;
+    // A purge frees several segments at once, and writes wait while one is deleted or created. So
+    // all are kept while there is space.
+    let spare_count_max = segment_count_max as usize;
+    Ok(LogOptions { segment_count_max, spare_count_max, first_segment, ..usual })
+}
+
+pub(super) fn log_error(data_dir: &DataDir, error: LogError) -> ServerError {
+    match error {
+        LogError::Disk(DiskError::Locked { .. }) => {
+            DataDirError::InUse(data_dir.path().display().to_string()).into()
+        }
+        error => ServerError::Log(error),
+    }
+}
+
+pub(super) fn write(log: &mut RaftLog<FileDisk>, batch: &LogBatch) -> Result<(), ServerError> {
+    log.append(batch).and_then(|()| log.sync()).and_then(|()| log.seal()).map_err(ServerError::Log)
+}
+
+pub(super) async fn open_store(
+    limits: &Limits,
+    data_dir: &DataDir,
+    verify_if_failed: bool,
+    progress: &StartProgress,
+) -> Result<(StoreWorker<RecentStore<EngineStore>>, StoredStates), StoreError> {
+    progress.set("opening the state store");
+    let (limits, data_dir) = (*limits, data_dir.clone());
+    off_loop(move || open_store_blocking(&limits, &data_dir, verify_if_failed)).await
+}
+
+fn open_store_blocking(
+    limits: &Limits,
+    data_dir: &DataDir,
+    verify_if_failed: bool,
+) -> Result<(StoreWorker<RecentStore<EngineStore>>, StoredStates), StoreError> {
+    let store = EngineStore::open(
+        &data_dir.store(),
+        EngineOptions { cache_bytes: limits.store_cache_bytes, ..EngineOptions::default() },
+    )?;
+    if let Some(reason) = data_dir.store_failure().reason().filter(|_| verify_if_failed) {
+        tracing::warn!(
+            "the store failed when it was last used, so all of it is verified now: {reason}"
+        );
+        store.verify(&mut Silent)?;
+    }
+    StoreWorker::open(RecentStore::new(store), None).map_err(|error| match error {
+        ApplyError::Store(error) => error,
+        ApplyError::FailedBefore => unreachable!("the store has no earlier job"),
+    })
+}

@@ -1,0 +1,247 @@
+//! Keeps recent rows in memory and writes them to the engine in large, sorted batches.
+//!
+//! The Raft log is the write-ahead log, so a write only changes memory. A checkpoint writes all
+//! changed rows to the engine, atomically and durably. After a crash, the store is as of the last
+//! checkpoint, and the node applies later entries again. A row that changes often is written once
+//! per checkpoint.
+//!
+//! ```text
+//! recent    changed since the last checkpoint began
+//! written   the rows of that checkpoint; later a cache for single reads
+//! engine    everything else
+//! ```
+
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use view::RecentView;
+
+use super::memtable::{Memtable, Row, SortedRows};
+use super::{CheckpointAdvice, Persist, StateStore, StoreError, WriteBatch};
+use crate::disk::{KnownFiles, LostFile};
+use bytes::Bytes;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+
+/// From this size on, a checkpoint is due.
+const CHECKPOINT_BYTES: usize = 64 << 20;
+/// A write that exceeds this size waits for a checkpoint.
+const RECENT_BYTES_MAX: usize = 96 << 20;
+/// A checkpoint is advised when slow scans have read this many together.
+const SCANNED_TOMBSTONES_MAX: usize = 100_000;
+
+/// Clones share the store.
+#[derive(Clone, Debug)]
+pub struct RecentStore<S> {
+    engine: S,
+    layers: Arc<RwLock<Layers>>,
+    checkpoints: Arc<(Mutex<Checkpoints>, Condvar)>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Checkpoints {
+    #[default]
+    Idle,
+    Running,
+    /// The content of the engine is unknown until it is opened again.
+    Failed,
+}
+
+#[derive(Debug, Default)]
+struct Layers {
+    recent: Memtable,
+    /// Its sorted rows are those that the engine does not have yet.
+    written: Memtable,
+    /// Deleted rows that slow scans have read since the last checkpoint began.
+    scanned_tombstones: Arc<AtomicUsize>,
+}
+
+impl<S: StateStore> RecentStore<S> {
+    pub fn new(engine: S) -> RecentStore<S> {
+        RecentStore { engine, layers: Arc::default(), checkpoints: Arc::default() }
+    }
+
+    pub fn engine(&self) -> &S {
+        &self.engine
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Layers> {
+        self.layers.read().expect("no thread panics with this lock")
+    }
+
+    fn change(&self) -> RwLockWriteGuard<'_, Layers> {
+        self.layers.write().expect("no thread panics with this lock")
+    }
+
+    /// The outer `None` means that neither layer has the row.
+    fn get_recent(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        let layers = self.read();
+        let row = layers.recent.get(key).or_else(|| layers.written.get(key))?;
+        Some(row.shared_value())
+    }
+
+    /// Waits until no checkpoint is running.
+    fn wait_for_checkpoint(&self) -> Result<MutexGuard<'_, Checkpoints>, StoreError> {
+        let (state, ended) = &*self.checkpoints;
+        let state = state.lock().expect("no thread panics with this lock");
+        let state = ended
+            .wait_while(state, |state| *state == Checkpoints::Running)
+            .expect("no thread panics with this lock");
+        if *state == Checkpoints::Failed {
+            return Err(StoreError::Io {
+                detail: "no more writes are accepted: a checkpoint failed".to_owned(),
+                source: None,
+            });
+        }
+        Ok(state)
+    }
+
+    /// Begins a checkpoint, and returns its rows and those of the previous one.
+    fn begin_checkpoint(&self) -> Result<(SortedRows, Memtable), StoreError> {
+        let mut state = self.wait_for_checkpoint()?;
+        let bytes = self.read().recent.sorted.bytes;
+        if !self.engine.has_room(bytes) {
+            return Err(StoreError::DiskFull(std::io::ErrorKind::StorageFull.into()));
+        }
+        *state = Checkpoints::Running;
+        drop(state);
+        let mut layers = self.change();
+        let recent = layers.recent.take();
+        layers.scanned_tombstones = Arc::default();
+        let sorted = recent.sorted.clone();
+        let old = std::mem::replace(&mut layers.written, recent);
+        Ok((sorted, old))
+    }
+
+    fn finish_checkpoint(&self, rows: &SortedRows) -> Result<(), StoreError> {
+        let written = if rows.bytes == 0 {
+            Ok(())
+        } else {
+            self.engine.write_sorted(&mut rows.rows().map(Row::to_write))
+        };
+        match written {
+            // Views now read them from the disk, as a scrub must. Single reads still find them by
+            // their hash.
+            Ok(()) => self.change().written.sorted = SortedRows::default(),
+            Err(StoreError::DiskFull(_)) => self.change().take_back(),
+            // Without them, a view would be older than the state.
+            Err(_) => {}
+        }
+        let (state, ended) = &*self.checkpoints;
+        *state.lock().expect("no thread panics with this lock") = match written {
+            Ok(()) | Err(StoreError::DiskFull(_)) => Checkpoints::Idle,
+            Err(_) => Checkpoints::Failed,
+        };
+        ended.notify_all();
+        written
+    }
+}
+
+impl Layers {
+    /// The rows of a checkpoint that could not be written belong to the next one.
+    fn take_back(&mut self) {
+        let newer = std::mem::replace(&mut self.recent, std::mem::take(&mut self.written));
+        newer.sorted.rows().for_each(|row| self.recent.insert(row.clone()));
+    }
+}
+
+impl<S: StateStore> StateStore for RecentStore<S> {
+    type View = RecentView<S::View>;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        match self.get_recent(key) {
+            Some(value) => Ok(value),
+            None => self.engine.get(key),
+        }
+    }
+
+    fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.get_recent(key).or_else(|| self.engine.get_cached(key))
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        let mut scratch = Vec::with_capacity(1 << 10);
+        let rows: Vec<Row> =
+            batch.into_writes().into_iter().map(|write| Row::new(&write, &mut scratch)).collect();
+        let mut layers = self.change();
+        rows.into_iter().for_each(|row| layers.recent.insert(row));
+        let is_full = layers.recent.memory_bytes() > RECENT_BYTES_MAX;
+        drop(layers);
+        let is_running = || {
+            *self.checkpoints.0.lock().expect("no thread panics with this lock")
+                == Checkpoints::Running
+        };
+        match is_full {
+            false => Ok(()),
+            // The next one begins soon after it.
+            true if is_running() => self.wait_for_checkpoint().map(drop),
+            true => match self.persist() {
+                // The rows stay in memory. The log limits their size.
+                Err(StoreError::DiskFull(_)) => Ok(()),
+                result => result,
+            },
+        }
+    }
+
+    fn persist(&self) -> Result<(), StoreError> {
+        self.begin_persist()?()
+    }
+
+    fn begin_persist(&self) -> Result<Persist, StoreError> {
+        let (store, (rows, old)) = (self.clone(), self.begin_checkpoint()?);
+        Ok(Box::new(move || {
+            // Freeing many rows takes too long for the apply thread.
+            drop(old);
+            store.finish_checkpoint(&rows)
+        }))
+    }
+
+    fn has_room(&self, bytes: usize) -> bool {
+        let layers = self.read();
+        self.engine.has_room(layers.recent.sorted.bytes + layers.written.sorted.bytes + bytes)
+    }
+
+    fn merge(&self) -> Result<bool, StoreError> {
+        self.engine.merge()
+    }
+
+    fn merge_progress(&self) -> Duration {
+        self.engine.merge_progress()
+    }
+
+    fn checkpoint_advice(&self) -> CheckpointAdvice {
+        let scanned = self.read().scanned_tombstones.load(Relaxed);
+        CheckpointAdvice {
+            speeds_up_scans: scanned >= SCANNED_TOMBSTONES_MAX,
+            ..self.engine.checkpoint_advice()
+        }
+    }
+
+    fn check_files(&self, known: &mut KnownFiles) -> Result<(), LostFile> {
+        self.engine.check_files(known)
+    }
+
+    fn stop_merging(&self) {
+        self.engine.stop_merging();
+    }
+
+    fn is_persist_due(&self) -> bool {
+        self.read().recent.memory_bytes() > CHECKPOINT_BYTES
+    }
+
+    fn view(&self) -> Result<RecentView<S::View>, StoreError> {
+        let layers = self.read();
+        // With the lock, so that no later checkpoint is in the view.
+        Ok(RecentView {
+            layers: [layers.recent.sorted.clone(), layers.written.sorted.clone()],
+            engine: self.engine.view()?,
+            scanned_tombstones: Arc::clone(&layers.scanned_tombstones),
+        })
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        self.engine.disk_bytes()
+    }
+}

@@ -1,0 +1,127 @@
+//! Reads the rows in memory together with those of the engine.
+
+use crate::store::memtable::{Row, SortedRows};
+use crate::store::{RowVisitor, StoreError, StoreView};
+use bytes::Bytes;
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// A scan that reads at least this many deleted rows in memory is slowed by them.
+const SLOW_SCAN_TOMBSTONES: usize = 64;
+
+/// A view of the rows in memory and in the engine.
+pub struct RecentView<V> {
+    /// The newest first.
+    pub(super) layers: [SortedRows; 2],
+    pub(super) engine: V,
+    pub(super) scanned_tombstones: Arc<AtomicUsize>,
+}
+
+impl<V: StoreView> StoreView for RecentView<V> {
+    fn keep_only(&mut self, prefix: &[u8]) {
+        for layer in &mut self.layers {
+            layer.keep_only(prefix);
+        }
+        self.engine.keep_only(prefix);
+    }
+
+    fn skip_damage(&mut self) {
+        self.engine.skip_damage();
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        match self.layers.iter().find_map(|layer| layer.get(key)) {
+            Some(row) => Ok(row.shared_value()),
+            None => self.engine.get(key),
+        }
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
+        let layers = self.layers.iter().map(|layer| Box::new(layer.range(from, to)) as Sorted<'_>);
+        overlay(
+            layers.collect(),
+            |a, b| a.cmp(b),
+            |visit| self.engine.scan(from, to, visit),
+            visit,
+            &self.scanned_tombstones,
+        )
+    }
+
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> Result<(), StoreError> {
+        let layers =
+            self.layers.iter().map(|layer| Box::new(layer.range(from, to).rev()) as Sorted<'_>);
+        overlay(
+            layers.collect(),
+            |a, b| b.cmp(a),
+            |visit| self.engine.scan_back(from, to, visit),
+            visit,
+            &self.scanned_tombstones,
+        )
+    }
+}
+
+type Sorted<'a> = Box<dyn Iterator<Item = &'a Row> + 'a>;
+
+/// Merges two layers. Rows of the first one hide those of the second.
+fn merge<'a>(
+    newer: Sorted<'a>,
+    older: Sorted<'a>,
+    compare: fn(&[u8], &[u8]) -> Ordering,
+) -> Sorted<'a> {
+    let (mut newer, mut older) = (newer.peekable(), older.peekable());
+    Box::new(std::iter::from_fn(move || {
+        let (Some(new), Some(old)) = (newer.peek(), older.peek()) else {
+            return newer.next().or_else(|| older.next());
+        };
+        match compare(new.key(), old.key()) {
+            Ordering::Greater => return older.next(),
+            Ordering::Equal => _ = older.next(),
+            Ordering::Less => {}
+        }
+        newer.next()
+    }))
+}
+
+/// Visits the rows of a scan of the engine, changed by the rows in memory.
+fn overlay<'a>(
+    layers: Vec<Sorted<'a>>,
+    compare: fn(&[u8], &[u8]) -> Ordering,
+    scan: impl FnOnce(RowVisitor<'_>) -> Result<(), StoreError>,
+    visit: RowVisitor<'_>,
+    scanned_tombstones: &AtomicUsize,
+) -> Result<(), StoreError> {
+    let merged = layers.into_iter().reduce(|newer, older| merge(newer, older, compare));
+    let mut tombstones = 0;
+    let count = |row: &&Row| tombstones += usize::from(row.value().is_none());
+    let mut changed = merged.into_iter().flatten().inspect(count).peekable();
+    let mut flow = ControlFlow::Continue(());
+    scan(&mut |key, value| {
+        let mut has_changed = false;
+        while flow.is_continue()
+            && let Some(row) = changed.next_if(|row| compare(row.key(), key).is_le())
+        {
+            has_changed = row.key() == key;
+            if let Some(value) = row.value() {
+                flow = visit(row.key(), value);
+            }
+        }
+        if flow.is_continue() && !has_changed {
+            flow = visit(key, value);
+        }
+        flow
+    })?;
+    for row in changed {
+        if flow.is_break() {
+            break;
+        }
+        if let Some(value) = row.value() {
+            flow = visit(row.key(), value);
+        }
+    }
+    if tombstones >= SLOW_SCAN_TOMBSTONES {
+        scanned_tombstones.fetch_add(tombstones, Relaxed);
+    }
+    Ok(())
+}
