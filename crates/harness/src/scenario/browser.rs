@@ -96,7 +96,12 @@ impl Browser {
 
     /// Evaluates a JavaScript expression in the page, and waits for a promise.
     pub fn evaluate(&mut self, expression: &str) -> anyhow::Result<Value> {
-        let params = json!({"expression": expression, "awaitPromise": true, "returnByValue": true, "userGesture": true});
+        let params = json!({
+            "expression": expression,
+            "awaitPromise": true,
+            "returnByValue": true,
+            "userGesture": true,
+        });
         let mut result = self.call("Runtime.evaluate", params)?;
         ensure!(
             result.get("exceptionDetails").is_none(),

@@ -141,17 +141,17 @@ fn body_of(transaction: &Transaction) -> Value {
             json!({"key": key.to_string(), "value": String::from_utf8_lossy(value)})
         }
     };
-    let operation = |operation: &Operation| match operation
-        .mutation()
-        .map(|mutation| &mutation.change)
-    {
-        Some(Change::Put { value, .. }) => {
-            json!({"put": {"key": operation.key().to_string(), "value": String::from_utf8_lossy(value)}})
-        }
-        _ => json!({"get": {"key": operation.key().to_string()}}),
-    };
+    let operation =
+        |operation: &Operation| match operation.mutation().map(|mutation| &mutation.change) {
+            Some(Change::Put { value, .. }) => {
+                let value = String::from_utf8_lossy(value);
+                json!({"put": {"key": operation.key().to_string(), "value": value}})
+            }
+            _ => json!({"get": {"key": operation.key().to_string()}}),
+        };
     let branch = |succeeded| transaction.branch(succeeded).iter().map(operation).collect::<Value>();
-    json!({"if": transaction.checks.iter().map(condition).collect::<Value>(), "then": branch(true), "else": branch(false)})
+    let conditions: Value = transaction.checks.iter().map(condition).collect();
+    json!({"if": conditions, "then": branch(true), "else": branch(false)})
 }
 
 fn reply_of(response: &Response) -> Reply {

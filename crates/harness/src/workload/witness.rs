@@ -299,7 +299,8 @@ impl Witness {
                 json!({"key": key, "value": (count - 1).to_string()})
             }
         };
-        let body = json!({"if": COUNTERS.map(check), "then": COUNTERS.map(|key| json!({"put": {"key": key, "value": count.to_string()}}))});
+        let put = |key| json!({"put": {"key": key, "value": count.to_string()}});
+        let body = json!({"if": COUNTERS.map(check), "then": COUNTERS.map(put)});
         let mut request = Request::new(Method::POST, "/v1/txn").body(body.to_string());
         if self.repeats_writes {
             request = request.header("idempotency-key", count.to_string());

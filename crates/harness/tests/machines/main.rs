@@ -268,7 +268,8 @@ fn printed_command_starts_nodes_on_other_machines() {
 
     // On loopback, only nodes of its own machine reach a node.
     let local = format!(
-        "flotilla serve --data-dir local --name local --http-addr 127.0.0.1:7072 --peer-addr 127.0.0.1:7073 --join http://{first}:7070"
+        "flotilla serve --data-dir local --name local --http-addr 127.0.0.1:7072 \
+         --peer-addr 127.0.0.1:7073 --join http://{first}:7070"
     );
     let (mut process, output) = machines.run(0, &local);
     assert_eq!(process.wait().expect("our child").code(), Some(1), "{}", read(&output));

@@ -20,14 +20,13 @@ pub enum StartError {
 
 /// Why the stored state cannot be the result of this log, if it cannot.
 fn contradiction(recovered: &RecoveredReplica, state: &ReplicaState) -> Option<String> {
-    let (mut begins, mut ends) = (
-        recovered.start.0,
-        recovered.entries.last().map_or(recovered.start.0, |entry| entry.index),
-    );
+    let mut begins = recovered.start.0;
+    let mut ends = recovered.entries.last().map_or(begins, |entry| entry.index);
     match recovered.install {
-        // The store switched before the crash: the log is to follow.
+        // The store switched before the crash: the start completes the installation.
         Some((InstallPhase::Installing, install)) if state.generation == install.generation => {
-            (begins, ends) = (install.index, install.index);
+            begins = install.index;
+            ends = install.index;
         }
         Some((InstallPhase::Installed, install)) if state.generation < install.generation => {
             return Some(format!(
@@ -62,7 +61,7 @@ pub fn damage(
     }
 }
 
-/// Compares a log with the states in its store, and gives each replica that could not run on them.
+/// Compares a log with the states in its store. Returns each replica that cannot run on them.
 pub fn compare(recovered: &Recovered, stored: &StoredStates) -> Vec<(ReplicaKey, String)> {
     // The next start records a successor in the log.
     let whole = recovered

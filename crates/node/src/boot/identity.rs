@@ -55,7 +55,8 @@ impl Identity {
         let name = String::from_utf8(reader.bytes("node name")?.to_vec())
             .map_err(|_| DecodeError::Invalid("node name", 0))?;
         let has_cluster = reader.bool("cluster")?;
-        let cluster = Some(ClusterId(reader.u128("cluster id")?)).filter(|_| has_cluster);
+        let cluster = ClusterId(reader.u128("cluster id")?);
+        let cluster = has_cluster.then_some(cluster);
         let control = reader.bytes("control copy")?;
         reader.finish()?;
         Ok(Identity { node, name, cluster, control })
@@ -94,17 +95,17 @@ pub fn genesis(
     let control = ControlState::genesis(cluster, identity.node, profile, shards, replicas);
     let identity = Identity { cluster: Some(cluster), control: control.encode(), ..identity };
     let control = Arc::new(control);
-    let created = control.groups.iter().flat_map(|(group, record)| {
-        record.voters.iter().map(|voter| {
+    let mut records = vec![identity.record()];
+    for (group, record) in &control.groups {
+        for voter in &record.voters {
             let state = ReplicaState {
                 applied: GENESIS_START,
                 control: (*group == GroupId::CONTROL).then(|| Arc::clone(&control)),
                 ..ReplicaState::new(Membership::of_voters([*voter]))
             };
-            created(ReplicaKey { group: *group, replica: voter.replica }, &state)
-        })
-    });
-    let records = std::iter::once(identity.record()).chain(created).collect();
+            records.push(created(ReplicaKey { group: *group, replica: voter.replica }, &state));
+        }
+    }
     (identity, LogBatch { records })
 }
 

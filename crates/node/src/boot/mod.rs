@@ -184,31 +184,43 @@ impl Boot {
         match &self.store {
             Store::Closed { .. } => Ok(BootStep::OpenStore),
             Store::Damaged { .. } => Ok(BootStep::OpenDamagedStore),
-            Store::OpenDamaged { damage, states }
-                if !may_have_last_replica(&identity, &self.recovered, Some(states))? =>
-            {
-                // The stores of the other voters may be damaged too.
-                let log_has_all = !self.recovered.may_hide_replicas
-                    && self.recovered.replicas.values().all(is_in_log);
-                match (
-                    self.is_dispensable.or(log_has_all.then_some(true)),
-                    identity.last_control().map_err(BootError::Identity)?,
-                ) {
-                    (Some(true), _) => Ok(BootStep::DiscardStore { damage: damage.clone() }),
-                    (None, Some(control)) => {
-                        Ok(BootStep::AskMembers(identity.node, Box::new(control)))
-                    }
-                    _ => Ok(self.run(identity)),
-                }
+            Store::OpenDamaged { damage, states } => {
+                let step = self.choose_replacement(&identity, damage, states)?;
+                Ok(step.unwrap_or_else(|| self.run(identity)))
             }
             Store::Unusable { damage } => {
-                match may_have_last_replica(&identity, &self.recovered, None)? {
-                    true => Err(BootError::LastReplicaDamaged { damage: damage.clone() }),
-                    false => Ok(BootStep::DiscardStore { damage: damage.clone() }),
+                let control = identity.last_control().map_err(BootError::Identity)?;
+                let damage = damage.clone();
+                if log_lacks_last_replica(identity.node, control.as_ref(), &self.recovered) {
+                    return Err(BootError::LastReplicaDamaged { damage });
                 }
+                Ok(BootStep::DiscardStore { damage })
             }
-            Store::Open(_) | Store::OpenDamaged { .. } => Ok(self.run(identity)),
+            Store::Open(_) => Ok(self.run(identity)),
         }
+    }
+
+    /// The next step towards replacing a damaged store; `None` if the store must stay in use.
+    fn choose_replacement(
+        &self,
+        identity: &Identity,
+        damage: &str,
+        states: &StoredStates,
+    ) -> Result<Option<BootStep>, BootError> {
+        let control = identity.last_control().map_err(BootError::Identity)?;
+        if store_may_have_last_replica(identity.node, control.as_ref(), &self.recovered, states) {
+            return Ok(None);
+        }
+        let log_has_all =
+            !self.recovered.may_hide_replicas && self.recovered.replicas.values().all(is_in_log);
+        if self.is_dispensable.unwrap_or(log_has_all) {
+            return Ok(Some(BootStep::DiscardStore { damage: damage.to_owned() }));
+        }
+        if self.is_dispensable.is_some() {
+            return Ok(None);
+        }
+        // The stores of the other voters may be damaged too.
+        Ok(control.map(|control| BootStep::AskMembers(identity.node, Box::new(control))))
     }
 
     /// Finds out whether the start would be refused, without any step that writes. `store` has the
@@ -299,9 +311,9 @@ impl Boot {
         match (self.options.new_node, self.accepted.take()) {
             (NewNode::CreateCluster { shards, replicas }, _) => {
                 self.start = StartKind::CreatedCluster;
-                BootStep::WriteLog(
-                    genesis(identity, self.options.new_ids.1, profile, shards, replicas).1,
-                )
+                let (_, cluster) = self.options.new_ids;
+                let (_, batch) = genesis(identity, cluster, profile, shards, replicas);
+                BootStep::WriteLog(batch)
             }
             (NewNode::JoinCluster { .. }, Some(state)) => {
                 self.start = StartKind::JoinedCluster;
@@ -336,40 +348,41 @@ fn is_in_log(replica: &RecoveredReplica) -> bool {
     !replica.is_lost && !replica.first_state.is_empty()
 }
 
-/// Whether a damaged store may have the last replica of a shard that the log cannot rebuild.
-/// `states` is `None` if the store cannot be opened.
-fn may_have_last_replica(
-    identity: &Identity,
+/// Whether no other node is known to have a replica of the group.
+fn is_only_on(node: NodeId, control: Option<&ControlState>, group: GroupId) -> bool {
+    let record = control.and_then(|state| state.groups.get(&group));
+    record.is_none_or(|record| record.is_only_on(node))
+}
+
+/// Whether the node may have the last replica of a group, and the log alone cannot rebuild it.
+fn log_lacks_last_replica(
+    node: NodeId,
+    control: Option<&ControlState>,
     recovered: &Recovered,
-    states: Option<&StoredStates>,
-) -> Result<bool, BootError> {
-    let control = identity.last_control().map_err(BootError::Identity)?;
-    let is_only_here = |group| {
-        control
-            .as_ref()
-            .and_then(|state| state.groups.get(&group))
-            .is_none_or(|record| record.is_only_on(identity.node))
+) -> bool {
+    let groups: BTreeSet<GroupId> = match control {
+        // The log may have lost all records of a replica.
+        Some(state) if recovered.may_hide_replicas => state.groups.keys().copied().collect(),
+        None if recovered.may_hide_replicas => return true,
+        _ => recovered.replicas.keys().map(|key| key.group).collect(),
     };
-    let Some(states) = states else {
-        let groups: BTreeSet<GroupId> = match &control {
-            // The log may have lost all records of a replica.
-            Some(state) if recovered.may_hide_replicas => state.groups.keys().copied().collect(),
-            None if recovered.may_hide_replicas => return Ok(true),
-            _ => recovered.replicas.keys().map(|key| key.group).collect(),
-        };
-        let can_rebuild = |group: GroupId| {
-            let mut replicas = recovered
-                .replicas
-                .iter()
-                .filter(|(key, _)| key.group == group)
-                .map(|(_, replica)| replica)
-                .peekable();
-            replicas.peek().is_some() && replicas.all(is_in_log)
-        };
-        return Ok(groups.into_iter().any(|group| is_only_here(group) && !can_rebuild(group)));
+    let can_rebuild = |group: GroupId| {
+        let mut replicas =
+            recovered.replicas.iter().filter(|(key, _)| key.group == group).peekable();
+        replicas.peek().is_some() && replicas.all(|(_, replica)| is_in_log(replica))
     };
+    groups.into_iter().any(|group| is_only_on(node, control, group) && !can_rebuild(group))
+}
+
+/// Whether the store may have a replica that its group needs and the log cannot rebuild.
+fn store_may_have_last_replica(
+    node: NodeId,
+    control: Option<&ControlState>,
+    recovered: &Recovered,
+    states: &StoredStates,
+) -> bool {
     let keys: BTreeSet<&ReplicaKey> = recovered.replicas.keys().chain(states.keys()).collect();
-    Ok(keys.into_iter().filter(|key| !recovered.tombstones.contains(key)).any(|key| {
+    keys.into_iter().filter(|key| !recovered.tombstones.contains(key)).any(|key| {
         match (recovered.replicas.get(key), states.get(key)) {
             (Some(replica), _) if is_in_log(replica) => false,
             // The process ended before the log had the new replica.
@@ -380,8 +393,8 @@ fn may_have_last_replica(
             }
             // While a cluster grows, the desired voters include nodes that have no data yet. So the
             // applied voters count.
-            (_, Some(Ok(state))) => !state.membership.is_quorum(|_, node| node != identity.node),
-            _ => is_only_here(key.group),
+            (_, Some(Ok(state))) => !state.membership.is_quorum(|_, voter| voter != node),
+            _ => is_only_on(node, control, key.group),
         }
-    }))
+    })
 }

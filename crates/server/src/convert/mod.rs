@@ -138,9 +138,9 @@ impl Conversion {
         let control = stored.chain(&copy).max_by_key(|control| control.epoch);
         for (replica, reason) in compare(&self.log, &states) {
             let record = control.and_then(|control| control.groups.get(&replica.group));
-            if record.is_none_or(|record| {
-                record.voters.iter().all(|voter| voter.replica == replica.replica)
-            }) {
+            let mut voters = record.iter().flat_map(|record| &record.voters);
+            let is_only_voter = voters.all(|voter| voter.replica == replica.replica);
+            if is_only_voter {
                 return Err(ConvertError::Damaged(format!("{replica}: {reason}")));
             }
         }

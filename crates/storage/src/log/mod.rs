@@ -57,7 +57,7 @@ use crate::disk::{Disk, DiskError, FileDisk};
 use flotilla_types::ReplicaKey;
 use roll::Spares;
 use segment::BATCH_HEADER_BYTES;
-use state::{Place, Plan, Replica, State};
+use state::{Place, Plan, State};
 use std::collections::BTreeMap;
 
 pub const BATCH_BYTES_MAX: usize = 1 << 30;
@@ -299,15 +299,14 @@ impl<D: Disk> RaftLog<D> {
     /// Writes the buffer at `position`.
     fn write_buffer(&mut self) -> Result<(), LogError> {
         let offset = u64::from(self.position);
-        let (start, length) = (self.position as usize, self.buffer.len());
+        let start = self.position as usize;
+        let length = self.buffer.len();
         // A page that is not cached must be read before a part of it is written. So the first write
         // to a page fills it.
         if start + length > start.next_multiple_of(PAGE_BYTES) {
-            self.buffer.resize(
-                (start + length).next_multiple_of(PAGE_BYTES).min(self.newest().size as usize)
-                    - start,
-                0,
-            );
+            let end = (start + length).next_multiple_of(PAGE_BYTES);
+            let end = end.min(self.newest().size as usize);
+            self.buffer.resize(end - start, 0);
         }
         let written = self.disk.write_at(&self.newest().file, offset, &self.buffer);
         self.buffer.truncate(length);
@@ -407,11 +406,13 @@ impl<D: Disk> RaftLog<D> {
                 plan.last = plan.last.max(through.0);
             }
             LogRecord::Installed { snapshot, .. } => {
-                (plan.start, plan.last) = (snapshot.index.0, snapshot.index.0)
+                plan.start = snapshot.index.0;
+                plan.last = plan.start;
             }
             LogRecord::Created { start, .. } => {
                 assert!(plan.sequence == 0, "{key} already exists");
-                (plan.start, plan.last) = (start.0.0, start.0.0);
+                plan.start = start.0.0;
+                plan.last = plan.start;
             }
             LogRecord::Tombstone { .. } => plan.is_removed = true,
             LogRecord::Identity(_)
@@ -450,10 +451,9 @@ impl<D: Disk> RaftLog<D> {
                 LogRecord::Identity(bytes) => *identity = Some(bytes.clone()),
                 LogRecord::HiddenReplicas(possible) => *may_hide_replicas = *possible,
                 LogRecord::Tombstone { replica } => {
-                    replicas
-                        .remove(replica)
-                        .iter_mut()
-                        .for_each(|replica: &mut Replica| replica.clear(live));
+                    if let Some(mut removed) = replicas.remove(replica) {
+                        removed.clear(live);
+                    }
                     tombstones.insert(*replica);
                 }
                 _ => {

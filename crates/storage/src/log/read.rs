@@ -55,7 +55,8 @@ impl Window {
             let length = self.window_bytes.max(place.batch_bytes).min(segment.size - place.batch);
             self.checked = None;
             self.bytes.resize(length as usize, 0);
-            (self.segment, self.base) = (place.segment, place.batch);
+            self.segment = place.segment;
+            self.base = place.batch;
             disk.read_at(&segment.file, u64::from(place.batch), &mut self.bytes)
                 .map_err(LogError::Disk)?;
         }

@@ -332,8 +332,8 @@ pub(super) fn decode(
         }
         kind::OPENING => {
             let previous_end = reader.u32("end of the previous segment")?;
-            let (replica_count, tombstone_count) =
-                (reader.u32("replica count")?, reader.u32("tombstone count")?);
+            let replica_count = reader.u32("replica count")?;
+            let tombstone_count = reader.u32("tombstone count")?;
             return without_replica(StoredRecord::Opening(OpeningHead {
                 previous_end,
                 replica_count,
@@ -349,7 +349,8 @@ pub(super) fn decode(
     let sequence = number(reader, "sequence number")?;
     let record = match kind {
         kind::ENTRIES | kind::MOVED => {
-            let (first, count) = (number(reader, "first index")?, reader.u32("entry count")?);
+            let first = number(reader, "first index")?;
+            let count = reader.u32("entry count")?;
             let bytes = reader.bytes("entries")?.len();
             // Recovery allocates memory for this count.
             let is_valid = count > 0 && count as usize <= bytes / ENTRY_HEAD_BYTES;
@@ -403,7 +404,8 @@ pub(super) fn decode_entries(
     reader.u32("group")?;
     reader.u64("replica")?;
     reader.u64("sequence number")?;
-    let (first, count) = (reader.u64("first index")?, reader.u32("entry count")?);
+    let first = reader.u64("first index")?;
+    let count = reader.u32("entry count")?;
     let mut entries = Reader::new(reader.bytes("entries")?);
     for index in first..end.min(first.saturating_add(u64::from(count))) {
         let term = Term(entries.u64("entry term")?);

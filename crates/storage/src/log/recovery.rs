@@ -287,7 +287,8 @@ fn load<D: Disk>(
 /// position are leftovers.
 fn start_run<D: Disk>(log: &mut RaftLog<D>, end: &SegmentEnd) -> Result<(), LogError> {
     log.position = end.position.next_multiple_of(segment::ALIGNMENT);
-    (log.synced, log.stated) = (end.synced, end.synced);
+    log.synced = end.synced;
+    log.stated = end.synced;
     if end.position + BATCH_HEADER_BYTES <= log.newest().size {
         segment::begin_batch(&mut log.buffer);
         let number = log.number();
@@ -342,11 +343,10 @@ pub(super) fn read_recovered<D: Disk>(
         }
     }
     let replicas = replicas.keys().copied().zip(recovered).collect();
-    let (identity, tombstones) = (identity.clone(), tombstones.clone());
     Ok(Recovered {
-        identity,
+        identity: identity.clone(),
         replicas,
-        tombstones,
+        tombstones: tombstones.clone(),
         may_hide_replicas: *may_hide_replicas,
         damage: replay.damage.clone(),
     })

@@ -18,7 +18,7 @@ use super::state::{Extent, LiveBytes, Place, Replica, State};
 use super::{Damage, LogError};
 use bytes::Bytes;
 use flotilla_types::wire::Reader;
-use flotilla_types::{LogIndex, PlantedFault, ReplicaKey, Term};
+use flotilla_types::{LogIndex, PlantedFault, ReplicaKey, Term, planted_bug};
 use std::collections::BTreeSet;
 
 /// A segment in memory.
@@ -127,6 +127,10 @@ impl Loaded {
 }
 
 impl Replay {
+    fn has_fault(&self, fault: PlantedFault) -> bool {
+        fault == PlantedFault::CutBelowSyncMark && self.cuts_below_sync_mark
+    }
+
     /// Records damage. `lossy`: it may have destroyed records.
     pub(super) fn add_damage(
         &mut self,
@@ -176,11 +180,8 @@ impl Replay {
             };
             if !is_mark_final {
                 is_mark_final = true;
-                mark = if PlantedFault::ENABLED && self.cuts_below_sync_mark {
-                    0
-                } else {
-                    mark.max(loaded.mark_from(at))
-                };
+                mark = mark.max(loaded.mark_from(at));
+                planted_bug!(self, CutBelowSyncMark, mark = 0);
             }
             // The opening was synced before the file became a segment.
             let opening_end = SEGMENT_HEADER_BYTES + BATCH_HEADER_BYTES;
@@ -359,7 +360,9 @@ impl Replay {
             .filter(|key| !opening.replicas.contains(key))
             .copied()
             .collect();
-        removed.into_iter().for_each(|key| self.state.remove(key));
+        for key in removed {
+            self.state.remove(key);
+        }
         self.state.tombstones = opening.tombstones;
         self.state.may_hide_replicas = opening.may_hide_replicas;
         self.known_lost = opening.lost;
@@ -389,7 +392,8 @@ impl Replay {
     pub(super) fn finish(&mut self, oldest: &str) -> Result<(), LogError> {
         let keys: Vec<ReplicaKey> = self.state.replicas.keys().copied().collect();
         // Damage that is added below only names lost replicas.
-        let (found, may_hide_replicas) = (self.damage.len(), self.state.may_hide_replicas);
+        let found = self.damage.len();
+        let may_hide_replicas = self.state.may_hide_replicas;
         for key in keys {
             let replica = self.state.replicas.get_mut(&key).expect("the key is from this map");
             if self.lossy[replica.cleared..found].contains(&true) {

@@ -121,7 +121,9 @@ impl<D: Disk> RaftLog<D> {
         for (key, replica) in known() {
             record::encode_state(*key, replica.sequence, &replica.image(), out);
         }
-        self.state.tombstones.iter().for_each(|key| record::encode_buried(*key, out));
+        for key in &self.state.tombstones {
+            record::encode_buried(*key, out);
+        }
     }
 
     /// Returns an allocated file of `size` bytes. It is a spare file until it is renamed.
@@ -203,7 +205,9 @@ impl<D: Disk> RaftLog<D> {
             .unwrap_or(usize::MAX);
         let excess = self.spares.ready.len().saturating_sub(count_max.max(SPARES_KEPT));
         // If that fails, the next start finds the file.
-        self.spares.ready.drain(..excess).for_each(|name| drop(self.disk.remove(&name)));
+        for name in self.spares.ready.drain(..excess) {
+            drop(self.disk.remove(&name));
+        }
     }
 
     /// Removes the oldest segments that are no longer needed. Must follow a sync, which makes the
@@ -256,7 +260,8 @@ impl<D: Disk> RaftLog<D> {
             .saturating_sub(u64::from(length + self.reserve() + SEAL_ROOM_BYTES));
         // The last entry may exceed the budget. Otherwise one large entry would keep all later
         // segments.
-        let (mut room, mut budget) = (room as usize, self.options.segment_bytes as usize / 2);
+        let mut budget = self.options.segment_bytes as usize / 2;
+        let mut room = room as usize;
         let newest = self.number();
         while let Some(oldest) = self.state.live.oldest().filter(|oldest| *oldest < newest) {
             let keys: Vec<ReplicaKey> = self

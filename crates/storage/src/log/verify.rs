@@ -91,7 +91,8 @@ fn segments<D: Disk>(
             TRUNCATED,
         ));
     }
-    (report.batches, report.records) = (replay.batches, replay.records);
+    report.batches = replay.batches;
+    report.records = replay.records;
     let oldest = disk.path(&segment::segment_name(numbers[0]));
     let result = replay.finish(&oldest);
     let recovered = match result {

@@ -2,12 +2,14 @@
 //!
 //! ```text
 //! [0x00][group][replica]                                 state of a replica
-//! [0x01][group][replica][generation][kind][rest...]      data row; its relative key starts with the kind
+//! [0x01][group][replica][generation][kind][rest...]      data row
 //! [0x02][group][replica][generation]                     a generation whose rows must be deleted
 //! ```
 //! Group and generation are u32, the replica is u64, all big-endian, so that rows are sorted by
 //! them. The rows of a snapshot get a new generation next to the current one, and one write
 //! switches to it.
+//!
+//! The relative key of a data row starts at its kind.
 //!
 //! Each value starts with a CRC-32C of its relative key and the rest of the value. It detects
 //! damaged rows, and rows under a wrong key.

@@ -62,17 +62,16 @@ impl Row {
     pub(super) fn new(RowWrite { key, value }: &RowWrite, scratch: &mut Vec<u8>) -> Row {
         let length = (key.len() as u32).to_le_bytes();
         scratch.clear();
-        for part in
-            [&[u8::from(value.is_some())][..], &length, key, value.as_deref().unwrap_or_default()]
-        {
-            scratch.extend_from_slice(part);
-        }
+        scratch.push(u8::from(value.is_some()));
+        scratch.extend_from_slice(&length);
+        scratch.extend_from_slice(key);
+        scratch.extend_from_slice(value.as_deref().unwrap_or_default());
         Row(scratch[..].into())
     }
 
     pub(super) fn key(&self) -> &[u8] {
-        &self.0[HEADER_BYTES..]
-            [..u32::from_le_bytes([self.0[1], self.0[2], self.0[3], self.0[4]]) as usize]
+        let length = u32::from_le_bytes([self.0[1], self.0[2], self.0[3], self.0[4]]);
+        &self.0[HEADER_BYTES..][..length as usize]
     }
 
     /// `None`: the row is deleted.
@@ -204,9 +203,8 @@ impl Part {
         let end = self.0.partition_point(|leaf| leaf.first_key() < to).max(first);
         self.0[first..end].iter().flat_map(move |Leaf { rows, .. }| {
             let first = rows.partition_point(|(_, row)| row.key() < from);
-            rows[first..rows.partition_point(|(_, row)| row.key() < to).max(first)]
-                .iter()
-                .map(|(_, row)| row)
+            let end = rows.partition_point(|(_, row)| row.key() < to).max(first);
+            rows[first..end].iter().map(|(_, row)| row)
         })
     }
 }

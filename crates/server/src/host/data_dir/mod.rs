@@ -8,7 +8,7 @@
 //! DIR/superseded      the cluster has used another copy of the directory; the node does not start
 //! DIR/store-suspect   reason of the last store error; the next start verifies the whole store
 //! DIR/store-damaged/  damaged stores, until all their replicas are replaced
-//! DIR/store-kept/     the same, if the cluster was ever recovered from a lost quorum; an operator deletes it
+//! DIR/store-kept/     the same, after a recovery from a lost quorum; an operator deletes it
 //! DIR/converting/     new files, while a directory of release 0.1 is converted
 //! DIR/release-0.1/    the directory as it was before; an operator deletes it
 //! DIR/api-0.1         empty; the node serves the API of release 0.1 unless `--api` is set
@@ -42,7 +42,8 @@ pub enum DataDirError {
     #[error("{0} is not empty and is not a Flotilla data directory: use a new or empty directory")]
     Foreign(String),
     #[error(
-        "data directory {path} has format {found}, and this release supports formats {} to {}: run the release that wrote it, or the one after it",
+        "data directory {path} has format {found}, and this release supports formats {} to {}: \
+         run the release that wrote it, or the one after it",
         supported.min,
         supported.max
     )]
@@ -92,18 +93,8 @@ impl DataDir {
                 }
                 found
             }
-            Err(error) if error.kind() == ErrorKind::NotFound && !path.exists() => new,
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let mut found =
-                    fs::read_dir(path).map_err(failed("list the data directory", path))?;
-                // An interrupted start may have left a temporary marker. A new volume has
-                // `lost+found`.
-                let ours = |entry: &fs::DirEntry| {
-                    entry.path() == temporary(&marker) || entry.file_name() == "lost+found"
-                };
-                if found.any(|entry| entry.is_ok_and(|entry| !ours(&entry))) {
-                    return Err(DataDirError::Foreign(path.display().to_string()));
-                }
+                check_empty(path)?;
                 new
             }
             Err(error) => return Err(failed("read", &marker)(error)),
@@ -206,6 +197,22 @@ impl DataDir {
     pub fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// Refuses a directory with files of another program.
+fn check_empty(path: &Path) -> Result<(), DataDirError> {
+    if !path.exists() {
+        return Ok(());
+    }
+    let entries = fs::read_dir(path).map_err(failed("list the data directory", path))?;
+    for entry in entries.flatten() {
+        // An interrupted start may have left a temporary marker. A new volume has `lost+found`.
+        let is_marker = entry.path() == temporary(&DataDir::marker(path));
+        if !is_marker && entry.file_name() != "lost+found" {
+            return Err(DataDirError::Foreign(path.display().to_string()));
+        }
+    }
+    Ok(())
 }
 
 fn ignore_absent(done: io::Result<()>) -> io::Result<()> {

@@ -39,7 +39,7 @@ pub(super) async fn find_cluster(
 ) -> Option<ClusterInfo> {
     let control = identity.last_control().ok()??;
     let seeds = Seeds::for_member(config, key, &control);
-    // Another cluster with our authority is a thief, who must not keep this node from starting.
+    // Another cluster can have our authority only by theft. It must not prevent this start.
     let found = seeds
         .find_cluster(identity.node)
         .await
@@ -90,12 +90,9 @@ pub(super) async fn check_cluster(
     let last = last_control
         .as_ref()
         .and_then(|state| Some(state.nodes.get(&identity.node)?.profile.peer.clone()));
-    for address in last
-        .into_iter()
-        .chain(seen.and_then(|seen| seen.own_peer))
-        .filter(|address| *address != own.peer)
-    {
-        if peer::runs_at(&address, cluster, identity.node).await {
+    let current = seen.and_then(|seen| seen.own_peer);
+    for address in last.into_iter().chain(current) {
+        if address != own.peer && peer::runs_at(&address, cluster, identity.node).await {
             return Err(ServerError::Mismatch(format!(
                 "data directory {path} is a copy: its node runs at {address}, and two nodes with \
                  one id would lose data; use an empty data directory to join as another node"

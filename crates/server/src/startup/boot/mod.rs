@@ -16,7 +16,8 @@ use crate::tls::NodeKey;
 use cluster_checks::{check_cluster, check_join, find_cluster};
 use flotilla_node::StoreWorker;
 use flotilla_node::boot::{Boot, BootOptions, BootStep, NewNode, NodeData};
-use flotilla_node::protocol::request::{LinkSecurity, NodeProfile};
+use flotilla_node::control::ControlState;
+use flotilla_node::protocol::request::{JoinRequest, LinkSecurity, NodeProfile};
 use flotilla_storage::disk::FileDisk;
 use flotilla_storage::log::{ClosedLog, RaftLog, Recovered};
 use flotilla_storage::store::{EngineStore, RecentStore, StoreError};
@@ -76,60 +77,73 @@ pub(crate) async fn start_up(
                 boot.log_opened(recovered);
             }
             BootStep::Join(request) => {
-                // Without its token, the node could join any cluster, in plain text.
-                if let Some(error) = &config.join_token_error {
-                    return Err(ServerError::Mismatch(error.to_string()));
-                }
-                check_join(config, &request.profile)?;
-                let acceptor = key.acceptor()?;
-                boot.join_accepted(tokio::select! {
-                    joined = join::join(seeds, &request, join::JOIN_TIME_MAX, progress) => joined?,
-                    () = peer::answer_while_joining(peer_listener, request.id, &acceptor) => unreachable!("it answers until it is dropped"),
-                });
+                let joined = join_cluster(config, &request, seeds, key, peer_listener, progress);
+                boot.join_accepted(joined.await?);
             }
-            BootStep::OpenStore => match open_store(&config.limits, data_dir, true, progress).await
-            {
-                Ok((worker, states)) => {
-                    store = Some(worker);
-                    boot.store_opened(states);
-                }
-                Err(StoreError::Damaged(damage)) => boot.store_damaged(damage),
-                Err(error) => return Err(ServerError::Store(chain(&error))),
-            },
-            BootStep::OpenDamagedStore => {
-                match open_store(&config.limits, data_dir, false, progress).await {
+            BootStep::OpenStore | BootStep::OpenDamagedStore => {
+                let expects_intact = step == BootStep::OpenStore;
+                match open_store(&config.limits, data_dir, expects_intact, progress).await {
                     Ok((worker, states)) => {
                         store = Some(worker);
                         boot.store_opened(states);
                     }
-                    Err(error) => boot.store_damaged(chain(&error)),
+                    Err(error) if !expects_intact => boot.store_damaged(chain(&error)),
+                    Err(StoreError::Damaged(damage)) => boot.store_damaged(damage),
+                    Err(error) => return Err(ServerError::Store(chain(&error))),
                 }
             }
             BootStep::AskMembers(node, control) => {
                 progress.set("asking whether the cluster needs the damaged state store");
-                boot.members_answered(
-                    Seeds::members(config, key, &control, node).serve_without(node).await,
-                );
+                let members = Seeds::members(config, key, &control, node);
+                boot.members_answered(members.serve_without(node).await);
             }
             BootStep::DiscardStore { damage } => {
                 store = None;
-                let failed = |source| ServerError::System {
-                    attempted: "set the damaged state store aside",
-                    source,
-                };
-                data_dir
-                    .set_store_aside()
-                    .and_then(|()| data_dir.store_failure().clear())
-                    .map_err(failed)?;
-                tracing::error!(
-                    "the state store is damaged and set aside: {damage}; its replicas are \
-                     replaced from the log and from other nodes"
-                );
+                discard_store(data_dir, &damage)?;
                 boot.store_discarded();
             }
             BootStep::Run(data) => break *data,
         }
     };
+    report_findings(config, data_dir, &data);
+    let store = store.expect("the last step before `Run` opens it");
+    Ok(OpenedNode { data, key: key.clone(), log, store })
+}
+
+async fn join_cluster(
+    config: &ServerConfig,
+    request: &JoinRequest,
+    seeds: &Seeds,
+    key: &NodeKey,
+    peer_listener: &TcpListener,
+    progress: &StartProgress,
+) -> Result<ControlState, ServerError> {
+    // Without its token, the node could join any cluster, in plain text.
+    if let Some(error) = &config.join_token_error {
+        return Err(ServerError::Mismatch(error.to_string()));
+    }
+    check_join(config, &request.profile)?;
+    let acceptor = key.acceptor()?;
+    let answering = peer::answer_while_joining(peer_listener, request.id, &acceptor);
+    tokio::select! {
+        joined = join::join(seeds, request, join::JOIN_TIME_MAX, progress) => Ok(joined?),
+        () = answering => unreachable!("it answers until it is dropped"),
+    }
+}
+
+fn discard_store(data_dir: &DataDir, damage: &str) -> Result<(), ServerError> {
+    let failed =
+        |source| ServerError::System { attempted: "set the damaged state store aside", source };
+    data_dir.set_store_aside().and_then(|()| data_dir.store_failure().clear()).map_err(failed)?;
+    tracing::error!(
+        "the state store is damaged and set aside: {damage}; its replicas are \
+         replaced from the log and from other nodes"
+    );
+    Ok(())
+}
+
+/// Logs the problems that an operator must solve. Removes the failure note of an intact store.
+fn report_findings(config: &ServerConfig, data_dir: &DataDir, data: &NodeData) {
     if let Some(damage) = &data.store_damage {
         tracing::error!(
             "the state store is damaged, and stays in use because the cluster needs its data: \
@@ -148,8 +162,6 @@ pub(crate) async fn start_up(
             kept.display()
         );
     }
-    let store = store.expect("the last step before `Run` opens it");
-    Ok(OpenedNode { data, key: key.clone(), log, store })
 }
 
 async fn inspect(

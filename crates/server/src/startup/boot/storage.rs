@@ -67,7 +67,8 @@ pub(super) async fn open_store(
     progress: &StartProgress,
 ) -> Result<(StoreWorker<RecentStore<EngineStore>>, StoredStates), StoreError> {
     progress.set("opening the state store");
-    let (limits, data_dir) = (*limits, data_dir.clone());
+    let limits = *limits;
+    let data_dir = data_dir.clone();
     off_loop(move || open_store_blocking(&limits, &data_dir, verify_if_failed)).await
 }
 
@@ -80,7 +81,7 @@ fn open_store_blocking(
         &data_dir.store(),
         EngineOptions { cache_bytes: limits.store_cache_bytes, ..EngineOptions::default() },
     )?;
-    if let Some(reason) = data_dir.store_failure().reason().filter(|_| verify_if_failed) {
+    if verify_if_failed && let Some(reason) = data_dir.store_failure().reason() {
         tracing::warn!(
             "the store failed when it was last used, so all of it is verified now: {reason}"
         );

@@ -141,8 +141,8 @@ impl EngineStore {
         // The engine deletes the files that are not listed. First, the list must be durable.
         disk.sync_dir()?;
         let merges = Arc::<Merges>::default();
-        let (next_write, next_number) =
-            (SequenceNumberCounter::new(1), SequenceNumberCounter::new(1));
+        let next_write = SequenceNumberCounter::new(1);
+        let next_number = SequenceNumberCounter::new(1);
         let tree = Config::new(directory, next_write.clone(), next_number.clone())
             .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes.0 / 8 * 5)))
             // The cache refuses large blocks, the more cores the sooner. Each read would load a
@@ -176,6 +176,34 @@ impl EngineStore {
             merges,
             _lock: lock,
         })))
+    }
+
+    /// Slows a write down while merges lag, and refuses it if the engine can take no more runs.
+    fn wait_for_merges(&self) -> Result<(), StoreError> {
+        let engine = &*self.0;
+        for _ in 0..pause_count(engine.tree.l0_run_count()) {
+            let is_merging = engine.merging.try_lock().is_err();
+            if !is_merging {
+                break;
+            }
+            #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
+            std::thread::sleep(SLOW_PAUSE);
+        }
+        while engine.tree.l0_run_count() >= RUNS_MAX {
+            match self.merge() {
+                Ok(true) => {}
+                Err(error @ StoreError::Io { .. }) => return Err(error),
+                // A damaged table cannot be merged, but the store can still be used.
+                Ok(false) | Err(_) => break,
+            }
+        }
+        if engine.tree.l0_run_count() >= RUNS_END {
+            return Err(StoreError::DiskFull(io::Error::new(
+                ErrorKind::StorageFull,
+                "too many tables could not be merged",
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -324,26 +352,7 @@ impl StateStore for EngineStore {
 
     fn write_sorted(&self, rows: &mut dyn Iterator<Item = RowWrite>) -> Result<(), StoreError> {
         let engine = &*self.0;
-        for _ in (0..pause_count(engine.tree.l0_run_count()))
-            .take_while(|_| engine.merging.try_lock().is_err())
-        {
-            #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
-            std::thread::sleep(SLOW_PAUSE);
-        }
-        while engine.tree.l0_run_count() >= RUNS_MAX {
-            match self.merge() {
-                Ok(true) => {}
-                Err(error @ StoreError::Io { .. }) => return Err(error),
-                // A damaged table cannot be merged, but the store can still be used.
-                Ok(false) | Err(_) => break,
-            }
-        }
-        if engine.tree.l0_run_count() >= RUNS_END {
-            return Err(StoreError::DiskFull(io::Error::new(
-                ErrorKind::StorageFull,
-                "too many tables could not be merged",
-            )));
-        }
+        self.wait_for_merges()?;
         let write = || {
             let mut tables = engine.tree.ingestion()?;
             let mut writeback = Writeback::new(&engine.tree.tree_config().path);

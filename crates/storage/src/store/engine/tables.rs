@@ -146,6 +146,25 @@ impl Tables {
         Ok(first)
     }
 
+    /// A filter that drops the errors of damaged blocks, if this list skips damage.
+    fn damage_filter(
+        &self,
+        table: &Table,
+        has_skipped: &Rc<Cell<bool>>,
+    ) -> impl FnMut(&lsm_tree::Result<InternalValue>) -> bool + use<> {
+        let has_skipped = Rc::clone(has_skipped);
+        // After an error, the table continues with its next block. It has no more blocks than rows.
+        let mut skips_left = if self.skips_damage { table.metadata.item_count } else { 0 };
+        move |row| {
+            let is_skipped = skips_left > 0 && row.as_ref().is_err_and(is_damage);
+            if is_skipped {
+                skips_left -= 1;
+                has_skipped.set(true);
+            }
+            !is_skipped
+        }
+    }
+
     /// The newest value or tombstone of each key in a range.
     fn rows(
         &self,
@@ -154,20 +173,12 @@ impl Tables {
     ) -> impl DoubleEndedIterator<Item = Result<InternalValue, StoreError>> {
         let bounds = (Bound::Included(UserKey::from(from)), Bound::Excluded(UserKey::from(to)));
         let has_skipped = Rc::new(Cell::new(false));
-        let runs = self.runs.iter().filter(|_| from < to).map(|run| {
-            let (bounds, has_skipped) = (bounds.clone(), Rc::clone(&has_skipped));
+        let runs = if from < to { &self.runs[..] } else { &[] };
+        let runs = runs.iter().map(|run| {
+            let bounds = bounds.clone();
+            let has_skipped = Rc::clone(&has_skipped);
             overlapping(run, from, to).iter().flat_map(move |table| {
-                // After an error, the table continues with its next block. It has no more blocks
-                // than rows.
-                let (mut skips, has_skipped) = (
-                    0..if self.skips_damage { table.metadata.item_count } else { 0 },
-                    Rc::clone(&has_skipped),
-                );
-                table.range(bounds.clone()).filter(move |row| {
-                    let is_skipped = row.as_ref().is_err_and(is_damage) && skips.next().is_some();
-                    has_skipped.set(has_skipped.get() || is_skipped);
-                    !is_skipped
-                })
+                table.range(bounds.clone()).filter(self.damage_filter(table, &has_skipped))
             })
         });
         MvccStream::new(Merger::new(runs.collect())).filter_map(move |row| {
@@ -198,7 +209,8 @@ pub(super) fn overlapping<'a>(
 impl StoreView for EngineView {
     fn keep_only(&mut self, prefix: &[u8]) {
         let may_have_prefix = |table: &Table| {
-            let (min, max) = (table.metadata.key_range.min(), table.metadata.key_range.max());
+            let min = table.metadata.key_range.min();
+            let max = table.metadata.key_range.max();
             **max >= *prefix && (**min < *prefix || min.starts_with(prefix))
         };
         self.tables = Arc::new(self.tables.only(may_have_prefix));

@@ -98,7 +98,9 @@ fn checksum(
 ) -> Result<(u64, u128), DiskError> {
     let file = disk.open(name)?;
     let length = disk.len(&file)?;
-    let (mut hash, mut at, mut bytes) = (Xxh3::new(), 0, Vec::new());
+    let mut hash = Xxh3::new();
+    let mut bytes = Vec::new();
+    let mut at = 0;
     while at < length {
         bytes.resize((length - at).min(READ_BYTES as u64) as usize, 0);
         disk.read_at(&file, at, &mut bytes)?;

@@ -98,6 +98,20 @@ impl<S: StateStore> RecentStore<S> {
         Ok(state)
     }
 
+    /// Blocks the writer until a checkpoint has ended.
+    fn make_room(&self) -> Result<(), StoreError> {
+        let state = *self.checkpoints.0.lock().expect("no thread panics with this lock");
+        if state == Checkpoints::Running {
+            // The next one begins soon after it.
+            return self.wait_for_checkpoint().map(drop);
+        }
+        match self.persist() {
+            // The rows stay in memory. The log limits their size.
+            Err(StoreError::DiskFull(_)) => Ok(()),
+            result => result,
+        }
+    }
+
     /// Begins a checkpoint, and returns its rows and those of the previous one.
     fn begin_checkpoint(&self) -> Result<(SortedRows, Memtable), StoreError> {
         let mut state = self.wait_for_checkpoint()?;
@@ -143,7 +157,9 @@ impl Layers {
     /// The rows of a checkpoint that could not be written belong to the next one.
     fn take_back(&mut self) {
         let newer = std::mem::replace(&mut self.recent, std::mem::take(&mut self.written));
-        newer.sorted.rows().for_each(|row| self.recent.insert(row.clone()));
+        for row in newer.sorted.rows() {
+            self.recent.insert(row.clone());
+        }
     }
 }
 
@@ -166,23 +182,12 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         let rows: Vec<Row> =
             batch.into_writes().into_iter().map(|write| Row::new(&write, &mut scratch)).collect();
         let mut layers = self.change();
-        rows.into_iter().for_each(|row| layers.recent.insert(row));
+        for row in rows {
+            layers.recent.insert(row);
+        }
         let is_full = layers.recent.memory_bytes() > RECENT_BYTES_MAX;
         drop(layers);
-        let is_running = || {
-            *self.checkpoints.0.lock().expect("no thread panics with this lock")
-                == Checkpoints::Running
-        };
-        match is_full {
-            false => Ok(()),
-            // The next one begins soon after it.
-            true if is_running() => self.wait_for_checkpoint().map(drop),
-            true => match self.persist() {
-                // The rows stay in memory. The log limits their size.
-                Err(StoreError::DiskFull(_)) => Ok(()),
-                result => result,
-            },
-        }
+        if is_full { self.make_room() } else { Ok(()) }
     }
 
     fn persist(&self) -> Result<(), StoreError> {
@@ -190,7 +195,8 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn begin_persist(&self) -> Result<Persist, StoreError> {
-        let (store, (rows, old)) = (self.clone(), self.begin_checkpoint()?);
+        let (rows, old) = self.begin_checkpoint()?;
+        let store = self.clone();
         Ok(Box::new(move || {
             // Freeing many rows takes too long for the apply thread.
             drop(old);

@@ -70,7 +70,8 @@ fn merge<'a>(
     older: Sorted<'a>,
     compare: fn(&[u8], &[u8]) -> Ordering,
 ) -> Sorted<'a> {
-    let (mut newer, mut older) = (newer.peekable(), older.peekable());
+    let mut newer = newer.peekable();
+    let mut older = older.peekable();
     Box::new(std::iter::from_fn(move || {
         let (Some(new), Some(old)) = (newer.peek(), older.peek()) else {
             return newer.next().or_else(|| older.next());
