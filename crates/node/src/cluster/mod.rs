@@ -72,8 +72,6 @@ impl Cluster {
         self.conclude_surveys(control, cx, turn);
     }
 
-    // ---- reports and the plan ----
-
     pub(crate) fn reports(&self) -> &Reports {
         &self.reports
     }
@@ -137,8 +135,6 @@ impl Cluster {
                 .map(|command| FollowUp::Propose { command, proposer: Proposer::Planner }),
         );
     }
-
-    // ---- requests ----
 
     /// Handles a request for the control group's leader.
     pub(crate) fn handle_request(
@@ -231,8 +227,6 @@ impl Cluster {
         };
         self.status_requests.extract_if(.., is_due).map(|(_, waiter)| waiter).collect()
     }
-
-    // ---- recovery ----
 
     /// An operator requests a recovery, or its plan. `own` is the inventory of this node.
     pub(crate) fn handle_recover(

@@ -2,7 +2,8 @@
 //! latest reports.
 
 use super::group::GroupRecord;
-use super::planner::{Observed, joining};
+use super::observed::Observed;
+use super::planner::joining;
 use super::state::ControlState;
 use flotilla_types::{GroupId, Membership, NodeId};
 use std::collections::BTreeSet;

@@ -6,23 +6,26 @@
 //! all waiting reads, and collects messages, one log job for all groups, and jobs for the apply
 //! thread.
 //!
-//! [`Node`] passes each event to one of its parts, and delivers the [`FollowUp`]s that the parts
+//! [`Node`] passes each event to one of its parts, and delivers the follow-ups that the parts
 //! have for each other.
 
+mod control;
+mod follow_ups;
+mod links;
+mod messages;
 mod requests;
 mod timer;
 pub(crate) mod view;
 
 use crate::boot::Identity;
 use crate::boot::check::StartError;
-use crate::cluster::recovery;
-use crate::cluster::{Cluster, control_copy};
+use crate::cluster::Cluster;
 use crate::config::NodeConfig;
 use crate::control::ControlState;
 use crate::coordinator::Coordinator;
 use crate::peers::Peers;
 use crate::protocol::keyspace::SlotMap;
-use crate::protocol::message::{PeerMessage, ScanForward};
+use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Figures;
 use crate::protocol::request::Request;
 use crate::protocol::stats::NodeStats;
@@ -30,11 +33,11 @@ use crate::protocol::status::{GroupView, View};
 use crate::router::Router;
 use crate::shards::Shards;
 use crate::store_worker::StoredStates;
-use crate::turn::effect::{Effects, Notice, ReplyTo, Waiter};
+use crate::turn::effect::{Effects, ReplyTo, Waiter};
 use crate::turn::event::{Event, Now};
-use crate::turn::{Context, ControlApplied, FollowUp, ScanPartRequest, Turn};
+use crate::turn::{Context, Turn};
 use flotilla_storage::log::Recovered;
-use flotilla_types::{GroupId, Instant, NodeId, PlantedFault, ReplicaKey, Rng, Term, Timestamp};
+use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, Term, Timestamp};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,8 +49,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// After this time with only heartbeats and reports, a node wakes up once per heartbeat instead of
 /// once per tick.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
-/// The delay of a report after a change of members.
-const REPORT_SOON: Duration = Duration::from_millis(60);
 
 /// The time between two batches of answers to watches.
 const WATCH_PAUSE: Duration = Duration::from_micros(100);
@@ -152,8 +153,6 @@ impl Node {
         &mut self.figures
     }
 
-    // ---- events ----
-
     fn set_time(&mut self, now: Now) {
         if now.instant.saturating_since(self.cx.now.instant) >= PAUSE_MIN + TICK * self.idle_ticks {
             self.cx.awake_since = now.instant;
@@ -215,298 +214,6 @@ impl Node {
             Event::ShutDown => self.hand_over(),
         }
         self.deliver();
-    }
-
-    fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
-        let Node { cx, turn, router, shards, cluster, .. } = self;
-        let now = cx.now.instant;
-        match message {
-            // Replicas.
-            PeerMessage::Raft { group, message } => {
-                shards.handle_raft(from, group, message, cx, turn)
-            }
-            PeerMessage::Gone { group, replica } => shards.handle_gone(group, replica, cx, turn),
-            PeerMessage::ReadConfirm(question) => shards.handle_read_confirm(from, &question, turn),
-            PeerMessage::ReadConfirmed(answer) => shards.handle_read_confirmed(from, &answer),
-            PeerMessage::SnapshotChunk { .. } => {
-                shards.handle_snapshot_chunk(from, message, cx, turn)
-            }
-            PeerMessage::SnapshotTaken { transfer, number, accepted, .. } => {
-                shards.handle_snapshot_taken(from, transfer, number, accepted, cx, turn);
-            }
-            PeerMessage::LeaderCommits(commits) => shards.handle_commits(from, &commits, cx, turn),
-            PeerMessage::Digest { group, replica, index, hash } => {
-                shards.handle_checkpoint(group, replica, index, hash, turn)
-            }
-            PeerMessage::Scrubbed { group, replica, index, term, hash } => {
-                shards.handle_scrub_answer(group, replica, (index, term), hash, cx, turn);
-            }
-            PeerMessage::Diverged { group, replica, index } => {
-                shards.handle_diverged(group, replica, index, turn)
-            }
-            PeerMessage::InventoryRequest { number } => {
-                turn.send(
-                    from,
-                    PeerMessage::Inventory { number, inventory: shards.inventory(cx).encode() },
-                );
-            }
-            // Requests of clients.
-            PeerMessage::Forward(forward) => {
-                router.handle_forward(from, forward, &|group| shards.local(group), cx, turn)
-            }
-            PeerMessage::Reply { id, reply, leader } => {
-                router.handle_reply(
-                    from,
-                    (id, reply, leader),
-                    &|group| shards.local(group),
-                    cx,
-                    turn,
-                );
-            }
-            PeerMessage::Scan(ScanForward { number, expires_in_ms, groups, request }) => {
-                let expires = now + Duration::from_millis(u64::from(expires_in_ms));
-                shards.serve_scan(
-                    ScanPartRequest { id: (from, number), groups, request, expires },
-                    cx,
-                    turn,
-                );
-            }
-            PeerMessage::Pause(ms) => self.pause(ms),
-            PeerMessage::Finish(id, participants) => {
-                self.coordinator.finish(id, participants, cx, turn)
-            }
-            PeerMessage::ScanPart { number, answer } => {
-                router.handle_scan_part(
-                    (from, number),
-                    answer,
-                    &|group| shards.local(group),
-                    cx,
-                    turn,
-                );
-            }
-            // The cluster.
-            PeerMessage::Report(bytes) => {
-                cluster.handle_report(from, bytes, &shards.control_group(), cx, turn)
-            }
-            PeerMessage::ReportAsk => self.report_is_due = true,
-            PeerMessage::ControlCopy(bytes) => {
-                if let Some(control) =
-                    cluster.control_copy.handle_copy(from, bytes, &shards.control_group(), cx, turn)
-                {
-                    self.adopt_control(&control);
-                }
-            }
-            PeerMessage::ControlAsk { epoch, orphan } => {
-                control_copy::handle_ask(from, epoch, orphan, cx, turn)
-            }
-            PeerMessage::ControlEpoch { epoch, report_at } => {
-                cluster.control_copy.handle_epoch(
-                    from,
-                    (epoch, report_at),
-                    &shards.control_group(),
-                    cx,
-                    turn,
-                );
-            }
-            PeerMessage::Inventory { number, inventory } => {
-                cluster.handle_inventory(
-                    from,
-                    number,
-                    inventory,
-                    &shards.control_group(),
-                    cx,
-                    turn,
-                );
-            }
-            PeerMessage::RecoveryOrder(order) => recovery::handle_order(order, cx, turn),
-            // The other nodes.
-            PeerMessage::Addresses(addresses) => {
-                cx.peers.handle_addresses(addresses, &cx.control, &mut turn.effects)
-            }
-            PeerMessage::LeaderCommitsSeen { asked, clock } => {
-                cx.peers.handle_monotonic_clock(from, asked, clock, now)
-            }
-            PeerMessage::Degraded { reason } => cx.peers.handle_degraded(from, reason, now),
-            PeerMessage::Clock { wall } => cx.peers.handle_clock(from, wall, cx.now),
-        }
-    }
-
-    /// Passes the follow-ups of the last call to their parts. Each one is complete, with its own
-    /// follow-ups, before the next one.
-    fn deliver(&mut self) {
-        if self.turn.follow_ups.is_empty() {
-            return;
-        }
-        let mut follow_ups = std::mem::take(&mut self.turn.follow_ups);
-        for follow_up in follow_ups.drain(..) {
-            let Node { cx, turn, router, shards, cluster, .. } = self;
-            match follow_up {
-                FollowUp::Serve(served) => match served.request {
-                    request @ (Request::Join(_) | Request::Admin(_) | Request::ClusterStatus) => {
-                        cluster.handle_request(
-                            served.waiter,
-                            request,
-                            &shards.control_group(),
-                            cx,
-                            turn,
-                        );
-                    }
-                    _ => shards.serve(served, cx, turn),
-                },
-                FollowUp::Route { group, waiter, request } => {
-                    router.route_again(
-                        group,
-                        waiter,
-                        request,
-                        &|group| shards.local(group),
-                        cx,
-                        turn,
-                    );
-                }
-                FollowUp::Send { waiter, request } => {
-                    router.route(waiter, request, &|group| shards.local(group), cx, turn)
-                }
-                FollowUp::Answered { task, reply, .. } if shards.has_migration_task(task) => {
-                    shards.handle_migration_reply(task, reply, cx, turn)
-                }
-                FollowUp::Answered { task, participant, reply } => {
-                    self.coordinator.handle_reply(task, participant, reply, cx, turn)
-                }
-                FollowUp::Moved { waiter, request, released } => {
-                    self.handle_moved(waiter, request, released)
-                }
-                FollowUp::Finish(id, participants) => {
-                    self.coordinator.finish(id, participants, cx, turn)
-                }
-                FollowUp::LeaderFound(group) => {
-                    router.handle_leader_found(group, &|group| shards.local(group), cx, turn)
-                }
-                FollowUp::ServeScan(part) => shards.serve_scan(part, cx, turn),
-                FollowUp::ScanServed { part, answer } => {
-                    router.handle_scan_served(part, answer, &|group| shards.local(group), cx, turn);
-                }
-                FollowUp::ControlApplied(applied) => self.handle_control_applied(applied),
-                FollowUp::ControlConfirmed => shards.replace_hidden_replicas(cx, turn),
-                FollowUp::ReportSoon => {
-                    self.next_report = self.next_report.min(cx.now.instant + REPORT_SOON)
-                }
-                FollowUp::Propose { mut command, proposer } => {
-                    if cx.config.has_fault(PlantedFault::OpenWithFewerVoters) {
-                        command.plant_single_voter();
-                    }
-                    let at = shards.propose_control(&command, turn);
-                    cluster.handle_proposed(proposer, at, turn);
-                }
-                FollowUp::RecoverControl(recovery) => {
-                    shards.begin_control_recovery(*recovery, cx, turn)
-                }
-            }
-            self.deliver();
-        }
-        // Most requests have a follow-up, so the memory is reused.
-        self.turn.follow_ups = follow_ups;
-    }
-
-    // ---- the control state ----
-
-    fn handle_control_applied(&mut self, applied: ControlApplied) {
-        if let Some(control) = &applied.state {
-            self.adopt_control(control);
-        }
-        let Node { cx, turn, shards, cluster, .. } = self;
-        if applied.is_recovered {
-            // The other nodes do not know yet which node to report to.
-            for node in cx.peers.linked() {
-                turn.send(node, PeerMessage::ControlCopy(cx.control.encode()));
-            }
-        }
-        for (index, term, answer) in applied.answers {
-            cluster.handle_answer((index, term), &answer, &shards.control_group(), cx, turn);
-        }
-    }
-
-    /// Replaces the control state by a newer one.
-    fn adopt_control(&mut self, control: &ControlState) {
-        let Node { cx, turn, router, shards, identity, .. } = self;
-        if control.epoch < cx.control.epoch {
-            return;
-        }
-        let has_only_voter =
-            |control: &ControlState| control.groups.values().any(|record| record.is_only_on(cx.me));
-        let (peers_before, had_only_voter) =
-            (cx.peers.list(&cx.control), has_only_voter(&cx.control));
-        let has_only_voter = has_only_voter(control);
-        let has_new_access = (&control.users, &control.authorities, &control.join_tokens)
-            != (&cx.control.users, &cx.control.authorities, &cx.control.join_tokens);
-        let has_new_layout = control.layout != cx.control.layout;
-        if has_new_layout {
-            cx.slots = Arc::new(control.layout.slots.clone());
-            turn.follow_ups.push(FollowUp::ReportSoon);
-        }
-        cx.control = control.clone();
-        cx.peers.drop_agreed_addresses(&cx.control);
-        let peers = cx.peers.list(&cx.control);
-        let has_new_peers = peers != peers_before;
-        if has_new_peers {
-            if !cx.config.has_fault(PlantedFault::RemovedKeyAccepted)
-                || peers.removed == peers_before.removed
-            {
-                turn.effects.peers = Some(peers);
-            }
-            for node in cx.peers.drop_removed(&cx.control) {
-                router.handle_link_down(node, cx, turn);
-                shards.handle_link_down(node, false, cx, turn);
-            }
-        }
-        // A node that restarts without a control replica must know its peers, its users, the slots,
-        // and whether others have its data.
-        if has_new_peers || has_new_access || has_new_layout || has_only_voter != had_only_voter {
-            identity.control = cx.control.encode();
-            shards.save_identity(identity.encode());
-        }
-        if cx.is_removed(cx.me) {
-            turn.effects.fatal = Some(REMOVED.to_owned());
-        }
-        shards.handle_control(cx, turn);
-        let control = shards.control_group();
-        if control.leads {
-            for (node, _) in cx
-                .control
-                .members()
-                .filter(|(node, _)| cx.peers.is_linked(*node) && !control.has_replica_on(*node))
-            {
-                turn.send(node, PeerMessage::ControlCopy(cx.control.encode()));
-            }
-        }
-    }
-
-    // ---- connections ----
-
-    fn handle_link_up(&mut self, peer: NodeId) {
-        let Node { cx, turn, router, shards, .. } = self;
-        if cx.is_removed(peer) {
-            return; // It was removed while this event waited.
-        }
-        cx.peers.handle_link_up(peer, cx.now.instant);
-        router.handle_link_up();
-        shards.handle_link_up(peer);
-        turn.notify(Notice::info("the link is up").of_peer(cx.control.name_of(peer)));
-        turn.send(peer, PeerMessage::Clock { wall: cx.now.wall });
-        // After a restart, the control state here may be old, and may not even have the present
-        // control voters.
-        turn.send(peer, PeerMessage::ControlAsk { epoch: cx.control.epoch, orphan: None });
-        cx.peers.send_addresses(peer, &mut turn.effects);
-    }
-
-    fn handle_link_down(&mut self, peer: NodeId, refused: bool) {
-        let Node { cx, turn, router, shards, .. } = self;
-        let was_up = cx.peers.handle_link_down(peer, cx.now.instant);
-        let line =
-            if refused { "the link is down: its process has ended" } else { "the link is down" };
-        let notice = if was_up { Notice::info(line) } else { Notice::debug(line) };
-        turn.notify(notice.of_peer(cx.control.name_of(peer)));
-        router.handle_link_down(peer, cx, turn);
-        shards.handle_link_down(peer, refused, cx, turn);
     }
 
     /// Ends the turn, and returns its effects.

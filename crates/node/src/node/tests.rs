@@ -10,6 +10,7 @@ use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::scan::{PageFill, ScanRequest};
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::{StoreWorker, run_read};
+use crate::turn::FollowUp;
 use crate::turn::LocalRequest;
 use crate::turn::event::Ticket;
 use flotilla_storage::log::{LogRecord, RecoveredReplica};

@@ -7,8 +7,12 @@
 //!
 //! Requests are decided one at a time: two that are safe alone may not be safe together.
 
+mod leaders;
+mod nodes;
+mod rebalancing;
 mod resharding;
 pub(super) mod review;
+mod upgrade;
 mod users;
 
 use super::reports::Reports;

@@ -1,0 +1,163 @@
+//! Decides on requests to move the leader of a shard.
+
+use super::review::{Decision, Refused, Review, json, refusal};
+use crate::control::{ControlCommand, GroupRecord, NodeState};
+use crate::protocol::admin::{AdminStatus, LeaderTask};
+use flotilla_types::{GroupId, NodeId, ShardId};
+
+impl Review<'_> {
+    pub(super) fn decide_leader(&self, shard: u32, to: Option<&str>) -> Result<Decision, Refused> {
+        let (group, to) = self.choose_leader(shard, to)?;
+        let control = &self.cx.control;
+        let record = &control.groups[&group];
+        if record.preferred_leader == Some(to) {
+            let leads = self.observed.groups.get(&group).is_some_and(|report| report.leader == to);
+            let status = if leads { AdminStatus::Done } else { AdminStatus::InProgress };
+            return Ok(Decision::Answer(json(status, &self.leader_task(group, to))));
+        }
+        let prefer =
+            |group: GroupId, record: &GroupRecord, leader: NodeId| ControlCommand::SetGroup {
+                group,
+                expected_epoch: record.epoch,
+                voters: record.voters.iter().map(|member| member.node).collect(),
+                learners: record.learners.iter().map(|member| member.node).collect(),
+                preferred_leader: Some(leader),
+            };
+        // The planner would undo a change that leaves the leaders unbalanced. So another shard goes
+        // the other way first.
+        let shards = || control.groups.iter().filter(|(group, _)| **group != GroupId::CONTROL);
+        let preferring = |node: NodeId| {
+            shards().filter(|(_, record)| record.preferred_leader == Some(node)).count()
+        };
+        let weight = |node: NodeId| {
+            control.nodes.get(&node).map_or(1, |record| record.profile.weight.max(1) as usize)
+        };
+        let is_undone =
+            |from: NodeId| preferring(from) * weight(to) < (preferring(to) + 1) * weight(from);
+        let is_active = |node: &NodeId| {
+            control.nodes.get(node).is_some_and(|record| record.state == NodeState::Active)
+        };
+        let exchanged =
+            record.preferred_leader.filter(is_active).filter(|from| is_undone(*from)).and_then(
+                |from| {
+                    let can_move = |record: &GroupRecord| {
+                        record.preferred_leader == Some(to)
+                            && record.voters.iter().any(|member| member.node == from)
+                    };
+                    shards()
+                        .find(|(_, record)| can_move(record))
+                        .map(|(group, record)| prefer(*group, record, from))
+                },
+            );
+        Ok(Decision::Propose(exchanged.unwrap_or_else(|| prefer(group, record, to)), Vec::new()))
+    }
+
+    /// The group of a shard, and the node that should lead it.
+    pub(super) fn choose_leader(
+        &self,
+        shard: u32,
+        to: Option<&str>,
+    ) -> Result<(GroupId, NodeId), Refused> {
+        let control = &self.cx.control;
+        let shard = ShardId(shard);
+        self.find_shard(shard)?;
+        let group = shard.group();
+        let record = &control.groups[&group];
+        let leader = self.observed.groups.get(&group).map(|report| report.leader);
+        let is_up = |node: NodeId| self.down_for(node).is_none();
+        let may_lead = |node: NodeId| {
+            is_up(node)
+                && control.nodes.get(&node).is_some_and(|record| record.state == NodeState::Active)
+        };
+        let voters = || record.voters.iter().map(|member| member.node);
+        if let Some(name) = to {
+            let node = self.find_member(name)?.0;
+            if !voters().any(|voter| voter == node) {
+                let names: Vec<String> = voters().map(|node| control.name_of(node)).collect();
+                return Err(refusal(format!(
+                    "{name} has no vote in {shard}: {} can lead it",
+                    names.join(", ")
+                )));
+            }
+            if !is_up(node) {
+                return Err(refusal(format!("{name} is down: start it, or name another node")));
+            }
+            if !may_lead(node) {
+                return Err(refusal(format!("{name} is being drained: name another node")));
+            }
+            return Ok((group, node));
+        }
+        // A repeated request must not choose yet another node.
+        if let Some(chosen) = record.preferred_leader.filter(|node| Some(*node) != leader) {
+            return Ok((group, chosen));
+        }
+        let led = |node: NodeId| {
+            self.observed.groups.values().filter(|report| report.leader == node).count()
+        };
+        let others = voters().filter(|node| Some(*node) != leader && may_lead(*node));
+        let node = others
+            .min_by_key(|node| led(*node))
+            .ok_or_else(|| refusal(format!("no other node with a vote in {shard} is up")))?;
+        Ok((group, node))
+    }
+
+    pub(super) fn leader_task(&self, group: GroupId, to: NodeId) -> LeaderTask {
+        let leader =
+            self.observed.groups.get(&group).map(|report| self.cx.control.name_of(report.leader));
+        LeaderTask {
+            shard: group.shard().expect("the request names a shard"),
+            leader,
+            to: self.cx.control.name_of(to),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Reports;
+    use crate::control::{NodeHealth, Observed};
+    use crate::fixtures::{SHARD, context};
+    use flotilla_types::{Member, ReplicaId};
+
+    #[test]
+    fn moved_leader_is_exchanged_if_leaders_would_be_unbalanced() {
+        let exchanged = |weight_of_target: u32, state: NodeState| {
+            let mut cx = context();
+            let mut target = cx.control.nodes[&NodeId(1)].clone();
+            (target.profile.name, target.profile.weight) = ("n2".to_owned(), weight_of_target);
+            cx.control.nodes.insert(NodeId(2), target);
+            cx.control.nodes.get_mut(&NodeId(1)).expect("genesis creates it").state = state;
+            let shard = cx.control.groups[&SHARD.group].clone();
+            let led_by = |leader| GroupRecord {
+                voters: [1, 2].map(|id| Member { replica: ReplicaId(id), node: NodeId(id) }).into(),
+                preferred_leader: Some(NodeId(leader)),
+                ..shard.clone()
+            };
+            cx.control.groups.extend([(GroupId(1), led_by(1)), (GroupId(2), led_by(2))]);
+            cx.control.layout = crate::control::Layout::even(2);
+            let reports = Reports::new(cx.now.instant);
+            let observed =
+                Observed { nodes: [(NodeId(2), NodeHealth::Up)].into(), ..Observed::default() };
+            let review = Review { cx: &cx, reports: &reports, observed };
+            match review.decide_leader(0, Some("n2")) {
+                Ok(Decision::Propose(
+                    ControlCommand::SetGroup { group, preferred_leader, .. },
+                    _,
+                )) => (group.0, preferred_leader),
+                _ => panic!("it can be moved"),
+            }
+        };
+        assert_eq!(exchanged(100, NodeState::Active), (2, Some(NodeId(1))));
+        assert_eq!(
+            exchanged(300, NodeState::Active),
+            (1, Some(NodeId(2))),
+            "node 2 should lead more"
+        );
+        assert_eq!(
+            exchanged(100, NodeState::Draining),
+            (1, Some(NodeId(2))),
+            "node 1 should lead nothing"
+        );
+    }
+}

@@ -1,0 +1,125 @@
+//! Passes each message from another node to the part that handles it.
+
+use super::Node;
+use crate::cluster::control_copy;
+use crate::cluster::recovery;
+use crate::protocol::message::{PeerMessage, ScanForward};
+use crate::turn::ScanPartRequest;
+use flotilla_types::NodeId;
+use std::time::Duration;
+
+impl Node {
+    pub(super) fn handle_message(&mut self, from: NodeId, message: PeerMessage) {
+        let Node { cx, turn, router, shards, cluster, .. } = self;
+        let now = cx.now.instant;
+        match message {
+            // Replicas.
+            PeerMessage::Raft { group, message } => {
+                shards.handle_raft(from, group, message, cx, turn)
+            }
+            PeerMessage::Gone { group, replica } => shards.handle_gone(group, replica, cx, turn),
+            PeerMessage::ReadConfirm(question) => shards.handle_read_confirm(from, &question, turn),
+            PeerMessage::ReadConfirmed(answer) => shards.handle_read_confirmed(from, &answer),
+            PeerMessage::SnapshotChunk { .. } => {
+                shards.handle_snapshot_chunk(from, message, cx, turn)
+            }
+            PeerMessage::SnapshotTaken { transfer, number, accepted, .. } => {
+                shards.handle_snapshot_taken(from, transfer, number, accepted, cx, turn);
+            }
+            PeerMessage::LeaderCommits(commits) => shards.handle_commits(from, &commits, cx, turn),
+            PeerMessage::Digest { group, replica, index, hash } => {
+                shards.handle_checkpoint(group, replica, index, hash, turn)
+            }
+            PeerMessage::Scrubbed { group, replica, index, term, hash } => {
+                shards.handle_scrub_answer(group, replica, (index, term), hash, cx, turn);
+            }
+            PeerMessage::Diverged { group, replica, index } => {
+                shards.handle_diverged(group, replica, index, turn)
+            }
+            PeerMessage::InventoryRequest { number } => {
+                turn.send(
+                    from,
+                    PeerMessage::Inventory { number, inventory: shards.inventory(cx).encode() },
+                );
+            }
+            // Requests of clients.
+            PeerMessage::Forward(forward) => {
+                router.handle_forward(from, forward, &|group| shards.local(group), cx, turn)
+            }
+            PeerMessage::Reply { id, reply, leader } => {
+                router.handle_reply(
+                    from,
+                    (id, reply, leader),
+                    &|group| shards.local(group),
+                    cx,
+                    turn,
+                );
+            }
+            PeerMessage::Scan(ScanForward { number, expires_in_ms, groups, request }) => {
+                let expires = now + Duration::from_millis(u64::from(expires_in_ms));
+                shards.serve_scan(
+                    ScanPartRequest { id: (from, number), groups, request, expires },
+                    cx,
+                    turn,
+                );
+            }
+            PeerMessage::Pause(ms) => self.pause(ms),
+            PeerMessage::Finish(id, participants) => {
+                self.coordinator.finish(id, participants, cx, turn)
+            }
+            PeerMessage::ScanPart { number, answer } => {
+                router.handle_scan_part(
+                    (from, number),
+                    answer,
+                    &|group| shards.local(group),
+                    cx,
+                    turn,
+                );
+            }
+            // The cluster.
+            PeerMessage::Report(bytes) => {
+                cluster.handle_report(from, bytes, &shards.control_group(), cx, turn)
+            }
+            PeerMessage::ReportAsk => self.report_is_due = true,
+            PeerMessage::ControlCopy(bytes) => {
+                if let Some(control) =
+                    cluster.control_copy.handle_copy(from, bytes, &shards.control_group(), cx, turn)
+                {
+                    self.adopt_control(&control);
+                }
+            }
+            PeerMessage::ControlAsk { epoch, orphan } => {
+                control_copy::handle_ask(from, epoch, orphan, cx, turn)
+            }
+            PeerMessage::ControlEpoch { epoch, report_at } => {
+                cluster.control_copy.handle_epoch(
+                    from,
+                    (epoch, report_at),
+                    &shards.control_group(),
+                    cx,
+                    turn,
+                );
+            }
+            PeerMessage::Inventory { number, inventory } => {
+                cluster.handle_inventory(
+                    from,
+                    number,
+                    inventory,
+                    &shards.control_group(),
+                    cx,
+                    turn,
+                );
+            }
+            PeerMessage::RecoveryOrder(order) => recovery::handle_order(order, cx, turn),
+            // The other nodes.
+            PeerMessage::Addresses(addresses) => {
+                cx.peers.handle_addresses(addresses, &cx.control, &mut turn.effects)
+            }
+            PeerMessage::LeaderCommitsSeen { asked, clock } => {
+                cx.peers.handle_monotonic_clock(from, asked, clock, now)
+            }
+            PeerMessage::Degraded { reason } => cx.peers.handle_degraded(from, reason, now),
+            PeerMessage::Clock { wall } => cx.peers.handle_clock(from, wall, cx.now),
+        }
+    }
+}
