@@ -17,7 +17,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a confirmation of the control group's leader counts.
+/// How long a confirmation of the control group's leader is valid.
 const CONFIRMED_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl ControlCopy {
         self.confirmed(now).and(self.confirmed_by).map(|(leader, _)| leader)
     }
 
-    /// When the copy was confirmed, if that still counts.
+    /// When the copy was confirmed, if that is still valid.
     pub(crate) fn confirmed(&self, now: Instant) -> Option<Instant> {
         self.confirmed.filter(|at| now.saturating_since(*at) < CONFIRMED_FOR)
     }
@@ -100,8 +100,8 @@ impl ControlCopy {
         }
     }
 
-    /// A quorum knew no later leader of the control group than this node. To lead is no proof: it
-    /// may have been paused.
+    /// A quorum knew no later leader of the control group than this node. Leading alone does not
+    /// prove that, because this node may have been paused.
     pub(crate) fn note_quorum(&mut self, at: Instant) {
         self.leader_heard = self.leader_heard.max(at);
     }
@@ -175,7 +175,7 @@ impl ControlCopy {
 }
 
 /// This cluster may have made more changes since the recovery than the other node, so half the
-/// margin counts.
+/// margin is enough.
 fn is_after_recovery(epoch: u64, cx: &Context) -> bool {
     epoch >= cx.control.epoch + EPOCH_MARGIN / 2
 }
@@ -188,7 +188,7 @@ pub(crate) fn handle_ask(
     cx: &Context,
     turn: &mut Turn,
 ) {
-    // The copy goes first, because the other node believes a removal only by its own copy.
+    // The copy goes first, because the other node checks a removal against its own copy.
     if epoch < cx.control.epoch {
         turn.send(from, PeerMessage::ControlCopy(cx.control.encode()));
     }

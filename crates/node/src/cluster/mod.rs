@@ -122,18 +122,12 @@ impl Cluster {
         if commands.is_empty() {
             commands = plan(&cx.control, &observed, &plan_limits(&observed, cx));
         }
-        commands.extend(self.resharder.plan(
-            &cx.control,
-            &observed,
-            cx.config.shard_rules,
-            cx.now.instant,
-        ));
+        let rules = cx.config.shard_rules;
+        commands.extend(self.resharder.plan(&cx.control, &observed, rules, cx.now.instant));
         commands.extend(cx.control.next_upgrade_step(cx.time()));
-        turn.follow_ups.extend(
-            commands
-                .into_iter()
-                .map(|command| FollowUp::Propose { command, proposer: Proposer::Planner }),
-        );
+        for command in commands {
+            turn.follow_ups.push(FollowUp::Propose { command, proposer: Proposer::Planner });
+        }
     }
 
     /// Handles a request for the control group's leader.
@@ -262,7 +256,8 @@ impl Cluster {
 }
 
 fn plan_limits(observed: &Observed, cx: &Context) -> PlanLimits {
-    let (replace_after, splits_first) = (cx.config.replace_after, cx.config.shard_rules.is_some());
+    let replace_after = cx.config.replace_after;
+    let splits_first = cx.config.shard_rules.is_some();
     match observed.groups.values().all(|report| report.bytes <= SMALL_GROUP_BYTES) {
         true => PlanLimits {
             motions_max: 128,

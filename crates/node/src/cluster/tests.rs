@@ -220,7 +220,9 @@ fn node_that_had_no_time_to_report_is_not_removed_by_force() {
 fn removals_are_decided_one_at_a_time() {
     let mut test = TestCluster::new();
     test.cx.control.replicas_desired = 3;
-    test.cx.control.groups.values_mut().for_each(|record| record.voters = members());
+    for record in test.cx.control.groups.values_mut() {
+        record.voters = members();
+    }
     let hear_all = |test: &mut TestCluster| {
         let groups = test.cx.control.groups.iter().map(|(group, record)| {
             let report = report_of(NodeId(1), Term(1), Membership::of_voters(members()));

@@ -1,7 +1,8 @@
 //! The desired members of one group.
 
+use super::command::ControlCommand;
 use borsh::{BorshDeserialize, BorshSerialize};
-use flotilla_types::{Member, NodeId, ReplicaId, Role};
+use flotilla_types::{GroupId, Member, NodeId, ReplicaId, Role};
 
 /// The desired members. The group's Raft configuration has the actual ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -68,6 +69,10 @@ impl GroupRecord {
         self.voters.iter().chain(&self.learners)
     }
 
+    pub(crate) fn has_voter_on(&self, node: NodeId) -> bool {
+        self.voters.iter().any(|voter| voter.node == node)
+    }
+
     pub fn is_only_on(&self, node: NodeId) -> bool {
         self.voters.iter().all(|voter| voter.node == node)
     }
@@ -79,5 +84,16 @@ impl GroupRecord {
 
     pub fn all(&self) -> impl Iterator<Item = &Member> {
         self.desired().chain(self.going())
+    }
+
+    /// The command that changes only the preferred leader.
+    pub(crate) fn prefer_leader(&self, group: GroupId, leader: NodeId) -> ControlCommand {
+        ControlCommand::SetGroup {
+            group,
+            expected_epoch: self.epoch,
+            voters: self.voters.iter().map(|member| member.node).collect(),
+            learners: self.learners.iter().map(|member| member.node).collect(),
+            preferred_leader: Some(leader),
+        }
     }
 }

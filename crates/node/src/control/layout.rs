@@ -105,9 +105,9 @@ impl Layout {
     /// The slots after all migrations in progress.
     pub fn planned_slots(&self) -> SlotMap {
         let mut slots = self.slots.clone();
-        self.migrations
-            .iter()
-            .for_each(|record| slots.assign(record.migration.slots, record.migration.target));
+        for record in &self.migrations {
+            slots.assign(record.migration.slots, record.migration.target);
+        }
         slots
     }
 
@@ -125,8 +125,8 @@ impl Layout {
 
     /// The first configuration of a new shard, if the replica is in it.
     pub(crate) fn founders_with(&self, key: ReplicaKey) -> Option<&Membership> {
-        Some(&self.migration_of(key.group.shard()?)?.founders)
-            .filter(|founders| founders.contains(key.replica))
+        let founders = &self.migration_of(key.group.shard()?)?.founders;
+        founders.contains(key.replica).then_some(founders)
     }
 }
 
@@ -137,7 +137,11 @@ impl ControlState {
     }
 
     pub(crate) fn assignment(&self, group: GroupId) -> Option<Assignment> {
-        let shard = group.shard().filter(|_| self.layout.next_shard > self.shards_min)?;
+        let has_first_shards_only = self.layout.next_shard <= self.shards_min;
+        if has_first_shards_only {
+            return None;
+        }
+        let shard = group.shard()?;
         let migration = self
             .layout
             .migration_of(shard)
@@ -152,9 +156,10 @@ impl ControlState {
 
     /// The slots of a shard that is neither in a migration nor in a recovery.
     pub(super) fn slots_if_idle(&self, shard: ShardId) -> Option<Slots> {
-        self.layout.slots.slots_of(shard).filter(|_| {
-            self.layout.migration_of(shard).is_none() && self.recovery_of(shard.group()).is_none()
-        })
+        if self.layout.migration_of(shard).is_some() || self.recovery_of(shard.group()).is_some() {
+            return None;
+        }
+        self.layout.slots.slots_of(shard)
     }
 
     /// A plan that no longer fits has no effect.
@@ -179,11 +184,14 @@ impl ControlState {
                 (*target, Membership::default())
             }
             Target::New { voters, learners, leader } if owned.start < slots.start => {
-                let (shard, group) =
-                    (ShardId(self.layout.next_shard), ShardId(self.layout.next_shard).group());
+                let shard = ShardId(self.layout.next_shard);
+                let group = shard.group();
                 self.groups.insert(group, GroupRecord::default());
-                self.apply_set_group(group, 0, voters, learners, Some(*leader), rows)
-                    .inspect_err(|_| _ = self.groups.remove(&group))?;
+                let result = self.apply_set_group(group, 0, voters, learners, Some(*leader), rows);
+                if result.is_err() {
+                    self.groups.remove(&group);
+                    return result;
+                }
                 self.layout.next_shard += 1;
                 (shard, Membership::of_voters(self.groups[&group].voters.iter().copied()))
             }
@@ -206,8 +214,9 @@ impl ControlState {
 
     fn find_migration(&self, number: u64, stage: Stage, epochs: [u64; 2]) -> Option<usize> {
         let fits = |record: &MigrationRecord| {
-            (record.migration.number, record.stage, self.epochs_of(record.migration))
-                == (number, stage, epochs)
+            record.migration.number == number
+                && record.stage == stage
+                && self.epochs_of(record.migration) == epochs
         };
         self.layout.migrations.iter().position(fits)
     }
@@ -222,7 +231,8 @@ impl ControlState {
             return ControlAnswer::Unchanged;
         };
         let record = &mut self.layout.migrations[at];
-        (record.migration.number, record.stage) = (self.epoch + 1, Stage::Planned);
+        record.migration.number = self.epoch + 1;
+        record.stage = Stage::Planned;
         rows.push(RowKey::Header);
         ControlAnswer::Accepted
     }
@@ -244,9 +254,14 @@ impl ControlState {
             Stage::Copying => {
                 migrations[at].stage = Stage::Cleaning;
                 slots.assign(moved, target);
-                merged.extend((!migrations[at].is_split()).then_some((source, target)));
+                if !migrations[at].is_split() {
+                    merged.insert(source, target);
+                }
             }
-            Stage::Cleaning => ended[migrations.remove(at).rule as usize] += 1,
+            Stage::Cleaning => {
+                let record = migrations.remove(at);
+                ended[record.rule as usize] += 1;
+            }
         }
         rows.push(RowKey::Header);
         ControlAnswer::Accepted

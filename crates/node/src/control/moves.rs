@@ -63,7 +63,8 @@ pub fn moves(state: &ControlState, observed: &Observed) -> Vec<Move> {
         let mut to = coming.into_iter();
         let mut from = going.into_iter();
         loop {
-            let (from, to) = (from.next(), to.next());
+            let from = from.next();
+            let to = to.next();
             if from.is_none() && to.is_none() {
                 break;
             }

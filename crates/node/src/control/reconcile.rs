@@ -67,7 +67,7 @@ pub fn next_step(
     }
     if desired.role_of(leader) != Some(Role::Voter) {
         // In a joint configuration, a healthy new voter can take over instead of a degraded one.
-        let has_healthy_heir = steps.len() > 1
+        let has_healthy_newcomer = steps.len() > 1
             && desired
                 .voters
                 .iter()
@@ -75,13 +75,10 @@ pub fn next_step(
         let stays = |m: &&Member| {
             actual.voters.contains_key(&m.replica)
                 && caught_up(m.replica)
-                && (can_lead(m.node) || !has_healthy_heir)
+                && (can_lead(m.node) || !has_healthy_newcomer)
         };
-        if let Some(successor) = successor(
-            desired,
-            desired.voters.iter().filter(stays).map(|m| (m.replica, m.node)),
-            &can_lead,
-        ) {
+        let candidates = desired.voters.iter().filter(stays).map(|m| (m.replica, m.node));
+        if let Some(successor) = successor(desired, candidates, &can_lead) {
             return Some(Step::TransferLeadership(successor));
         }
         if steps.len() == 1 {

@@ -20,11 +20,8 @@ pub fn replace_damaged(control: &ControlState, observed: &Observed) -> Vec<Contr
 /// themselves. They must be a quorum of the applied configuration. If the damaged replica is a
 /// voter or can become one soon, they must also be a quorum of the desired voters.
 fn is_replaceable(key: ReplicaKey, control: &ControlState, observed: &Observed) -> bool {
-    let Some((record, report)) =
-        control.groups.get(&key.group).zip(observed.groups.get(&key.group))
-    else {
-        return false;
-    };
+    let Some(record) = control.groups.get(&key.group) else { return false };
+    let Some(report) = observed.groups.get(&key.group) else { return false };
     let has_data = |replica, node| {
         let other = ReplicaKey { replica, ..key };
         replica != key.replica

@@ -57,12 +57,14 @@ impl RowKey {
     pub fn decode(bytes: &[u8]) -> Result<RowKey, DecodeError> {
         match bytes {
             [0] => Ok(RowKey::Header),
-            [1, id @ ..] => Ok(RowKey::Node(NodeId(u64::from_be_bytes(
-                id.try_into().map_err(|_| DecodeError::Short("node row key"))?,
-            )))),
-            [2, id @ ..] => Ok(RowKey::Group(GroupId(u32::from_be_bytes(
-                id.try_into().map_err(|_| DecodeError::Short("group row key"))?,
-            )))),
+            [1, id @ ..] => {
+                let id = id.try_into().map_err(|_| DecodeError::Short("node row key"))?;
+                Ok(RowKey::Node(NodeId(u64::from_be_bytes(id))))
+            }
+            [2, id @ ..] => {
+                let id = id.try_into().map_err(|_| DecodeError::Short("group row key"))?;
+                Ok(RowKey::Group(GroupId(u32::from_be_bytes(id))))
+            }
             [3] => Ok(RowKey::Users),
             [kind, ..] => Err(DecodeError::Invalid("control row kind", u64::from(*kind))),
             [] => Err(DecodeError::Short("control row key")),
@@ -74,27 +76,24 @@ impl ControlState {
     /// The value of a row; `None` if the row does not exist.
     pub fn encode_row(&self, key: RowKey) -> Option<Bytes> {
         Some(match key {
-            RowKey::Header => {
-                let (nodes, groups, users) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-                let (authorities, join_tokens) =
-                    (self.authorities.clone(), self.join_tokens.clone());
-                encode_with_format(
-                    FORMAT,
-                    &ControlState {
-                        nodes,
-                        groups,
-                        users,
-                        authorities,
-                        join_tokens,
-                        layout: self.layout.clone(),
-                        ..*self
-                    },
-                )
-            }
+            RowKey::Header => encode_with_format(FORMAT, &self.header()),
             RowKey::Node(node) => encode_with_format(FORMAT, self.nodes.get(&node)?),
             RowKey::Group(group) => encode_with_format(FORMAT, self.groups.get(&group)?),
             RowKey::Users => encode_with_format(FORMAT, &self.users),
         })
+    }
+
+    /// The state without the parts that have rows of their own.
+    fn header(&self) -> ControlState {
+        ControlState {
+            nodes: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            users: BTreeMap::new(),
+            authorities: self.authorities.clone(),
+            join_tokens: self.join_tokens.clone(),
+            layout: self.layout.clone(),
+            ..*self
+        }
     }
 
     /// The keys of all rows, in order.
@@ -108,18 +107,20 @@ impl ControlState {
     pub fn from_rows(
         rows: impl IntoIterator<Item = (RowKey, Bytes)>,
     ) -> Result<ControlState, DecodeError> {
-        let (mut header, mut nodes, mut groups, mut users) =
-            (None, BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut header = None;
+        let mut nodes = BTreeMap::new();
+        let mut groups = BTreeMap::new();
+        let mut users = BTreeMap::new();
         for (key, value) in rows {
             match key {
                 RowKey::Header => {
                     header = Some(decode_with_format(FORMAT, "control header", value)?)
                 }
                 RowKey::Node(node) => {
-                    drop(nodes.insert(node, decode_with_format(FORMAT, "node record", value)?))
+                    nodes.insert(node, decode_with_format(FORMAT, "node record", value)?);
                 }
                 RowKey::Group(group) => {
-                    drop(groups.insert(group, decode_with_format(FORMAT, "group record", value)?))
+                    groups.insert(group, decode_with_format(FORMAT, "group record", value)?);
                 }
                 RowKey::Users => users = decode_with_format(FORMAT, "users", value)?,
             }

@@ -14,6 +14,7 @@ use super::layout::Layout;
 use super::row::RowKey;
 use super::upgrade::Upgrade;
 use super::user::{JoinToken, User};
+use crate::placement::NodeWeight;
 use crate::protocol::access::Authority;
 use crate::protocol::request::NodeProfile;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -68,6 +69,13 @@ pub struct NodeRecord {
     pub epoch: u64,
     pub profile: NodeProfile,
     pub state: NodeState,
+}
+
+impl NodeRecord {
+    /// The node as placement sees it.
+    pub(super) fn weight(&self) -> NodeWeight {
+        NodeWeight { zone: self.profile.zone.clone(), weight: self.profile.weight }
+    }
 }
 
 /// The desired state of a node.
@@ -273,7 +281,11 @@ impl ControlState {
                 self.nodes.get_mut(&node).expect("a changed node exists").epoch = self.epoch
             }
             RowKey::Group(group) => {
-                _ = self.groups.entry(group).and_modify(|record| record.epoch = self.epoch)
+                // A dropped shard has no record.
+                if let Some(record) = self.groups.get_mut(&group) {
+                    assert!(!record.voters.is_empty(), "{group} must keep a voter");
+                    record.epoch = self.epoch;
+                }
             }
         }
     }
@@ -396,10 +408,9 @@ impl ControlState {
             return Err(Refusal::StaleEpoch { group, epoch: record.epoch });
         }
         let nodes: BTreeSet<NodeId> = voters.iter().chain(learners).copied().collect();
-        if voters.is_empty()
-            || nodes.len() != voters.len() + learners.len()
-            || preferred_leader.is_some_and(|l| !voters.contains(&l))
-        {
+        let has_duplicate = nodes.len() != voters.len() + learners.len();
+        let leader_votes = preferred_leader.is_none_or(|leader| voters.contains(&leader));
+        if voters.is_empty() || has_duplicate || !leader_votes {
             return Err(Refusal::BadMembers { group });
         }
         for node in &nodes {
@@ -424,7 +435,8 @@ impl ControlState {
             let sorted: BTreeSet<NodeId> = list.iter().copied().collect();
             sorted.into_iter().map(&mut member_on).collect()
         };
-        let (voters, learners) = (desired(voters), desired(learners));
+        let voters = desired(voters);
+        let learners = desired(learners);
         let kept: BTreeSet<ReplicaId> = voters.iter().chain(&learners).map(|m| m.replica).collect();
         let leaving = record
             .desired()
@@ -530,6 +542,11 @@ impl ControlState {
         self.nodes.iter().filter(|(_, r)| r.state != NodeState::Removed).map(|(n, r)| (*n, r))
     }
 
+    /// Whether the node is a member that is neither draining nor leaving.
+    pub(crate) fn is_active(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|record| record.state == NodeState::Active)
+    }
+
     pub fn node_by_name(&self, name: &str) -> Option<(NodeId, &NodeRecord)> {
         self.members().find(|(_, record)| record.profile.name == name)
     }
@@ -547,25 +564,23 @@ impl ControlState {
     /// The nodes that may lead the control group. A leaving voter can lead until the new voters
     /// have caught up.
     pub fn planners(&self) -> BTreeSet<NodeId> {
-        let record = self.groups.get(&GroupId::CONTROL);
-        record
-            .map(|record| {
-                record.voters.iter().chain(record.going()).map(|member| member.node).collect()
-            })
-            .unwrap_or_default()
+        let Some(record) = self.groups.get(&GroupId::CONTROL) else { return BTreeSet::new() };
+        record.voters.iter().chain(record.going()).map(|member| member.node).collect()
     }
 
     pub fn placement_status(&self, key: ReplicaKey) -> PlacementStatus {
-        let record = self.groups.get(&key.group);
-        match record.and_then(|record| record.role_of(key.replica)) {
-            Some(role) => PlacementStatus::Desired(role),
-            None if record
-                .is_some_and(|record| record.going().any(|m| m.replica == key.replica)) =>
-            {
-                PlacementStatus::Leaving
+        if let Some(record) = self.groups.get(&key.group) {
+            if let Some(role) = record.role_of(key.replica) {
+                return PlacementStatus::Desired(role);
             }
-            None if key.replica.0 < self.next_replica => PlacementStatus::Removed,
-            None => PlacementStatus::Unknown,
+            if record.going().any(|member| member.replica == key.replica) {
+                return PlacementStatus::Leaving;
+            }
+        }
+        if key.replica.0 < self.next_replica {
+            PlacementStatus::Removed
+        } else {
+            PlacementStatus::Unknown
         }
     }
 

@@ -50,7 +50,8 @@ fn report(state: &ControlState, group: u32) -> GroupReport {
 
 #[test]
 fn migration_starts_only_if_all_copies_fit_on_the_disk() {
-    let (mut state, node) = (new_cluster(), NodeId(1));
+    let mut state = new_cluster();
+    let node = NodeId(1);
     let groups = (1..=4)
         .map(|group| (GroupId(group), GroupReport { bytes: 1 << 30, ..report(&state, group) }))
         .collect();
@@ -295,8 +296,8 @@ fn nodes_report_to_old_and_new_voters_while_control_group_moves() {
     state.apply(&add(2, "b", None));
     state.apply(&set(&state.clone(), 0, &[2], &[]));
     assert_eq!(state.planners(), [NodeId(1), NodeId(2)].into());
-    let (expected_epoch, left) =
-        (state.groups[&GroupId::CONTROL].epoch, state.groups[&GroupId::CONTROL].leaving[0].replica);
+    let expected_epoch = state.groups[&GroupId::CONTROL].epoch;
+    let left = state.groups[&GroupId::CONTROL].leaving[0].replica;
     state.apply(&ControlCommand::ConfirmLeft {
         group: GroupId::CONTROL,
         expected_epoch,
@@ -456,38 +457,60 @@ fn some_command() -> impl Strategy<Value = ControlCommand> {
     let node = || (1..7u64).prop_map(NodeId);
     let group = || (0..6u32).prop_map(GroupId);
     let nodes = || prop::collection::vec((1..7u64).prop_map(NodeId), 0..4);
+    let add = (node(), some_profile(), prop::option::of(node()))
+        .prop_map(|(node, profile, replaces)| ControlCommand::AddNode { node, profile, replaces });
+    let removal = prop_oneof![Just(Removal::Dead), Just(Removal::Drained)];
+    let remove =
+        (node(), removal).prop_map(|(node, removal)| ControlCommand::RemoveNode { node, removal });
+    // The test replaces it by the current one.
+    let expected_epoch = 0;
+    let set = (group(), nodes(), nodes(), prop::option::of(node())).prop_map(
+        move |(group, voters, learners, preferred_leader)| ControlCommand::SetGroup {
+            group,
+            expected_epoch,
+            voters,
+            learners,
+            preferred_leader,
+        },
+    );
+    let replica = || (1..20u64).prop_map(ReplicaId);
+    let reseed = (group(), replica())
+        .prop_map(|(group, replica)| ControlCommand::ReseedReplica { group, replica });
+    let confirm =
+        (group(), prop::collection::vec(replica(), 0..9)).prop_map(move |(group, replicas)| {
+            ControlCommand::ConfirmLeft { group, expected_epoch, replicas }
+        });
+    let rebalancing = prop_oneof![Just(Rebalancing::On), Just(Rebalancing::Paused)];
     prop_oneof![
-        3 => (node(), some_profile(), prop::option::of(node())).prop_map(|(node, profile, replaces)| ControlCommand::AddNode { node, profile, replaces }),
+        3 => add,
         1 => node().prop_map(|node| ControlCommand::DrainNode { node }),
         1 => node().prop_map(|node| ControlCommand::LeaveNodeDegraded { node }),
         1 => node().prop_map(|node| ControlCommand::ActivateNode { node }),
-        1 => (node(), any::<bool>()).prop_map(|(node, dead)| ControlCommand::RemoveNode { node, removal: if dead { Removal::Dead } else { Removal::Drained } }),
-        // The test replaces epoch 0 by the current one.
-        8 => (group(), nodes(), nodes(), prop::option::of(node())).prop_map(|(group, voters, learners, preferred_leader)| {
-            ControlCommand::SetGroup { group, expected_epoch: 0, voters, learners, preferred_leader }
-        }),
-        2 => (group(), 1..20u64).prop_map(|(group, r)| ControlCommand::ReseedReplica { group, replica: ReplicaId(r) }),
-        4 => (group(), prop::collection::vec((1..20u64).prop_map(ReplicaId), 0..9)).prop_map(|(group, replicas)| {
-            ControlCommand::ConfirmLeft { group, expected_epoch: 0, replicas }
-        }),
+        1 => remove,
+        8 => set,
+        2 => reseed,
+        4 => confirm,
         1 => (0..4u32).prop_map(|level| ControlCommand::RaiseFormat { level }),
-        1 => any::<bool>().prop_map(|on| ControlCommand::SetRebalancing { rebalancing: if on { Rebalancing::On } else { Rebalancing::Paused } }),
+        1 => rebalancing.prop_map(|rebalancing| ControlCommand::SetRebalancing { rebalancing }),
     ]
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(256) })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     /// Checks for all commands: the changed rows are complete, replica ids are unique, and removed
     /// replicas never return.
     #[test]
     fn commands_keep_invariants(mut commands in prop::collection::vec(some_command(), 0..60)) {
         let mut state = new_cluster();
-        let mut store: BTreeMap<RowKey, Bytes> = state.row_keys().map(|k| (k, state.encode_row(k).expect("listed"))).collect();
+        let mut store: BTreeMap<RowKey, Bytes> =
+            state.row_keys().map(|k| (k, state.encode_row(k).expect("listed"))).collect();
         let mut assigned: BTreeMap<ReplicaId, (GroupId, NodeId)> = BTreeMap::new();
         let mut removed: BTreeSet<ReplicaKey> = BTreeSet::new();
         for command in &mut commands {
-            if let ControlCommand::SetGroup { group, expected_epoch, .. } | ControlCommand::ConfirmLeft { group, expected_epoch, .. } = command {
+            if let ControlCommand::SetGroup { group, expected_epoch, .. }
+            | ControlCommand::ConfirmLeft { group, expected_epoch, .. } = command
+            {
                 *expected_epoch = state.groups.get(group).map_or(0, |g| g.epoch);
             }
             prop_assert_eq!(ControlCommand::decode(command.encode()), Ok(command.clone()));
@@ -510,7 +533,9 @@ proptest! {
                     removed.insert(key);
                 }
             }
-            prop_assert!(removed.iter().all(|key| state.placement_status(*key) == PlacementStatus::Removed));
+            for key in &removed {
+                prop_assert_eq!(state.placement_status(*key), PlacementStatus::Removed);
+            }
         }
         prop_assert_eq!(ControlState::decode(state.encode()).expect("valid bytes"), state);
     }

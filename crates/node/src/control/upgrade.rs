@@ -131,7 +131,8 @@ impl ControlState {
         {
             return Err(Refusal::FormatNotSupported { node, level });
         }
-        (self.format_level, self.upgrade) = (level, None);
+        self.format_level = level;
+        self.upgrade = None;
         rows.push(RowKey::Header);
         Ok(ControlAnswer::Accepted)
     }

@@ -114,9 +114,9 @@ impl ControlState {
             Some(_) if self.users.len() >= USERS_MAX && !self.users.contains_key(name) => {
                 return Err(Refusal::TooManyUsers);
             }
-            Some(user) => _ = self.users.insert(name.to_owned(), user.clone()),
-            None => _ = self.users.remove(name),
-        }
+            Some(user) => self.users.insert(name.to_owned(), user.clone()),
+            None => self.users.remove(name),
+        };
         rows.push(RowKey::Users);
         Ok(ControlAnswer::Accepted)
     }

@@ -4,7 +4,7 @@ use super::{Node, REMOVED};
 use crate::control::ControlState;
 use crate::protocol::message::PeerMessage;
 use crate::turn::{ControlApplied, FollowUp};
-use flotilla_types::PlantedFault;
+use flotilla_types::planted_bug;
 use std::sync::Arc;
 
 impl Node {
@@ -32,8 +32,8 @@ impl Node {
         }
         let has_only_voter =
             |control: &ControlState| control.groups.values().any(|record| record.is_only_on(cx.me));
-        let (peers_before, had_only_voter) =
-            (cx.peers.list(&cx.control), has_only_voter(&cx.control));
+        let peers_before = cx.peers.list(&cx.control);
+        let had_only_voter = has_only_voter(&cx.control);
         let has_only_voter = has_only_voter(control);
         let has_new_access = (&control.users, &control.authorities, &control.join_tokens)
             != (&cx.control.users, &cx.control.authorities, &cx.control.join_tokens);
@@ -47,11 +47,14 @@ impl Node {
         let peers = cx.peers.list(&cx.control);
         let has_new_peers = peers != peers_before;
         if has_new_peers {
-            if !cx.config.has_fault(PlantedFault::RemovedKeyAccepted)
-                || peers.removed == peers_before.removed
-            {
-                turn.effects.peers = Some(peers);
-            }
+            let _earlier = turn.effects.peers.replace(peers.clone());
+            planted_bug!(
+                cx,
+                RemovedKeyAccepted,
+                if peers.removed != peers_before.removed {
+                    turn.effects.peers = _earlier
+                }
+            );
             for node in cx.peers.drop_removed(&cx.control) {
                 router.handle_link_down(node, cx, turn);
                 shards.handle_link_down(node, false, cx, turn);

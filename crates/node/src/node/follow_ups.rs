@@ -3,7 +3,7 @@
 use super::Node;
 use crate::protocol::request::Request;
 use crate::turn::FollowUp;
-use flotilla_types::PlantedFault;
+use flotilla_types::planted_bug;
 use std::time::Duration;
 
 /// The delay of a report after a change of members.
@@ -18,71 +18,61 @@ impl Node {
         }
         let mut follow_ups = std::mem::take(&mut self.turn.follow_ups);
         for follow_up in follow_ups.drain(..) {
-            let Node { cx, turn, router, shards, cluster, .. } = self;
-            match follow_up {
-                FollowUp::Serve(served) => match served.request {
-                    request @ (Request::Join(_) | Request::Admin(_) | Request::ClusterStatus) => {
-                        cluster.handle_request(
-                            served.waiter,
-                            request,
-                            &shards.control_group(),
-                            cx,
-                            turn,
-                        );
-                    }
-                    _ => shards.serve(served, cx, turn),
-                },
-                FollowUp::Route { group, waiter, request } => {
-                    router.route_again(
-                        group,
-                        waiter,
-                        request,
-                        &|group| shards.local(group),
-                        cx,
-                        turn,
-                    );
-                }
-                FollowUp::Send { waiter, request } => {
-                    router.route(waiter, request, &|group| shards.local(group), cx, turn)
-                }
-                FollowUp::Answered { task, reply, .. } if shards.has_migration_task(task) => {
-                    shards.handle_migration_reply(task, reply, cx, turn)
-                }
-                FollowUp::Answered { task, participant, reply } => {
-                    self.coordinator.handle_reply(task, participant, reply, cx, turn)
-                }
-                FollowUp::Moved { waiter, request, released } => {
-                    self.handle_moved(waiter, request, released)
-                }
-                FollowUp::Finish(id, participants) => {
-                    self.coordinator.finish(id, participants, cx, turn)
-                }
-                FollowUp::LeaderFound(group) => {
-                    router.handle_leader_found(group, &|group| shards.local(group), cx, turn)
-                }
-                FollowUp::ServeScan(part) => shards.serve_scan(part, cx, turn),
-                FollowUp::ScanServed { part, answer } => {
-                    router.handle_scan_served(part, answer, &|group| shards.local(group), cx, turn);
-                }
-                FollowUp::ControlApplied(applied) => self.handle_control_applied(applied),
-                FollowUp::ControlConfirmed => shards.replace_hidden_replicas(cx, turn),
-                FollowUp::ReportSoon => {
-                    self.next_report = self.next_report.min(cx.now.instant + REPORT_SOON)
-                }
-                FollowUp::Propose { mut command, proposer } => {
-                    if cx.config.has_fault(PlantedFault::OpenWithFewerVoters) {
-                        command.plant_single_voter();
-                    }
-                    let at = shards.propose_control(&command, turn);
-                    cluster.handle_proposed(proposer, at, turn);
-                }
-                FollowUp::RecoverControl(recovery) => {
-                    shards.begin_control_recovery(*recovery, cx, turn)
-                }
-            }
+            self.handle_follow_up(follow_up);
             self.deliver();
         }
         // Most requests have a follow-up, so the memory is reused.
         self.turn.follow_ups = follow_ups;
+    }
+
+    fn handle_follow_up(&mut self, follow_up: FollowUp) {
+        let Node { cx, turn, router, shards, cluster, .. } = self;
+        match follow_up {
+            FollowUp::Serve(served) => match served.request {
+                request @ (Request::Join(_) | Request::Admin(_) | Request::ClusterStatus) => {
+                    let control = shards.control_group();
+                    cluster.handle_request(served.waiter, request, &control, cx, turn);
+                }
+                _ => shards.serve(served, cx, turn),
+            },
+            FollowUp::Route { group, waiter, request } => {
+                router.route_again(group, waiter, request, &|group| shards.local(group), cx, turn);
+            }
+            FollowUp::Send { waiter, request } => {
+                router.route(waiter, request, &|group| shards.local(group), cx, turn)
+            }
+            FollowUp::Answered { task, reply, .. } if shards.has_migration_task(task) => {
+                shards.handle_migration_reply(task, reply, cx, turn)
+            }
+            FollowUp::Answered { task, participant, reply } => {
+                self.coordinator.handle_reply(task, participant, reply, cx, turn)
+            }
+            FollowUp::Moved { waiter, request, released } => {
+                self.handle_moved(waiter, request, released)
+            }
+            FollowUp::Finish(id, participants) => {
+                self.coordinator.finish(id, participants, cx, turn)
+            }
+            FollowUp::LeaderFound(group) => {
+                router.handle_leader_found(group, &|group| shards.local(group), cx, turn)
+            }
+            FollowUp::ServeScan(part) => shards.serve_scan(part, cx, turn),
+            FollowUp::ScanServed { part, answer } => {
+                router.handle_scan_served(part, answer, &|group| shards.local(group), cx, turn);
+            }
+            FollowUp::ControlApplied(applied) => self.handle_control_applied(applied),
+            FollowUp::ControlConfirmed => shards.replace_hidden_replicas(cx, turn),
+            FollowUp::ReportSoon => {
+                self.next_report = self.next_report.min(cx.now.instant + REPORT_SOON)
+            }
+            FollowUp::Propose { mut command, proposer } => {
+                planted_bug!(cx, OpenWithFewerVoters, command.plant_single_voter());
+                let at = shards.propose_control(&command, turn);
+                cluster.handle_proposed(proposer, at, turn);
+            }
+            FollowUp::RecoverControl(recovery) => {
+                shards.begin_control_recovery(*recovery, cx, turn)
+            }
+        }
     }
 }

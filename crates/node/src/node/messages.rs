@@ -37,10 +37,8 @@ impl Node {
                 shards.handle_diverged(group, replica, index, turn)
             }
             PeerMessage::InventoryRequest { number } => {
-                turn.send(
-                    from,
-                    PeerMessage::Inventory { number, inventory: shards.inventory(cx).encode() },
-                );
+                let inventory = shards.inventory(cx).encode();
+                turn.send(from, PeerMessage::Inventory { number, inventory });
             }
             // Requests of clients.
             PeerMessage::Forward(forward) => {
@@ -57,11 +55,8 @@ impl Node {
             }
             PeerMessage::Scan(ScanForward { number, expires_in_ms, groups, request }) => {
                 let expires = now + Duration::from_millis(u64::from(expires_in_ms));
-                shards.serve_scan(
-                    ScanPartRequest { id: (from, number), groups, request, expires },
-                    cx,
-                    turn,
-                );
+                let part = ScanPartRequest { id: (from, number), groups, request, expires };
+                shards.serve_scan(part, cx, turn);
             }
             PeerMessage::Pause(ms) => self.pause(ms),
             PeerMessage::Finish(id, participants) => {
@@ -101,14 +96,8 @@ impl Node {
                 );
             }
             PeerMessage::Inventory { number, inventory } => {
-                cluster.handle_inventory(
-                    from,
-                    number,
-                    inventory,
-                    &shards.control_group(),
-                    cx,
-                    turn,
-                );
+                let control = shards.control_group();
+                cluster.handle_inventory(from, number, inventory, &control, cx, turn);
             }
             PeerMessage::RecoveryOrder(order) => recovery::handle_order(order, cx, turn),
             // The other nodes.

@@ -27,7 +27,6 @@ use crate::peers::Peers;
 use crate::protocol::keyspace::SlotMap;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Figures;
-use crate::protocol::request::Request;
 use crate::protocol::stats::NodeStats;
 use crate::protocol::status::{GroupView, View};
 use crate::router::Router;
@@ -38,6 +37,7 @@ use crate::turn::event::{Event, Now};
 use crate::turn::{Context, Turn};
 use flotilla_storage::log::Recovered;
 use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, Term, Timestamp};
+use requests::HeldRequest;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,8 +64,7 @@ pub struct Node {
     coordinator: Coordinator,
     shards: Shards,
     cluster: Cluster,
-    /// Requests that wait for the end of a pause or for a migration, each with its latest start.
-    held: Vec<(Instant, Waiter, Request)>,
+    held: Vec<HeldRequest>,
     next_tick: Instant,
     /// The node is idle after this time, unless something happens.
     busy_until: Instant,
@@ -92,24 +91,7 @@ impl Node {
         mut rng: Rng,
         now: Now,
     ) -> Result<Node, StartError> {
-        let mut control = identity
-            .last_control()
-            .map_err(|error| {
-                StartError::Damaged(format!("the control state in the identity: {error}"))
-            })?
-            .ok_or(StartError::NoCluster)?;
-        // The store may have a later control state than the identity.
-        for state in stored
-            .iter()
-            .filter(|(key, _)| key.group == GroupId::CONTROL)
-            .filter_map(|(_, state)| state.as_ref().ok())
-        {
-            if let Some(later) =
-                state.control.as_ref().filter(|stored| stored.epoch >= control.epoch)
-            {
-                control = ControlState::clone(later);
-            }
-        }
+        let control = stored_control(&identity, &stored)?;
         let me = identity.node;
         let peers = Peers::new(me, now.instant);
         let cx = Context {
@@ -148,7 +130,7 @@ impl Node {
         Ok(node)
     }
 
-    /// What the next reports say about the process.
+    /// The measurements of the process, for the next reports.
     pub fn figures_mut(&mut self) -> &mut Figures {
         &mut self.figures
     }
@@ -161,29 +143,34 @@ impl Node {
         self.cx.now = now;
     }
 
+    /// Postpones the idle state, unless an idle node gets such events too.
+    fn stay_busy_for(&mut self, event: &Event) {
+        let ends = match event {
+            Event::Timer => return,
+            Event::Messages { messages, .. } if messages.iter().all(PeerMessage::is_periodic) => {
+                return;
+            }
+            // Ticks enforce the deadline.
+            Event::Request { expires, .. } => *expires,
+            _ => self.cx.now.instant,
+        };
+        self.busy_until = self.busy_until.max(ends + IDLE_AFTER);
+    }
+
     /// Handles an event. Its effects come with the next [`Node::flush`].
     pub fn handle(&mut self, event: Event, now: Now) {
         self.set_time(now);
-        self.busy_until = self.busy_until.max(match &event {
-            Event::Timer => Instant::ZERO,
-            Event::Messages { messages, .. } if messages.iter().all(PeerMessage::is_periodic) => {
-                Instant::ZERO
-            }
-            // Ticks enforce the deadline.
-            Event::Request { expires, .. } => *expires + IDLE_AFTER,
-            _ => now.instant + IDLE_AFTER,
-        });
+        self.stay_busy_for(&event);
         let Node { cx, turn, shards, cluster, .. } = self;
         match event {
-            Event::Request { ticket, request, expires } if cx.is_paused() && request.is_write() => {
-                self.held.push((
-                    now.instant + (expires - now.instant) / 2,
-                    Waiter { to: ReplyTo::Local(ticket), expires },
-                    request,
-                ));
-            }
             Event::Request { ticket, request, expires } => {
-                self.handle_request(Waiter { to: ReplyTo::Local(ticket), expires }, request)
+                let waiter = Waiter { to: ReplyTo::Local(ticket), expires };
+                if cx.is_paused() && request.is_write() {
+                    let latest_start = now.instant + (expires - now.instant) / 2;
+                    self.held.push(HeldRequest { latest_start, waiter, request });
+                } else {
+                    self.handle_request(waiter, request);
+                }
             }
             Event::Messages { from, messages } => {
                 cx.peers.note_heard(from, now.instant);
@@ -274,7 +261,8 @@ impl Node {
 
     /// The time of a majority as of the last event, or this node's own while that is unknown.
     pub fn time(&self) -> Timestamp {
-        Some(self.cx.time()).filter(|time| *time != Timestamp(0)).unwrap_or(self.cx.now.wall)
+        let time = self.cx.time();
+        if time == Timestamp(0) { self.cx.now.wall } else { time }
     }
 
     /// The node that would get a request for the group now.
@@ -300,11 +288,28 @@ impl Node {
         stats.time_ahead_ms = time.0.saturating_sub(self.cx.now.wall.0);
         stats.shard_clock_ahead_ms = self.shards.clock_ahead_ms(time, &self.cx);
         stats.last_backup_ms = self.cx.control.last_backup.0;
-        (stats.shards, stats.migrations) =
-            (self.cx.slots.shard_count().into(), self.cx.control.layout.ended);
+        stats.shards = self.cx.slots.shard_count().into();
+        stats.migrations = self.cx.control.layout.ended;
         stats.scan_bytes = self.router.scan_bytes() as u64;
         stats
     }
+}
+
+/// The latest control state in the identity and the store.
+fn stored_control(identity: &Identity, stored: &StoredStates) -> Result<ControlState, StartError> {
+    let damaged =
+        |error| StartError::Damaged(format!("the control state in the identity: {error}"));
+    let mut latest = identity.last_control().map_err(damaged)?.ok_or(StartError::NoCluster)?;
+    for (key, state) in stored {
+        if key.group == GroupId::CONTROL
+            && let Ok(state) = state
+            && let Some(control) = &state.control
+            && control.epoch >= latest.epoch
+        {
+            latest = ControlState::clone(control);
+        }
+    }
+    Ok(latest)
 }
 
 #[cfg(test)]

@@ -7,9 +7,16 @@ use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::Step;
 use crate::turn::effect::{ReplyTo, Waiter};
-use flotilla_types::Slot;
+use flotilla_types::{Instant, Slot};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// A request that waits for the end of a pause or for a migration.
+pub(super) struct HeldRequest {
+    pub(super) latest_start: Instant,
+    pub(super) waiter: Waiter,
+    pub(super) request: Request,
+}
 
 impl Node {
     pub(super) fn handle_request(&mut self, waiter: Waiter, request: Request) {
@@ -32,30 +39,24 @@ impl Node {
             );
             // A member that only lacks the control state may be needed for the quorum, so it must
             // not wait for one.
-            if join.token.is_none()
-                && cx
-                    .control
-                    .members()
-                    .any(|(id, record)| id == join.id && record.profile == join.profile)
-            {
+            let is_member = cx
+                .control
+                .members()
+                .any(|(id, record)| id == join.id && record.profile == join.profile);
+            if is_member && join.token.is_none() {
                 return turn.answer(waiter.to, Reply::Joined { state: cx.control.encode() });
             }
         }
         match request {
             Request::Transaction(transaction) => {
-                self.coordinator.begin(
-                    waiter,
-                    *transaction,
-                    &|group| router.route_of(group, &|group| shards.local(group), cx).is_some(),
-                    cx,
-                    turn,
-                );
+                let has_route =
+                    |group| router.route_of(group, &|group| shards.local(group), cx).is_some();
+                self.coordinator.begin(waiter, *transaction, &has_route, cx, turn);
             }
             Request::Pause(ms) => {
-                cx.peers
-                    .linked()
-                    .into_iter()
-                    .for_each(|node| turn.send(node, PeerMessage::Pause(ms)));
+                for node in cx.peers.linked() {
+                    turn.send(node, PeerMessage::Pause(ms));
+                }
                 turn.answer(waiter.to, Reply::Absent);
                 self.pause(ms);
             }
@@ -66,14 +67,8 @@ impl Node {
                 action: AdminAction::Recover { plan }, dry_run, ..
             }) => {
                 let request = RecoverRequest { dry_run, plan };
-                cluster.handle_recover(
-                    waiter,
-                    request,
-                    shards.inventory(cx),
-                    &shards.control_group(),
-                    cx,
-                    turn,
-                );
+                let own = shards.inventory(cx);
+                cluster.handle_recover(waiter, request, own, &shards.control_group(), cx, turn);
             }
             request => router.route(waiter, request, &|group| shards.local(group), cx, turn),
         }
@@ -85,11 +80,11 @@ impl Node {
     }
 
     pub(super) fn release_held(&mut self) {
-        let due: Vec<_> = self
-            .held
-            .extract_if(.., |(latest, ..)| !self.cx.is_paused() || *latest <= self.cx.now.instant)
-            .collect();
-        for (_, waiter, request) in due {
+        let is_due = |held: &mut HeldRequest| {
+            !self.cx.is_paused() || held.latest_start <= self.cx.now.instant
+        };
+        let due: Vec<_> = self.held.extract_if(.., is_due).collect();
+        for HeldRequest { waiter, request, .. } in due {
             self.handle_request(waiter, request);
             self.deliver();
         }
@@ -99,41 +94,37 @@ impl Node {
     /// next tick.
     pub(super) fn handle_moved(&mut self, waiter: Waiter, request: Request, released: u64) {
         let Node { cx, turn, .. } = self;
-        let migration = cx
-            .control
-            .layout
-            .migrations
-            .iter()
-            .map(|record| record.migration)
-            .find(|migration| migration.number == released);
-        if let Some(migration) = migration
-            .filter(|migration| cx.slots.find(Slot(migration.slots.start)).0 == migration.source)
-        {
-            Arc::make_mut(&mut cx.slots).assign(migration.slots, migration.target);
+        let mut migrations = cx.control.layout.migrations.iter().map(|record| record.migration);
+        let migration = migrations.find(|migration| migration.number == released);
+        if let Some(migration) = migration {
+            let (owner, _) = cx.slots.find(Slot(migration.slots.start));
+            if owner == migration.source {
+                Arc::make_mut(&mut cx.slots).assign(migration.slots, migration.target);
+            }
         }
-        let again = match request {
-            _ if !matches!(waiter.to, ReplyTo::Local(_))
-                || waiter.expires <= cx.now.instant + 2 * super::TICK =>
-            {
-                None
-            }
-            Request::Step(_, ref step) if let Step::Run(part) = &**step => {
-                Some(Request::Transaction(Box::new(part.transaction.clone())))
-            }
-            // The client has chosen the shard.
-            Request::Step(..) | Request::ReadShard(..) => None,
-            request => Some(request),
+        let is_local = matches!(waiter.to, ReplyTo::Local(_));
+        let has_time = waiter.expires > cx.now.instant + 2 * super::TICK;
+        let retry = if is_local && has_time { for_new_owner(request) } else { None };
+        let Some(request) = retry else {
+            return turn.answer(waiter.to, Reply::Failed(Failure::moved(released)));
         };
-        match again {
-            None => turn.answer(waiter.to, Reply::Failed(Failure::moved(released))),
-            Some(request)
-                if migration
-                    .zip(request.key())
-                    .is_some_and(|(migration, key)| migration.slots.has_key(key)) =>
-            {
-                self.handle_request(waiter, request)
-            }
-            Some(request) => self.held.push((cx.now.instant, waiter, request)),
+        if let Some(migration) = migration
+            && request.key().is_some_and(|key| migration.slots.has_key(key))
+        {
+            self.handle_request(waiter, request);
+        } else {
+            self.held.push(HeldRequest { latest_start: cx.now.instant, waiter, request });
         }
+    }
+}
+
+/// The request to route again after its slots have moved. `None`: the client has chosen the shard.
+fn for_new_owner(request: Request) -> Option<Request> {
+    match request {
+        Request::Step(_, ref step) if let Step::Run(part) = &**step => {
+            Some(Request::Transaction(Box::new(part.transaction.clone())))
+        }
+        Request::Step(..) | Request::ReadShard(..) => None,
+        request => Some(request),
     }
 }

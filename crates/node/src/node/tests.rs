@@ -6,7 +6,7 @@ use crate::fixtures::{SHARD, START, add_nodes, at, control, members};
 use crate::protocol::access::TokenHash;
 use crate::protocol::admin::{AdminAction, AdminRequest};
 use crate::protocol::message::{DegradedReason, Forward};
-use crate::protocol::request::{Failure, FailureReason, Reply};
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::scan::{PageFill, ScanRequest};
 use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::{StoreWorker, run_read};

@@ -3,9 +3,9 @@
 //! They balance the number of replicas, not their size or load. Shards are equal parts of the hash
 //! space, so the numbers are a good measure and do not change with the traffic.
 
-pub mod leaders;
-pub mod ring;
-pub mod spread;
+pub(crate) mod leaders;
+mod ring;
+mod spread;
 mod targets;
 
 pub use leaders::{Electorate, assign_leaders, exchange_for_load};

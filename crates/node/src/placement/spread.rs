@@ -40,7 +40,7 @@ pub fn assign(
         return present.into_keys().map(|group| (group, Vec::new())).collect();
     }
     let mut spread = Spread::new(&nodes, &present, replicas);
-    spread.keep_what_zones_allow();
+    spread.enforce_zone_limits();
     spread.fill_gaps();
     spread.level();
     spread.into_placement()
@@ -48,7 +48,7 @@ pub fn assign(
 
 /// The groups of a node that may move.
 #[derive(Clone, Copy)]
-enum Which {
+enum Movable {
     /// Groups that had no replica on the node before.
     New,
     All,
@@ -90,7 +90,9 @@ impl Spread {
         for (group, members) in members.iter_mut().enumerate() {
             members.sort_unstable();
             members.dedup();
-            members.iter().for_each(|node| held[*node].push(group));
+            for node in members {
+                held[*node].push(group);
+            }
         }
         let held: Vec<BTreeSet<usize>> = held.into_iter().map(BTreeSet::from_iter).collect();
         let weights: Vec<u32> = nodes.values().map(|n| n.weight).collect();
@@ -134,7 +136,7 @@ impl Spread {
         required.map(|zone| self.zones.min(zone).saturating_sub(self.in_zone(group, zone))).sum()
     }
 
-    fn keep_what_zones_allow(&mut self) {
+    fn enforce_zone_limits(&mut self) {
         for group in 0..self.groups.len() {
             loop {
                 let places = self.replicas as i64 - self.members[group].len() as i64;
@@ -208,7 +210,8 @@ impl Spread {
         if self.members[group].contains(&to) {
             return false;
         }
-        let (source, goal) = (self.zone_of[from], self.zone_of[to]);
+        let source = self.zone_of[from];
+        let goal = self.zone_of[to];
         source == goal
             || (self.in_zone(group, source) > self.zones.min(source)
                 && self.in_zone(group, goal) < self.zones.max(goal))
@@ -218,10 +221,10 @@ impl Spread {
         for from in 0..self.ids.len() {
             while self.surplus(from) > 0 {
                 // New replicas have no data yet, so they move first.
-                let handed = self.hand_over(from, Which::New)
-                    || self.hand_along_chain(from, Which::New)
-                    || self.hand_over(from, Which::All)
-                    || self.hand_along_chain(from, Which::All);
+                let handed = self.hand_over(from, Movable::New)
+                    || self.hand_along_chain(from, Movable::New)
+                    || self.hand_over(from, Movable::All)
+                    || self.hand_along_chain(from, Movable::All);
                 assert!(
                     handed,
                     "a chain exists, because the targets can be reached (see the module \
@@ -231,15 +234,15 @@ impl Spread {
         }
     }
 
-    fn movable(&self, from: usize, which: Which) -> impl Iterator<Item = usize> {
+    fn movable(&self, from: usize, which: Movable) -> impl Iterator<Item = usize> {
         self.held[from].iter().copied().filter(move |group| match which {
-            Which::All => true,
-            Which::New => !self.present[*group].contains(&from),
+            Movable::All => true,
+            Movable::New => !self.present[*group].contains(&from),
         })
     }
 
     /// Moves one group to a node below its target. Prefers nodes that are next on the ring.
-    fn hand_over(&mut self, from: usize, which: Which) -> bool {
+    fn hand_over(&mut self, from: usize, which: Movable) -> bool {
         let below: Vec<usize> = (0..self.ids.len()).filter(|n| self.surplus(*n) < 0).collect();
         // On average the walk finds such a node within this many steps. Otherwise the list is as
         // good.
@@ -259,7 +262,7 @@ impl Spread {
     }
 
     /// Moves one group per step of a shortest chain that ends at a node below its target.
-    fn hand_along_chain(&mut self, from: usize, which: Which) -> bool {
+    fn hand_along_chain(&mut self, from: usize, which: Movable) -> bool {
         let mut came_by: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
         let mut queue = VecDeque::from([from]);
         let end = 'search: loop {

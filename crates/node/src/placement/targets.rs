@@ -83,7 +83,8 @@ fn share(total: usize, weights: &[f64], bounds: &[(f64, f64)]) -> Vec<f64> {
         weights.iter().zip(bounds).map(move |(w, (min, max))| (level * w).clamp(*min, *max))
     };
     let total = total as f64;
-    let (mut low, mut high) = (0.0, total + 1.0);
+    let mut low = 0.0;
+    let mut high = total + 1.0;
     // An f64 has 53 significant bits, so 128 steps are always enough.
     for _ in 0..128 {
         let middle = (low + high) / 2.0;

@@ -98,12 +98,14 @@ pub fn run(
     mut done: impl FnMut(&IncidentResult),
 ) -> Result<(), String> {
     let mut fleet = Fleet::new(seed, size.shards, size.zones);
-    let (mut moved, mut moved_min) = (0, 0);
+    let mut moved = 0;
+    let mut moved_min = 0;
     for incident in Incident::ALL {
         let result = fleet.run_incident(incident, size)?;
         done(&result);
         if let Some(least) = result.moved_min {
-            (moved, moved_min) = (moved + result.moved, moved_min + least);
+            moved = moved + result.moved;
+            moved_min = moved_min + least;
         }
     }
     // The minimum ignores zones. A small fleet with uneven zones can need more moves.
@@ -131,7 +133,9 @@ impl Fleet {
             },
             _ => PlanLimits { replace_after, ..PlanLimits::default() },
         };
-        let (began, moved, plans) = (self.now, self.replicas_created, self.plans);
+        let began = self.now;
+        let moved = self.replicas_created;
+        let plans = self.plans;
         let mut moved_min = 0;
         match incident {
             Incident::Growth => {
@@ -145,7 +149,9 @@ impl Fleet {
             }
             Incident::Join(count) => {
                 moved_min = self.share(self.holders().len() as u64 + count) * count;
-                (0..count).for_each(|_| _ = self.join());
+                for _ in 0..count {
+                    self.join();
+                }
             }
             Incident::Leave(count) => {
                 for node in self.pick_nodes(count) {
@@ -187,7 +193,9 @@ impl Fleet {
                     .into_iter()
                     .filter(|node| self.state.nodes[node].profile.zone == zone)
                     .collect();
-                inside.iter().for_each(|node| self.set_up(*node, false));
+                for node in &inside {
+                    self.set_up(*node, false);
+                }
                 self.steps(60);
                 self.start_all();
             }
@@ -241,7 +249,9 @@ impl Fleet {
     }
 
     fn steps(&mut self, count: u64) {
-        (0..count).for_each(|_| self.step());
+        for _ in 0..count {
+            self.step();
+        }
     }
 
     /// The number of replicas per node, rounded down.
@@ -281,7 +291,9 @@ impl Fleet {
             .filter(|(_, machine)| !machine.up)
             .map(|(node, _)| *node)
             .collect();
-        down.into_iter().for_each(|node| self.set_up(node, true));
+        for node in down {
+            self.set_up(node, true);
+        }
     }
 
     fn converge(&mut self) -> Result<(), String> {

@@ -25,7 +25,9 @@ impl Weights {
     /// Divides the total in proportion to a weight of each slot.
     pub(super) fn new(total: u64, weight: impl Fn(usize) -> f64) -> Weights {
         let mut sums = vec![0.0];
-        (0..SLOT_COUNT as usize).for_each(|slot| sums.push(sums[slot] + weight(slot)));
+        for slot in 0..SLOT_COUNT as usize {
+            sums.push(sums[slot] + weight(slot));
+        }
         Weights(sums.iter().map(|sum| sum * total as f64 / sums[SLOT_COUNT as usize]).collect())
     }
 
@@ -34,10 +36,8 @@ impl Weights {
     }
 
     fn median(&self, slots: Slots) -> Option<Median> {
-        let (sums, total) = (
-            &self.0[usize::from(slots.start)..],
-            Some(self.of(slots)).filter(|total| *total > 0)? as f64,
-        );
+        let sums = &self.0[usize::from(slots.start)..];
+        let total = Some(self.of(slots)).filter(|total| *total > 0)? as f64;
         let at = sums.partition_point(|sum| sum - sums[0] <= total / 2.0) - 1;
         let percent = |from: usize, to: usize| (100.0 * (sums[to] - sums[from]) / total) as u8;
         Some(Median {
@@ -52,8 +52,8 @@ impl Fleet {
     /// Adds size and load to a report.
     pub(super) fn measure(&self, shard: &Shard, report: GroupReport) -> GroupReport {
         let load = (shard.led_for >= LOAD_KNOWN_AFTER).then(|| self.load.of(shard.slots));
-        let (by_size, by_load) =
-            (self.bytes.median(shard.slots), load.and_then(|_| self.load.median(shard.slots)));
+        let by_size = self.bytes.median(shard.slots);
+        let by_load = load.and_then(|_| self.load.median(shard.slots));
         let slots = SlotReport {
             finished: shard.finished,
             released: shard.finished,
@@ -91,9 +91,11 @@ impl Fleet {
                         "the source has only the slots {}: {record:?}",
                         source.slots
                     );
-                    (source.slots, source.foreign_bytes) = (source.slots.before(slots), bytes);
-                    (target.slots, target.foreign_bytes, target.finished) =
-                        (target.slots.with(slots), 0, number);
+                    source.slots = source.slots.before(slots);
+                    source.foreign_bytes = bytes;
+                    target.slots = target.slots.with(slots);
+                    target.foreign_bytes = 0;
+                    target.finished = number;
                     self.copied_bytes += bytes * target.membership.members().len() as u64;
                 }
                 Stage::Cleaning if source.foreign_bytes > BYTES_PER_STEP => {

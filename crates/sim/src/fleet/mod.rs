@@ -148,7 +148,9 @@ impl Fleet {
 
     fn pass(&mut self, time: Duration) {
         self.clock = self.clock + time;
-        self.shards.values_mut().for_each(|shard| shard.led_for += time);
+        for shard in self.shards.values_mut() {
+            shard.led_for += time;
+        }
     }
 
     fn elect(&mut self) {
@@ -229,7 +231,8 @@ impl Fleet {
             .count();
         // Without a leader or a majority, the control group declares no node dead.
         if self.shards[&GroupId::CONTROL].leader_node().is_none() {
-            (self.watching_since, self.resharder) = (self.now, Resharder::default());
+            self.watching_since = self.now;
+            self.resharder = Resharder::default();
             return;
         }
         if up * 2 <= members {
@@ -302,8 +305,10 @@ impl Fleet {
                 shard.pending.is_some(),
             ) {
                 Some(Step::Propose(change)) => {
-                    let is_new =
-                        change.steps.iter().any(|step| matches!(step, MemberStep::AddLearner(m) if !shard.membership.contains(m.replica)));
+                    let is_new = change.steps.iter().any(|step| match step {
+                        MemberStep::AddLearner(new) => !shard.membership.contains(new.replica),
+                        _ => false,
+                    });
                     self.replicas_created += u64::from(is_new && group != GroupId::CONTROL);
                     self.copied_bytes +=
                         u64::from(is_new) * (self.bytes.of(shard.slots) + shard.foreign_bytes);
@@ -343,7 +348,8 @@ impl Fleet {
 
     fn set_up(&mut self, node: NodeId, up: bool) {
         if let Some(machine) = self.machines.get_mut(&node) {
-            (machine.up, machine.since) = (up, self.now);
+            machine.up = up;
+            machine.since = self.now;
         }
         if !up {
             let machines = &self.machines;
@@ -384,7 +390,10 @@ impl Fleet {
     fn holders(&self) -> Vec<NodeId> {
         let limit = self.limits.replace_after.unwrap_or(Duration::MAX);
         let observed = self.observed();
-        let is_replaced = |node: &NodeId| matches!(observed.nodes.get(node), Some(NodeHealth::Down { for_time }) if *for_time >= limit);
+        let is_replaced = |node: &NodeId| match observed.nodes[node] {
+            NodeHealth::Down { for_time } => for_time >= limit,
+            NodeHealth::Up => false,
+        };
         self.members_in(NodeState::Active).into_iter().filter(|node| !is_replaced(node)).collect()
     }
 
@@ -446,7 +455,8 @@ impl Fleet {
             zones.entry(&self.state.nodes[&node].profile.zone).or_default().push(replicas);
         }
         let shards = self.state.layout.slots.shard_count() as usize;
-        let (mut replicas, mut spread) = (shards * zones.len().min(3), 0);
+        let mut replicas = shards * zones.len().min(3);
+        let mut spread = 0;
         loop {
             let nodes: usize = zones.values().map(Vec::len).sum();
             let Some(full) = zones

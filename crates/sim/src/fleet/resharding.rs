@@ -45,7 +45,9 @@ impl Figure {
 
 /// From 3 to 100 nodes. At least the share of each new node must be copied.
 fn growth(seed: u64, batch: u64, copied_max: f64) -> Vec<Figure> {
-    let (mut fleet, mut least, mut fullest) = (Fleet::with_rules(seed, 3), 0, 0.0);
+    let mut fleet = Fleet::with_rules(seed, 3);
+    let mut least = 0;
+    let mut fullest = 0.0;
     for nodes in (3 + batch..=100).step_by(batch as usize) {
         fleet.grow(batch);
         least += 3 * fleet.bytes.of(Slots::ALL) * batch / nodes;
@@ -76,7 +78,9 @@ fn day_and_night(seed: u64) -> Vec<Figure> {
     let mut fleet = Fleet::with_rules(seed, 8);
     for _ in 0..3 {
         fleet.set_zipf_load();
-        (0..36).for_each(|_| fleet.visit(10));
+        for _ in 0..36 {
+            fleet.visit(10);
+        }
         fleet.load = Weights::even(LOAD / 200);
         fleet.wait(12 * 60);
     }
@@ -152,9 +156,12 @@ fn size(seed: u64) -> Vec<Figure> {
 /// From 50 nodes with 192 shards to 6 nodes.
 fn shrink(seed: u64) -> Vec<Figure> {
     let mut fleet = Fleet::with_rules(seed, 50);
-    (7..=50).for_each(|node| _ = fleet.apply(&ControlCommand::LeaveNode { node: NodeId(node) }));
+    for node in 7..=50 {
+        fleet.apply(&ControlCommand::LeaveNode { node: NodeId(node) });
+    }
     fleet.wait(59);
-    let (early, moved) = (fleet.ended(Rule::Merge), fleet.copied_bytes);
+    let early = fleet.ended(Rule::Merge);
+    let moved = fleet.copied_bytes;
     fleet.wait(5 * 60);
     vec![
         Figure("merges in the first hour", early, 0.0..=0.0),
@@ -174,15 +181,18 @@ impl Fleet {
     /// A balanced fleet in one zone that began with 6 shards. Its counters are zero.
     fn with_rules(seed: u64, nodes: u64) -> Fleet {
         let mut fleet = Fleet::new(seed, 6, 1);
-        (fleet.rules, fleet.limits.splits_first, fleet.bytes) =
-            (Some(ShardRules::default()), true, Weights::even(3 * GIB));
+        fleet.rules = Some(ShardRules::default());
+        fleet.limits.splits_first = true;
+        fleet.bytes = Weights::even(3 * GIB);
         fleet.grow(nodes - 1);
         (fleet.copied_bytes, fleet.state.layout.ended) = Default::default();
         fleet
     }
 
     fn grow(&mut self, nodes: u64) {
-        (0..nodes).for_each(|_| _ = self.join());
+        for _ in 0..nodes {
+            self.join();
+        }
         let began = self.now;
         while !self.is_idle() {
             self.step();

@@ -118,7 +118,8 @@ impl Shard {
     }
 
     pub(super) fn lead(&mut self, replica: ReplicaId) {
-        (self.leader, self.led_for) = (Some(replica), Duration::ZERO);
+        self.leader = Some(replica);
+        self.led_for = Duration::ZERO;
         self.term = Term(self.term.0 + 1);
         // The old leader no longer sends data.
         self.receiving.clear();
@@ -140,7 +141,9 @@ impl Shard {
         self.election = rng.between(1, 4);
         // Its proposed change either reached a majority or is lost.
         let reached = rng.chance(1, 2) && self.membership.is_quorum(|_, voter| is_up(voter));
-        self.pending = self.pending.take().filter(|_| reached);
+        if !reached {
+            self.pending = None;
+        }
     }
 
     /// Proposes a change. With the nodes that are up now, it must not cost the shard its majority
@@ -152,7 +155,8 @@ impl Shard {
         machines: &MachineView,
         rng: &mut Rng,
     ) {
-        let (before, next) = (&self.membership, self.membership.after(&change));
+        let before = &self.membership;
+        let next = self.membership.after(&change);
         let majority =
             |membership: &Membership| membership.is_quorum(|_, node| machines.is_up(node));
         assert!(

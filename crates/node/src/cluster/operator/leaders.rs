@@ -1,55 +1,42 @@
 //! Decides on requests to move the leader of a shard.
 
-use super::review::{Decision, Refused, Review, json, refusal};
-use crate::control::{ControlCommand, GroupRecord, NodeState};
-use crate::protocol::admin::{AdminStatus, LeaderTask};
+use super::review::{Decision, Refused, Review, progress, refusal};
+use crate::control::ControlCommand;
+use crate::protocol::admin::LeaderTask;
 use flotilla_types::{GroupId, NodeId, ShardId};
 
 impl Review<'_> {
     pub(super) fn decide_leader(&self, shard: u32, to: Option<&str>) -> Result<Decision, Refused> {
         let (group, to) = self.choose_leader(shard, to)?;
-        let control = &self.cx.control;
-        let record = &control.groups[&group];
+        let record = &self.cx.control.groups[&group];
         if record.preferred_leader == Some(to) {
             let leads = self.observed.groups.get(&group).is_some_and(|report| report.leader == to);
-            let status = if leads { AdminStatus::Done } else { AdminStatus::InProgress };
-            return Ok(Decision::Answer(json(status, &self.leader_task(group, to))));
+            return Ok(progress(&self.leader_task(group, to), leads));
         }
-        let prefer =
-            |group: GroupId, record: &GroupRecord, leader: NodeId| ControlCommand::SetGroup {
-                group,
-                expected_epoch: record.epoch,
-                voters: record.voters.iter().map(|member| member.node).collect(),
-                learners: record.learners.iter().map(|member| member.node).collect(),
-                preferred_leader: Some(leader),
-            };
-        // The planner would undo a change that leaves the leaders unbalanced. So another shard goes
-        // the other way first.
-        let shards = || control.groups.iter().filter(|(group, _)| **group != GroupId::CONTROL);
-        let preferring = |node: NodeId| {
-            shards().filter(|(_, record)| record.preferred_leader == Some(node)).count()
+        let exchange = record.preferred_leader.and_then(|from| self.move_in_exchange(from, to));
+        let command = exchange.unwrap_or_else(|| record.prefer_leader(group, to));
+        Ok(Decision::Propose(command, Vec::new()))
+    }
+
+    /// The planner would undo a move that leaves the leaders unbalanced. In that case, the leader
+    /// of another shard first moves the other way.
+    fn move_in_exchange(&self, from: NodeId, to: NodeId) -> Option<ControlCommand> {
+        let control = &self.cx.control;
+        let led_by = |node: NodeId| {
+            control.groups.iter().filter(move |(group, record)| {
+                **group != GroupId::CONTROL && record.preferred_leader == Some(node)
+            })
         };
         let weight = |node: NodeId| {
             control.nodes.get(&node).map_or(1, |record| record.profile.weight.max(1) as usize)
         };
-        let is_undone =
-            |from: NodeId| preferring(from) * weight(to) < (preferring(to) + 1) * weight(from);
-        let is_active = |node: &NodeId| {
-            control.nodes.get(node).is_some_and(|record| record.state == NodeState::Active)
-        };
-        let exchanged =
-            record.preferred_leader.filter(is_active).filter(|from| is_undone(*from)).and_then(
-                |from| {
-                    let can_move = |record: &GroupRecord| {
-                        record.preferred_leader == Some(to)
-                            && record.voters.iter().any(|member| member.node == from)
-                    };
-                    shards()
-                        .find(|(_, record)| can_move(record))
-                        .map(|(group, record)| prefer(*group, record, from))
-                },
-            );
-        Ok(Decision::Propose(exchanged.unwrap_or_else(|| prefer(group, record, to)), Vec::new()))
+        let unbalances =
+            led_by(from).count() * weight(to) < (led_by(to).count() + 1) * weight(from);
+        if !unbalances || !control.is_active(from) {
+            return None;
+        }
+        let (group, record) = led_by(to).find(|(_, record)| record.has_voter_on(from))?;
+        Some(record.prefer_leader(*group, from))
     }
 
     /// The group of a shard, and the node that should lead it.
@@ -64,15 +51,12 @@ impl Review<'_> {
         let group = shard.group();
         let record = &control.groups[&group];
         let leader = self.observed.groups.get(&group).map(|report| report.leader);
-        let is_up = |node: NodeId| self.down_for(node).is_none();
-        let may_lead = |node: NodeId| {
-            is_up(node)
-                && control.nodes.get(&node).is_some_and(|record| record.state == NodeState::Active)
-        };
+        let is_up = |node: NodeId| self.observed.is_up(node);
+        let may_lead = |node: NodeId| is_up(node) && control.is_active(node);
         let voters = || record.voters.iter().map(|member| member.node);
         if let Some(name) = to {
             let node = self.find_member(name)?.0;
-            if !voters().any(|voter| voter == node) {
+            if !record.has_voter_on(node) {
                 let names: Vec<String> = voters().map(|node| control.name_of(node)).collect();
                 return Err(refusal(format!(
                     "{name} has no vote in {shard}: {} can lead it",
@@ -116,7 +100,7 @@ impl Review<'_> {
 mod tests {
     use super::*;
     use crate::cluster::Reports;
-    use crate::control::{NodeHealth, Observed};
+    use crate::control::{GroupRecord, NodeHealth, NodeState, Observed};
     use crate::fixtures::{SHARD, context};
     use flotilla_types::{Member, ReplicaId};
 
@@ -125,7 +109,8 @@ mod tests {
         let exchanged = |weight_of_target: u32, state: NodeState| {
             let mut cx = context();
             let mut target = cx.control.nodes[&NodeId(1)].clone();
-            (target.profile.name, target.profile.weight) = ("n2".to_owned(), weight_of_target);
+            target.profile.name = "n2".to_owned();
+            target.profile.weight = weight_of_target;
             cx.control.nodes.insert(NodeId(2), target);
             cx.control.nodes.get_mut(&NodeId(1)).expect("genesis creates it").state = state;
             let shard = cx.control.groups[&SHARD.group].clone();

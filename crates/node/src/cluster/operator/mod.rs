@@ -1,4 +1,4 @@
-//! Handles operator requests: to drain and remove nodes, to move a leader, to pause rebalancing.
+//! Handles operator requests: for nodes, leaders, shards, users, rebalancing and upgrades.
 //!
 //! The control group's leader decides on each request by the control state and the latest reports.
 //! It refuses a request that would lose data, a quorum or failover, and names the reason and the
@@ -64,9 +64,12 @@ impl OperatorRequests {
             }
             let review = Review::new(reports, cx);
             let client = waiter.map(|waiter| waiter.to);
-            let refused =
-                review.check_revocation(&request.action).filter(|_| client != self.proposer);
-            match refused.map_or_else(|| review.decide(&request.action), Decision::Answer) {
+            let is_new = client != self.proposer;
+            let decision = match review.check_revocation(&request.action) {
+                Some(refused) if is_new => Decision::Answer(refused),
+                _ => review.decide(&request.action),
+            };
+            match decision {
                 Decision::Answer(answer) => self.answer_first(answer, turn),
                 Decision::Propose(command, plan) if request.dry_run => {
                     let answer = review.describe_dry_run(&request.action, &command, plan);
@@ -74,9 +77,9 @@ impl OperatorRequests {
                 }
                 Decision::Propose(command, _) => {
                     self.proposer = client;
-                    return turn
-                        .follow_ups
-                        .push(FollowUp::Propose { command, proposer: Proposer::Operator });
+                    let proposer = Proposer::Operator;
+                    turn.follow_ups.push(FollowUp::Propose { command, proposer });
+                    return;
                 }
             }
         }
@@ -140,6 +143,7 @@ impl OperatorRequests {
         let late: Vec<Waiter> = waiters
             .filter_map(|waiter| waiter.take_if(|waiter| waiter.expires <= cx.now.instant))
             .collect();
+        // The first request stays without its client while its command can still be committed.
         let mut may_be_committed = self.proposed.is_some();
         self.waiting
             .retain(|(waiter, _)| std::mem::take(&mut may_be_committed) || waiter.is_some());

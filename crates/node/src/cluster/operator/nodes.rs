@@ -1,12 +1,12 @@
 //! Decides on requests to drain and remove nodes.
 
-use super::review::{Decision, Refused, Review, json, refusal};
+use super::review::{Decision, Refused, Review, json, progress, refusal};
 use crate::cluster::plan_limits;
 use crate::control::{
     Change, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeRecord, NodeState, Removal,
     preview,
 };
-use crate::protocol::admin::{AdminReply, AdminStatus, NodeTask, RemovalMode};
+use crate::protocol::admin::{AdminStatus, NodeTask, RemovalMode};
 use crate::protocol::report::GroupReport;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaKey};
 
@@ -34,28 +34,15 @@ impl Review<'_> {
             }
             Err(unknown) => return Err(unknown),
         };
-        let down = self.down_for(node);
+
         if mode == RemovalMode::Force {
-            if down.is_none() {
-                return Err(refusal(format!("{name} is up: remove it without --force")));
-            }
-            if !self.reports.has_waited_for(node, self.cx) {
-                return Err(refusal(format!(
-                    "{name} may be up, but has not reported yet: try again in a few seconds"
-                )));
-            }
-            self.can_lose(node, name)?;
-            let plan = self.changes_with(node, NodeState::Removed);
-            return Ok(Decision::Propose(
-                ControlCommand::RemoveNode { node, removal: Removal::Dead },
-                plan,
-            ));
+            return self.decide_forced_removal(node, name);
         }
         let accepts_more = state == NodeState::Leaving && mode == RemovalMode::AllowDegraded;
         if state.is_leaving() && !accepts_more {
-            return Ok(Decision::Answer(self.describe_node(node)));
+            return Ok(self.describe_node(node));
         }
-        if let Some(seconds) = down {
+        if let Some(seconds) = self.down_for(node) {
             return Err(refusal(format!(
                 "{name} has been down for {seconds} s: start it to drain it first, or use --force \
                  if it is permanently lost"
@@ -71,6 +58,20 @@ impl Review<'_> {
         Ok(Decision::Propose(ControlCommand::LeaveNode { node }, plan))
     }
 
+    fn decide_forced_removal(&self, node: NodeId, name: &str) -> Result<Decision, Refused> {
+        if self.observed.is_up(node) {
+            return Err(refusal(format!("{name} is up: remove it without --force")));
+        }
+        if !self.reports.has_waited_for(node, self.cx) {
+            return Err(refusal(format!(
+                "{name} may be up, but has not reported yet: try again in a few seconds"
+            )));
+        }
+        self.can_lose(node, name)?;
+        let plan = self.changes_with(node, NodeState::Removed);
+        Ok(Decision::Propose(ControlCommand::RemoveNode { node, removal: Removal::Dead }, plan))
+    }
+
     pub(super) fn decide_drain(&self, name: &str) -> Result<Decision, Refused> {
         let (node, state) = self.find_member(name)?;
         if state.is_leaving() {
@@ -80,7 +81,7 @@ impl Review<'_> {
             )));
         }
         if state == NodeState::Draining {
-            return Ok(Decision::Answer(self.describe_node(node)));
+            return Ok(self.describe_node(node));
         }
         let plan = self.can_empty(node, name)?;
         self.keeps_failover(node, name, &plan).map_err(refusal)?;
@@ -99,7 +100,7 @@ impl Review<'_> {
     }
 
     /// For how many seconds a node has been down. `None`: it is up.
-    pub(super) fn down_for(&self, node: NodeId) -> Option<u64> {
+    fn down_for(&self, node: NodeId) -> Option<u64> {
         match self.observed.nodes.get(&node) {
             Some(NodeHealth::Up) => None,
             Some(NodeHealth::Down { for_time }) => Some(for_time.as_secs()),
@@ -141,7 +142,7 @@ impl Review<'_> {
             return Ok(());
         }
         let (up, down): (Vec<_>, Vec<_>) =
-            self.active_others(node).partition(|(other, _)| self.down_for(*other).is_none());
+            self.active_others(node).partition(|(other, _)| self.observed.is_up(*other));
         let up = if up.len() == 1 {
             "1 node is up".to_owned()
         } else {
@@ -172,7 +173,7 @@ impl Review<'_> {
                 |replica| self.observed.damaged.contains(&ReplicaKey { group, replica });
             let votes = |other| {
                 other != node
-                    && self.down_for(other).is_none()
+                    && self.observed.is_up(other)
                     && !report.membership.replica_on(other).is_some_and(is_damaged)
             };
             continues_with(&self.cx.control.groups[&group], report, votes)
@@ -195,25 +196,18 @@ impl Review<'_> {
         )))
     }
 
-    fn describe_node(&self, node: NodeId) -> AdminReply {
+    fn describe_node(&self, node: NodeId) -> Decision {
         let task = self.node_task(node);
-        json(
-            if task.replicas_left == 0 && task.state != "removing" {
-                AdminStatus::Done
-            } else {
-                AdminStatus::InProgress
-            },
-            &task,
-        )
+        let is_done = task.replicas_left == 0 && task.state != "removing";
+        progress(&task, is_done)
     }
 
     pub(super) fn node_task(&self, node: NodeId) -> NodeTask {
         let control = &self.cx.control;
         let left: Vec<GroupId> = control.replicas_on(node).map(|(key, _)| key.group).collect();
         let record = control.node_record(node);
-        let down = control
-            .members()
-            .filter(|(other, _)| *other != node && self.down_for(*other).is_some());
+        let down =
+            control.members().filter(|(other, _)| *other != node && !self.observed.is_up(*other));
         let down: Vec<&str> = down.map(|(_, record)| record.profile.name.as_str()).collect();
         let mut warnings = Vec::new();
         if !left.is_empty() && !down.is_empty() {
@@ -222,10 +216,12 @@ impl Review<'_> {
                 down.join(", ")
             ));
         }
-        let leaves = record.filter(|record| record.state != NodeState::Active);
-        if let Some(record) = leaves.filter(|record| {
-            !self.active_others(node).any(|(_, other)| other.profile.zone == record.profile.zone)
-        }) {
+        let has_others_in =
+            |zone: &str| self.active_others(node).any(|(_, other)| other.profile.zone == zone);
+        if let Some(record) = record
+            && record.state != NodeState::Active
+            && !has_others_in(&record.profile.zone)
+        {
             warnings.push(format!(
                 "it is the last node of zone {}: replicas are in fewer zones without it",
                 record.profile.zone

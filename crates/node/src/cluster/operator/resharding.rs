@@ -1,6 +1,6 @@
 //! Decides on requests to split and merge shards.
 
-use super::review::{Decision, Refused, Review, json, refusal, reply};
+use super::review::{Decision, Refused, Review, json, progress, refusal, reply};
 use crate::control::{
     ControlCommand, ControlState, MigrationRecord, Rebalancing, Resharding, Rule,
 };
@@ -23,7 +23,8 @@ impl Review<'_> {
         shard: ShardId,
         slot: Option<u16>,
     ) -> Result<Decision, Refused> {
-        let (control, owned) = (&self.cx.control, self.find_shard(shard)?);
+        let control = &self.cx.control;
+        let owned = self.find_shard(shard)?;
         let task = self.task(control, |record @ MigrationRecord { migration, .. }| {
             migration.source == shard
                 && record.is_split()
@@ -60,7 +61,9 @@ impl Review<'_> {
         if !task.migrations.is_empty() || has_merged(0, 1) || has_merged(1, 0) {
             return Ok(progress(&task, task.migrations.is_empty()));
         }
-        shards.iter().try_for_each(|shard| self.find_shard(*shard).map(drop))?;
+        for shard in shards {
+            self.find_shard(shard)?;
+        }
         let plan = Resharding::new(control, &self.observed)
             .plan_merge(shards, Rule::Operator)
             .map_err(refusal)?;
@@ -87,10 +90,8 @@ impl Review<'_> {
     pub(super) fn preview_resharding(&self, command: &ControlCommand) -> AdminReply {
         let mut control = self.cx.control.clone();
         control.apply(command);
-        json(
-            AdminStatus::Done,
-            &self.task(&control, |record| record.migration.number > self.cx.control.epoch),
-        )
+        let task = self.task(&control, |record| record.migration.number > self.cx.control.epoch);
+        json(AdminStatus::Done, &task)
     }
 
     fn task(
@@ -107,8 +108,4 @@ impl Review<'_> {
                 .collect(),
         }
     }
-}
-
-fn progress(task: &ReshardTask, is_done: bool) -> Decision {
-    Decision::Answer(json(if is_done { AdminStatus::Done } else { AdminStatus::InProgress }, task))
 }

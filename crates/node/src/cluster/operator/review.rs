@@ -6,7 +6,7 @@ use crate::control::{Change, ControlCommand, NodeState, Observed};
 use crate::protocol::admin::{AdminAction, AdminReply, AdminStatus, NodeTask, PlannedChange};
 use crate::turn::Context;
 use bytes::Bytes;
-use flotilla_types::{GroupId, NodeId, ShardId};
+use flotilla_types::{GroupId, NodeId, ShardId, Timestamp};
 use serde::Serialize;
 
 pub(super) enum Decision {
@@ -30,7 +30,13 @@ pub(super) fn json(status: AdminStatus, body: &impl Serialize) -> AdminReply {
     AdminReply { status, body: serde_json::to_vec(body).expect("plain data with text keys").into() }
 }
 
-/// What a decision is based on.
+/// The answer to a request that is done or in progress.
+pub(super) fn progress(task: &impl Serialize, is_done: bool) -> Decision {
+    let status = if is_done { AdminStatus::Done } else { AdminStatus::InProgress };
+    Decision::Answer(json(status, task))
+}
+
+/// The facts that a decision is based on.
 pub(in crate::cluster) struct Review<'a> {
     pub(super) cx: &'a Context,
     pub(super) reports: &'a Reports,
@@ -51,15 +57,7 @@ impl<'a> Review<'a> {
             AdminAction::SetRebalancing { paused, bytes_per_second } => {
                 Ok(self.decide_rebalancing(*paused, *bytes_per_second))
             }
-            // An older one counts only if the last one is from a wrong clock.
-            AdminAction::NoteBackup { point }
-                if (*point..=self.cx.time().max(*point)).contains(&self.cx.control.last_backup) =>
-            {
-                Ok(Decision::Answer(reply(AdminStatus::Done, "{}")))
-            }
-            AdminAction::NoteBackup { point } => {
-                Ok(Decision::Propose(ControlCommand::NoteBackup { point: *point }, Vec::new()))
-            }
+            AdminAction::NoteBackup { point } => Ok(self.decide_backup_note(*point)),
             AdminAction::Split { shard, slot } => self.decide_split(ShardId(*shard), *slot),
             AdminAction::Merge { shards } => self.decide_merge(shards.map(ShardId)),
             AdminAction::RequestShards { total } => self.decide_request_shards(*total),
@@ -84,6 +82,15 @@ impl<'a> Review<'a> {
             }
         };
         decided.unwrap_or_else(Decision::Answer)
+    }
+
+    /// An older backup replaces the recorded one only if a wrong clock put that one in the future.
+    fn decide_backup_note(&self, point: Timestamp) -> Decision {
+        let now = self.cx.time().max(point);
+        if (point..=now).contains(&self.cx.control.last_backup) {
+            return Decision::Answer(reply(AdminStatus::Done, "{}"));
+        }
+        Decision::Propose(ControlCommand::NoteBackup { point }, Vec::new())
     }
 
     pub(super) fn find_member(&self, name: &str) -> Result<(NodeId, NodeState), Refused> {

@@ -7,7 +7,8 @@ use serde_json::json;
 
 impl Review<'_> {
     pub(super) fn decide_upgrade(&self, is_held: bool) -> Result<Decision, Refused> {
-        let (control, now) = (&self.cx.control, self.cx.time());
+        let control = &self.cx.control;
+        let now = self.cx.time();
         let status = UpgradeStatus::of(control, now);
         let Some(upgrade) = control.upgrade else {
             return match status {
@@ -36,7 +37,9 @@ impl Review<'_> {
             let state = if is_held { AdminStatus::Done } else { AdminStatus::InProgress };
             return Ok(Decision::Answer(json(state, &status)));
         }
-        if let Some(old) = control.blocks_upgrade(now).next().filter(|_| !is_held) {
+        if let Some(old) = control.blocks_upgrade(now).next()
+            && !is_held
+        {
             return Err(refusal(format!(
                 "{} still runs an earlier release: upgrade it first",
                 old.profile.name

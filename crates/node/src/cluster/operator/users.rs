@@ -40,14 +40,12 @@ impl Review<'_> {
     }
 
     fn check_unused(&self, name: &str, credentials: Credentials) -> Result<(), Refused> {
-        let owner = self
-            .cx
-            .control
-            .user_of(credentials.hash(), self.cx.time())
-            .filter(|(owner, _)| *owner != name);
-        owner.map_or(Ok(()), |(owner, _)| {
-            Err(refusal(format!("user {owner} has this certificate: use one with another key")))
-        })
+        match self.cx.control.user_of(credentials.hash(), self.cx.time()) {
+            Some((owner, _)) if owner != name => {
+                Err(refusal(format!("user {owner} has this certificate: use one with another key")))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn decide_create_user(
@@ -57,10 +55,10 @@ impl Review<'_> {
         credentials: Credentials,
     ) -> Result<Decision, Refused> {
         self.check_unused(name, credentials)?;
-        let (token, has_certificate) =
-            (credentials.hash(), matches!(credentials, Credentials::Certificate(_)));
+        let token = credentials.hash();
+        let has_certificate = matches!(credentials, Credentials::Certificate(_));
         match self.cx.control.users.get(name) {
-            Some(user) if (&user.rights, user.token) == (rights, token) => Ok(done(name)),
+            Some(user) if user.rights == *rights && user.token == token => Ok(done(name)),
             Some(_) => Err(reply(
                 AdminStatus::NameTaken,
                 format!("user {name} exists: choose another name, or delete it first"),
@@ -97,8 +95,9 @@ impl Review<'_> {
             return Err(refusal(TIME_IS_UNKNOWN));
         }
         let until = Timestamp(now.0 + PREVIOUS_TOKEN_TIME.as_millis() as u64);
-        let mut previous_tokens = if is_urgent { Vec::new() } else { user.previous_tokens.clone() };
+        let mut previous_tokens = Vec::new();
         if !is_urgent {
+            previous_tokens.clone_from(&user.previous_tokens);
             previous_tokens.retain(|(_, until)| now < *until);
             previous_tokens.truncate(PREVIOUS_TOKENS_MAX - 1);
             previous_tokens.push((user.token, until));

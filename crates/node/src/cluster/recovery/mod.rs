@@ -11,7 +11,7 @@
 
 pub mod plan;
 
-use crate::control::{ControlCommand, ControlState, Inventory};
+use crate::control::{ControlCommand, ControlState, Inventory, Recovery};
 use crate::protocol::admin::{
     AdminReply, AdminStatus, KeptReplicaStatus, LostGroupStatus, RecoveryTask,
 };
@@ -58,7 +58,7 @@ struct OpenSurvey {
     found: Survey,
 }
 
-/// Has the control group's leader, or the node with that group's last replica, carry a plan out.
+/// A plan for the control group's leader, or for the node with that group's last replica.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Order {
     /// The command for the control group.
@@ -134,10 +134,9 @@ impl Surveys {
     ) {
         match Inventory::decode(bytes) {
             Ok(inventory) if inventory.control.cluster == cx.control.cluster => {
-                if let Some(survey) = self
-                    .open
-                    .iter_mut()
-                    .find(|survey| survey.number == number && survey.asked.contains(&from))
+                let survey = self.open.iter_mut().find(|survey| survey.number == number);
+                if let Some(survey) = survey
+                    && survey.asked.contains(&from)
                 {
                     survey.found.insert(from, inventory);
                 }
@@ -187,7 +186,8 @@ impl OpenSurvey {
         let plan = plan_recovery(&self.found);
         // The operator must decide by all replicas that are left.
         if let Some((hidden, by)) = plan.reached_elsewhere.first_key_value() {
-            let (hidden, by) = (cx.control.name_of(*hidden), cx.control.name_of(*by));
+            let hidden = cx.control.name_of(*hidden);
+            let by = cx.control.name_of(*by);
             return refusal(format!(
                 "{hidden} does not answer this node, but it answers {by}: send the request to \
                  {by}, or repair the network first"
@@ -225,7 +225,7 @@ impl OpenSurvey {
     }
 }
 
-/// Has the plan carried out by the node that can.
+/// Sends the plan to the control group's leader, or to the node with that group's last replica.
 fn begin_recovery(
     plan: &RecoveryPlan,
     survey: &Survey,
@@ -234,19 +234,7 @@ fn begin_recovery(
     turn: &mut Turn,
 ) -> Result<(), String> {
     let recovery = plan.command(survey);
-    let lost_control =
-        plan.control().zip(latest_control(survey)).and_then(|(lost, (_, latest))| {
-            let recovered =
-                recovery.groups.iter().find(|recovered| recovered.group == GroupId::CONTROL)?;
-            Some((
-                lost.node,
-                ControlOrder {
-                    voter: recovered.voter.replica,
-                    from: recovered.from,
-                    copy: latest.encode(),
-                },
-            ))
-        });
+    let lost_control = control_order(plan, &recovery, survey);
     let executor = match &lost_control {
         Some((node, _)) => Some(*node),
         None => control_leader.filter(|node| *node == cx.me || cx.peers.is_linked(*node)),
@@ -271,6 +259,23 @@ fn begin_recovery(
         turn.send(executor, PeerMessage::RecoveryOrder(order.encode()));
     }
     Ok(())
+}
+
+/// The node on which the control group continues, and its order, if that group lost its quorum.
+fn control_order(
+    plan: &RecoveryPlan,
+    recovery: &Recovery,
+    survey: &Survey,
+) -> Option<(NodeId, ControlOrder)> {
+    let lost = plan.control()?;
+    let (_, latest) = latest_control(survey)?;
+    let recovered = recovery.groups.iter().find(|recovered| recovered.group == GroupId::CONTROL)?;
+    let order = ControlOrder {
+        voter: recovered.voter.replica,
+        from: recovered.from,
+        copy: latest.encode(),
+    };
+    Some((lost.node, order))
 }
 
 /// This node leads the control group, or has its last replica.
@@ -305,11 +310,7 @@ pub(crate) fn handle_order(order: Bytes, cx: &Context, turn: &mut Turn) {
 
 fn recovery_task(plan: &RecoveryPlan, survey: &Survey, cx: &Context) -> RecoveryTask {
     let control = latest_control(survey).map_or(&cx.control, |(_, control)| control);
-    let name = |node: &NodeId| {
-        control
-            .node_record(*node)
-            .map_or_else(|| node.to_string(), |record| record.profile.name.clone())
-    };
+    let name = |node: &NodeId| control.name_of(*node);
     let names = |nodes: &BTreeSet<NodeId>| nodes.iter().map(name).collect::<Vec<_>>();
     let status = |lost: &LostGroup| LostGroupStatus {
         shard: lost.group.shard(),

@@ -1,16 +1,14 @@
 //! Plans a recovery: finds the groups that lost their quorum, and the replica that each one
 //! continues with. A pure function of the inventories of the nodes that answer.
 //!
-//! A group has a quorum if its replicas that are left are one, by the configuration of the replica
+//! A group has a quorum if its remaining replicas form one in the configuration of the replica
 //! that has applied most. Otherwise the voter with the longest log is chosen, by term, then index,
 //! as in an election among the replicas that are left. A damaged voter may have lost entries that
 //! it voted for, so it counts no more than a learner. Learners and damaged voters are chosen only
 //! if no undamaged voter is left, again by the longest log. Acknowledged writes that no remaining
 //! replica has are lost. Which ones is not known.
 
-use crate::control::{
-    ControlState, GroupRecord, HeldReplica, Inventory, NodeState, RecoveredGroup, Recovery,
-};
+use crate::control::{ControlState, GroupRecord, HeldReplica, Inventory, RecoveredGroup, Recovery};
 use crate::state_machine::REPLICA_MARGIN_BITS;
 use flotilla_types::{GroupId, LogIndex, Member, Membership, NodeId, ReplicaId, Role, Term};
 use std::cmp::Reverse;
@@ -134,9 +132,7 @@ pub fn plan_recovery(survey: &Survey) -> RecoveryPlan {
 
 /// The nodes that empty groups are spread over, each with its number of groups so far.
 fn nodes_for_empty_groups(survey: &Survey, control: &ControlState) -> BTreeMap<NodeId, usize> {
-    let is_active = |node: &&NodeId| {
-        control.nodes.get(node).is_some_and(|record| record.state == NodeState::Active)
-    };
+    let is_active = |node: &&NodeId| control.is_active(**node);
     let active: BTreeMap<NodeId, usize> =
         survey.keys().filter(is_active).map(|node| (*node, 0)).collect();
     if active.is_empty() { survey.keys().map(|node| (*node, 0)).collect() } else { active }
@@ -228,27 +224,30 @@ impl RecoveryPlan {
             },
         };
         let groups: Vec<RecoveredGroup> = self.lost.iter().zip(first..).map(recovered).collect();
-        let mut known = BTreeSet::new();
-        if is_control_lost {
-            let is_lost = |group: GroupId| self.lost.iter().any(|lost| lost.group == group);
-            for replica in replicas().filter(|replica| {
-                !is_lost(replica.key.group) && control.groups.contains_key(&replica.key.group)
-            }) {
-                let members = replica.membership.members().into_iter();
-                known.extend(members.map(|(id, node)| (replica.key.group, id, node)));
-            }
-        }
+        let known = if is_control_lost { self.known_members(survey, control) } else { Vec::new() };
         let epoch = survey.values().map(|inventory| inventory.control.epoch).max().unwrap_or(0);
         Recovery {
             removed: self.gone.iter().copied().collect(),
             next_replica: first + groups.len() as u64,
             groups,
-            known: known
-                .into_iter()
-                .map(|(group, replica, node)| (group, Member { replica, node }))
-                .collect(),
+            known,
             epoch_floor: if is_control_lost { epoch + EPOCH_MARGIN } else { 0 },
         }
+    }
+
+    /// The actual members of the groups that still have a quorum.
+    fn known_members(&self, survey: &Survey, control: &ControlState) -> Vec<(GroupId, Member)> {
+        let mut known = BTreeSet::new();
+        for replica in survey.values().flat_map(|inventory| &inventory.replicas) {
+            let group = replica.key.group;
+            let is_lost = self.lost.iter().any(|lost| lost.group == group);
+            if !is_lost && control.groups.contains_key(&group) {
+                for (id, node) in replica.membership.members() {
+                    known.insert((group, id, node));
+                }
+            }
+        }
+        known.into_iter().map(|(group, replica, node)| (group, Member { replica, node })).collect()
     }
 }
 

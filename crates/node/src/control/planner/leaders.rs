@@ -8,7 +8,7 @@ use flotilla_types::{GroupId, Member, NodeId, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Planner<'_> {
-    pub(super) fn lead(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
+    pub(super) fn move_leaders(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
         // A node that is down cannot lead. If it were preferred, its groups would have arbitrary
         // leaders.
         let may_lead = |node: NodeId| self.is_active(node) && self.observed.is_up(node);
@@ -18,19 +18,7 @@ impl Planner<'_> {
             .filter(|(node, _)| may_lead(*node))
             .map(|(node, r)| (node, r.profile.weight.max(1)))
             .collect();
-        let electorate = |group: GroupId, record: &GroupRecord| {
-            let is_intact = |member: &&Member| {
-                !self.observed.damaged.contains(&ReplicaKey { group, replica: member.replica })
-            };
-            let intact: Vec<NodeId> =
-                record.voters.iter().filter(is_intact).map(|m| m.node).collect();
-            let voters = if intact.is_empty() {
-                record.voters.iter().map(|m| m.node).collect()
-            } else {
-                intact
-            };
-            Electorate { voters, present: record.preferred_leader }
-        };
+
         // Groups whose preferred leader is down return to it later. Apply the assignment
         // completely: the next plan would undo half of an exchange.
         let waits = |record: &GroupRecord| {
@@ -47,7 +35,7 @@ impl Planner<'_> {
             .groups
             .iter()
             .filter(open)
-            .map(|(g, r)| (*g, electorate(*g, r)))
+            .map(|(group, record)| (*group, self.electorate(*group, record)))
             .partition(|(g, _)| *g == GroupId::CONTROL || !in_use.contains(g));
         let mut leaders = assign_leaders(&nodes, &shards);
         if leaders.iter().all(|(group, node)| shards[group].present == Some(*node))
@@ -59,15 +47,20 @@ impl Planner<'_> {
         leaders.extend(assign_leaders(&nodes, &control));
         let changed = |(group, node): (GroupId, NodeId)| {
             let record = &self.state.groups[&group];
-            (record.preferred_leader != Some(node)).then(|| ControlCommand::SetGroup {
-                group,
-                expected_epoch: record.epoch,
-                voters: record.voters.iter().map(|m| m.node).collect(),
-                learners: record.learners.iter().map(|m| m.node).collect(),
-                preferred_leader: Some(node),
-            })
+            (record.preferred_leader != Some(node)).then(|| record.prefer_leader(group, node))
         };
         leaders.into_iter().filter_map(changed).collect()
+    }
+
+    /// Damaged voters are candidates only if the group has no others.
+    fn electorate(&self, group: GroupId, record: &GroupRecord) -> Electorate {
+        let is_intact = |member: &&Member| {
+            !self.observed.damaged.contains(&ReplicaKey { group, replica: member.replica })
+        };
+        let intact: Vec<NodeId> = record.voters.iter().filter(is_intact).map(|m| m.node).collect();
+        let voters =
+            if intact.is_empty() { record.voters.iter().map(|m| m.node).collect() } else { intact };
+        Electorate { voters, present: record.preferred_leader }
     }
 
     /// The load of each shard; `None` if a leader has not moved yet, a load is unknown, or the
@@ -82,8 +75,8 @@ impl Planner<'_> {
             Some((*group, report.load?))
         };
         let loads: BTreeMap<GroupId, u64> = shards.iter().map(of).collect::<Option<_>>()?;
-        (shards.len() == self.state.layout.slots.shard_count() as usize
-            && loads.values().sum::<u64>() >= LOAD_MIN)
-            .then_some(loads)
+        let is_complete = shards.len() == self.state.layout.slots.shard_count() as usize;
+        let total: u64 = loads.values().sum();
+        (is_complete && total >= LOAD_MIN).then_some(loads)
     }
 }

@@ -1,4 +1,4 @@
-//! Chooses the commands that the control leader proposes, about once per second.
+//! Chooses the commands that the control leader proposes, twice per second.
 //!
 //! The planner is a pure function of the control state and the latest reports. A new leader
 //! continues where the old one stopped.
@@ -29,7 +29,7 @@ use super::command::ControlCommand;
 use super::group::GroupRecord;
 use super::observed::{NodeHealth, Observed};
 use super::reconcile::is_settled;
-use super::state::{ControlState, NodeState, Removal};
+use super::state::{ControlState, Removal};
 use crate::protocol::report::GroupReport;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,12 +70,12 @@ pub fn plan(state: &ControlState, observed: &Observed, limits: &PlanLimits) -> V
     let planner = Planner::new(state, observed, limits);
     let mut commands = planner.confirm_left();
     let confirmed: BTreeSet<GroupId> = commands.iter().filter_map(group_of).collect();
-    let placed = planner.place(&confirmed);
-    let is_balanced = placed.is_empty() && planner.moving == 0;
+    let placed = planner.move_replicas(&confirmed);
+    let is_balanced = placed.is_empty() && planner.motions.total == 0;
     commands.extend(placed);
     commands.extend(planner.remove_emptied());
     if is_balanced {
-        commands.extend(planner.lead(&confirmed));
+        commands.extend(planner.move_leaders(&confirmed));
     }
     commands.truncate(limits.commands_max);
     commands
@@ -125,10 +125,28 @@ struct Planner<'a> {
     limits: &'a PlanLimits,
     /// Groups whose leader reports the desired members.
     settled: BTreeSet<GroupId>,
-    /// The number of groups in motion that can continue.
-    moving: usize,
-    /// The same for each node that such a group adds or removes.
-    moving_on: BTreeMap<NodeId, usize>,
+    motions: Motions,
+}
+
+/// The number of groups in motion that can continue.
+#[derive(Clone, Default)]
+struct Motions {
+    total: usize,
+    /// For each node that such a group adds or removes.
+    by_node: BTreeMap<NodeId, usize>,
+}
+
+impl Motions {
+    fn add(&mut self, nodes: BTreeSet<NodeId>) {
+        self.total += 1;
+        for node in nodes {
+            *self.by_node.entry(node).or_default() += 1;
+        }
+    }
+
+    fn on(&self, node: NodeId) -> usize {
+        self.by_node.get(&node).copied().unwrap_or(0)
+    }
 }
 
 impl<'a> Planner<'a> {
@@ -138,8 +156,7 @@ impl<'a> Planner<'a> {
             observed,
             limits,
             settled: BTreeSet::new(),
-            moving: 0,
-            moving_on: BTreeMap::new(),
+            motions: Motions::default(),
         };
         for (group, record) in &state.groups {
             let Some(report) = observed.groups.get(group) else { continue };
@@ -152,17 +169,10 @@ impl<'a> Planner<'a> {
                 let affected: BTreeSet<NodeId> = joining(record, &report.membership)
                     .chain(record.going().map(|m| m.node))
                     .collect();
-                planner.count(affected);
+                planner.motions.add(affected);
             }
         }
         planner
-    }
-
-    fn count(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
-        self.moving += 1;
-        for node in nodes {
-            *self.moving_on.entry(node).or_default() += 1;
-        }
     }
 
     /// Whether the leader's replica is damaged, so that it cannot send a snapshot.
@@ -173,14 +183,14 @@ impl<'a> Planner<'a> {
 
     /// Whether the node should have replicas.
     fn is_active(&self, node: NodeId) -> bool {
-        self.state.nodes.get(&node).is_some_and(|r| r.state == NodeState::Active)
-            && !self.is_abandoned(node)
+        self.state.is_active(node) && !self.is_abandoned(node)
     }
 
     /// Whether the node is down for so long that its replicas are replaced.
     fn is_abandoned(&self, node: NodeId) -> bool {
         let Some(limit) = self.limits.replace_after else { return false };
-        matches!(self.observed.nodes.get(&node), Some(NodeHealth::Down { for_time }) if *for_time >= limit)
+        let health = self.observed.nodes.get(&node);
+        matches!(health, Some(NodeHealth::Down { for_time }) if *for_time >= limit)
     }
 
     fn remove_emptied(&self) -> Vec<ControlCommand> {
@@ -201,12 +211,10 @@ impl<'a> Planner<'a> {
     /// Other leaders might still add the replica.
     fn confirm_left(&self) -> Vec<ControlCommand> {
         let mut commands = Vec::new();
-        for (group, record) in self
-            .state
-            .groups
-            .iter()
-            .filter(|(_, r)| r.going().next().is_some() || r.recovery.is_some())
-        {
+        for (group, record) in &self.state.groups {
+            if record.going().next().is_none() && record.recovery.is_none() {
+                continue;
+            }
             let Some(report) = self.observed.groups.get(group) else { continue };
             if report.record_epoch != record.epoch
                 || report.change_pending
@@ -247,12 +255,12 @@ pub(super) fn joining<'a>(
 pub(super) fn choose_roles(record: &GroupRecord, nodes: &[NodeId]) -> (Vec<NodeId>, Vec<NodeId>) {
     let mut order = nodes.to_vec();
     let rank = |node: NodeId| {
-        let voter = record.voters.iter().any(|m| m.node == node);
+        let voter = record.has_voter_on(node);
         (!voter, record.desired_on(node).is_none(), Some(node) != record.preferred_leader, node)
     };
     order.sort_by_key(|n| rank(*n));
-    let mut learners =
-        order.split_off(if nodes.len().is_multiple_of(2) { nodes.len() - 1 } else { nodes.len() });
+    let voter_count = if nodes.len().is_multiple_of(2) { nodes.len() - 1 } else { nodes.len() };
+    let mut learners = order.split_off(voter_count);
     order.sort_unstable();
     learners.sort_unstable();
     (order, learners)

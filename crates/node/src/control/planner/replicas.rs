@@ -10,70 +10,75 @@ use crate::placement::{NodeWeight, assign};
 use flotilla_types::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The next members of a group.
+struct Candidate {
+    group: GroupId,
+    voters: Vec<NodeId>,
+    learners: Vec<NodeId>,
+}
+
 impl Planner<'_> {
-    pub(super) fn place(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
-        if self.moving >= self.limits.motions_max {
+    pub(super) fn move_replicas(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
+        if self.motions.total >= self.limits.motions_max {
             return Vec::new();
         }
-        let mut urgent = Vec::new();
-        let mut for_balance = Vec::new();
-        for (group, nodes) in self.desired() {
-            let record = &self.state.groups[&group];
-            let (voters, learners) = choose_roles(record, &nodes);
-            let awaits_space = self.full_joiners(group).iter().any(|node| !nodes.contains(node));
-            let may_change =
-                || self.settled.contains(&group) || self.is_stuck(record) || awaits_space;
-            if same_nodes(record, &voters, &learners) || untouched.contains(&group) || !may_change()
-            {
-                continue;
-            }
-            if self.is_urgent(record, nodes.len()) || awaits_space {
-                urgent.push((group, voters, learners))
-            } else {
-                for_balance.push((group, voters, learners))
-            }
-        }
-        // Groups with the fewest voters survive the fewest failures.
-        urgent.sort_by_key(|(group, _, _)| (self.state.groups[group].voters.len(), *group));
-        if self.state.rebalancing == Rebalancing::Paused
-            || (!for_balance.is_empty() && self.awaits_splits())
-        {
-            for_balance.clear();
-        }
-        for_balance.retain(|(group, ..)| {
-            group.shard().is_none_or(|shard| self.state.layout.migration_of(shard).is_none())
-        });
-        let mut budget =
-            Planner { settled: BTreeSet::new(), moving_on: self.moving_on.clone(), ..*self };
+        let mut motions = self.motions.clone();
         let mut commands = Vec::new();
-        for (group, voters, learners) in urgent.into_iter().chain(for_balance) {
-            if budget.moving >= self.limits.motions_max
+        for Candidate { group, voters, learners } in self.candidates(untouched) {
+            if motions.total >= self.limits.motions_max
                 || commands.len() >= self.limits.commands_max
             {
                 break;
             }
             let record = &self.state.groups[&group];
             let affected = affected(record, &voters, &learners);
-            let full = |n: &NodeId| {
-                budget
-                    .moving_on
-                    .get(n)
-                    .is_some_and(|count| *count >= self.limits.motions_per_node_max)
-            };
-            if self.may_start(group, record, &voters, &learners) && !affected.iter().any(full) {
-                budget.count(affected);
-                let preferred_leader =
-                    record.preferred_leader.filter(|leader| voters.contains(leader));
-                commands.push(ControlCommand::SetGroup {
-                    group,
-                    expected_epoch: record.epoch,
-                    voters,
-                    learners,
-                    preferred_leader,
-                });
+            let is_busy = |node: &NodeId| motions.on(*node) >= self.limits.motions_per_node_max;
+            if affected.iter().any(is_busy) || !self.may_start(group, record, &voters, &learners) {
+                continue;
             }
+            motions.add(affected);
+            let preferred_leader = record.preferred_leader.filter(|leader| voters.contains(leader));
+            commands.push(ControlCommand::SetGroup {
+                group,
+                expected_epoch: record.epoch,
+                voters,
+                learners,
+                preferred_leader,
+            });
         }
         commands
+    }
+
+    /// The groups that should change and can do so, the most urgent first.
+    fn candidates(&self, untouched: &BTreeSet<GroupId>) -> Vec<Candidate> {
+        let mut urgent = Vec::new();
+        let mut for_balance = Vec::new();
+        for (group, nodes) in self.desired() {
+            let record = &self.state.groups[&group];
+            let (voters, learners) = choose_roles(record, &nodes);
+            if same_nodes(record, &voters, &learners) || untouched.contains(&group) {
+                continue;
+            }
+            let awaits_space = self.full_joiners(group).iter().any(|node| !nodes.contains(node));
+            let may_change = self.settled.contains(&group) || self.is_stuck(record) || awaits_space;
+            if !may_change {
+                continue;
+            }
+            let candidate = Candidate { group, voters, learners };
+            let migration = group.shard().and_then(|shard| self.state.layout.migration_of(shard));
+            if self.is_urgent(record, nodes.len()) || awaits_space {
+                urgent.push(candidate);
+            } else if migration.is_none() {
+                for_balance.push(candidate);
+            }
+        }
+        // Groups with the fewest voters survive the fewest failures.
+        urgent.sort_by_key(|candidate| self.state.groups[&candidate.group].voters.len());
+        let balances = self.state.rebalancing == Rebalancing::On && !for_balance.is_empty();
+        if balances && !self.awaits_splits() {
+            urgent.extend(for_balance);
+        }
+        urgent
     }
 
     fn awaits_splits(&self) -> bool {
@@ -140,9 +145,12 @@ impl Planner<'_> {
         desired: &mut BTreeMap<GroupId, Vec<NodeId>>,
     ) {
         let mut counts = BTreeMap::<NodeId, u64>::new();
-        desired.values().flatten().for_each(|node| *counts.entry(*node).or_default() += 1);
+        for node in desired.values().flatten() {
+            *counts.entry(*node).or_default() += 1;
+        }
         for (group, members) in desired {
-            let (record, joiners) = (&self.state.groups[group], self.full_joiners(*group));
+            let record = &self.state.groups[group];
+            let joiners = self.full_joiners(*group);
             let is_urgent = self.is_urgent(record, members.len()) || !joiners.is_empty();
             let lacks_space = |node: &NodeId| {
                 joiners.contains(node)
@@ -155,11 +163,8 @@ impl Planner<'_> {
                         .iter()
                         .filter(|other| !lacks_space(other) && nodes[other].zone == *zone)
                         .count();
-                    (
-                        !has_data,
-                        in_zone,
-                        1_000 * counts.get(node).unwrap_or(&0) / u64::from(*weight),
-                    )
+                    let load = 1_000 * counts.get(node).unwrap_or(&0) / u64::from(*weight);
+                    (!has_data, in_zone, load)
                 };
                 let free = nodes.iter().filter(|(node, n)| {
                     n.weight > 0
@@ -176,15 +181,13 @@ impl Planner<'_> {
     /// The full nodes that a move in progress waits for.
     fn full_joiners(&self, group: GroupId) -> Vec<NodeId> {
         let record = &self.state.groups[&group];
+        let Some(report) = self.observed.live_report(group) else { return Vec::new() };
         // An older report lacks the only voter of a recovery.
-        let report = self
-            .observed
-            .live_report(group)
-            .filter(|report| report.record_epoch == record.epoch && group != GroupId::CONTROL);
-        let joiners = report
-            .filter(|_| record.recovery.is_none())
-            .into_iter()
-            .flat_map(|report| joining(record, &report.membership));
+        let is_current = report.record_epoch == record.epoch && record.recovery.is_none();
+        if !is_current || group == GroupId::CONTROL {
+            return Vec::new();
+        }
+        let joiners = joining(record, &report.membership);
         joiners.filter(|node| self.observed.full.contains(node)).collect()
     }
 
@@ -247,7 +250,7 @@ fn same_nodes(record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> b
 
 /// The nodes that gain or lose a replica or a vote.
 fn affected(record: &GroupRecord, voters: &[NodeId], learners: &[NodeId]) -> BTreeSet<NodeId> {
-    let gains = voters.iter().filter(|n| !record.voters.iter().any(|m| m.node == **n));
+    let gains = voters.iter().filter(|node| !record.has_voter_on(**node));
     let new_learners = learners.iter().filter(|n| record.desired_on(**n).is_none());
     let loses =
         record.desired().map(|m| m.node).filter(|n| !voters.contains(n) && !learners.contains(n));

@@ -50,7 +50,7 @@ pub struct Resharder {
     since: BTreeMap<(Rule, ShardId), Instant>,
 }
 
-/// What a rule wants for a shard.
+/// The change that a rule proposes for a shard.
 #[derive(Clone, Copy)]
 enum Candidate {
     Split(Slots),
@@ -64,7 +64,7 @@ pub struct Resharding<'a> {
     observed: &'a Observed,
     /// After the migrations in progress.
     slots: SlotMap,
-    /// Those that can take replicas now.
+    /// The nodes that can take replicas now.
     nodes: BTreeMap<NodeId, NodeWeight>,
     /// The nodes that lead the source of a migration.
     senders: BTreeSet<NodeId>,
@@ -86,15 +86,14 @@ impl Resharder {
         let mut commands: Vec<_> =
             state.layout.migrations.iter().filter_map(|record| view.advance(record)).collect();
         let before = std::mem::take(&mut self.since);
-        let Some(rules) = rules.filter(|_| state.rebalancing == Rebalancing::On) else {
+        let Some(rules) = rules else { return commands };
+        if state.rebalancing == Rebalancing::Paused {
             return commands;
-        };
+        }
         let mut due = view.candidates(rules);
         due.retain(|&(rule, shard, _)| {
-            let since = *self
-                .since
-                .entry((rule, shard))
-                .or_insert(before.get(&(rule, shard)).copied().unwrap_or(now));
+            let since = before.get(&(rule, shard)).copied().unwrap_or(now);
+            self.since.insert((rule, shard), since);
             let wait = match rule {
                 Rule::Load => BUSY_TIME,
                 Rule::Merge => rules.merge_delay,
@@ -128,14 +127,7 @@ impl<'a> Resharding<'a> {
         let usable = state.members().filter(|(node, record)| {
             record.state == NodeState::Active && record.profile.weight > 0 && observed.is_up(*node)
         });
-        let nodes: BTreeMap<_, _> = usable
-            .map(|(node, record)| {
-                (
-                    node,
-                    NodeWeight { zone: record.profile.zone.clone(), weight: record.profile.weight },
-                )
-            })
-            .collect();
+        let nodes: BTreeMap<_, _> = usable.map(|(node, record)| (node, record.weight())).collect();
         let sources = state.layout.migrations.iter().filter_map(|record| {
             Some((record, observed.groups.get(&record.migration.source.group())?))
         });
@@ -163,8 +155,8 @@ impl<'a> Resharding<'a> {
 
     /// The report of a leader that is up, and is not from before a recovery.
     pub(crate) fn report(&self, shard: ShardId) -> Option<&'a GroupReport> {
-        let (record, report) =
-            (self.state.groups.get(&shard.group())?, self.observed.live_report(shard.group())?);
+        let record = self.state.groups.get(&shard.group())?;
+        let report = self.observed.live_report(shard.group())?;
         (record.recovery.is_none() && report.record_epoch == record.epoch).then_some(report)
     }
 

@@ -59,10 +59,8 @@ impl<'a> Resharding<'a> {
             .state
             .slots_if_idle(shard)
             .ok_or_else(|| wait("is in a split, a merge or a recovery"))?;
-        let (record, report) = (
-            &self.state.groups[&shard.group()],
-            self.report(shard).ok_or_else(|| wait("has no leader that reports"))?,
-        );
+        let record = &self.state.groups[&shard.group()];
+        let report = self.report(shard).ok_or_else(|| wait("has no leader that reports"))?;
         let has_all = record.desired().count()
             == self.nodes.len().min(self.state.replicas_desired as usize)
             && record.desired().all(|member| self.nodes.contains_key(&member.node));
@@ -84,13 +82,12 @@ impl<'a> Resharding<'a> {
         let full = targets
             .into_iter()
             .find(|node| self.space.get(node).is_some_and(|space| bytes > SMALL_BYTES.max(*space)));
-        let lacks = |name| {
-            format!(
-                "{name} lacks the disk space for a copy of shard {}: free some space, or add nodes",
-                source.0
-            )
-        };
-        full.map_or(Ok(()), |node| Err(lacks(self.state.name_of(node))))
+        let Some(node) = full else { return Ok(()) };
+        Err(format!(
+            "{} lacks the disk space for a copy of shard {}: free some space, or add nodes",
+            self.state.name_of(node),
+            source.0
+        ))
     }
 
     pub(crate) fn plan_split(
@@ -113,24 +110,14 @@ impl<'a> Resharding<'a> {
         );
         self.check_space(source, placed[&new].iter().copied())?;
         // With two nodes, one has all voters, so that the other one may fail.
-        let (voters, learners) = choose_roles(
-            &GroupRecord { preferred_leader: Some(report.leader), ..GroupRecord::default() },
-            &placed[&new],
-        );
-        let led = |node: &NodeId| {
-            (
-                rule == Rule::Load && *node == report.leader,
-                records
-                    .clone()
-                    .filter(|(_, record)| record.preferred_leader == Some(*node))
-                    .count(),
-            )
+        let empty = GroupRecord { preferred_leader: Some(report.leader), ..GroupRecord::default() };
+        let (voters, learners) = choose_roles(&empty, &placed[&new]);
+        let rank = |node: &&NodeId| {
+            let is_overloaded = rule == Rule::Load && **node == report.leader;
+            let led = records.clone().filter(|(_, record)| record.preferred_leader == Some(**node));
+            (is_overloaded, led.count())
         };
-        let leader = voters
-            .iter()
-            .copied()
-            .min_by_key(led)
-            .expect("the source has a voter on a usable node");
+        let leader = *voters.iter().min_by_key(rank).expect("the source has a usable node");
         Ok(MigrationPlan { source, slots, target: Target::New { voters, learners, leader }, rule })
     }
 
@@ -139,7 +126,8 @@ impl<'a> Resharding<'a> {
         [a, b]: [ShardId; 2],
         rule: Rule,
     ) -> Result<MigrationPlan, String> {
-        let ((of_a, report_a), (of_b, report_b)) = (self.check_ready(a)?, self.check_ready(b)?);
+        let (of_a, report_a) = self.check_ready(a)?;
+        let (of_b, report_b) = self.check_ready(b)?;
         if !of_a.adjoins(of_b) {
             return Err(format!(
                 "only neighbors can merge, but shard {} has the slots {of_a}, and shard {} has \

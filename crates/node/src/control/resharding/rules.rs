@@ -14,60 +14,67 @@ const FULL_SHARDS_PER_NODE: u64 = 500;
 /// A slot with this share of a shard is hot, if the shard is too busy or too large.
 const HOT_PERCENT: u8 = 50;
 
+/// The load of the nodes that lead shards.
+struct Loads {
+    mean: u64,
+    /// The busiest node, if it has too much load for its weight.
+    overloaded: Option<NodeId>,
+}
+
 impl Resharding<'_> {
     pub(super) fn candidates(&self, rules: ShardRules) -> Vec<(Rule, ShardId, Candidate)> {
-        let (bytes_max, (mean_load, busiest)) = (self.bytes_max(rules), self.loads());
-        let mut candidates: Vec<_> = self
-            .wide_shards()
-            .into_iter()
-            .map(|(shard, moved)| (Rule::Nodes, shard, Candidate::Split(moved)))
-            .collect();
-        for (shard, slots) in self.slots.iter() {
-            let large = self.report(shard).filter(|report| report.bytes > bytes_max);
-            candidates.extend(
-                large
-                    .and_then(|report| report.slots.by_size?.split(slots))
-                    .map(|(moved, _)| (Rule::Size, shard, Candidate::Split(moved))),
-            );
+        let bytes_max = self.bytes_max(rules);
+        let loads = self.loads();
+        let mut candidates = Vec::new();
+        for (shard, moved) in self.wide_shards() {
+            candidates.push((Rule::Nodes, shard, Candidate::Split(moved)));
         }
-        let busy = busiest.and_then(|node| self.split_for_load(node, mean_load));
-        candidates.extend(busy.map(|(shard, moved)| (Rule::Load, shard, Candidate::Split(moved))));
-        let are_small = |pair: &[ShardId; 2]| {
-            let [low, high] = pair.map(|shard| self.observed.groups.get(&shard.group()));
-            Some(
-                low?.bytes + high?.bytes <= bytes_max / 2
-                    && low?.load.unwrap_or(0) + high?.load.unwrap_or(0)
-                        <= mean_load.max(LOAD_MIN) / 2,
-            )
-        };
+        for (shard, slots) in self.slots.iter() {
+            if let Some(report) = self.report(shard)
+                && report.bytes > bytes_max
+                && let Some(median) = report.slots.by_size
+                && let Some((moved, _)) = median.split(slots)
+            {
+                candidates.push((Rule::Size, shard, Candidate::Split(moved)));
+            }
+        }
+        if let Some(node) = loads.overloaded
+            && let Some((shard, moved)) = self.split_for_load(node, loads.mean)
+        {
+            candidates.push((Rule::Load, shard, Candidate::Split(moved)));
+        }
         if self.is_crowded(rules) {
-            let pairs = self
-                .slots
-                .iter()
-                .zip(self.slots.iter().skip(1))
-                .map(|(low, high)| (low.1.with(high.1), [low.0, high.0]));
-            let mut pairs: Vec<_> = pairs
-                .filter(|(slots, pair)| {
-                    self.shards_for(*slots) == 1 && are_small(pair) == Some(true)
-                })
-                .collect();
-            // Shards should stay similar, because placement only counts them.
-            pairs.sort_by_key(|(slots, _)| slots.width());
-            candidates.extend(
-                pairs
-                    .into_iter()
-                    .map(|(_, [low, high])| (Rule::Merge, low, Candidate::Merge(high))),
-            );
+            for [low, high] in self.small_neighbors(bytes_max, &loads) {
+                candidates.push((Rule::Merge, low, Candidate::Merge(high)));
+            }
         }
         let in_use = self.state.layout.groups_in_use();
-        let unused = self
-            .state
-            .groups
-            .keys()
-            .filter(|group| !in_use.contains(group))
-            .filter_map(|group| group.shard());
-        candidates.extend(unused.map(|shard| (Rule::Merge, shard, Candidate::Drop)));
+        let unused = self.state.groups.keys().filter(|group| !in_use.contains(group));
+        for shard in unused.filter_map(|group| group.shard()) {
+            candidates.push((Rule::Merge, shard, Candidate::Drop));
+        }
         candidates
+    }
+
+    /// The pairs of shards that no rule would split again soon after a merge.
+    fn small_neighbors(&self, bytes_max: u64, loads: &Loads) -> Vec<[ShardId; 2]> {
+        let are_small = |pair: [ShardId; 2]| {
+            let reports = pair.map(|shard| self.observed.groups.get(&shard.group()));
+            let [Some(low), Some(high)] = reports else { return false };
+            let load = low.load.unwrap_or(0) + high.load.unwrap_or(0);
+            low.bytes + high.bytes <= bytes_max / 2 && load <= loads.mean.max(LOAD_MIN) / 2
+        };
+        let mut pairs = Vec::new();
+        let neighbors = self.slots.iter().zip(self.slots.iter().skip(1));
+        for ((low, low_slots), (high, high_slots)) in neighbors {
+            let slots = low_slots.with(high_slots);
+            if self.shards_for(slots) == 1 && are_small([low, high]) {
+                pairs.push((slots.width(), [low, high]));
+            }
+        }
+        // Shards should stay similar, because placement only counts them.
+        pairs.sort_by_key(|(width, _)| *width);
+        pairs.into_iter().map(|(_, pair)| pair).collect()
     }
 
     pub(super) fn is_crowded(&self, rules: ShardRules) -> bool {
@@ -76,14 +83,11 @@ impl Resharding<'_> {
     }
 
     pub(super) fn shards_needed(&self) -> u32 {
+        let nodes = self.nodes.len() as u32;
         // While each node has each shard, more shards would only make the batches smaller.
-        let nodes = Some(self.nodes.len() as u32)
-            .filter(|nodes| *nodes > self.state.replicas_desired)
-            .unwrap_or(0);
-        (SHARDS_PER_NODE_MIN * nodes)
-            .max(self.state.shards_min)
-            .max(self.state.layout.shards_requested)
-            .min(SLOT_COUNT)
+        let for_nodes =
+            if nodes > self.state.replicas_desired { SHARDS_PER_NODE_MIN * nodes } else { 0 };
+        for_nodes.max(self.state.shards_min).max(self.state.layout.shards_requested).min(SLOT_COUNT)
     }
 
     /// How many shards these slots should be. The number of all shards doubles, so that they stay
@@ -108,7 +112,7 @@ impl Resharding<'_> {
             .max(self.shards_needed())
     }
 
-    /// Each with the slots that a new shard should take.
+    /// The shards that are too wide, each with the slots that a new shard should take.
     pub(in crate::control) fn wide_shards(&self) -> Vec<(ShardId, Slots)> {
         let last_part = |(shard, slots): (ShardId, Slots), parts| {
             (shard, Slots { start: slots.end - (slots.width() / parts) as u16, ..slots })
@@ -120,12 +124,8 @@ impl Resharding<'_> {
             .map(|one| last_part(one, self.shards_for(one.1)))
             .collect();
         if wide.is_empty() && self.slots.shard_count() < self.shards_needed() {
-            wide.extend(
-                self.slots
-                    .iter()
-                    .max_by_key(|(_, slots)| slots.width())
-                    .map(|widest| last_part(widest, 2)),
-            );
+            let widest = self.slots.iter().max_by_key(|(_, slots)| slots.width());
+            wide.push(last_part(widest.expect("a cluster has a shard"), 2));
         }
         wide
     }
@@ -133,18 +133,14 @@ impl Resharding<'_> {
     fn bytes_max(&self, rules: ShardRules) -> u64 {
         let mut bytes = BTreeMap::<NodeId, u64>::new();
         for report in self.observed.groups.values() {
-            report
-                .membership
-                .voters
-                .values()
-                .for_each(|node| *bytes.entry(*node).or_default() += report.bytes);
+            for node in report.membership.voters.values() {
+                *bytes.entry(*node).or_default() += report.bytes;
+            }
         }
         rules.bytes_max.max(bytes.into_values().max().unwrap_or(0) / FULL_SHARDS_PER_NODE)
     }
 
-    /// The mean load of the nodes that lead shards, and the busiest one if it has too much for its
-    /// weight.
-    fn loads(&self) -> (u64, Option<NodeId>) {
+    fn loads(&self) -> Loads {
         let mut loads = BTreeMap::<NodeId, u64>::new();
         for report in self.slots.iter().filter_map(|(shard, _)| self.report(shard)) {
             *loads.entry(report.leader).or_default() += report.load.unwrap_or(0);
@@ -152,17 +148,17 @@ impl Resharding<'_> {
         let weight = |node: &NodeId| {
             self.state.nodes.get(node).map_or(1, |record| u64::from(record.profile.weight.max(1)))
         };
-        let (total, weights) = (loads.values().sum::<u64>(), loads.keys().map(weight).sum::<u64>());
+        let total = loads.values().sum::<u64>();
+        let weights = loads.keys().map(weight).sum::<u64>();
         let busiest = loads
             .iter()
             .map(|(node, load)| (100 * load * weights / weight(node) / total.max(1), *node))
             .max();
-        (
-            total / loads.len().max(1) as u64,
-            busiest
-                .filter(|(percent, _)| *percent > BUSY_PERCENT && total >= LOAD_MIN)
-                .map(|(_, node)| node),
-        )
+        let overloaded = match busiest {
+            Some((percent, node)) if percent > BUSY_PERCENT && total >= LOAD_MIN => Some(node),
+            _ => None,
+        };
+        Loads { mean: total / loads.len().max(1) as u64, overloaded }
     }
 
     /// An exchange of leaders comes first: it makes their loads unknown, so the delay starts over.
@@ -184,24 +180,21 @@ impl Resharding<'_> {
 
     /// Slots that have most of a shard that is too busy or too large.
     pub fn hot_slots(&self, rules: ShardRules) -> Vec<(ShardId, Rule, Median)> {
-        let (bytes_max, mean, mut hot) = (self.bytes_max(rules), self.loads().0, Vec::new());
-        for (shard, report) in
-            self.slots.iter().filter_map(|(shard, _)| Some((shard, self.report(shard)?)))
-        {
-            hot.extend(
-                report
-                    .slots
-                    .by_size
-                    .filter(|_| report.bytes > bytes_max)
-                    .map(|median| (shard, Rule::Size, median)),
-            );
-            hot.extend(
-                report
-                    .slots
-                    .by_load
-                    .filter(|_| report.load >= Some(LOAD_MIN.max(mean / 2)))
-                    .map(|median| (shard, Rule::Load, median)),
-            );
+        let bytes_max = self.bytes_max(rules);
+        let busy_load = LOAD_MIN.max(self.loads().mean / 2);
+        let mut hot = Vec::new();
+        for (shard, _) in self.slots.iter() {
+            let Some(report) = self.report(shard) else { continue };
+            if report.bytes > bytes_max
+                && let Some(median) = report.slots.by_size
+            {
+                hot.push((shard, Rule::Size, median));
+            }
+            if report.load >= Some(busy_load)
+                && let Some(median) = report.slots.by_load
+            {
+                hot.push((shard, Rule::Load, median));
+            }
         }
         hot.retain(|(.., median)| median.percent >= HOT_PERCENT);
         hot

@@ -1,6 +1,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use super::*;
+use crate::control::NodeState;
 use crate::control::{ControlCommand, PlacementStatus};
 use crate::protocol::request::NodeProfile;
 use flotilla_types::{ClusterId, Membership, ReplicaKey};
