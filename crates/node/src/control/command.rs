@@ -167,6 +167,16 @@ pub enum Refusal {
 }
 
 impl ControlCommand {
+    /// The group, if the command changes only the record of one group.
+    pub fn group(&self) -> Option<GroupId> {
+        match self {
+            ControlCommand::SetGroup { group, .. }
+            | ControlCommand::ConfirmLeft { group, .. }
+            | ControlCommand::ReseedReplica { group, .. } => Some(*group),
+            _ => None,
+        }
+    }
+
     /// For the planted bug `OpenWithFewerVoters`.
     pub(crate) fn plant_single_voter(&mut self) {
         if let ControlCommand::StartMigration(MigrationPlan {

@@ -4,6 +4,7 @@
 //! has the actual members. The planner of the control leader changes the desired members, and the
 //! leader of each group changes the actual ones step by step ([`next_step`]).
 
+mod change;
 mod command;
 mod group;
 mod inventory;
@@ -23,6 +24,7 @@ mod tests;
 mod upgrade;
 mod user;
 
+pub use change::{ControlChange, ControlChanges};
 pub use command::{ControlAnswer, ControlCommand, Refusal};
 pub use group::{GroupRecord, GroupRecovery, PlacementStatus};
 pub use inventory::{HeldReplica, Inventory};

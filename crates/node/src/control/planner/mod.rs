@@ -69,7 +69,7 @@ impl Default for PlanLimits {
 pub fn plan(state: &ControlState, observed: &Observed, limits: &PlanLimits) -> Vec<ControlCommand> {
     let planner = Planner::new(state, observed, limits);
     let mut commands = planner.confirm_left();
-    let confirmed: BTreeSet<GroupId> = commands.iter().filter_map(group_of).collect();
+    let confirmed: BTreeSet<GroupId> = commands.iter().filter_map(ControlCommand::group).collect();
     let placed = planner.move_replicas(&confirmed);
     let is_balanced = placed.is_empty() && planner.motions.total == 0;
     commands.extend(placed);
@@ -108,15 +108,6 @@ pub fn preview(state: &ControlState, observed: &Observed, limits: &PlanLimits) -
         (!gains.is_empty() || !loses.is_empty()).then_some(Change { group, gains, loses, weakens })
     };
     planner.desired().into_iter().filter_map(change).collect()
-}
-
-fn group_of(command: &ControlCommand) -> Option<GroupId> {
-    match command {
-        ControlCommand::SetGroup { group, .. } | ControlCommand::ConfirmLeft { group, .. } => {
-            Some(*group)
-        }
-        _ => None,
-    }
 }
 
 struct Planner<'a> {
