@@ -141,7 +141,8 @@ fn each_write_of_a_transaction_is_an_event() {
     on_one_thread(async |directory| {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         let mut events = Events::open(&server, "keys_only=true", None).await;
-        let body = r#"{"then": [{"put":{"key":"{o}z","value":""}}, {"delete":{"key":"{o}z"}}, {"put":{"key":"{o}a","value":""}}]}"#;
+        let body = r#"{"then": [{"put":{"key":"{o}z","value":""}}, {"delete":{"key":"{o}z"}},
+            {"put":{"key":"{o}a","value":""}}]}"#;
         server.ask("POST", "/v1/txn", body).await;
         events
             .expect(
@@ -329,7 +330,8 @@ fn interrupted_restore_serves_no_client_and_continues_after_a_restart() {
 fn backups_and_restores_share_a_limit_of_memory() {
     on_one_thread(async |directory| {
         let mut config = config(directory.path(), |_| ());
-        config.limits.request_bytes_max = ByteSize(17 << 20);
+        config.limits.memory.request_bytes = 17 << 20;
+        config.limits.memory.reply_bytes = 17 << 20;
         let server = start(config).await.expect("a start");
         server.put("a", &"x".repeat(200_000)).await;
         let backup = server.send("GET", "/v1/backup", &[], "").await.body;

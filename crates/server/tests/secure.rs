@@ -80,7 +80,7 @@ fn user_is_known_by_the_key_of_its_certificate() {
         let create = || {
             rcgen::generate_simple_self_signed(vec!["billing".to_owned()]).expect("a certificate")
         };
-        let (billing, stranger) = (create(), create());
+        let (billing, unknown) = (create(), create());
         let pem = format!(
             "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
             BASE64_STANDARD.encode(billing.cert.der())
@@ -109,9 +109,8 @@ fn user_is_known_by_the_key_of_its_certificate() {
             allowed.starts_with("HTTP/1.1 200 ") && allowed.ends_with("\r\n\r\n1"),
             "{allowed}"
         );
-        let refused = get(server.started.http, &authorities, &stranger, "/v1/kv/a")
-            .await
-            .expect("a response");
+        let refused =
+            get(server.started.http, &authorities, &unknown, "/v1/kv/a").await.expect("a response");
         assert!(
             refused.contains(" 401 ") && refused.contains("no user has this client certificate"),
             "{refused}"
@@ -429,7 +428,7 @@ fn only_a_member_starts_without_the_file_of_its_token() {
 }
 
 #[test]
-fn strangers_cannot_flood_the_audit_log() {
+fn unauthenticated_clients_cannot_flood_the_audit_log() {
     on_one_thread(async |directory| {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         for _ in 0..50 {

@@ -1,7 +1,6 @@
 //! `POST /v1/txn` on a real node. The simulation tests the protocol.
 
 use crate::servers::{Server, config, on_one_thread, start};
-use flotilla_types::ByteSize;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,7 +20,8 @@ fn retry_gets_the_first_response_after_a_restart() {
         let server = start(config(directory.path(), |_| ())).await.expect("a start");
         // The keys are in different shards, and the prepared transaction needs several rows.
         let large = "x".repeat(200_000);
-        let body = json!({"if": [{"key": "a", "version": 0}], "then": [put("a", &large), put("b", "2"), {"get": {"key": "b"}}]});
+        let body = json!({"if": [{"key": "a", "version": 0}], "then": [put("a",
+            &large), put("b", "2"), {"get": {"key": "b"}}]});
         let first = send(&server, &["Idempotency-Key: 1"], &body).await;
         assert_eq!((first.0, &first.1["results"][2]["value"]), (200, &json!("2")), "{first:?}");
         server.stop().await;
@@ -95,7 +95,8 @@ fn rights_and_limits_apply_to_conditions_and_both_branches() {
         let header = format!("Authorization: Bearer {}", server.create_user("shop").await);
         for (body, status) in [
             (
-                json!({"if": [{"key": "w/1", "exists": false}, {"key": "r/1", "value": ""}], "else": [put("w/1", "")]}),
+                json!({"if": [{"key": "w/1", "exists": false},
+                    {"key": "r/1", "value": ""}], "else": [put("w/1", "")]}),
                 200,
             ),
             (json!({}), 200),
@@ -123,7 +124,8 @@ fn rights_and_limits_apply_to_conditions_and_both_branches() {
 fn slow_readers_do_not_block_small_transactions() {
     on_one_thread(async |directory| {
         let mut config = config(directory.path(), |_| ());
-        config.limits.request_bytes_max = ByteSize(3 << 20);
+        config.limits.memory.request_bytes = 3 << 20;
+        config.limits.memory.reply_bytes = 3 << 20;
         let server = start(config).await.expect("a start");
         server.put("large", &"\0".repeat(2 << 20)).await;
         let swap = json!({

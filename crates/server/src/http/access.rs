@@ -1,4 +1,4 @@
-//! Who sends a request, and whether it may.
+//! Authenticates a request, and checks the rights of its caller.
 //!
 //! Credentials are a token in the header `Authorization`: `Bearer TOKEN`, or `Basic` with any user
 //! name and the token as password. Without the header, the client's certificate counts.
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 /// time, because tokens expire.
 const REMEMBERED_TIME: Duration = Duration::from_secs(1);
 
-/// Who sends a request.
+/// The sender of a request.
 #[derive(Debug)]
 pub(super) struct Caller {
     pub(super) rights: Rights,
@@ -74,7 +74,7 @@ impl Caller {
     }
 }
 
-/// Returns who sends a request. `None` if it has no credentials, and needs them.
+/// Returns the sender of a request. `None` if it has no credentials, and needs them.
 ///
 /// # Errors
 /// If its credentials are invalid.
@@ -173,11 +173,12 @@ fn parse_credentials(header: &[u8]) -> Option<String> {
     if scheme.eq_ignore_ascii_case("bearer") {
         return Some(value.to_owned());
     }
-    let decoded = scheme
-        .eq_ignore_ascii_case("basic")
-        .then(|| BASE64_STANDARD.decode(value.trim()).ok())
-        .flatten()?;
-    Some(String::from_utf8(decoded).ok()?.split_once(':')?.1.to_owned())
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let decoded = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
+    let (_user, password) = decoded.split_once(':')?;
+    Some(password.to_owned())
 }
 
 /// Checks whether the caller may use the route. Batches and transactions check their own
@@ -236,24 +237,32 @@ pub(super) fn check_access(
             let range = parse_filter(query)?.range();
             require(&|rights| rights.allows_range(KeyAccess::Read, &range))
         }
-        Route::Backup | Route::BackupRecord | Route::Restore => require(&|_| false),
+
         Route::DeleteRange => {
             let range = parse_range(query)?.unwrap_or_default();
             require(&|rights| rights.allows_range(KeyAccess::Write, &range))
         }
         Route::Join => require(&|_| caller.is_some_and(|caller| caller.kind != CallerKind::Client)),
-        Route::NodeRemove(_)
+        // Only for administrators.
+        Route::Backup
+        | Route::BackupRecord
+        | Route::Restore
+        | Route::NodeRemove(_)
         | Route::NodeDrain(_)
         | Route::ShardLeader(_)
+        | Route::ShardSplit(_)
+        | Route::ShardMerge(_)
+        | Route::RequestShards
         | Route::Rebalance
-        | Route::Recover => require(&|_| false),
-        Route::ShardSplit(_) | Route::ShardMerge(_) | Route::RequestShards => require(&|_| false),
-        Route::JoinTokens | Route::JoinTokenCreate | Route::AuthorityRotate | Route::Upgrade => {
-            require(&|_| false)
-        }
-        Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => {
-            require(&|_| false)
-        }
+        | Route::Recover
+        | Route::JoinTokens
+        | Route::JoinTokenCreate
+        | Route::AuthorityRotate
+        | Route::Upgrade
+        | Route::Users
+        | Route::UserCreate
+        | Route::UserRotate(_)
+        | Route::UserDelete(_) => require(&|_| false),
     }
 }
 

@@ -157,20 +157,12 @@ impl Connections {
         };
         for connection in self.open.borrow().values() {
             let progress_ms = connection.progress_ms.get();
+            let head_began_ms = connection.head_began_ms.get();
+            let is_head_late = head_began_ms.is_some_and(|began| past(began, options.head_timeout));
+            let is_unread_watch = connection.is_watch.get() && connection.awaits_reader.get();
             let verdict = match connection.phase.get() {
-                Phase::Head
-                    if connection
-                        .head_began_ms
-                        .get()
-                        .is_some_and(|began| past(began, options.head_timeout)) =>
-                {
-                    Verdict::HeadStalled
-                }
-                Phase::Head
-                    if connection.is_watch.get()
-                        && connection.awaits_reader.get()
-                        && past(progress_ms, unread_time_max) =>
-                {
+                Phase::Head if is_head_late => Verdict::HeadStalled,
+                Phase::Head if is_unread_watch && past(progress_ms, unread_time_max) => {
                     Verdict::Close
                 }
                 Phase::Head if past(progress_ms, options.idle_timeout) => Verdict::Close,

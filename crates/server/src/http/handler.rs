@@ -78,24 +78,21 @@ pub(super) async fn respond<B: Backend>(
         connection.unread.set(true);
     }
     response.close |= server.connections.draining.get();
-    // Every request is checked here, and few are logged.
     let status = response.status.as_u16();
     if status == 401 {
         connection.refusals.set(connection.refusals.get() + 1);
         response.close |= connection.refusals.get() >= REFUSALS_MAX;
     }
     let detail = connection.audit_detail.take();
-    if (matches!(status, 401 | 403) || route.is_administrative() || detail.is_some())
-        && let Some(audit) =
-            server.options.audit.as_ref().filter(|_| server.backend.starting().is_none())
+    let is_audited = matches!(status, 401 | 403) || route.is_administrative() || detail.is_some();
+    if is_audited
+        && server.backend.starting().is_none()
+        && let Some(audit) = &server.options.audit
     {
+        let credentials = connection.credentials.borrow();
         let line = AuditLine {
             at_ms: server.clock.now().wall.0,
-            user: connection
-                .credentials
-                .borrow()
-                .as_ref()
-                .and_then(|known| known.user(&parts.headers)),
+            user: credentials.as_ref().and_then(|known| known.user(&parts.headers)),
             address: Some(connection.address),
             method: parts.method.to_string(),
             path: path.to_owned(),
@@ -104,9 +101,9 @@ pub(super) async fn respond<B: Backend>(
             repeated: 0,
         };
         if is_allowed && route.is_administrative() {
-            audit.add(line)
+            audit.add(line);
         } else {
-            audit.add_refusal(line)
+            audit.add_refusal(line);
         }
     }
     server.metrics.record(

@@ -20,8 +20,8 @@ pub(super) fn find_host<'a>(
     headers: &'a HeaderMap,
 ) -> Result<&'a [u8], Problem> {
     let mut hosts = headers.get_all(HOST).into_iter();
-    let (first, second) = (hosts.next(), hosts.next());
-    if second.is_some() || (first.is_none() && version == Version::HTTP_11) {
+    let first = hosts.next();
+    if hosts.next().is_some() || (first.is_none() && version == Version::HTTP_11) {
         // RFC 9112, section 3.2: a proxy might have understood another request.
         return Err(Problem::new(
             ErrorCode::MalformedRequest,

@@ -16,7 +16,7 @@ use crate::listener::node::Backend;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{Either, Full};
 use hyper::Method;
-use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
+use hyper::header::{AUTHORIZATION, HOST, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use std::rc::Rc;
 
@@ -48,7 +48,9 @@ pub(super) async fn serve_plain_requests<B: Backend>(
     stream: &mut HttpStream,
 ) -> Option<Bytes> {
     let (mut parts, ()) = hyper::Request::new(()).into_parts();
-    let (mut buffer, mut received, mut head) = (BytesMut::new(), Bytes::new(), Vec::new());
+    let mut buffer = BytesMut::new();
+    let mut received = Bytes::new();
+    let mut head = Vec::new();
     let mut served = 0usize;
     loop {
         if received.is_empty() {
@@ -105,7 +107,9 @@ impl PlainRequest<'_> {
         let path = request
             .path
             .filter(|path| path.starts_with("/v1/kv/") && path.bytes().all(is_path_byte))?;
-        let (mut host, mut credentials, mut body_length) = (None, None, None);
+        let mut host = None;
+        let mut credentials = None;
+        let mut body_length = None;
         for header in request.headers.iter().filter(|header| !is_ignored(header)) {
             if header.name.eq_ignore_ascii_case("host") && host.is_none() {
                 host = Some(header.value);
@@ -117,20 +121,25 @@ impl PlainRequest<'_> {
                 return None;
             }
         }
-        let host = host.filter(|_| request.version == Some(1))?;
-        for (name, value) in [(HOST, Some(host)), (AUTHORIZATION, credentials)] {
-            if parts.headers.get(&name).map(HeaderValue::as_bytes) != value {
-                match value {
-                    Some(value) => {
-                        drop(parts.headers.insert(name, HeaderValue::from_bytes(value).ok()?))
-                    }
-                    None => drop(parts.headers.remove(name)),
-                }
-            }
+        if host.is_none() || request.version != Some(1) {
+            return None;
         }
+        set_header(parts, HOST, host)?;
+        set_header(parts, AUTHORIZATION, credentials)?;
         let length = head_length + body_length.unwrap_or(0);
         Some(PlainRequest { path, body: bytes.get(head_length..length)?, length })
     }
+}
+
+/// Allocates only if the value differs from that of the last request. `None` if it is invalid.
+fn set_header(parts: &mut Parts, name: HeaderName, value: Option<&[u8]>) -> Option<()> {
+    if parts.headers.get(&name).map(HeaderValue::as_bytes) != value {
+        match value {
+            Some(value) => parts.headers.insert(name, HeaderValue::from_bytes(value).ok()?),
+            None => parts.headers.remove(name),
+        };
+    }
+    Some(())
 }
 
 /// The characters of paths in RFC 3986. hyper accepts some others, too.

@@ -80,63 +80,16 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         route: Route<'_>,
         began: Instant,
     ) -> Result<HttpRequest<'a, B>, Problem> {
-        let host = find_host(&parts.uri, parts.version, &parts.headers)?;
-        let any_site = server.shared.open_to_any_site();
-        if !host.is_empty() && *server.accepted_host.borrow() != host {
-            let names = &server.options.host_names;
-            match (parse_host(host), any_site) {
-                (Ok(parsed), Some(api)) if check_host(&parsed, names).is_err() => {
-                    api.note_unknown_host(parsed.host())
-                }
-                (_, Some(_)) => {}
-                // A website has no credentials.
-                (Ok(_), None) if server.options.require_credentials => {}
-                (parsed, None) => check_host(&parsed?, names)?,
-            }
-            host.clone_into(&mut server.accepted_host.borrow_mut());
-        }
-        if is_write(&parts.method) && any_site.is_none() {
-            check_origin(&parts.headers, host)?;
-        }
-        // Browsers send no `Origin` for scripts and images.
-        if parts
-            .headers
-            .get(SEC_FETCH_SITE)
-            .is_some_and(|site| site == "cross-site" || site == "same-site")
-            && !route.is_public()
-            && any_site.is_none()
-        {
-            return Err(Problem::new(
-                ErrorCode::CrossOrigin,
-                "other websites may not use this node",
-            ));
-        }
+        check_site(server, parts, route)?;
         check_transfer_encoding(&parts.headers)?;
         let query = match (route.parameters(), parts.uri.query()) {
             (Some(allowed), query @ Some(_)) => Query::parse(query, allowed)?,
             _ => Query::default(),
         };
-        // Ignoring the key could apply a write twice. Requests without a route get a better error
-        // later.
-        let supports_ids = matches!(
-            route,
-            Route::KvPut(_)
-                | Route::KvDelete(_)
-                | Route::KvIncrement(_)
-                | Route::Batch
-                | Route::Transaction
-        );
-        let has_route = !matches!(route, Route::WrongMethod(_) | Route::Unknown);
-        if is_write(&parts.method)
-            && has_route
-            && !supports_ids
-            && parts.headers.contains_key(IDEMPOTENCY_KEY)
-        {
-            return Err(not_built("the header Idempotency-Key on this route"));
-        }
+        check_idempotency_support(parts, route)?;
         let needs_node =
             !matches!(route.kind(), RouteKind::Probe | RouteKind::Other) || route == Route::Readyz;
-        if let Some(step) = server.backend.starting().filter(|_| needs_node) {
+        if needs_node && let Some(step) = server.backend.starting() {
             return Err(Problem::new(ErrorCode::NotReady, step));
         }
         let caller = if route.is_public() {
@@ -161,7 +114,8 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
     /// Passes a request to the node, with the remaining time. Not `async`, because the future would
     /// keep a copy of the request.
     pub(super) fn submit(&self, request: Request) -> Result<impl Future<Output = Reply>, Problem> {
-        let (permit, time_left) = (self.permit()?, self.time_left()?);
+        let permit = self.permit()?;
+        let time_left = self.time_left()?;
         Ok(self.server.backend.request(request, permit, time_left))
     }
 
@@ -280,6 +234,64 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
     fn header(&self, name: HeaderName) -> impl Iterator<Item = &[u8]> {
         self.parts.headers.get_all(name).into_iter().map(HeaderValue::as_bytes)
     }
+}
+
+/// Refuses requests that a website may have sent through a visitor's browser.
+fn check_site<B>(server: &HttpServer<B>, parts: &Parts, route: Route<'_>) -> Result<(), Problem> {
+    let host = find_host(&parts.uri, parts.version, &parts.headers)?;
+    if !host.is_empty() && *server.accepted_host.borrow() != host {
+        check_new_host(server, host)?;
+        host.clone_into(&mut server.accepted_host.borrow_mut());
+    }
+    if server.shared.open_to_any_site().is_some() {
+        return Ok(());
+    }
+    if is_write(&parts.method) {
+        check_origin(&parts.headers, host)?;
+    }
+    // Browsers send no `Origin` for scripts and images.
+    let site = parts.headers.get(SEC_FETCH_SITE);
+    let is_other_site = site.is_some_and(|site| site == "cross-site" || site == "same-site");
+    if is_other_site && !route.is_public() {
+        return Err(Problem::new(ErrorCode::CrossOrigin, "other websites may not use this node"));
+    }
+    Ok(())
+}
+
+fn check_new_host<B>(server: &HttpServer<B>, host: &[u8]) -> Result<(), Problem> {
+    let names = &server.options.host_names;
+    if let Some(api) = server.shared.open_to_any_site() {
+        if let Ok(parsed) = parse_host(host)
+            && check_host(&parsed, names).is_err()
+        {
+            api.note_unknown_host(parsed.host());
+        }
+        return Ok(());
+    }
+    let parsed = parse_host(host)?;
+    // A website has no credentials.
+    if server.options.require_credentials { Ok(()) } else { check_host(&parsed, names) }
+}
+
+/// Ignoring the key could apply a write twice. Requests without a route get a better error later.
+fn check_idempotency_support(parts: &Parts, route: Route<'_>) -> Result<(), Problem> {
+    let supports_ids = matches!(
+        route,
+        Route::KvPut(_)
+            | Route::KvDelete(_)
+            | Route::KvIncrement(_)
+            | Route::Batch
+            | Route::Transaction
+    );
+    let has_route = !matches!(route, Route::WrongMethod(_) | Route::Unknown);
+    if is_write(&parts.method)
+        && has_route
+        && !supports_ids
+        && parts.headers.contains_key(IDEMPOTENCY_KEY)
+    {
+        return Err(not_built("the header Idempotency-Key on this route"));
+    }
+    Ok(())
 }
 
 /// hyper removes one layer of chunks. Any other coding would become part of the value.

@@ -196,53 +196,48 @@ impl<'a> Route<'a> {
             "/v1/backup" if read => (Route::Backup, true, ""),
             "/v1/backup" => (Route::BackupRecord, method == Method::POST, "GET, HEAD, POST"),
             _ => {
-                if let Some(name) = path.strip_prefix("/v1/cluster/nodes/") {
-                    match name.split_once('/') {
-                        None if !name.is_empty() => {
-                            (Route::NodeRemove(name), method == Method::DELETE, "DELETE")
-                        }
-                        Some((name, "drain")) if !name.is_empty() => {
-                            (Route::NodeDrain(name), method == Method::POST, "POST")
-                        }
-                        _ => return Route::Unknown,
-                    }
-                } else if let Some(name) = path.strip_prefix("/v1/users/") {
-                    match name.split_once('/') {
-                        None if !name.is_empty() => {
-                            (Route::UserDelete(name), method == Method::DELETE, "DELETE")
-                        }
-                        Some((name, "rotate")) if !name.is_empty() => {
-                            (Route::UserRotate(name), method == Method::POST, "POST")
-                        }
-                        _ => return Route::Unknown,
-                    }
-                } else if let Some(rest) = path.strip_prefix("/v1/shards/") {
-                    match rest.split_once('/') {
-                        Some((id, "leader")) if !id.is_empty() => {
-                            (Route::ShardLeader(id), method == Method::POST, "POST")
-                        }
-                        Some((id, "split")) if !id.is_empty() => {
-                            (Route::ShardSplit(id), method == Method::POST, "POST")
-                        }
-                        Some((id, "merge")) if !id.is_empty() => {
-                            (Route::ShardMerge(id), method == Method::POST, "POST")
-                        }
-                        _ => return Route::Unknown,
-                    }
-                } else {
-                    return Route::Unknown;
-                }
+                let Some((route, allow)) = Route::of_named(path) else { return Route::Unknown };
+                (route, method == allow, allow)
             }
         };
         if is_method { route } else { Route::WrongMethod(allow) }
+    }
+
+    /// The route of a path that names a node, a user or a shard, with its only method.
+    fn of_named(path: &'a str) -> Option<(Route<'a>, &'static str)> {
+        const NODES: &str = "/v1/cluster/nodes/";
+        const USERS: &str = "/v1/users/";
+        const SHARDS: &str = "/v1/shards/";
+        let prefix = [NODES, USERS, SHARDS].into_iter().find(|prefix| path.starts_with(prefix))?;
+        let rest = &path[prefix.len()..];
+        let (name, action) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        if name.is_empty() {
+            return None;
+        }
+        match (prefix, action) {
+            (NODES, "") => Some((Route::NodeRemove(name), "DELETE")),
+            (NODES, "/drain") => Some((Route::NodeDrain(name), "POST")),
+            (USERS, "") => Some((Route::UserDelete(name), "DELETE")),
+            (USERS, "/rotate") => Some((Route::UserRotate(name), "POST")),
+            (SHARDS, "/leader") => Some((Route::ShardLeader(name), "POST")),
+            (SHARDS, "/split") => Some((Route::ShardSplit(name), "POST")),
+            (SHARDS, "/merge") => Some((Route::ShardMerge(name), "POST")),
+            _ => None,
+        }
     }
 
     /// Whether everyone may use the route, whatever credentials they send.
     pub(super) fn is_public(self) -> bool {
         matches!(
             self,
-            Route::Livez | Route::Readyz | Route::Authority | Route::OpenApi | Route::Dashboard(_)
-        ) || matches!(self, Route::WrongMethod(_) | Route::Unknown)
+            Route::Livez
+                | Route::Readyz
+                | Route::Authority
+                | Route::OpenApi
+                | Route::Dashboard(_)
+                | Route::WrongMethod(_)
+                | Route::Unknown
+        )
     }
 
     /// Whether the request changes the cluster.
@@ -268,15 +263,18 @@ impl<'a> Route<'a> {
             | Route::NodeDrain(_)
             | Route::ShardLeader(_)
             | Route::Rebalance
-            | Route::Recover => RouteKind::Admin,
-            Route::ShardSplit(_) | Route::ShardMerge(_) | Route::RequestShards => RouteKind::Admin,
-            Route::JoinTokens
+            | Route::Recover
+            | Route::ShardSplit(_)
+            | Route::ShardMerge(_)
+            | Route::RequestShards
+            | Route::JoinTokens
             | Route::JoinTokenCreate
             | Route::AuthorityRotate
-            | Route::Upgrade => RouteKind::Admin,
-            Route::Users | Route::UserCreate | Route::UserRotate(_) | Route::UserDelete(_) => {
-                RouteKind::Admin
-            }
+            | Route::Upgrade
+            | Route::Users
+            | Route::UserCreate
+            | Route::UserRotate(_)
+            | Route::UserDelete(_) => RouteKind::Admin,
             Route::Livez
             | Route::Readyz
             | Route::Metrics

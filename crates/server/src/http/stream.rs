@@ -370,7 +370,8 @@ mod tests {
 
     #[test]
     fn framing_does_not_depend_on_write_sizes() {
-        let text = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\na: b\r\n\r\nHTTP/1.1 4\r\n\r\nHTTP/1.1 304 Not Modified\r\n\r\n";
+        let text = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\na: b\r\n\r\n\
+                     HTTP/1.1 4\r\n\r\nHTTP/1.1 304 Not Modified\r\n\r\n";
         for cut in 1..text.len() {
             let mut lengths = [14, 0].into_iter();
             let mut framing = Framing::Start;

@@ -3,9 +3,10 @@
 use super::RedisServer;
 use super::activity::{Activity, Wait};
 use super::pipeline::Pipeline;
-use super::session::Session;
+use super::session::{Addresses, Session};
 use super::stream::{Stream, StreamError};
 use crate::listener::clients::Client;
+use crate::runtime::admission::Permit;
 use crate::tls::Socket;
 use flotilla_api::redis::{Call, Limits, Reader, Value};
 use std::io;
@@ -22,42 +23,58 @@ const INPUT_BYTES_MAX: usize = 64 << 10;
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
+struct Connection<'a> {
+    server: &'a RedisServer,
+    session: Session<'a>,
+    stream: Stream<'a>,
+    reader: Reader,
+    pipeline: Pipeline<'a>,
+    /// For the incomplete command and the open transaction, if they are large.
+    permit: Option<Permit>,
+}
+
 pub(super) async fn serve(
     server: &RedisServer,
     socket: TcpStream,
     client: &Client,
     activity: &Activity,
 ) -> io::Result<()> {
-    let addresses = (socket.peer_addr()?, socket.local_addr()?);
+    let addresses = Addresses { client: socket.peer_addr()?, listener: socket.local_addr()? };
     let socket = accept(server, socket).await?;
     if server.options.requires_tls && matches!(socket, Socket::Plain(_)) {
         return close(socket, b"-ERR this node needs TLS: use rediss:// or redis-cli --tls\r\n")
             .await;
     }
-    let mut session = Session::new(server, client, addresses, socket.client_key());
-    let mut stream = Stream::new(socket, server, activity);
-    match serve_commands(server, &mut session, &mut stream).await {
+    let mut connection = Connection {
+        server,
+        session: Session::new(server, client, addresses, socket.client_key()),
+        stream: Stream::new(socket, server, activity),
+        reader: Reader::default(),
+        pipeline: Pipeline::new(server),
+        permit: None,
+    };
+    let ended = connection.serve_commands().await;
+    connection.reader = Reader::default();
+    connection.permit = None;
+    match ended {
         Ok(()) => {}
         Err(StreamError::Socket(error)) => return Err(error),
         Err(limit) => {
-            tracing::warn!(client = %addresses.0, "closing a Redis connection: {limit}");
+            tracing::warn!(client = %addresses.client, "closing a Redis connection: {limit}");
             if matches!(limit, StreamError::RepliesFull) {
                 return Ok(());
             }
-            stream.replies.push(Value::error(limit), session.protocol);
+            connection.stream.replies.push(Value::error(limit), connection.session.protocol);
         }
     }
-    stream.finish().await?;
-    close(stream.socket, b"").await
+    connection.stream.finish().await?;
+    close(connection.stream.socket, b"").await
 }
 
 /// Answers a connection over the limit.
 pub(super) async fn refuse(server: &RedisServer, socket: TcpStream) -> io::Result<()> {
-    close(
-        tokio::time::timeout(CLOSE_TIME_MAX, accept(server, socket)).await??,
-        b"-ERR max number of clients reached\r\n",
-    )
-    .await
+    let socket = tokio::time::timeout(CLOSE_TIME_MAX, accept(server, socket)).await??;
+    close(socket, b"-ERR max number of clients reached\r\n").await
 }
 
 async fn accept(server: &RedisServer, socket: TcpStream) -> io::Result<Socket> {
@@ -78,80 +95,88 @@ async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
     tokio::time::timeout(CLOSE_TIME_MAX, close).await?.map(drop)
 }
 
-async fn serve_commands(
-    server: &RedisServer,
-    session: &mut Session<'_>,
-    stream: &mut Stream<'_>,
-) -> Result<(), StreamError> {
-    let (mut reader, mut pipeline, mut input) =
-        (Reader::default(), Pipeline::new(server), Vec::with_capacity(INPUT_BYTES_MIN));
-    let mut permit = None;
-    while !session.has_ended {
-        let is_idle = !reader.is_in_array() && reader.bytes() == 0 && permit.is_none();
-        if stream
-            .read(&mut input, if is_idle { Wait::NextCommand } else { Wait::RestOfCommand })
-            .await?
-            == 0
-        {
-            break;
-        }
-        let limits = Limits {
-            value_bytes_max: server.options.value_bytes_max,
-            now: server.node.clock().now().wall,
-        };
-        let mut rest = &input[..];
-
-        while !session.has_ended && !rest.is_empty() {
-            reader.is_stranger = session.access.rights().is_none();
-            let Some(frame) = reader.next(&mut rest) else { break };
-            let alone = pipeline.add(session.accept(frame, limits));
-            if alone.is_some() || pipeline.is_full() {
-                // Complete commands count as requests.
-                permit.take_if(|_| {
-                    matches!(alone, Some(Call::Exec))
-                        || session.multi.bytes() <= UNCOUNTED_BYTES_MAX
-                });
-                pipeline.run(session.protocol, stream).await?;
-                if let Some(call) = alone {
-                    let reply = match call {
-                        Call::Reply(reply) => reply,
-                        call => Box::pin(session.run(call)).await.unwrap_or_else(|error| error),
-                    };
-                    stream.replies.push(reply, session.protocol);
-                }
-                if reader.is_stranger {
-                    stream.flush().await?
-                } else {
-                    stream.make_room().await?
-                }
-                consume_budget().await;
+impl Connection<'_> {
+    async fn serve_commands(&mut self) -> Result<(), StreamError> {
+        let mut input = Vec::with_capacity(INPUT_BYTES_MIN);
+        while !self.session.has_ended {
+            let is_idle =
+                !self.reader.is_in_array() && self.reader.bytes() == 0 && self.permit.is_none();
+            let wait = if is_idle { Wait::NextCommand } else { Wait::RestOfCommand };
+            if self.stream.read(&mut input, wait).await? == 0 {
+                break;
             }
-        }
-        if reader.bytes() > server.data_bytes_max() {
-            reader.discard(Value::error(format_args!(
-                "the command is too large: the limit is {} bytes",
-                server.data_bytes_max()
-            )));
-        }
-        drop(permit.take());
-        let held = reader.bytes() + session.multi.bytes();
-        match (held > UNCOUNTED_BYTES_MAX).then(|| server.node.admission().hold(held)).transpose() {
-            Ok(counted) => permit = counted,
-            Err(failure) => {
-                let error = server.failure_reply(failure);
-                session.multi.abandon(error.clone());
-                if reader.bytes() > UNCOUNTED_BYTES_MAX {
-                    reader.discard(error);
-                }
+            self.accept_commands(&input).await?;
+            self.count_held_bytes();
+            self.pipeline.run(self.session.protocol, &mut self.stream).await?;
+            self.stream.make_room().await?;
+            let desired = (4 * input.len()).clamp(INPUT_BYTES_MIN, INPUT_BYTES_MAX);
+            if input.len() == input.capacity() || input.capacity() > 4 * desired {
+                input = Vec::with_capacity(desired);
             }
+            input.clear();
         }
-        pipeline.run(session.protocol, stream).await?;
-        stream.make_room().await?;
-        let desired = (4 * input.len()).clamp(INPUT_BYTES_MIN, INPUT_BYTES_MAX);
-        if input.len() == input.capacity() || input.capacity() > 4 * desired {
-            input = Vec::with_capacity(desired);
-        }
-        input.clear();
+        Ok(())
     }
-    Ok(())
+
+    /// Adds the commands in `input` to the pipeline, and runs it whenever it can take no more.
+    async fn accept_commands(&mut self, mut input: &[u8]) -> Result<(), StreamError> {
+        let limits = Limits {
+            value_bytes_max: self.server.options.value_bytes_max,
+            now: self.server.node.clock().now().wall,
+        };
+        while !self.session.has_ended && !input.is_empty() {
+            let is_unauthenticated = self.session.access.rights().is_none();
+            self.reader.is_stranger = is_unauthenticated;
+            let Some(frame) = self.reader.next(&mut input) else { break };
+            let alone = self.pipeline.add(self.session.accept(frame, limits));
+            if alone.is_none() && !self.pipeline.is_full() {
+                continue;
+            }
+            // Complete commands count as requests instead.
+            if matches!(alone, Some(Call::Exec))
+                || self.session.multi.bytes() <= UNCOUNTED_BYTES_MAX
+            {
+                self.permit = None;
+            }
+            self.pipeline.run(self.session.protocol, &mut self.stream).await?;
+            if let Some(call) = alone {
+                let reply = match call {
+                    Call::Reply(reply) => reply,
+                    call => Box::pin(self.session.run(call)).await.unwrap_or_else(|error| error),
+                };
+                self.stream.replies.push(reply, self.session.protocol);
+            }
+            if is_unauthenticated {
+                self.stream.flush().await?;
+            } else {
+                self.stream.make_room().await?;
+            }
+            consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// Counts the incomplete command and the open transaction, or drops them if they do not fit.
+    fn count_held_bytes(&mut self) {
+        let bytes_max = self.server.data_bytes_max();
+        if self.reader.bytes() > bytes_max {
+            let error = format!("the command is too large: the limit is {bytes_max} bytes");
+            self.reader.discard(Value::error(error));
+        }
+        self.permit = None;
+        let held = self.reader.bytes() + self.session.multi.bytes();
+        if held <= UNCOUNTED_BYTES_MAX {
+            return;
+        }
+        match self.server.node.admission().hold(held) {
+            Ok(permit) => self.permit = Some(permit),
+            Err(failure) => {
+                let error = self.server.failure_reply(failure);
+                self.session.multi.abandon(error.clone());
+                if self.reader.bytes() > UNCOUNTED_BYTES_MAX {
+                    self.reader.discard(error);
+                }
+            }
+        }
+    }
 }

@@ -142,12 +142,9 @@ fn info(asked: &[Bytes], keys: Option<u64>, server: &RedisServer) -> Value {
     let shown = sections.iter().filter(|(name, _)| {
         asked.is_empty() || [name, "all", "default", "everything"].into_iter().any(is_asked)
     });
-    Value::Text(
-        shown
-            .map(|(name, fields)| format!("# {name}\r\n{}", lines(fields)))
-            .collect::<Vec<_>>()
-            .join("\r\n"),
-    )
+    let texts: Vec<String> =
+        shown.map(|(name, fields)| format!("# {name}\r\n{}", lines(fields))).collect();
+    Value::Text(texts.join("\r\n"))
 }
 
 /// The state is `ok` while any shard has a leader. Otherwise, clients would refuse to use the
@@ -162,7 +159,8 @@ fn cluster_info(server: &RedisServer) -> Value {
         .map(|(_, slots)| slots.width())
         .sum();
     let known = nodes + lines_of_unreachable(server).len();
-    let (state, failed) = (if served > 0 { "ok" } else { "fail" }, SLOT_COUNT - served);
+    let state = if served > 0 { "ok" } else { "fail" };
+    let failed = SLOT_COUNT - served;
     Value::Text(lines(&format!(
         "cluster_state:{state} cluster_slots_assigned:{SLOT_COUNT} cluster_slots_ok:{served} \
          cluster_slots_pfail:0 cluster_slots_fail:{failed} cluster_known_nodes:{known} \
@@ -204,8 +202,8 @@ fn long_id(node: NodeId) -> String {
 impl Primary {
     fn new(id: NodeId, me: NodeId, address: &str) -> Primary {
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
-        let (host, port) =
-            (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or_default());
+        let host = host.trim_matches(['[', ']']).to_owned();
+        let port = port.parse().unwrap_or_default();
         Primary { id: long_id(id), is_me: id == me, host, port, ranges: Vec::new() }
     }
 

@@ -100,7 +100,8 @@ fn read_shard(
 
 /// Returns the memory of the added keys.
 async fn add_matches(keys: &[Key], pattern: &Pattern, found: &mut Vec<Value>) -> usize {
-    let (mut compared, mut added) = (0, 0);
+    let mut compared = 0;
+    let mut added = 0;
     for key in keys.iter().map(Key::as_bytes) {
         if pattern.matches(key) {
             // A copy, because the key may be a slice of its whole page.
@@ -117,8 +118,9 @@ async fn add_matches(keys: &[Key], pattern: &Pattern, found: &mut Vec<Value>) ->
 }
 
 async fn keys(pattern: &Pattern, server: &RedisServer) -> Result<Value, Value> {
-    let (mut pages, mut found, mut bytes) =
-        (Pages::new(server, None, pattern.range()), Vec::new(), 0);
+    let mut pages = Pages::new(server, None, pattern.range());
+    let mut found = Vec::new();
+    let mut bytes = 0;
     let mut permit =
         server.node.admission().admit().map_err(|failure| server.failure_reply(failure))?;
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
@@ -140,29 +142,29 @@ async fn scan(
     found: &mut Vec<Value>,
     server: &RedisServer,
 ) -> Result<u64, Value> {
-    let (range, slot, mut number) =
-        (pattern.range(), cursor >> CURSOR_BITS, cursor & ((1 << CURSOR_BITS) - 1));
+    let range = pattern.range();
+    let slot = cursor >> CURSOR_BITS;
+    let mut number = cursor & ((1 << CURSOR_BITS) - 1);
     let rest = Slots { start: slot.min(SLOT_COUNT.into()) as u16, ..Slots::ALL };
     let mut open =
         rest.intersection(range.slot().map_or(Slots::ALL, Slots::only)).unwrap_or_default();
-    let (mut permit, mut bytes) =
-        (server.node.admission().admit().map_err(|failure| server.failure_reply(failure))?, 0);
+    let mut permit =
+        server.node.admission().admit().map_err(|failure| server.failure_reply(failure))?;
+    let mut bytes = 0;
     while !open.is_empty() {
         let start = u64::from(open.start) << CURSOR_BITS;
         if count == 0 {
             return Ok(start);
         }
         let (shard, owned) = server.node.slots().find(Slot(open.start));
-        let (mut slots, mut unread) =
-            (Slots { end: owned.end.min(open.end), ..open }, range.clone());
-        if number != 0
-            && let Reply::Shard(ShardReply::Position(Some((saved, last)))) =
-                read_shard(shard, ShardRead::LoadCursor(std::mem::take(&mut number)), server)
-                    .await?
+        let mut slots = Slots { end: owned.end.min(open.end), ..open };
+        let mut unread = range.clone();
+        if let Some((saved, last)) = load_cursor(shard, std::mem::take(&mut number), server).await?
             && saved.start == open.start
         {
             // The cursor may be from another pattern, even from another user.
-            (slots, unread) = (saved, range.intersection(&range.behind(last.as_bytes())));
+            slots = saved;
+            unread = range.intersection(&range.behind(last.as_bytes()));
         }
         let mut pages = Pages::new(server, Some(slots), unread);
         while let Some(keys) = pages.next(count).await? {
@@ -172,21 +174,42 @@ async fn scan(
             count = if bytes < SCAN_BYTES_MAX { count - keys.len() as u64 } else { 0 };
             add_matches(&keys, pattern, found).await;
             if count == 0 && pages.rest.is_some() {
-                let last = keys
-                    .last()
-                    .and_then(|key| Key::new(key.as_bytes().to_vec()).ok())
-                    .ok_or_else(unexpected)?;
-                let saved = read_shard(shard, ShardRead::SaveCursor(slots, last), server).await?;
-                return if let Reply::Shard(ShardReply::Cursor(number)) = saved {
-                    Ok(start | number)
-                } else {
-                    Err(unexpected())
-                };
+                let last = keys.last().ok_or_else(unexpected)?;
+                return Ok(start | save_cursor(shard, slots, last, server).await?);
             }
         }
         open.start = slots.end;
     }
     Ok(0)
+}
+
+/// The slots and the last key of a cursor, if the shard's leader still knows them.
+async fn load_cursor(
+    shard: ShardId,
+    number: u64,
+    server: &RedisServer,
+) -> Result<Option<(Slots, Key)>, Value> {
+    if number == 0 {
+        return Ok(None);
+    }
+    match read_shard(shard, ShardRead::LoadCursor(number), server).await? {
+        Reply::Shard(ShardReply::Position(position)) => Ok(position),
+        _ => Ok(None),
+    }
+}
+
+async fn save_cursor(
+    shard: ShardId,
+    slots: Slots,
+    last: &Key,
+    server: &RedisServer,
+) -> Result<u64, Value> {
+    // A copy, because the key may be a slice of its whole page.
+    let last = Key::new(last.as_bytes().to_vec()).map_err(|_| unexpected())?;
+    match read_shard(shard, ShardRead::SaveCursor(slots, last), server).await? {
+        Reply::Shard(ShardReply::Cursor(number)) => Ok(number),
+        _ => Err(unexpected()),
+    }
 }
 
 /// The number of keys in each shard.
@@ -206,17 +229,17 @@ async fn counts(server: &RedisServer) -> Result<Vec<u64>, Value> {
     };
     let mut counts = Vec::new();
     for (slots, count) in known {
-        counts.push(if let Some(count) = count {
-            count
-        } else {
-            count_by_scan(slots, server).await?
+        counts.push(match count {
+            Some(count) => count,
+            None => count_by_scan(slots, server).await?,
         });
     }
     Ok(counts)
 }
 
 async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<u64, Value> {
-    let (mut pages, mut count) = (Pages::new(server, Some(slots), KeyRange::default()), 0);
+    let mut pages = Pages::new(server, Some(slots), KeyRange::default());
+    let mut count = 0;
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
         count += keys.len() as u64;
     }
@@ -226,7 +249,8 @@ async fn count_by_scan(slots: Slots, server: &RedisServer) -> Result<u64, Value>
 /// The slots of each shard, and the number of its keys if it knows that.
 async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<u64>)>, Reply> {
     let _permit = server.node.admission().admit().map_err(Reply::Failed)?;
-    let (shards, mut counts): (Vec<_>, _) = (server.node.slots().iter().collect(), Vec::new());
+    let shards: Vec<_> = server.node.slots().iter().collect();
+    let mut counts = Vec::new();
     let ask = |(shard, slots): &(ShardId, Slots)| {
         server.node.request(
             Request::ReadShard(shard.group(), Arc::new(ShardRead::Count(*slots))),
@@ -235,7 +259,8 @@ async fn count_once(server: &RedisServer) -> Result<Vec<(Slots, Option<u64>)>, R
         )
     };
     for shards in shards.chunks(COUNTS_MAX) {
-        for ((_, slots), reply) in shards.iter().zip(shards.iter().map(ask).collect::<Vec<_>>()) {
+        let replies: Vec<_> = shards.iter().map(ask).collect();
+        for ((_, slots), reply) in shards.iter().zip(replies) {
             match reply.await {
                 Reply::Shard(ShardReply::Count(count)) => counts.push((*slots, Some(count))),
                 Reply::Shard(ShardReply::Uncounted) => counts.push((*slots, None)),
@@ -284,15 +309,19 @@ impl KeyCount {
 async fn random_key(server: &RedisServer) -> Result<Value, Value> {
     let counts = counts(server).await?;
     let mut rest = server.rng.borrow_mut().below(counts.iter().sum::<u64>().max(1));
-    let chosen =
-        counts.iter().position(|count| rest.checked_sub(*count).map(|left| rest = left).is_none());
-    // The keys of that shard may have expired.
-    for slots in [chosen.and_then(|at| Some(server.node.slots().iter().nth(at)?.1)), None] {
-        if let Some(key) = Pages::new(server, slots, KeyRange::default())
-            .next(rest % PAGE_KEYS_MAX + 1)
-            .await?
-            .and_then(|mut keys| keys.pop())
-        {
+    let mut chosen = None;
+    for (count, (_, slots)) in counts.into_iter().zip(server.node.slots().iter()) {
+        if rest < count {
+            chosen = Some(slots);
+            break;
+        }
+        rest -= count;
+    }
+    // The keys of that shard may have expired. Then any shard will do.
+    for slots in [chosen, None] {
+        let mut pages = Pages::new(server, slots, KeyRange::default());
+        let keys = pages.next(rest % PAGE_KEYS_MAX + 1).await?.unwrap_or_default();
+        if let Some(key) = keys.last() {
             return Ok(Value::Bulk(key.to_bytes()));
         }
     }
@@ -304,16 +333,13 @@ async fn flush(server: &RedisServer) -> Result<Value, Value> {
     while let Some(keys) = pages.next(PAGE_KEYS_MAX).await? {
         let mut deletes = BTreeMap::<ShardId, Vec<Operation>>::new();
         for key in keys {
-            deletes
-                .entry(server.node.slots().shard_of(&key))
-                .or_default()
-                .push(Operation::Write(Mutation::new(key, Change::Delete)));
+            let shard = server.node.slots().shard_of(&key);
+            let delete = Operation::Write(Mutation::new(key, Change::Delete));
+            deletes.entry(shard).or_default().push(delete);
         }
-        for reply in deletes
-            .into_values()
-            .map(|operations| server.request(request_of(operations)))
-            .collect::<Vec<_>>()
-        {
+        let send = |operations| server.request(request_of(operations));
+        let replies: Vec<_> = deletes.into_values().map(send).collect();
+        for reply in replies {
             reply.await?;
         }
     }

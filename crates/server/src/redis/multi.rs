@@ -86,32 +86,26 @@ impl Multi {
         if command.has_flag("no_multi") {
             return Err(Value::error("Command not allowed inside a transaction"));
         }
-        if matches!(&call, Call::SetIfAbsent(puts) if puts.iter().any(|put| self.written.contains(put.key())))
-        {
+        if conditional_keys(&call).any(|key| self.written.contains(key)) {
             return Err(Value::error(
                 "MSETNX must come before other writes of its keys in a transaction",
             ));
         }
         if self.error.is_none() {
             let bytes = words.iter().map(Bytes::len).sum::<usize>();
-            self.grow(
-                call.operations().len().max(1),
-                if command.is_verbose() { VERBOSE_BYTES + 32 * bytes } else { bytes },
-                server,
-            )?;
-            self.written.extend(
-                call.operations()
-                    .iter()
-                    .filter_map(Operation::mutation)
-                    .map(|mutation| mutation.key.clone()),
-            );
+            let bytes = if command.is_verbose() { VERBOSE_BYTES + 32 * bytes } else { bytes };
+            self.grow(call.operations().len().max(1), bytes, server)?;
+            for mutation in call.operations().iter().filter_map(Operation::mutation) {
+                self.written.insert(mutation.key.clone());
+            }
             self.queue.get_or_insert_default().push(call);
         }
         Ok(())
     }
 
     fn grow(&mut self, operations: usize, bytes: usize, server: &RedisServer) -> Result<(), Value> {
-        let (operations_max, bytes_max) = (Transaction::OPERATIONS_MAX, server.data_bytes_max());
+        let operations_max = Transaction::OPERATIONS_MAX;
+        let bytes_max = server.data_bytes_max();
         if self.operations + operations > operations_max || self.data_bytes + bytes > bytes_max {
             return Err(Value::error(format_args!(
                 "the transaction is too large: the limits are {operations_max} operations and \
@@ -142,13 +136,11 @@ impl Multi {
     /// changed.
     pub(super) async fn exec(self, server: &RedisServer) -> Result<Option<Vec<Call>>, Value> {
         let Multi { watched, queue, error, .. } = self;
-        let calls = error.map_or(Ok(queue.unwrap_or_default()), Err)?;
-        let conditional: Vec<Key> = calls
-            .iter()
-            .filter(|call| matches!(call, Call::SetIfAbsent(_)))
-            .flat_map(Call::operations)
-            .map(|put| put.key().clone())
-            .collect();
+        if let Some(error) = error {
+            return Err(error);
+        }
+        let calls = queue.unwrap_or_default();
+        let conditional: Vec<Key> = calls.iter().flat_map(conditional_keys).cloned().collect();
         for _ in 0..TRIES_MAX {
             // A transaction has one set of checks. So each `MSETNX` is decided here, and the checks
             // confirm that.
@@ -161,38 +153,17 @@ impl Multi {
                 return Ok(None);
             }
             let exists = |key: &Key| found[key] != Expected::Exists(false);
-            let runs = |call: &Call| !matches!(call, Call::SetIfAbsent(puts) if puts.iter().any(|put| exists(put.key())));
+            let runs = |call: &Call| !conditional_keys(call).any(exists);
             let check = |key: &Key| Check {
                 key: key.clone(),
                 expected: watched.get(key).cloned().unwrap_or(Expected::Exists(exists(key))),
             };
-            let then = calls
-                .iter()
-                .filter(|call| runs(call))
-                .flat_map(Call::operations)
-                .cloned()
-                .collect();
-            let result = server
-                .transact(Transaction {
-                    checks: found.keys().map(check).collect(),
-                    ..Transaction::of(then)
-                })
-                .await?;
+            let checks = found.keys().map(check).collect();
+            let running = calls.iter().filter(|call| runs(call));
+            let then = running.flat_map(Call::operations).cloned().collect();
+            let result = server.transact(Transaction { checks, ..Transaction::of(then) }).await?;
             if result.succeeded {
-                let mut rest = &result.results[..];
-                let answer = |call: Call| {
-                    let own;
-                    (own, rest) =
-                        rest.split_at(if runs(&call) { call.operations().len() } else { 0 });
-                    match call {
-                        Call::Keys(plan) => Call::Reply(plan.shape.reply(own)),
-                        Call::SetIfAbsent(_) => {
-                            Call::Reply(Value::Integer((!own.is_empty()).into()))
-                        }
-                        call => call,
-                    }
-                };
-                return Ok(Some(calls.into_iter().map(answer).collect()));
+                return Ok(Some(with_replies(calls, &result.results, runs)));
             }
             if conditional.is_empty() {
                 return Ok(None);
@@ -202,6 +173,35 @@ impl Multi {
             "TRYAGAIN other clients keep creating and deleting the keys of MSETNX".to_owned(),
         ))
     }
+}
+
+/// The keys of an `MSETNX`. Other calls have none.
+fn conditional_keys(call: &Call) -> impl Iterator<Item = &Key> {
+    let puts = match call {
+        Call::SetIfAbsent(puts) => puts.as_slice(),
+        _ => &[],
+    };
+    puts.iter().map(Operation::key)
+}
+
+/// Replaces each call that has keys with its reply. `results` belong to the calls that have run.
+fn with_replies(
+    calls: Vec<Call>,
+    mut results: &[OperationResult],
+    has_run: impl Fn(&Call) -> bool,
+) -> Vec<Call> {
+    let mut replies = Vec::with_capacity(calls.len());
+    for call in calls {
+        let count = if has_run(&call) { call.operations().len() } else { 0 };
+        let (own, rest) = results.split_at(count);
+        results = rest;
+        replies.push(match call {
+            Call::Keys(plan) => Call::Reply(plan.shape.reply(own)),
+            Call::SetIfAbsent(_) => Call::Reply(Value::Integer(i64::from(count > 0))),
+            call => call,
+        });
+    }
+    replies
 }
 
 async fn read_versions(
@@ -230,7 +230,6 @@ pub(super) async fn set_if_absent(
         .iter()
         .map(|put| Check { key: put.key().clone(), expected: Expected::Exists(false) })
         .collect();
-    Ok(Value::Integer(
-        server.transact(Transaction { checks, ..Transaction::of(puts) }).await?.succeeded.into(),
-    ))
+    let result = server.transact(Transaction { checks, ..Transaction::of(puts) }).await?;
+    Ok(Value::Integer(result.succeeded.into()))
 }

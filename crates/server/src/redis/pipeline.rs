@@ -34,6 +34,8 @@ pub(super) struct Pipeline<'a> {
     slots: Arc<SlotMap>,
     size: Size,
     reads_max: usize,
+    /// Of the results in the current run.
+    result_bytes: usize,
 }
 
 #[derive(Default)]
@@ -57,6 +59,24 @@ struct Place {
     fallback: Option<Vec<Operation>>,
 }
 
+impl Size {
+    fn add(&mut self, shard: ShardId, operation: &Operation) {
+        self.operations += 1;
+        self.bytes += operation.data_bytes();
+        self.needs_space |= needs_space(operation);
+        match operation.mutation() {
+            None => self.reads += 1,
+            Some(mutation) if matches!(mutation.change, Change::Edit(_)) => self.rewrites += 1,
+            Some(_) => {}
+        }
+        if operation.is_get() {
+            let gets = &mut self.gets[shard.0 as usize % 32];
+            *gets += 1;
+            self.gets_max = self.gets_max.max(usize::from(*gets));
+        }
+    }
+}
+
 impl<'a> Pipeline<'a> {
     pub(super) fn new(server: &'a RedisServer) -> Pipeline<'a> {
         Pipeline {
@@ -65,6 +85,7 @@ impl<'a> Pipeline<'a> {
             slots: server.node.slots(),
             size: Size::default(),
             reads_max: READS_FIRST,
+            result_bytes: 0,
         }
     }
 
@@ -75,30 +96,17 @@ impl<'a> Pipeline<'a> {
             self.slots = self.server.node.slots();
         }
         let operations = &plan.operations;
-        let (shard, bytes) = (
-            self.slots.shard_of(operations[0].key()),
-            operations.iter().map(Operation::data_bytes).sum::<usize>(),
-        );
+        let shard_of = |operation: &Operation| self.slots.shard_of(operation.key());
+        let shard = shard_of(&operations[0]);
+        let bytes: usize = operations.iter().map(Operation::data_bytes).sum();
         let gets = operations.iter().filter(|operation| operation.is_get()).count();
         let is_large = bytes > BYTES_MAX || operations.len() > OPERATIONS_MAX || gets > 1;
-        if is_large
-            || operations[1..].iter().any(|operation| self.slots.shard_of(operation.key()) != shard)
-        {
+        if is_large || operations[1..].iter().any(|operation| shard_of(operation) != shard) {
             return Some(Call::Keys(plan));
         }
-        let of_shard = &mut self.size.gets[shard.0 as usize % 32];
-        *of_shard += gets as u8;
-        self.size.gets_max = self.size.gets_max.max((*of_shard).into());
-        self.size.needs_space |= needs_space(operations);
-        self.size.bytes += bytes;
-        self.size.operations += operations.len();
-        self.size.reads +=
-            operations.iter().filter(|operation| operation.mutation().is_none()).count();
-        self.size.rewrites += operations
-            .iter()
-            .filter_map(Operation::mutation)
-            .filter(|mutation| matches!(mutation.change, Change::Edit(_)))
-            .count();
+        for operation in operations {
+            self.size.add(shard, operation);
+        }
         self.commands.push((shard, plan));
         None
     }
@@ -121,72 +129,88 @@ impl<'a> Pipeline<'a> {
         if self.commands.is_empty() {
             return Ok(());
         }
-        let (server, began, size, mut read) =
-            (self.server, Instant::now(), std::mem::take(&mut self.size), 1);
-        let mut reply = |shape: Shape, results: &[OperationResult]| {
-            read += results.iter().map(OperationResult::bytes).sum::<usize>();
-            shape.reply(results)
-        };
+        let began = Instant::now();
+        let size = std::mem::take(&mut self.size);
+        self.result_bytes = 0;
         if self.commands.len() == 1
             && let Some((_, Plan { operations, shape })) = self.commands.pop()
         {
-            let result = server.request(request_of(operations)).await.and_then(result_of);
-            let value = result.map_or_else(|error| error, |result| reply(shape, &result.results));
-            stream.replies.push(value, protocol);
+            stream.replies.push(self.run_one(operations, shape).await, protocol);
         }
         while !self.commands.is_empty() {
-            let (requests, places) = combine(
-                &mut self.commands,
-                &size,
-                RETURNED_BYTES_MAX / server.options.value_bytes_max,
-            );
-            let replies: Vec<_> = requests
-                .into_iter()
-                .map(|operations| server.request(request_of(operations)))
-                .collect();
-            let mut results = Vec::with_capacity(replies.len());
-            for reply in replies {
-                results.push(reply.await.and_then(result_of));
-            }
-            for Place { request, operations, shape, fallback } in places {
-                let value = match (&mut results[request], fallback) {
-                    (Ok(result), _) => {
-                        let own = &mut result.results[operations];
-                        let value = reply(shape, own);
-                        // Its values are freed as soon as they are encoded.
-                        own.fill(OperationResult::Absent);
-                        value
-                    }
-                    (Err(Value::Error(error)), Some(operations))
-                        if error.starts_with(DISK_FULL) =>
-                    {
-                        let result =
-                            server.request(request_of(operations)).await.and_then(result_of);
-                        result.map_or_else(|error| error, |result| reply(shape, &result.results))
-                    }
-                    (Err(error), _) => error.clone(),
-                };
-                stream.replies.push(value, protocol);
-            }
+            self.run_together(&size, protocol, stream).await;
             if !self.commands.is_empty() {
                 // Otherwise its own replies could take the space of the remaining commands.
                 stream.make_room().await?;
             }
         }
-        if size.reads > 0 && read > 1 {
-            self.reads_max = (READ_BYTES * size.reads / read)
-                .clamp(1, READS_MAX.min(self.reads_max.max(4 * size.reads)));
-        }
-        server.metrics.durations.record(began.elapsed());
+        self.adjust_reads_max(size.reads);
+        self.server.metrics.durations.record(began.elapsed());
         Ok(())
+    }
+
+    async fn run_one(&mut self, operations: Vec<Operation>, shape: Shape) -> Value {
+        match self.server.request(request_of(operations)).await.and_then(result_of) {
+            Ok(result) => self.reply(shape, &result.results),
+            Err(error) => error,
+        }
+    }
+
+    /// Runs as many of the commands as can run at the same time.
+    async fn run_together(&mut self, size: &Size, protocol: Protocol, stream: &mut Stream<'_>) {
+        let server = self.server;
+        let gets_max = RETURNED_BYTES_MAX / server.options.value_bytes_max;
+        let (requests, places) = combine(&mut self.commands, size, gets_max);
+        let send = |operations| server.request(request_of(operations));
+        let replies: Vec<_> = requests.into_iter().map(send).collect();
+        let mut results = Vec::with_capacity(replies.len());
+        for reply in replies {
+            results.push(reply.await.and_then(result_of));
+        }
+        for Place { request, operations, shape, fallback } in places {
+            let value = match (&mut results[request], fallback) {
+                (Ok(result), _) => {
+                    let own = &mut result.results[operations];
+                    let value = self.reply(shape, own);
+                    // Its values are freed as soon as they are encoded.
+                    own.fill(OperationResult::Absent);
+                    value
+                }
+                (Err(Value::Error(error)), Some(operations)) if error.starts_with(DISK_FULL) => {
+                    self.run_one(operations, shape).await
+                }
+                (Err(error), _) => error.clone(),
+            };
+            stream.replies.push(value, protocol);
+        }
+    }
+
+    fn reply(&mut self, shape: Shape, results: &[OperationResult]) -> Value {
+        self.result_bytes += results.iter().map(OperationResult::bytes).sum::<usize>();
+        shape.reply(results)
+    }
+
+    /// Sets the number of parallel reads from the results of a run with this many.
+    fn adjust_reads_max(&mut self, reads: usize) {
+        if reads == 0 || self.result_bytes == 0 {
+            return;
+        }
+        let fitting = READ_BYTES * reads / (self.result_bytes + 1);
+        // A few small values say little about the next ones, so the number grows in steps.
+        let grown = self.reads_max.max(4 * reads).min(READS_MAX);
+        self.reads_max = fitting.clamp(1, grown);
     }
 }
 
-fn needs_space(operations: &[Operation]) -> bool {
-    operations
-        .iter()
-        .filter_map(Operation::mutation)
-        .any(|mutation| mutation.change != Change::Delete)
+fn needs_space(operation: &Operation) -> bool {
+    operation.mutation().is_some_and(|mutation| mutation.change != Change::Delete)
+}
+
+fn repeated_keys(commands: &[(ShardId, Plan)]) -> BTreeSet<Key> {
+    let operations = commands.iter().flat_map(|(_, plan)| &plan.operations);
+    let mut keys: Vec<&Key> = operations.map(Operation::key).collect();
+    keys.sort_unstable();
+    keys.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone()).collect()
 }
 
 /// Takes the commands that can run together. Returns the operations of each request, and the place
@@ -199,50 +223,39 @@ fn combine(
     size: &Size,
     gets_max: usize,
 ) -> (Vec<Vec<Operation>>, Vec<Place>) {
-    let has_reads = size.reads > 0;
-    let mut keys: Vec<&Key> = commands
-        .iter()
-        .filter(|_| has_reads)
-        .flat_map(|(_, plan)| &plan.operations)
-        .map(Operation::key)
-        .collect();
-    keys.sort_unstable();
-    let repeated: BTreeSet<Key> =
-        keys.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone()).collect();
-    let (mut requests, mut of_shard) =
-        (Vec::<Vec<Operation>>::with_capacity(commands.len()), BTreeMap::new());
-    let is_ordered = |operations: &[Operation]| {
-        !has_reads
-            || operations.iter().any(|operation| {
-                operation.mutation().is_some() || repeated.contains(operation.key())
-            })
+    let repeated = if size.reads > 0 { repeated_keys(commands) } else { BTreeSet::new() };
+    let needs_order = |operation: &Operation| {
+        operation.mutation().is_some() || repeated.contains(operation.key())
     };
-    let has_joined_get = |(_, (_, plan)): &(usize, &(ShardId, Plan))| {
-        plan.operations.iter().any(Operation::is_get) && is_ordered(&plan.operations)
+    let mut joined_gets = 0;
+    let fits = |(_, plan): &&(ShardId, Plan)| {
+        let has_get = plan.operations.iter().any(Operation::is_get);
+        if has_get && plan.operations.iter().any(needs_order) {
+            joined_gets += 1;
+        }
+        joined_gets <= gets_max.max(1)
     };
-    let count = commands
-        .iter()
-        .enumerate()
-        .filter(has_joined_get)
-        .nth(gets_max.max(1))
-        .map_or(commands.len(), |(at, _)| at);
-    let place = |(shard, Plan { operations, shape }): (ShardId, Plan)| {
-        let is_ordered = is_ordered(&operations);
+    let count = commands.iter().take_while(fits).count();
+
+    let mut requests: Vec<Vec<Operation>> = Vec::with_capacity(count);
+    let mut places = Vec::with_capacity(count);
+    let mut of_shard = BTreeMap::new();
+    for (shard, Plan { operations, shape }) in commands.drain(..count) {
+        let is_ordered = operations.iter().any(needs_order);
         let request = if is_ordered {
             *of_shard.entry(shard).or_insert(requests.len())
         } else {
             requests.len()
         };
         let start = requests.get(request).map_or(0, Vec::len);
-        let fallback = (is_ordered && size.needs_space && !needs_space(&operations))
-            .then(|| operations.clone());
+        let has_fallback = is_ordered && size.needs_space && !operations.iter().any(needs_space);
+        let fallback = has_fallback.then(|| operations.clone());
         match requests.get_mut(request) {
             Some(earlier) => earlier.extend(operations),
             None => requests.push(operations),
         }
-        Place { request, operations: start..requests[request].len(), shape, fallback }
-    };
-    let places = commands.drain(..count).map(place).collect();
+        places.push(Place { request, operations: start..requests[request].len(), shape, fallback });
+    }
     (requests, places)
 }
 

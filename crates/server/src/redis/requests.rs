@@ -78,7 +78,8 @@ impl RedisServer {
         &self,
         transaction: Transaction,
     ) -> Result<TransactionResult, Value> {
-        let (bytes, limit) = (transaction.data_bytes(), self.data_bytes_max());
+        let bytes = transaction.data_bytes();
+        let limit = self.data_bytes_max();
         if bytes > limit {
             return Err(Value::error(format_args!(
                 "the keys and values have {bytes} bytes: the limit is {limit}"

@@ -22,23 +22,28 @@ pub(super) struct Session<'a> {
     pub(super) has_ended: bool,
     server: &'a RedisServer,
     id: u64,
-    /// Of the client and of the listener.
-    addresses: (SocketAddr, SocketAddr),
+    addresses: Addresses,
     since: Instant,
     name: String,
     library: String,
     library_version: String,
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct Addresses {
+    pub(super) client: SocketAddr,
+    pub(super) listener: SocketAddr,
+}
+
 impl<'a> Session<'a> {
     pub(super) fn new(
         server: &'a RedisServer,
         client: &'a Client,
-        addresses: (SocketAddr, SocketAddr),
+        addresses: Addresses,
         client_key: Option<TokenHash>,
     ) -> Session<'a> {
         Session {
-            access: Access::new(server, client, addresses.0.ip(), client_key),
+            access: Access::new(server, client, addresses.client.ip(), client_key),
             multi: Multi::default(),
             protocol: Protocol::default(),
             has_ended: false,
@@ -67,7 +72,10 @@ impl<'a> Session<'a> {
             }
         };
         match &name.to_ascii_lowercase()[..] {
-            b"exec" => (self.multi, error) = (Multi::default(), exec_abort(error)),
+            b"exec" => {
+                self.multi = Multi::default();
+                error = exec_abort(error);
+            }
             b"watch" => self.multi.note_failed_watch(),
             // A website can make a browser send HTTP to this port. The lines of its body must not
             // run.
@@ -92,23 +100,22 @@ impl<'a> Session<'a> {
             self.multi.note_failed_watch();
         }
         self.access.check_call(command.name, &call)?;
-        match call.operations() {
-            [] => {}
-            operations if operations.iter().any(|operation| operation.mutation().is_some()) => {
-                self.server.metrics.writes.increment()
-            }
-            _ => self.server.metrics.reads.increment(),
+        let operations = call.operations();
+        if operations.iter().any(|operation| operation.mutation().is_some()) {
+            self.server.metrics.writes.increment();
+        } else if !operations.is_empty() {
+            self.server.metrics.reads.increment();
         }
         if !self.multi.is_open() || command.skips_queue() {
             return Ok(call);
         }
-        self.multi
-            .queue(command, words, call, self.server)
-            .map(|()| Call::Reply(Value::Status("QUEUED")))
+        self.multi.queue(command, words, call, self.server)?;
+        Ok(Call::Reply(Value::Status("QUEUED")))
     }
 
     pub(super) async fn run(&mut self, call: Call) -> Result<Value, Value> {
-        let (server, began) = (self.server, Instant::now());
+        let server = self.server;
+        let began = Instant::now();
         let reply = match call {
             Call::Keys(Plan { operations, shape }) => server
                 .transact(Transaction::of(operations))
@@ -140,11 +147,9 @@ impl<'a> Session<'a> {
     async fn exec(&mut self) -> Result<Value, Value> {
         let multi = self.multi.end("EXEC")?;
         // The rights may have changed since the commands were queued.
-        multi
-            .calls()
-            .iter()
-            .try_for_each(|call| self.access.check_call("exec", call))
-            .map_err(exec_abort)?;
+        for call in multi.calls() {
+            self.access.check_call("exec", call).map_err(exec_abort)?;
+        }
         let Some(rest) = multi.exec(self.server).await? else { return Ok(Value::NullArray) };
         Ok(Value::Array(
             rest.into_iter()
@@ -171,31 +176,32 @@ impl<'a> Session<'a> {
     fn change(&mut self, call: ConnectionCall) -> Result<Value, Value> {
         match call {
             ConnectionCall::Hello { protocol, credentials, name } => {
-                credentials.iter().try_for_each(|credentials| self.access.log_in(credentials))?;
+                if let Some(credentials) = &credentials {
+                    self.access.log_in(credentials)?;
+                }
                 self.access.check_user("hello")?;
                 self.protocol = protocol.unwrap_or(self.protocol);
-                self.name = name.unwrap_or_else(|| self.name.clone());
+                if let Some(name) = name {
+                    self.name = name;
+                }
                 return Ok(info::hello(self.protocol, self.id));
             }
             ConnectionCall::Auth(credentials) => self.access.log_in(&credentials)?,
             ConnectionCall::Quit => self.has_ended = true,
             ConnectionCall::Reset => {
-                (self.multi, self.protocol, self.name) = Default::default();
+                self.multi = Multi::default();
+                self.protocol = Protocol::default();
+                self.name.clear();
                 self.access.log_out();
                 return Ok(Value::Status("RESET"));
             }
             ConnectionCall::Multi => self.multi.begin()?,
-            ConnectionCall::Discard => _ = self.multi.end("DISCARD")?,
+            ConnectionCall::Discard => drop(self.multi.end("DISCARD")?),
             ConnectionCall::Unwatch => self.multi = Multi::default(),
             ConnectionCall::Id => return Ok(Value::Integer(self.id as i64)),
             ConnectionCall::Info => return Ok(self.info()),
-            ConnectionCall::GetName => {
-                return Ok(if self.name.is_empty() {
-                    Value::Null
-                } else {
-                    Value::bulk(&self.name)
-                });
-            }
+            ConnectionCall::GetName if self.name.is_empty() => return Ok(Value::Null),
+            ConnectionCall::GetName => return Ok(Value::bulk(&self.name)),
             ConnectionCall::SetName(name) => self.name = name,
             ConnectionCall::SetLibrary(name) => self.library = name,
             ConnectionCall::SetLibraryVersion(version) => self.library_version = version,
@@ -205,10 +211,11 @@ impl<'a> Session<'a> {
 
     /// Some clients need all fields of Redis. Those for its buffers are 0.
     fn info(&self) -> Value {
-        let Session { id, addresses: (client, listener), name, library, library_version, .. } =
-            self;
-        let (age, user, protocol) =
-            (self.since.elapsed().as_secs(), self.access.name(), self.protocol as u8);
+        let Session { id, addresses, name, library, library_version, .. } = self;
+        let Addresses { client, listener } = addresses;
+        let age = self.since.elapsed().as_secs();
+        let user = self.access.name();
+        let protocol = self.protocol as u8;
         Value::Text(format!(
             "id={id} addr={client} laddr={listener} fd=-1 name={name} age={age} idle=0 flags=N \
              db=0 sub=0 psub=0 ssub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \

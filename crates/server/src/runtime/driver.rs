@@ -200,7 +200,8 @@ impl<S: StateStore> Driver<S> {
         // The time is read last, so that no event of this turn has happened after it.
         let now = shared.clock.now();
         let mut count = self.events.len();
-        // Events come before the timer. After a pause, a waiting heartbeat then prevents an election.
+        // Events come before the timer. After a pause, a waiting heartbeat then prevents an
+        // election.
         let mut reports = std::mem::take(&mut self.reports);
         for report in reports.drain(..) {
             match report {
@@ -353,7 +354,8 @@ impl<S: StateStore> Driver<S> {
 /// Waits until the threads have passed on what has arrived at their sockets.
 async fn read_sockets(threads: &[Spawner]) {
     let run_ready_tasks = |()| async {
-        // The first yield polls the sockets. The second runs the tasks that their readers have woken.
+        // The first yield polls the sockets. The second runs the tasks that their readers have
+        // woken.
         tokio::task::yield_now().await;
         tokio::task::yield_now().await;
     };

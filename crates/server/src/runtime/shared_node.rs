@@ -49,7 +49,8 @@ impl SharedNode {
     }
 
     /// Invalidates all copies if `node` differs from `last`. The loop calls this before it sends
-    /// the replies of a turn. So once a client learns that a token is revoked, no thread accepts it.
+    /// the replies of a turn. So once a client learns that a token is revoked, no thread accepts
+    /// it.
     pub(super) fn publish(&self, node: &MutexGuard<'_, Node>, last: &mut NodeCopy) {
         if last.epoch != node.control().epoch || !Arc::ptr_eq(&last.slots, node.slots()) {
             *last = NodeCopy::new(node, last.version + 1);

@@ -138,7 +138,8 @@ fn all_responses_match_openapi_document() {
                 "POST",
                 "/v1/batch",
                 &[],
-                "{\"ops\":[{\"get\":{\"key\":\"none\"}},{\"delete\":{\"key\":\"text\",\"if_version\":0}}]}",
+                "{\"ops\":[{\"get\":{\"key\":\"none\"}},\
+                    {\"delete\":{\"key\":\"text\",\"if_version\":0}}]}",
                 200,
             ),
             ("PUT", "/v1/kv/brief?ttl=1h", &[], "v", 201),
@@ -148,7 +149,8 @@ fn all_responses_match_openapi_document() {
                 "POST",
                 "/v1/batch",
                 &[],
-                "{\"ops\":[{\"get\":{\"key\":\"brief\"}},{\"put\":{\"key\":\"brief\",\"value\":\"\",\"expires_at_ms\":1}}]}",
+                "{\"ops\":[{\"get\":{\"key\":\"brief\"}},\
+                    {\"put\":{\"key\":\"brief\",\"value\":\"\",\"expires_at_ms\":1}}]}",
                 200,
             ),
             ("POST", "/v1/batch", &[], "{\"ops\":[{\"get\":{\"key\":\"\"}}]}", 400),
@@ -191,7 +193,8 @@ fn expiry_of_read_can_be_written() {
                 .expect("JSON")
         };
         let ops = format!(
-            r#"{{"ops":[{{"put":{{"key":"b","value":"v","expires_at_ms":{deadline}}}}},{{"get":{{"key":"b"}}}},
+            r#"{{"ops":[{{"put":{{"key":"b","value":"v","expires_at_ms":{deadline}}}}},
+                {{"get":{{"key":"b"}}}},
                 {{"put":{{"key":"a","value":"v","expires_at_ms":1}}}},{{"get":{{"key":"a"}}}}]}}"#
         );
         let results = json("POST", "/v1/batch", ops).await;

@@ -116,8 +116,8 @@ pub(crate) fn read_expression(text: &str) -> Expression {
             "and" | "or" | "unless" | "bool" | "offset" => {}
             _ if sign(place) == '(' => {}
             // An aggregation with labels: `sum by (job) (…)`.
-            _ if matches!(tokens.get(place), Some(Token::Word(next)) if next == "by" || next == "without") =>
-                {}
+            _ if let Some(Token::Word(next)) = tokens.get(place)
+                && (next == "by" || next == "without") => {}
             _ => {
                 let mut matchers = Vec::new();
                 if sign(place) == '{' {

@@ -113,12 +113,17 @@ fn connections_without_credentials_are_limited() {
                 (401, (number == 10).then_some("close"))
             );
         }
-        // A quarter of all connections are for strangers. Further ones replace the oldest.
-        let mut strangers = Vec::new();
+        // A quarter of all connections may be unauthenticated. Further ones replace the oldest.
+        let mut unauthenticated = Vec::new();
         for _ in 0..20 {
-            strangers.push(server.connect().await);
+            unauthenticated.push(server.connect().await);
             assert_eq!(
-                strangers.last_mut().expect("just added").request(&request("X: 1")).await.status,
+                unauthenticated
+                    .last_mut()
+                    .expect("just added")
+                    .request(&request("X: 1"))
+                    .await
+                    .status,
                 401
             );
         }
@@ -130,7 +135,8 @@ fn connections_without_credentials_are_limited() {
 fn batch_checks_each_operation() {
     with_server(secured(), |server| async move {
         let writer = user(&server, 1, Rights { write: vec!["a/".into()], ..Rights::default() });
-        let ops = r#"{"ops":[{"put":{"key":"a/1","value":"v"}},{"put":{"key":"b","value":"v"}},{"get":{"key":"a/1"}}]}"#;
+        let ops = r#"{"ops":[{"put":{"key":"a/1","value":"v"}},{"put":{"key":"b","value":"v"}},
+            {"get":{"key":"a/1"}}]}"#;
         let response = server.request("POST", "/v1/batch", &[&writer], ops).await;
         let statuses: Vec<_> = response.json()["results"]
             .as_array()

@@ -17,8 +17,10 @@ async fn batch(server: &Server, ops: Value) -> Vec<Value> {
 #[test]
 fn each_operation_has_its_own_result() {
     with_server(ListenerOptions::default(), |server| async move {
-        let ops = json!([{"get":{"key":"a"}}, {"put":{"key":"a","value":"1"}}, {"put":{"key":"b","value":"2","if_version":7}},
-            {"get":{"key":"a"}}, {"put":{"key":"a","value":"3","if_version":0}}, {"delete":{"key":"a"}}, {"get":{"key":"a"}}]);
+        let ops = json!([{"get":{"key":"a"}}, {"put":{"key":"a","value":"1"}},
+            {"put":{"key":"b","value":"2","if_version":7}},
+            {"get":{"key":"a"}}, {"put":{"key":"a","value":"3","if_version":0}},
+                {"delete":{"key":"a"}}, {"get":{"key":"a"}}]);
         let results = batch(&server, ops).await;
         assert_eq!(
             (&results[0]["status"], &results[0]["code"], &results[0]["outcome"]),
@@ -110,7 +112,8 @@ fn key_is_not_written_after_unknown_outcome() {
 fn retry_cannot_reorder_the_writes_of_a_key() {
     with_server(ListenerOptions::default(), |server| async move {
         let (key, other) = ("fail-disk-full", "other");
-        let ops = json!({"ops": [{"put":{"key":key,"value":"1"}}, {"delete":{"key":key}}, {"put":{"key":other,"value":"1","if_version":7}}, {"delete":{"key":other}}]});
+        let ops = json!({"ops": [{"put":{"key":key,"value":"1"}}, {"delete":{"key":key}},
+            {"put":{"key":other,"value":"1","if_version":7}}, {"delete":{"key":other}}]});
         server.request("POST", "/v1/batch", &["Idempotency-Key: x"], &ops.to_string()).await;
         assert_eq!(
             server.node.seen.borrow().len(),
@@ -123,7 +126,8 @@ fn retry_cannot_reorder_the_writes_of_a_key() {
 #[test]
 fn each_write_has_its_own_id() {
     with_server(ListenerOptions::default(), |server| async move {
-        let ops = json!({"ops": [{"put":{"key":"a","value":"1"}}, {"get":{"key":"a"}}, {"put":{"key":"a","value":"1"}}]});
+        let ops = json!({"ops": [{"put":{"key":"a","value":"1"}}, {"get":{"key":"a"}},
+            {"put":{"key":"a","value":"1"}}]});
         for _ in 0..2 {
             server.request("POST", "/v1/batch", &["Idempotency-Key: x"], &ops.to_string()).await;
         }

@@ -7,8 +7,9 @@ use serde_json::json;
 
 fn join_request(name: &str) -> String {
     let id = "00000000000000ab";
-    json!({"id": id, "name": name, "http": "h:1", "peer": "p:1", "data_format": 1, "zone": "", "formats": [1, 1], "replace": false})
-        .to_string()
+    json!({"id": id, "name": name, "http": "h:1", "peer": "p:1", "data_format": 1, "zone": "",
+        "formats": [1, 1], "replace": false})
+    .to_string()
 }
 
 #[test]

@@ -145,7 +145,12 @@ fn timeout_includes_the_body() {
         ListenerOptions { head_timeout: Duration::from_millis(40), ..ListenerOptions::default() },
         |server| async move {
             let mut client = server.connect().await;
-            client.send(b"PUT /v1/kv/a?timeout=30ms HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n0123").await;
+            client
+                .send(
+                    b"PUT /v1/kv/a?timeout=30ms HTTP/1.1\r\nHost: localhost\r\n\
+                Content-Length: 9\r\n\r\n0123",
+                )
+                .await;
             assert_eq!(
                 client.response(true).await.unwrap().problem(),
                 (408, "request_stalled".to_owned(), Some("not-applied"))

@@ -8,7 +8,7 @@ use crate::servers::{Server, config, on_one_thread, start};
 use flotilla_api::redis::COMMANDS;
 use flotilla_client::{Connection, Stream, encode_command};
 use flotilla_server::ServerConfig;
-use flotilla_types::{ByteSize, Key};
+use flotilla_types::Key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -85,7 +85,7 @@ fn users_need_tls_a_token_and_rights() {
             .expect(&("AUTH wrong -> -WRONGPASS\n".repeat(10) + "AUTH wrong -> closed"))
             .await;
 
-        let (mut stranger, mut user) = (open().await, open().await);
+        let (mut anonymous, mut user) = (open().await, open().await);
         user.expect(&format!(
             "HELLO 3 -> -NOAUTH\nAUTH other {token} -> -WRONGPASS\nHELLO 2 AUTH shop {token} -> \
              *14"
@@ -97,7 +97,7 @@ fn users_need_tls_a_token_and_rights() {
             let required =
                 command.usage.split('[').next().unwrap_or_default().split_whitespace().count();
             let words = command.name.replace('|', " ") + &" 1".repeat(required);
-            assert!(stranger.ask(&words).await.contains("NOAUTH"), "{words}");
+            assert!(anonymous.ask(&words).await.contains("NOAUTH"), "{words}");
             if command.has_flag("readonly") || command.has_flag("write") {
                 user.expect(&format!("{words} -> -NOPERM")).await;
             }
@@ -246,7 +246,8 @@ fn pipeline_does_not_wait_for_its_own_large_results() {
 fn open_transactions_leave_space_for_requests() {
     on_one_thread(async |directory| {
         let (server, address) = start_with(directory.path(), |config| {
-            config.limits.request_bytes_max = ByteSize(1 << 20)
+            config.limits.memory.request_bytes = 1 << 20;
+            config.limits.memory.reply_bytes = 1 << 20;
         })
         .await;
         let (mut clients, value) = (Vec::new(), "x".repeat(10_000));

@@ -3,14 +3,17 @@
 use super::{Client, start_with};
 use crate::servers::{Server, on_one_thread};
 use flotilla_client::encode_command;
-use flotilla_types::ByteSize;
 use std::net::SocketAddr;
 use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-async fn start_with_limit(directory: &Path, bytes: u64) -> (Server, SocketAddr) {
-    start_with(directory, |config| config.limits.request_bytes_max = ByteSize(bytes)).await
+async fn start_with_limit(directory: &Path, bytes: usize) -> (Server, SocketAddr) {
+    start_with(directory, |config| {
+        config.limits.memory.request_bytes = bytes;
+        config.limits.memory.reply_bytes = bytes;
+    })
+    .await
 }
 
 /// Sends all commands, and only then reads until the end.

@@ -66,22 +66,16 @@ pub(super) async fn merge_shards<B: Backend>(
     request: &HttpRequest<'_, B>,
     id: &str,
 ) -> Result<Response, Problem> {
-    run(
-        request,
-        AdminAction::Merge { shards: [parse_shard(id)?, parse_shard(required(request, "with")?)?] },
-    )
-    .await
+    let shards = [parse_shard(id)?, parse_shard(required(request, "with")?)?];
+    run(request, AdminAction::Merge { shards }).await
 }
 
 /// `POST /v1/cluster/split`
 pub(super) async fn request_shards<B: Backend>(
     request: &HttpRequest<'_, B>,
 ) -> Result<Response, Problem> {
-    run(
-        request,
-        AdminAction::RequestShards { total: parse_number("total", required(request, "total")?)? },
-    )
-    .await
+    let total = parse_number("total", required(request, "total")?)?;
+    run(request, AdminAction::RequestShards { total }).await
 }
 
 /// `POST /v1/cluster/rebalance`
@@ -149,10 +143,13 @@ pub(super) async fn finish_upgrade<B: Backend>(
 
 fn parse_shard(id: &str) -> Result<u32, Problem> {
     let digits = id.strip_prefix('s').unwrap_or(id);
-    let shard = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
-    shard.ok_or_else(|| {
-        Problem::new(ErrorCode::ShardAbsent, format!("invalid shard {id:?}: expected its number"))
-    })
+    // `parse` would accept a sign.
+    if digits.bytes().all(|byte| byte.is_ascii_digit())
+        && let Ok(shard) = digits.parse()
+    {
+        return Ok(shard);
+    }
+    Err(Problem::new(ErrorCode::ShardAbsent, format!("invalid shard {id:?}: expected its number")))
 }
 
 fn parse_number<T: FromStr>(parameter: &str, text: &str) -> Result<T, Problem> {
@@ -182,15 +179,11 @@ pub(super) async fn run<B: Backend>(
     action: AdminAction,
 ) -> Result<Response, Problem> {
     let dry_run = is_set(request, "dry_run")?;
-    Ok(
-        match request
-            .submit(Request::Admin(AdminRequest { action, dry_run, token: request.token() }))?
-            .await
-        {
-            Reply::Admin(reply) => response(reply),
-            other => unexpected(other, Outcome::Unknown),
-        },
-    )
+    let admin = AdminRequest { action, dry_run, token: request.token() };
+    Ok(match request.submit(Request::Admin(admin))?.await {
+        Reply::Admin(reply) => response(reply),
+        other => unexpected(other, Outcome::Unknown),
+    })
 }
 
 fn response(AdminReply { status, body }: AdminReply) -> Response {

@@ -81,7 +81,8 @@ pub(super) async fn create<B: Backend>(
     let prefixes = |texts: Vec<String>| texts.into_iter().map(Bytes::from).collect();
     let rights =
         Rights { is_admin: user.admin, read: prefixes(user.read), write: prefixes(user.write) };
-    let (name, (credentials, token)) = (user.name, new_credentials(user.certificate.as_deref())?);
+    let name = user.name;
+    let (credentials, token) = new_credentials(user.certificate.as_deref())?;
     let action = AdminAction::CreateUser { name: name.clone(), rights, credentials };
     with_token(admin::run(request, action).await?, &name, token.as_ref())
 }
@@ -98,8 +99,8 @@ pub(super) async fn rotate<B: Backend>(
     } else {
         JsonBody::decode("credentials", &body)?.parse()?
     };
-    let (name, (credentials, token)) =
-        (decode_segment(name)?, new_credentials(certificate.as_deref())?);
+    let name = decode_segment(name)?;
+    let (credentials, token) = new_credentials(certificate.as_deref())?;
     let is_urgent = request.query.switch("now")?.unwrap_or(false);
     let action = AdminAction::RotateToken { name: name.clone(), credentials, is_urgent };
     with_token(admin::run(request, action).await?, &name, token.as_ref())
@@ -113,7 +114,7 @@ pub(super) async fn delete<B: Backend>(
     admin::run(request, AdminAction::DeleteUser { name: decode_segment(name)? }).await
 }
 
-/// Those of a client certificate in PEM, or a new token.
+/// The credentials of a client certificate in PEM, or a new token.
 fn new_credentials(certificate: Option<&str>) -> Result<(Credentials, Option<Token>), Problem> {
     if let Some(pem) = certificate {
         // A script may have copied the byte order mark of a file.

@@ -17,7 +17,8 @@ pub(super) async fn put<B: Backend>(
     body: &mut RequestBody,
 ) -> Result<Response, Problem> {
     let key = decode_key(key)?;
-    let (condition, request_id) = (request.condition()?, request.request_id()?);
+    let condition = request.condition()?;
+    let request_id = request.request_id()?;
     let ttl = request.query.ttl()?.map(Ttl::For);
     if request.has_partial_body() {
         return Err(Problem::new(
@@ -31,8 +32,8 @@ pub(super) async fn put<B: Backend>(
         return Ok(Response::failure(refusal));
     }
     let value = request.read_body(body, request.server.options.value_bytes_max).await?;
-    Ok(write(request, Mutation { key, change: Change::Put { value, ttl }, condition, request_id })?
-        .await)
+    let mutation = Mutation { key, change: Change::Put { value, ttl }, condition, request_id };
+    Ok(write(request, mutation)?.await)
 }
 
 pub(super) async fn delete<B: Backend>(
@@ -40,8 +41,10 @@ pub(super) async fn delete<B: Backend>(
     key: &str,
 ) -> Result<Response, Problem> {
     let key = decode_key(key)?;
-    let (condition, request_id) = (request.condition()?, request.request_id()?);
-    Ok(write(request, Mutation { key, change: Change::Delete, condition, request_id })?.await)
+    let condition = request.condition()?;
+    let request_id = request.request_id()?;
+    let mutation = Mutation { key, change: Change::Delete, condition, request_id };
+    Ok(write(request, mutation)?.await)
 }
 
 pub(super) async fn increment<B: Backend>(
@@ -50,13 +53,14 @@ pub(super) async fn increment<B: Backend>(
     body: &RequestBody,
 ) -> Result<Response, Problem> {
     let key = decode_key(key)?;
-    let (condition, request_id, by) =
-        (request.condition()?, request.request_id()?, request.query.by()?);
+    let condition = request.condition()?;
+    let request_id = request.request_id()?;
+    let by = request.query.by()?;
     if !body.is_read() {
         return Err(Problem::new(ErrorCode::BadBody, "an increment takes no body: use ?by=N"));
     }
-    Ok(write(request, Mutation { key, change: Change::Increment { by }, condition, request_id })?
-        .await)
+    let mutation = Mutation { key, change: Change::Increment { by }, condition, request_id };
+    Ok(write(request, mutation)?.await)
 }
 
 fn write<B: Backend>(
