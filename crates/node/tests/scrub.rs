@@ -150,8 +150,9 @@ fn lost_changed_and_damaged_rows_are_found() {
     };
     assert_eq!(tampered(&|_, _, _| ()), whole);
     let lost = tampered(&|store, row, _| store.tamper(row, None));
+    let expected = "counts 13 keys at i20, but the store has 12";
     assert!(
-        matches!(&lost, ScrubStep::Incomplete(detail) if detail.contains("counts 13 keys at i20, but the store has 12")),
+        matches!(&lost, ScrubStep::Incomplete(detail) if detail.contains(expected)),
         "{lost:?}"
     );
     let changed = tampered(&|store, row, value| {

@@ -215,7 +215,8 @@ fn any_match() -> impl Strategy<Value = Option<Match>> {
     prop_oneof![
         4 => Just(None),
         1 => Just(Some(Match::Any)),
-        1 => proptest::collection::vec((1..20u64).prop_map(Version), 0..4).prop_map(|v| Some(Match::Versions(v))),
+        1 => proptest::collection::vec((1..20u64).prop_map(Version), 0..4)
+            .prop_map(|v| Some(Match::Versions(v))),
     ]
 }
 
@@ -224,7 +225,11 @@ fn any_op() -> impl Strategy<Value = Op> {
         .prop_map(|(if_match, if_none_match)| Condition { if_match, if_none_match });
     let increment =
         || prop_oneof![3 => -5..5i64, 1 => Just(i64::MAX - 3)].prop_map(Edit::Increment);
-    let change = prop_oneof![6 => (0..SIZES.len()).prop_map(Edit::Put), 2 => Just(Edit::Delete), 1 => increment()];
+    let change = prop_oneof![
+        6 => (0..SIZES.len()).prop_map(Edit::Put),
+        2 => Just(Edit::Delete),
+        1 => increment(),
+    ];
     // The last two keys are usually counters.
     let counter = prop_oneof![1 => change.clone(), 1 => Just(Edit::Delete), 6 => increment()];
     let any = prop_oneof![3 => (0..3u8, change), 2 => (3..5u8, counter)];
@@ -271,7 +276,11 @@ fn apply_in_jobs<S: StateStore>(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 60,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn replicas_match_model_after_any_jobs_and_crashes(ops in any_entries(), seed: u64) {
@@ -285,7 +294,8 @@ proptest! {
                 let durable = persist(&applier);
                 prop_assert_eq!(durable[&a], applier.state(a).unwrap().applied.0);
             }
-            let (reopened, states) = Applier::open(applier.store().crash(&mut rng), NO_FAULTS).unwrap();
+            let crashed = applier.store().crash(&mut rng);
+            let (reopened, states) = Applier::open(crashed, NO_FAULTS).unwrap();
             let survived = states[&a].applied.0.0 as usize;
             Model::of(&ops[..survived]).check(reopened.store(), a, &states[&a]);
             applier = reopened;
@@ -309,7 +319,8 @@ proptest! {
         let ops = [before.clone(), more].concat();
         let mut source = fresh(SimulatedStore::new(), a);
         apply_one(&mut source, a, &entries_of(&ops));
-        let (snapshot, chunks) = read_snapshot(&mut source, a, bytes_max, &[put(ops.len() as u64 + 1, 7, 9)]);
+        let later = [put(ops.len() as u64 + 1, 7, 9)];
+        let (snapshot, chunks) = read_snapshot(&mut source, a, bytes_max, &later);
         let (old, new) = (Model::of(&before), Model::of(&ops));
 
         let watched = Watched::default();
@@ -336,7 +347,9 @@ proptest! {
             let state = &states[&b];
             let model = if state.generation == generation { &new } else { &old };
             switched += usize::from(state.generation == generation);
-            prop_assert_eq!(state.applied, if state.generation == generation { snapshot.applied } else { old_state.applied });
+            let is_installed = state.generation == generation;
+            let applied = if is_installed { snapshot.applied } else { old_state.applied };
+            prop_assert_eq!(state.applied, applied);
             model.check(&crashed, b, state);
             while reopened.sweep(7).unwrap() {}
             prop_assert_eq!(data_rows(&crashed), model.rows(), "the other generation was deleted");
