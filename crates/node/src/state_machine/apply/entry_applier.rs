@@ -4,7 +4,7 @@ use super::effort::Effort;
 use super::idempotency::{Recorded, fingerprint};
 use super::overlay::Overlay;
 use super::{Applier, EntryError, LoadedReplica, StateMachineFaults, StopReason, converted};
-use crate::control::{ControlAnswer, ControlCommand};
+use crate::control::{ControlAnswer, ControlChange, ControlCommand};
 use crate::protocol::migration::Departure;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::state_machine::format::entry::{Item, Mutations};
@@ -56,7 +56,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         &mut self,
         index: LogIndex,
         data: Bytes,
-    ) -> Result<ControlAnswer, EntryError> {
+    ) -> Result<(ControlAnswer, Option<ControlChange>), EntryError> {
         let stop = |source| EntryError::Stop(StopReason::UnknownEntry { index, source });
         let mut command = ControlCommand::decode(converted::content(&data)).map_err(stop)?;
         let Some(control) = &mut self.loaded.state.control else {
@@ -73,7 +73,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
                 None => self.delete_row(RowKind::Control, &row.encode()),
             }
         }
-        Ok(applied.answer)
+        Ok((applied.answer, control.change_of(command, &applied.rows)))
     }
 
     /// Also returns the leader's clock.

@@ -116,7 +116,8 @@ impl<S: StateStore> EntryApplier<'_, S> {
             // The first entry of a new leader is empty.
             EntryKind::Normal if data.is_empty() || scrub::is_mark(&data) => {}
             EntryKind::Normal if group.replica.group == GroupId::CONTROL => {
-                let answer = self.apply_command(index, data)?;
+                let (answer, change) = self.apply_command(index, data)?;
+                result.control_changes.extend(change);
                 result.control = self.loaded.state.control.clone();
                 if group.needs_answers {
                     result.control_answers.push((index, term, answer));

@@ -3,7 +3,7 @@
 use super::changes::ChangeRun;
 use super::effort::Effort;
 use super::idempotency::IdempotencyUsage;
-use crate::control::{ControlAnswer, ControlState};
+use crate::control::{ControlAnswer, ControlChange, ControlState};
 use crate::protocol::migration::Departure;
 use crate::protocol::ownership::Ownership;
 use crate::protocol::request::Reply;
@@ -55,6 +55,8 @@ pub struct GroupApplied {
     pub marks: Vec<Mark>,
     /// The control state, if this job changed it.
     pub control: Option<Arc<ControlState>>,
+    /// The commands that changed it, for the copies of other nodes.
+    pub control_changes: Vec<ControlChange>,
     /// The results of control commands, if they were requested.
     pub control_answers: Vec<(LogIndex, Term, ControlAnswer)>,
     /// The last index in this job at which replicas compare their digests, with the digest there.
@@ -90,6 +92,7 @@ impl GroupApplied {
             departures: Vec::new(),
             marks: Vec::new(),
             control: None,
+            control_changes: Vec::new(),
             control_answers: Vec::new(),
             marked_digest: None,
             scrub: None,
