@@ -86,7 +86,8 @@ impl EntryCache {
 
     /// Drops all entries. The next one follows a snapshot.
     pub(crate) fn restore(&mut self, index: u64, term: u64) {
-        (self.start_index, self.start_term) = (index, term);
+        self.start_index = index;
+        self.start_term = term;
         self.entries.clear();
     }
 
@@ -100,8 +101,9 @@ impl EntryCache {
         while self.start_index < through {
             let (offset, entry) =
                 self.entries.pop_front().expect("`through` is not after the last entry");
-            (self.start_index, self.start_term, self.start_offset) =
-                (entry.index, entry.term, offset);
+            self.start_index = entry.index;
+            self.start_term = entry.term;
+            self.start_offset = offset;
         }
     }
 

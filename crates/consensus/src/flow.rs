@@ -44,6 +44,12 @@ impl Group {
         log.store.bytes_after(index) + unwritten.map(entry_bytes).sum::<usize>()
     }
 
+    /// The progress of a replica, if this one leads.
+    pub(crate) fn tracked(&self, replica: u64) -> Option<&raft::Progress> {
+        let raft = &self.raw.raft;
+        if raft.state == StateRole::Leader { raft.prs().get(replica) } else { None }
+    }
+
     /// Closes a follower's window if the library could send more than `inflight_bytes_max`.
     fn limit_window(&mut self, follower: u64) {
         let Some(matched) = self.raw.raft.prs().get(follower).map(|progress| progress.matched)
@@ -51,10 +57,8 @@ impl Group {
             return;
         };
         let fits = self.bytes_after(matched) <= self.config.inflight_bytes_max;
-        self.raw.raft.adjust_max_inflight_msgs(
-            follower,
-            if fits { self.config.inflight_messages_max } else { 0 },
-        );
+        let window = if fits { self.config.inflight_messages_max } else { 0 };
+        self.raw.raft.adjust_max_inflight_msgs(follower, window);
     }
 
     /// Sends an entry that was just appended. Defers it for the followers that the quorum does not
@@ -137,21 +141,17 @@ impl Group {
     /// Sends entries to a follower until its window is full. An empty window has room for any
     /// entry.
     fn send_entries(&mut self, follower: u64) {
-        let (messages_max, bytes_max) =
-            (self.config.inflight_messages_max, self.config.inflight_bytes_max);
+        let messages_max = self.config.inflight_messages_max;
+        let bytes_max = self.config.inflight_bytes_max;
         loop {
             let raft = &self.raw.raft;
-            let Some(progress) =
-                raft.prs().get(follower).filter(|_| raft.state == StateRole::Leader)
-            else {
-                return;
-            };
+            let Some(progress) = self.tracked(follower) else { return };
             let next = progress.next_idx;
             if progress.state != ProgressState::Replicate || next > raft.raft_log.last_index() {
                 break;
             }
-            let (unsent, unanswered) =
-                (self.bytes_after(next - 1), self.bytes_after(progress.matched));
+            let unsent = self.bytes_after(next - 1);
+            let unanswered = self.bytes_after(progress.matched);
             // If a follower lost acknowledged entries, `next` is below `matched`.
             let in_flight = unanswered.saturating_sub(unsent);
             let first = unsent - self.bytes_after(next);
@@ -162,7 +162,8 @@ impl Group {
             self.raw.raft.adjust_max_inflight_msgs(follower, messages_max);
             self.raw.raft.send_append(follower);
             if self.raw.raft.prs().get(follower).is_none_or(|progress| progress.next_idx == next) {
-                break; // The maximum number of messages is in flight, or the follower needs a snapshot.
+                // The maximum number of messages is in flight, or the follower needs a snapshot.
+                break;
             }
         }
         self.limit_window(follower);
@@ -173,9 +174,10 @@ impl Group {
     /// entries are resent only if the follower has not advanced for one election timeout, then for
     /// two, four and at most eight. Hidden answers only mark the follower as active.
     pub(crate) fn may_have_appends_in_flight(&mut self, answer: &Message) -> bool {
-        let (from, ticks) = (answer.from(), self.ticks);
+        let from = answer.from();
+        let ticks = self.ticks;
         let raft = &self.raw.raft;
-        let is_leader = raft.state == StateRole::Leader && answer.term().0 == raft.term;
+        let progress = if answer.term().0 == raft.term { self.tracked(from.0) } else { None };
         let is_large = |next| {
             let entries =
                 raft.raft_log.slice(next, next + 1, None, GetEntriesContext::empty(false));
@@ -192,12 +194,12 @@ impl Group {
             ProgressState::Replicate => progress.ins.full(),
             ProgressState::Snapshot => false,
         };
-        let Some(progress) = raft.prs().get(from.0).filter(|_| is_leader).filter(waits) else {
+        let Some(progress) = progress.filter(waits) else {
             self.stalled.remove(&from);
             return false;
         };
-        let (matched, is_replicating) =
-            (progress.matched, progress.state == ProgressState::Replicate);
+        let matched = progress.matched;
+        let is_replicating = progress.state == ProgressState::Replicate;
         let fresh = Stalled { matched, since: ticks, wait: self.config.election_ticks_min as u64 };
         let stalled = self.stalled.entry(from).or_insert(fresh);
         if stalled.matched != matched {
@@ -205,8 +207,8 @@ impl Group {
         }
         if ticks - stalled.since >= stalled.wait {
             // On a slow connection, the entries may still be in flight.
-            (stalled.since, stalled.wait) =
-                (ticks, (2 * stalled.wait).min(STALLED_WAIT_MAX * fresh.wait));
+            stalled.since = ticks;
+            stalled.wait = (2 * stalled.wait).min(STALLED_WAIT_MAX * fresh.wait);
             if is_replicating {
                 self.raw.report_unreachable(from.0);
             }
@@ -227,10 +229,7 @@ impl Group {
     /// snapshot, receives new entries immediately, and lacks few committed ones.
     pub fn is_caught_up(&self, replica: ReplicaId) -> bool {
         let raft = &self.raw.raft;
-        let Some(progress) = raft.prs().get(replica.0).filter(|_| raft.state == StateRole::Leader)
-        else {
-            return false;
-        };
+        let Some(progress) = self.tracked(replica.0) else { return false };
         // The library keeps a follower that lacks nothing in `Probe` until there is another entry.
         let is_replicating = progress.state == ProgressState::Replicate
             || progress.matched == raft.raft_log.last_index();

@@ -78,9 +78,10 @@ impl Group {
         if applied > last {
             return Err(ConsensusError::AppliedPastEnd { applied, last });
         }
-        if membership != Membership::default() {
-            membership::invalid_reason(&membership)
-                .map_or(Ok(()), |reason| Err(ConsensusError::Membership(reason)))?;
+        if membership != Membership::default()
+            && let Some(reason) = membership::invalid_reason(&membership)
+        {
+            return Err(ConsensusError::Membership(reason));
         }
         let mut previous = start;
         for entry in &entries {
@@ -149,7 +150,9 @@ impl Group {
     /// them, so sleep never shortens an election timeout.
     pub fn add_missed_ticks(&mut self, count: usize) {
         if count > 0 && (self.role() == RaftRole::Leader || self.raw.raft.election_elapsed > 0) {
-            (0..count).for_each(|_| self.tick());
+            for _ in 0..count {
+                self.tick();
+            }
         }
     }
 
@@ -218,7 +221,8 @@ impl Group {
             return Ok(());
         }
         let before = self.term_and_role();
-        let (from, snapshot) = (message.from(), message.snapshot_meta());
+        let from = message.from();
+        let snapshot = message.snapshot_meta();
         let is_append_answer = message.kind() == MessageKind::AppendAnswer;
         let result = if is_append_answer {
             self.step_append_answer(message)
@@ -228,11 +232,8 @@ impl Group {
         self.redraw_if_changed(before);
         // The library uses the membership of a snapshot before the snapshot is installed.
         if let Some(meta) = snapshot
-            && self
-                .raw
-                .raft
-                .snap()
-                .is_some_and(|pending| pending.get_metadata().index == meta.index.0)
+            && let Some(pending) = self.raw.raft.snap()
+            && pending.get_metadata().index == meta.index.0
         {
             self.membership = meta.membership;
         }
@@ -422,9 +423,10 @@ impl Group {
         let mut send_when_persisted: Vec<Message> =
             messages.into_iter().map(Message::from_raft).collect();
         // Usually all or none.
-        let send_now = match send_when_persisted.iter().all(may_send_now) {
-            true => std::mem::take(&mut send_when_persisted),
-            false => send_when_persisted.extract_if(.., |message| may_send_now(message)).collect(),
+        let send_now = if send_when_persisted.iter().all(may_send_now) {
+            std::mem::take(&mut send_when_persisted)
+        } else {
+            send_when_persisted.extract_if(.., |message| may_send_now(message)).collect()
         };
         Some(Ready {
             number,
@@ -455,10 +457,13 @@ impl Group {
     /// Campaigns if the leader still waits for it. A log write or an unapplied membership change
     /// only delays that: the leader refuses proposals until the transfer ends.
     fn resume_campaign(&mut self) {
-        let (term, patience) = (self.term(), self.config.election_ticks_min as u64);
+        let term = self.term();
+        let patience = self.config.election_ticks_min as u64;
         self.pending_campaign
             .take_if(|(message, since)| message.term() != term || self.ticks > *since + patience);
-        if let Some((message, _)) = self.pending_campaign.as_ref().filter(|_| self.may_campaign()) {
+        if let Some((message, _)) = &self.pending_campaign
+            && self.may_campaign()
+        {
             let before = self.term_and_role();
             let _ = self.raw.step(message.0.clone());
             self.redraw_if_changed(before);
@@ -505,10 +510,8 @@ impl Group {
     /// Called exactly once for each accepted snapshot: when its rows are installed, or when the
     /// transfer failed.
     pub fn report_snapshot(&mut self, replica: ReplicaId, delivered: bool) {
-        self.raw.report_snapshot(
-            replica.0,
-            if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure },
-        );
+        let status = if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+        self.raw.report_snapshot(replica.0, status);
     }
 
     /// Followers that need a snapshot. Each is returned once, and again if it answers and still

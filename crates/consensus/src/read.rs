@@ -1,19 +1,19 @@
 //! Leadership checks for linearizable reads (docs/decisions/0003-linearizable-reads.md). They are
 //! like ReadIndex in the Raft dissertation, section 6.4, but one check covers all groups of a node.
 //!
-//! A check is called a round. It starts with all groups that have waiting reads, and records the
-//! term and the commit index of each. Each other node with a voter of these groups gets one
+//! A check starts with all groups that have waiting reads, and records the term and the commit
+//! index of each. Each other node with a voter of these groups gets one
 //! [`ReadConfirm`], and answers which of the terms it shares. When a quorum of a group has
-//! confirmed its term, no later leader had committed an entry when the round began. So reads that
-//! arrived before the round can be answered at the recorded index. Later reads need a later round.
+//! confirmed its term, no later leader had committed an entry when the check began. So reads that
+//! arrived before the check can be answered at the recorded index. Later reads need a later check.
 //!
-//! The quorum is that of the membership when the round begins, with both majorities if it is joint.
+//! The quorum is that of the membership when the check begins, with both majorities if it is joint.
 //! The next leader's membership differs from it by at most one change, so their quorums overlap.
 //! Nodes confirm, not replicas: a new replica on the same node shares the term only if it has heard
 //! from this leader.
 //!
 //! The node handles the deadlines of reads. If a group is not confirmed in time, its reads need a
-//! new round.
+//! new check.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
@@ -32,11 +32,11 @@ pub struct ReadToConfirm<'a> {
     pub membership: &'a Membership,
 }
 
-/// The result of a round for one group.
+/// The result of a check for one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResolvedRead {
-    /// Covers reads that arrived before the round began.
-    pub round: u64,
+    /// Covers reads that arrived before the check began.
+    pub check: u64,
     pub group: GroupId,
     pub term: Term,
     /// When this index is applied, the reads can be answered. `None`: leadership was not confirmed.
@@ -46,7 +46,7 @@ pub struct ResolvedRead {
 /// Asks a node which of these terms it shares.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadConfirm {
-    pub round: u64,
+    pub check: u64,
     /// The groups of which the node has a voter.
     pub groups: Vec<(GroupId, Term)>,
 }
@@ -54,23 +54,23 @@ pub struct ReadConfirm {
 /// The answer to a [`ReadConfirm`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadConfirmed {
-    pub round: u64,
+    pub check: u64,
     /// Bit `i % 8` of byte `i / 8` is for group `i` of the request.
     pub confirmed: Bytes,
 }
 
-/// The open rounds of one node. Answers may arrive in any order or get lost.
+/// The open checks of one node. Answers may arrive in any order or get lost.
 pub struct LeadershipChecks {
     node: NodeId,
-    /// The round at position `i` has the id `first_round + i`.
-    rounds: VecDeque<Round>,
-    first_round: u64,
-    /// Ended rounds whose memory is reused.
-    spare: Vec<Round>,
+    /// The check at position `i` has the id `first_check + i`.
+    checks: VecDeque<Check>,
+    first_check: u64,
+    /// Ended checks whose memory is reused.
+    spare: Vec<Check>,
 }
 
 #[derive(Default)]
-struct Round {
+struct Check {
     began: Instant,
     /// Requests list the groups in this order.
     items: Vec<Item>,
@@ -80,7 +80,7 @@ struct Round {
     open: usize,
 }
 
-/// One group of a round.
+/// One group of a check.
 struct Item {
     group: GroupId,
     term: Term,
@@ -98,24 +98,24 @@ struct Item {
 
 /// Voters and outgoing voters of one group: [`Item::confirmed`] has one bit for each.
 const VOTERS_MAX: usize = 64;
-/// Most rounds are answered within this time.
+/// Most checks are answered within this time.
 const RECENT: Duration = Duration::from_millis(20);
 
 impl LeadershipChecks {
     pub fn new(node: NodeId) -> LeadershipChecks {
-        LeadershipChecks { node, rounds: VecDeque::new(), first_round: 1, spare: Vec::new() }
+        LeadershipChecks { node, checks: VecDeque::new(), first_check: 1, spare: Vec::new() }
     }
 
-    /// Sets the id of the first round. A restarted process must not reuse ids, because answers to
+    /// Sets the id of the first check. A restarted process must not reuse ids, because answers to
     /// the earlier process may still be in flight.
     #[must_use]
-    pub fn starting_at(mut self, first_round: u64) -> LeadershipChecks {
-        assert!(self.rounds.is_empty(), "a round has already begun");
-        self.first_round = first_round;
+    pub fn starting_at(mut self, first_check: u64) -> LeadershipChecks {
+        assert!(self.checks.is_empty(), "a check has already begun");
+        self.first_check = first_check;
         self
     }
 
-    /// Begins a round for `reads` and returns its id. Groups whose quorum is this node alone are
+    /// Begins a check for `reads` and returns its id. Groups whose quorum is this node alone are
     /// resolved immediately. For the others, the caller sends the [`LeadershipChecks::questions`].
     pub fn begin<'a>(
         &mut self,
@@ -123,52 +123,48 @@ impl LeadershipChecks {
         reads: impl IntoIterator<Item = ReadToConfirm<'a>>,
         resolved: &mut Vec<ResolvedRead>,
     ) -> u64 {
-        let id = self.first_round + self.rounds.len() as u64;
-        let mut round = self.spare.pop().unwrap_or_default();
-        round.began = now;
+        let id = self.first_check + self.checks.len() as u64;
+        let mut check = self.spare.pop().unwrap_or_default();
+        check.began = now;
         for read in reads {
-            if let Some(item) = round.add(&read, self.node) {
+            if let Some(item) = check.add(&read, self.node) {
                 resolved.push(item.resolve(id, true));
             }
         }
-        self.rounds.push_back(round);
+        self.checks.push_back(check);
         self.drop_ended();
         id
     }
 
-    /// The requests of a new round: one for each other node with a voter, ordered by node.
+    /// The requests of a new check: one for each other node with a voter, ordered by node.
     pub fn questions(&self, id: u64) -> Vec<(NodeId, ReadConfirm)> {
-        let Some(round) = self.position(id).map(|position| &self.rounds[position]) else {
+        let Some(check) = self.position(id).map(|position| &self.checks[position]) else {
             return Vec::new();
         };
-        let mut nodes = round.nodes.clone();
+        let mut nodes = check.nodes.clone();
         nodes.sort_unstable();
         nodes.dedup();
         let request = |node: NodeId| {
-            let listed = round.items.iter().filter(|item| item.bits_of(&round.nodes, node) != 0);
-            (
-                node,
-                ReadConfirm {
-                    round: id,
-                    groups: listed.map(|item| (item.group, item.term)).collect(),
-                },
-            )
+            let listed = check.items.iter().filter(|item| item.bits_of(&check.nodes, node) != 0);
+            let groups = listed.map(|item| (item.group, item.term)).collect();
+            (node, ReadConfirm { check: id, groups })
         };
         nodes.into_iter().filter(|node| *node != self.node).map(request).collect()
     }
 
     /// Handles a node's answer, and adds the groups that now have a quorum to `resolved`. Ignores
-    /// answers to ended or unknown rounds.
+    /// answers to ended or unknown checks.
     pub fn confirm(
         &mut self,
         from: NodeId,
         answer: &ReadConfirmed,
         resolved: &mut Vec<ResolvedRead>,
     ) {
-        let Some(position) = self.position(answer.round) else { return };
-        let Round { items, nodes, open, .. } = &mut self.rounds[position];
+        let Some(position) = self.position(answer.check) else { return };
+        let Check { items, nodes, open, .. } = &mut self.checks[position];
         let listed = items.iter_mut().filter_map(|item| {
-            Some(item.bits_of(nodes, from)).filter(|bits| *bits != 0).map(|bits| (item, bits))
+            let bits = item.bits_of(nodes, from);
+            (bits != 0).then_some((item, bits))
         });
         for (place, (item, bits)) in listed.enumerate() {
             if answer.confirms(place) && item.open {
@@ -176,32 +172,32 @@ impl LeadershipChecks {
                 if item.has_quorum() {
                     item.open = false;
                     *open -= 1;
-                    resolved.push(item.resolve(answer.round, true));
+                    resolved.push(item.resolve(answer.check, true));
                 }
             }
         }
         self.drop_ended();
     }
 
-    /// Called when this node loses the leadership of the group or its term changes. All its rounds
+    /// Called when this node loses the leadership of the group or its term changes. All its checks
     /// end unconfirmed.
     pub fn drop_group(&mut self, group: GroupId, resolved: &mut Vec<ResolvedRead>) {
         self.end_where(|_, item| item.group == group, resolved);
     }
 
-    /// Ends the rounds that began more than `timeout` before `now`. Open groups stay unconfirmed.
+    /// Ends the checks that began more than `timeout` before `now`. Open groups stay unconfirmed.
     pub fn expire(&mut self, now: Instant, timeout: Duration, resolved: &mut Vec<ResolvedRead>) {
         self.end_where(|began, _| now.saturating_since(began) > timeout, resolved);
     }
 
-    /// Number of recent rounds without any result. The others may wait for a group without a
+    /// Number of recent checks without any result. The others may wait for a group without a
     /// quorum.
     pub fn in_flight(&self, now: Instant) -> usize {
-        let is_unanswered = |round: &Round| round.open > 0 && round.open == round.items.len();
-        self.rounds
+        let is_unanswered = |check: &Check| check.open > 0 && check.open == check.items.len();
+        self.checks
             .iter()
             .rev()
-            .take_while(|round| is_unanswered(round) && now.saturating_since(round.began) < RECENT)
+            .take_while(|check| is_unanswered(check) && now.saturating_since(check.began) < RECENT)
             .count()
     }
 
@@ -210,11 +206,11 @@ impl LeadershipChecks {
         ends: impl Fn(Instant, &Item) -> bool,
         resolved: &mut Vec<ResolvedRead>,
     ) {
-        for (id, round) in (self.first_round..).zip(&mut self.rounds) {
-            for item in &mut round.items {
-                if item.open && ends(round.began, item) {
+        for (id, check) in (self.first_check..).zip(&mut self.checks) {
+            for item in &mut check.items {
+                if item.open && ends(check.began, item) {
                     item.open = false;
-                    round.open -= 1;
+                    check.open -= 1;
                     resolved.push(item.resolve(id, false));
                 }
             }
@@ -223,27 +219,27 @@ impl LeadershipChecks {
     }
 
     fn position(&self, id: u64) -> Option<usize> {
-        let position = usize::try_from(id.checked_sub(self.first_round)?).ok()?;
-        (position < self.rounds.len()).then_some(position)
+        let position = usize::try_from(id.checked_sub(self.first_check)?).ok()?;
+        (position < self.checks.len()).then_some(position)
     }
 
-    /// Drops ended rounds in the order of their ids. So an ended round stays until all earlier ones
+    /// Drops ended checks in the order of their ids. So an ended check stays until all earlier ones
     /// have ended.
     fn drop_ended(&mut self) {
-        while let Some(mut round) = self.rounds.pop_front_if(|round| round.open == 0) {
-            self.first_round += 1;
-            round.items.clear();
-            round.nodes.clear();
-            if self.spare.len() < SPARE_ROUNDS_MAX {
-                self.spare.push(round);
+        while let Some(mut check) = self.checks.pop_front_if(|check| check.open == 0) {
+            self.first_check += 1;
+            check.items.clear();
+            check.nodes.clear();
+            if self.spare.len() < SPARE_CHECKS_MAX {
+                self.spare.push(check);
             }
         }
     }
 }
 
-const SPARE_ROUNDS_MAX: usize = 16;
+const SPARE_CHECKS_MAX: usize = 16;
 
-impl Round {
+impl Check {
     /// Adds a group. If this node alone is its quorum, returns it instead.
     fn add(&mut self, read: &ReadToConfirm<'_>, this_node: NodeId) -> Option<Item> {
         let Membership { voters, outgoing, .. } = read.membership;
@@ -290,9 +286,9 @@ impl Item {
             && (self.outgoing == 0 || outgoing > u32::from(self.outgoing) / 2)
     }
 
-    fn resolve(&self, round: u64, confirmed: bool) -> ResolvedRead {
+    fn resolve(&self, check: u64, confirmed: bool) -> ResolvedRead {
         ResolvedRead {
-            round,
+            check,
             group: self.group,
             term: self.term,
             read_index: confirmed.then_some(self.read_index),
@@ -307,12 +303,12 @@ impl ReadConfirm {
         for (place, (group, term)) in self.groups.iter().enumerate() {
             confirmed[place / 8] |= u8::from(shares_term(*group, *term)) << (place % 8);
         }
-        ReadConfirmed { round: self.round, confirmed: confirmed.into() }
+        ReadConfirmed { check: self.check, confirmed: confirmed.into() }
     }
 
     /// Appends the encoding (docs/formats.md, "Raft messages").
     pub fn encode(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.round);
+        out.put_u64_le(self.check);
         out.put_u32_le(self.groups.len() as u32);
         for (group, term) in &self.groups {
             out.put_u32_le(group.0);
@@ -321,11 +317,11 @@ impl ReadConfirm {
     }
 
     pub fn decode(reader: &mut Reader) -> Result<ReadConfirm, DecodeError> {
-        let round = reader.u64("round")?;
+        let check = reader.u64("check")?;
         let count = reader.count(12, "groups to confirm")?;
         let group = |_| Ok((GroupId(reader.u32("group")?), Term(reader.u64("term")?)));
         Ok(ReadConfirm {
-            round,
+            check,
             groups: (0..count).map(group).collect::<Result<_, DecodeError>>()?,
         })
     }
@@ -338,13 +334,13 @@ impl ReadConfirmed {
 
     /// Appends the encoding (docs/formats.md, "Raft messages").
     pub fn encode(&self, out: &mut BytesMut) {
-        out.put_u64_le(self.round);
+        out.put_u64_le(self.check);
         out.write_bytes(&self.confirmed);
     }
 
     pub fn decode(reader: &mut Reader) -> Result<ReadConfirmed, DecodeError> {
         Ok(ReadConfirmed {
-            round: reader.u64("round")?,
+            check: reader.u64("check")?,
             confirmed: reader.bytes("confirmed groups")?,
         })
     }

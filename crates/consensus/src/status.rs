@@ -76,7 +76,8 @@ impl Group {
     /// all in memory.
     pub fn entries_after(&self, index: LogIndex) -> Option<Vec<Entry>> {
         let log = &self.raw.raft.raft_log;
-        let (low, high) = (index.0 + 1, log.last_index() + 1);
+        let low = index.0 + 1;
+        let high = log.last_index() + 1;
         if low < log.first_index() || log.unstable_snapshot().is_some() {
             return None;
         }
@@ -106,7 +107,7 @@ impl Group {
     /// `None` if this replica is not the leader, or `replica` is not a member.
     pub fn progress(&self, replica: ReplicaId) -> Option<Progress> {
         let raft = &self.raw.raft;
-        let progress = (raft.state == StateRole::Leader).then(|| raft.prs().get(replica.0))??;
+        let progress = self.tracked(replica.0)?;
         // A new leader has only a guess until the first answer.
         let next = if progress.matched == 0 { progress.next_idx } else { progress.matched + 1 };
         Some(Progress {

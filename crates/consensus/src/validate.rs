@@ -99,7 +99,8 @@ fn check_heartbeat(raft: &Raft<EntryCache>, m: &eraftpb::Message) -> Result<(), 
 
 fn check_snapshot(raft: &Raft<EntryCache>, m: &eraftpb::Message) -> Result<(), StepError> {
     let snapshot = m.get_snapshot();
-    let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
+    let index = snapshot.get_metadata().index;
+    let term = snapshot.get_metadata().term;
     require(
         index > 0 && index < NUMBER_MAX && term > 0 && term <= m.term,
         "the position of the snapshot is out of range",

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 /// Runs the commands of one script.
 struct Runner {
     cluster: Cluster,
-    rounds: LeadershipChecks,
-    /// The requests of the last round.
+    checks: LeadershipChecks,
+    /// The requests of the last check.
     requests: Vec<(NodeId, ReadConfirm)>,
 }
 
@@ -33,7 +33,7 @@ fn scripts() {
     for script in scripts {
         let mut runner = Runner {
             cluster: Cluster::default(),
-            rounds: LeadershipChecks::new(NodeId(101)),
+            checks: LeadershipChecks::new(NodeId(101)),
             requests: Vec::new(),
         };
         goldenscript::run(&mut runner, &script)
@@ -123,13 +123,13 @@ impl Runner {
             "serves-reads" => {
                 return Ok(format!("{}\n", self.cluster.group(id(next()?)?).serves_reads()));
             }
-            // read n1: the leader n1 begins a round
+            // read n1: the leader n1 begins a check
             "read" => return self.read(id(next()?)?),
-            // answer n2: the node of n2 answers the last round
+            // answer n2: the node of n2 answers the last check
             "answer" => return self.answer(id(next()?)?),
             "drop-group" => {
                 let mut resolved = Vec::new();
-                self.rounds.drop_group(GroupId(1), &mut resolved);
+                self.checks.drop_group(GroupId(1), &mut resolved);
                 return Ok(show_resolved(&resolved));
             }
             name => return Err(format!("unknown command {name}").into()),
@@ -147,11 +147,11 @@ impl Runner {
             membership: group.membership(),
         };
         let mut resolved = Vec::new();
-        let round = self.rounds.begin(Instant::ZERO, [read], &mut resolved);
-        self.requests = self.rounds.questions(round);
+        let check = self.checks.begin(Instant::ZERO, [read], &mut resolved);
+        self.requests = self.checks.questions(check);
         let nodes: Vec<_> =
             self.requests.iter().map(|(node, _)| format!("n{}", node_replica(*node))).collect();
-        Ok(format!("round {round} asks ({})\n{}", nodes.join(" "), show_resolved(&resolved)))
+        Ok(format!("check {check} asks ({})\n{}", nodes.join(" "), show_resolved(&resolved)))
     }
 
     fn answer(&mut self, of: u64) -> Result<String, Box<dyn Error>> {
@@ -160,11 +160,11 @@ impl Runner {
             .requests
             .iter()
             .find(|(to, _)| *to == node)
-            .ok_or("the round did not ask this node")?;
+            .ok_or("the check did not ask this node")?;
         let term = self.cluster.replicas[&of].group.term();
         let answer = request.answer(|_, requested| requested == term);
         let mut resolved = Vec::new();
-        self.rounds.confirm(node, &answer, &mut resolved);
+        self.checks.confirm(node, &answer, &mut resolved);
         let shares =
             if answer.confirmed[..] == [1] { "shares the term" } else { "does not share the term" };
         Ok(format!("n{of} {shares}\n{}", show_resolved(&resolved)))
@@ -177,8 +177,8 @@ fn node_replica(node: NodeId) -> u64 {
 
 fn show_resolved(resolved: &[ResolvedRead]) -> String {
     let show = |read: &ResolvedRead| match read.read_index {
-        Some(index) => format!("round {} confirmed: read at {index}\n", read.round),
-        None => format!("round {} not confirmed\n", read.round),
+        Some(index) => format!("check {} confirmed: read at {index}\n", read.check),
+        None => format!("check {} not confirmed\n", read.check),
     };
     resolved.iter().map(show).collect()
 }
