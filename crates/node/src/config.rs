@@ -1,6 +1,7 @@
 //! The limits and timings of one process.
 
 use crate::control::ShardRules;
+use crate::memory::MemoryBudget;
 use flotilla_consensus::GroupConfig;
 use flotilla_types::PlantedFault;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 /// Settings that can differ between nodes. The control group has the settings of the cluster.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
+    pub memory: MemoryBudget,
     /// Committed entries that wait for the apply thread. Above this, writes are refused.
     pub unapplied_bytes_max: usize,
     /// Entries that the log has not synced. Above this, followers drop appends and leaders propose
@@ -51,6 +53,7 @@ impl NodeConfig {
 impl Default for NodeConfig {
     fn default() -> NodeConfig {
         NodeConfig {
+            memory: MemoryBudget::default(),
             unapplied_bytes_max: 64 << 20,
             unsynced_bytes_max: 64 << 20,
             log_keep_bytes: 64 << 20,

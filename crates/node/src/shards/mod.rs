@@ -35,6 +35,7 @@ mod report;
 mod requests;
 mod snapshot;
 mod start;
+mod stats;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -43,7 +44,7 @@ use crate::boot;
 use crate::control::{ControlCommand, PlacementStatus};
 use crate::protocol::message::PeerMessage;
 use crate::protocol::ownership::Ownership;
-use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState, SWEEP_BYTES, Scanned};
+use crate::state_machine::{GENESIS_START, ReplicaState, Scanned};
 use crate::turn::effect::{Notice, RangeJob, StoreJob};
 use crate::turn::event::StoreEvent;
 use crate::turn::{Context, ScanPartRequest, Turn};
@@ -51,7 +52,7 @@ use bytes::Bytes;
 use flotilla_consensus::{Group, GroupConfig, ReadConfirm, ReadConfirmed, Restored};
 use flotilla_storage::log::LogRecord;
 use flotilla_types::{
-    GroupId, Instant, LogIndex, Membership, NodeId, PlantedFault, ReplicaId, ReplicaKey, Rng, Term,
+    GroupId, Instant, LogIndex, Membership, NodeId, ReplicaId, ReplicaKey, Rng, Term, planted_bug,
 };
 use migration::Migrator;
 use readiness::Readiness;
@@ -61,7 +62,8 @@ use repair::scrub::Scrubs;
 use replica::Replica;
 use replica::table::Replicas;
 use replication::apply_queue::ApplyQueue;
-use replication::checkpoints::CheckpointNeeds;
+use replication::checkpoints::Checkpoints;
+use replication::disk::Disk;
 use replication::fast_followers::FastFollowers;
 use replication::log_queue::LogQueue;
 use replication::write_batch::WriteBatch;
@@ -92,10 +94,6 @@ pub(crate) struct Shards {
     dirty: BTreeSet<GroupId>,
     fast_followers: FastFollowers,
     write_batch: WriteBatch,
-    /// The end of the previous batch, if new writes wait for it.
-    awaited_entry: Option<(GroupId, LogIndex)>,
-    /// Groups whose writes wait for that entry, or for a sync of the log.
-    waiting: BTreeSet<GroupId>,
     rng: Rng,
     log: LogQueue,
     apply: ApplyQueue,
@@ -112,25 +110,9 @@ pub(crate) struct Shards {
     transferred: BTreeMap<GroupId, Instant>,
     /// Groups whose loss of a leader was logged.
     reported_outages: BTreeSet<GroupId>,
-    /// The entry that is being built. Kept for its memory.
-    mutations: MutationBatch,
     ticks: usize,
-    /// Space on the disk is low: writes that need more of it are refused.
-    disk_is_low: bool,
-    pub(crate) has_damaged_table: bool,
-    /// The log waits for space: nothing is proposed.
-    log_is_full: bool,
-    /// Bytes of writes that were proposed here and are not applied yet, as of the last tick and
-    /// since.
-    proposed_bytes: usize,
-    unapplied_bytes: usize,
-    /// The number of jobs with entries that the store has finished.
-    apply_jobs_done: u64,
-    /// Applied since the store was last synced.
-    applied_bytes: usize,
-    checkpoint_needs: CheckpointNeeds,
-    last_persist: Instant,
-    persisting: bool,
+    disk: Disk,
+    checkpoints: Checkpoints,
     is_sweep_due: bool,
     readiness: Readiness,
 }
@@ -150,7 +132,7 @@ impl Shards {
     }
 
     pub(crate) fn begin_reads(&mut self, cx: &Context, turn: &mut Turn) {
-        self.reads.begin_round(&mut self.replicas, &mut self.scans, cx, turn);
+        self.reads.begin_check(&mut self.replicas, &mut self.scans, cx, turn);
         self.scans.read_ready(turn);
         self.watches.answer(&mut self.replicas, cx, turn);
     }
@@ -188,18 +170,18 @@ impl Shards {
         self.step_scrubs(cx, turn);
         self.pace_transfers(cx, turn);
         self.pace_writes(cx, turn);
-        turn.effects
-            .store
-            .extend(std::mem::take(&mut self.is_sweep_due).then_some(StoreJob::Sweep));
-        self.persist(cx, turn);
+        if std::mem::take(&mut self.is_sweep_due) {
+            turn.effects.store.push(StoreJob::Sweep);
+        }
+        self.begin_checkpoint_if_due(cx, turn);
     }
 
     /// Moves the groups towards their desired state. `confirmed` is when the control group's leader
-    /// last confirmed that the control state here is the latest, if that still counts.
+    /// last confirmed that the control state here is the latest, if that is recent enough.
     pub(crate) fn reconcile(&mut self, confirmed: Option<Instant>, cx: &Context, turn: &mut Turn) {
         self.expire_transfers(cx, turn);
         self.report_outages(cx, turn);
-        self.watch_transactions(cx, turn);
+        self.drive_transactions(cx, turn);
         self.hand_over_if_degraded(cx);
         self.reconcile_members(confirmed, cx);
         self.begin_and_end_scrubs(cx, turn);
@@ -212,8 +194,10 @@ impl Shards {
     pub(crate) fn handle_store(&mut self, event: StoreEvent, cx: &Context, turn: &mut Turn) {
         match event {
             StoreEvent::Applied(groups) => {
-                self.apply_jobs_done += 1;
-                groups.into_iter().for_each(|applied| self.handle_applied(applied, cx, turn));
+                self.apply.finish_job();
+                for applied in groups {
+                    self.handle_applied(applied, cx, turn);
+                }
             }
             StoreEvent::Persisted(indexes) => self.handle_persisted(&indexes, cx),
             StoreEvent::SnapshotChunk { transfer, chunk } => {
@@ -239,9 +223,7 @@ impl Shards {
             }
             StoreEvent::SweepUnfinished => {
                 self.is_sweep_due = true;
-                // The deleted rows free their space after a checkpoint.
-                self.applied_bytes += SWEEP_BYTES;
-                self.checkpoint_needs.shrunk_bytes += SWEEP_BYTES as u64;
+                self.checkpoints.note_swept();
             }
             StoreEvent::PageViewed { to, read } => {
                 turn.effects.scans.push(RangeJob::Page(to, read))
@@ -250,8 +232,8 @@ impl Shards {
             StoreEvent::Damaged { replica, detail } => {
                 self.handle_damaged_rows(replica, &detail, cx, turn)
             }
-            StoreEvent::Advice(advice) => self.checkpoint_needs.advice = advice,
-            StoreEvent::TableDamaged => self.has_damaged_table = true,
+            StoreEvent::Advice(advice) => self.checkpoints.advice = advice,
+            StoreEvent::TableDamaged => self.disk.has_damaged_table = true,
             StoreEvent::Failed { detail, disk_full: true } => {
                 let advice = "free some space and start again; no acknowledged write is lost";
                 turn.effects.fatal =
@@ -265,29 +247,33 @@ impl Shards {
         }
     }
 
-    // ---- the disk ----
-
     /// Whether the disk has no space for writes.
     pub(crate) fn has_full_disk(&self) -> bool {
-        self.log_is_full || self.disk_is_low
+        self.disk.is_log_full || self.disk.is_low
+    }
+
+    pub(crate) fn has_damaged_table(&self) -> bool {
+        self.disk.has_damaged_table
     }
 
     pub(crate) fn handle_log_disk_full(&mut self, turn: &mut Turn) {
-        self.log_is_full = true;
+        self.disk.is_log_full = true;
         turn.notify(Notice::error(
             "the disk is full: free some space, because writes wait until then",
         ));
     }
 
     pub(crate) fn handle_disk_room(&mut self, is_low: bool, turn: &mut Turn) {
-        self.disk_is_low = is_low;
-        turn.notify(match is_low {
-            true => Notice::error(
+        self.disk.is_low = is_low;
+        let notice = if is_low {
+            Notice::error(
                 "the disk is almost full: puts and increments are refused with status 507 until \
                  there is space; deletes still work",
-            ),
-            false => Notice::info("the disk has space again: puts are accepted"),
-        });
+            )
+        } else {
+            Notice::info("the disk has space again: puts are accepted")
+        };
+        turn.notify(notice);
     }
 
     /// The number of the oldest log job that is not synced.
@@ -296,14 +282,12 @@ impl Shards {
     }
 
     pub(crate) fn oldest_apply_job(&self) -> Option<u64> {
-        (self.unapplied_bytes > 0).then_some(self.apply_jobs_done)
+        self.apply.oldest_job()
     }
 
     pub(crate) fn save_identity(&mut self, identity: Bytes) {
         self.log.push(LogRecord::Identity(identity));
     }
-
-    // ---- reads and scans ----
 
     pub(crate) fn handle_read_confirm(
         &self,
@@ -338,8 +322,6 @@ impl Shards {
         self.scans.finish(part, scanned, turn);
     }
 
-    // ---- new and removed replicas ----
-
     /// Whether the addressed replica is here. Creates it if the control state lists it, and
     /// notifies the sender if it was removed.
     fn ensure_replica(
@@ -349,7 +331,7 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) -> bool {
-        if self.replicas.get(&key.group).is_some_and(|replica| replica.key == key) {
+        if self.replicas.has(key) {
             return true;
         }
         let is_stopped = self.damaged.contains(key) && !self.tombstones.contains(&key);
@@ -366,12 +348,12 @@ impl Shards {
             PlacementStatus::Desired(_)
                 if !self.replicas.contains_key(&key.group) && self.is_desired_here(key, cx) =>
             {
-                // Otherwise, the sender repeats its message until this node knows the latest
-                // control state.
-                if !self.may_hide_replicas {
-                    self.create_replica(key, cx, turn);
+                if self.may_hide_replicas {
+                    // The sender repeats its message until this node has the latest control state.
+                    return false;
                 }
-                !self.may_hide_replicas
+                self.create_replica(key, cx, turn);
+                true
             }
             PlacementStatus::Unknown => {
                 turn.send(from, PeerMessage::ControlAsk { epoch: cx.control.epoch, orphan: None });
@@ -406,8 +388,8 @@ impl Shards {
         let mut replica = Replica::new(key, group, cx.now.instant);
         replica.synced_wait = self.log.next_job();
         replica.load(&state, cx.now.instant);
-        if replica.is_initialized() && cx.control.groups[&key.group].preferred_leader == Some(cx.me)
-        {
+        let is_preferred = cx.control.groups[&key.group].preferred_leader == Some(cx.me);
+        if replica.is_initialized() && is_preferred {
             replica.campaign_at = Some(cx.now.instant + FOUNDING_TIME);
         }
         self.replicas.insert(replica);
@@ -489,17 +471,13 @@ impl Shards {
     fn ask_about_orphans(&mut self, cx: &Context, turn: &mut Turn) {
         // A replica that has applied its own removal never campaigns, so it never loses its last
         // leader.
-        let is_outside = |replica: &Replica| {
-            replica.is_initialized() && !replica.group.membership().contains(replica.key.replica)
-        };
         let is_leaderless = |replica: &Replica| {
-            let since = replica
-                .leaderless_since
-                .map(|since| replica.asked_if_removed.map_or(since, |asked| asked.max(since)));
-            since.is_some_and(|since| cx.now.instant.saturating_since(since) > ORPHAN_AFTER)
+            let Some(since) = replica.leaderless_since else { return false };
+            let asked = replica.asked_if_removed.unwrap_or(since);
+            cx.now.instant.saturating_since(since.max(asked)) > ORPHAN_AFTER
         };
         let orphans =
-            self.replicas.values().filter(|replica| is_outside(replica) || is_leaderless(replica));
+            self.replicas.values().filter(|replica| replica.has_left() || is_leaderless(replica));
         let orphans: Vec<ReplicaKey> = orphans.map(|replica| replica.key).collect();
         let asked = cx.control.planners();
         for key in orphans {
@@ -523,8 +501,7 @@ impl Shards {
     /// control group.
     fn leave_if_removed(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
         let Some(replica) = self.replicas.get(&group) else { return };
-        if replica.is_initialized()
-            && !replica.group.membership().contains(replica.key.replica)
+        if replica.has_left()
             && cx.control.placement_status(replica.key) == PlacementStatus::Removed
         {
             self.remove_replica(replica.key, cx, turn);
@@ -533,16 +510,14 @@ impl Shards {
 
     /// Removes a replica that its group runs without.
     fn remove_replica(&mut self, key: ReplicaKey, cx: &Context, turn: &mut Turn) {
-        if cx.config.has_fault(PlantedFault::RemovedReplicaStays) {
-            return;
-        }
+        planted_bug!(cx, RemovedReplicaStays, return);
         turn.notify(Notice::info(format!("{key} was removed from this node")).of_replica(key));
         self.retire(key, turn);
     }
 
     /// Drops a replica from memory and answers its clients, or passes them on.
     fn dismiss(&mut self, key: ReplicaKey, turn: &mut Turn) {
-        if self.replicas.get(&key.group).is_none_or(|replica| replica.key != key) {
+        if !self.replicas.has(key) {
             return;
         }
         self.drop_transfers_of(key.group, turn);
@@ -551,8 +526,12 @@ impl Shards {
         let Some(mut replica) = self.replicas.remove(&key.group) else { return };
         self.apply.drop_replica(key);
         self.scrubs.drop_replica(key);
-        self.unapplied_bytes -= replica.applying.iter().map(|(_, bytes)| bytes).sum::<usize>();
-        replica.lock_queue.take().for_each(|waiting| waiting.route(key.group, turn));
+        for (_, bytes) in replica.applying {
+            self.apply.release(bytes);
+        }
+        for waiting in replica.lock_queue.take() {
+            waiting.route(key.group, turn);
+        }
         replica.clients.dismiss(key.group, turn);
     }
 }

@@ -6,13 +6,14 @@ use super::repair::recovery::Recoveries;
 use super::repair::scrub::Scrubs;
 use super::replica::Replica;
 use super::replication::apply_queue::ApplyQueue;
+use super::replication::checkpoints::Checkpoints;
 use super::replication::log_queue::{ENTRY_OVERHEAD, LogQueue};
 use super::requests::reads::Reads;
 use super::requests::scan::ScanParts;
 use super::snapshot::sender::Transfers;
 use super::{Replicas, Shards};
 use crate::boot::check::{self, StartError, successor};
-use crate::state_machine::{GENESIS_START, MutationBatch, ReplicaState};
+use crate::state_machine::{GENESIS_START, ReplicaState};
 use crate::store_worker::StoredStates;
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, Turn};
@@ -22,14 +23,8 @@ use flotilla_types::{ReplicaKey, Rng};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Shards {
-    pub(crate) fn start(
-        recovered: Recovered,
-        mut stored: StoredStates,
-        rng: Rng,
-        cx: &Context,
-        turn: &mut Turn,
-    ) -> Result<Shards, StartError> {
-        let mut shards = Shards {
+    fn new(recovered: &Recovered, rng: Rng, cx: &Context, turn: &mut Turn) -> Shards {
+        Shards {
             reads: Reads::new(cx.me, turn.next_number()),
             transfers: Transfers::new(cx.now.instant),
             replicas: Replicas::default(),
@@ -47,26 +42,25 @@ impl Shards {
             damaged: Damaged::default(),
             transferred: BTreeMap::new(),
             reported_outages: BTreeSet::new(),
-            mutations: MutationBatch::default(),
             ticks: 0,
-            disk_is_low: false,
-            has_damaged_table: false,
-            log_is_full: false,
+            disk: Default::default(),
             fast_followers: Default::default(),
             write_batch: Default::default(),
-            awaited_entry: None,
-            waiting: Default::default(),
-            proposed_bytes: 0,
-            unapplied_bytes: 0,
-            apply_jobs_done: 0,
-            applied_bytes: 0,
-            checkpoint_needs: Default::default(),
-            last_persist: cx.now.instant,
-            persisting: false,
+            checkpoints: Checkpoints::new(cx.now.instant),
             is_sweep_due: false,
             readiness: Readiness::at_start(!recovered.replicas.is_empty(), cx),
             rng,
-        };
+        }
+    }
+
+    pub(crate) fn start(
+        recovered: Recovered,
+        mut stored: StoredStates,
+        rng: Rng,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> Result<Shards, StartError> {
+        let mut shards = Shards::new(&recovered, rng, cx, turn);
         for damage in &recovered.damage {
             let line = format!(
                 "damage found in the log: {} at byte {}: {}",
@@ -120,23 +114,17 @@ impl Shards {
             Some(Ok(state)) => state,
             unusable => {
                 if let Some(Err(reason)) = unusable {
-                    turn.notify(
-                        Notice::error(format!(
-                            "{key} is damaged ({reason}) and is rebuilt from the log"
-                        ))
-                        .of_replica(key),
-                    );
+                    let line = format!("{key} is damaged ({reason}) and is rebuilt from the log");
+                    turn.notify(Notice::error(line).of_replica(key));
                 }
-                let state = ReplicaState::decode_with_control(log.first_state.clone()).map_err(
-                    |error| StartError::Replica {
-                        replica: key,
-                        reason: format!("its first state: {error}"),
-                    },
-                )?;
-                turn.effects.store.push(StoreJob::Destroy { replica: key });
-                turn.effects
-                    .store
-                    .push(StoreJob::Create { replica: key, state: Box::new(state.clone()) });
+                let decoded = ReplicaState::decode_with_control(log.first_state.clone());
+                let state = decoded.map_err(|error| StartError::Replica {
+                    replica: key,
+                    reason: format!("its first state: {error}"),
+                })?;
+                let jobs = &mut turn.effects.store;
+                jobs.push(StoreJob::Destroy { replica: key });
+                jobs.push(StoreJob::Create { replica: key, state: Box::new(state.clone()) });
                 state
             }
         };
@@ -157,10 +145,11 @@ impl Shards {
             && !self.tombstones.contains(&key)
         {
             let source = state.filed_under.map(|replica| ReplicaKey { replica, ..key });
-            if source.map_or_else(
-                || cx.control.is_to_be_recovered(key),
-                |source| self.tombstones.contains(&source),
-            ) {
+            let is_recovered = match source {
+                Some(source) => self.tombstones.contains(&source),
+                None => cx.control.is_to_be_recovered(key),
+            };
+            if is_recovered {
                 // A recovery was interrupted before the log had the new replica.
                 return self.take_over(key, source, state.applied.1, state.clone(), cx, turn);
             }
@@ -173,10 +162,8 @@ impl Shards {
             // message.
             turn.effects.store.push(StoreJob::Destroy { replica: key });
         } else {
-            turn.notify(
-                Notice::error(format!("the log lost all records of {key}: it is replaced"))
-                    .of_replica(key),
-            );
+            let line = format!("the log lost all records of {key}: it is replaced");
+            turn.notify(Notice::error(line).of_replica(key));
             self.damaged.insert(key, remains);
             self.retire_damaged(key, turn);
         }
@@ -211,7 +198,7 @@ impl Shards {
         // These entries wait for a purge. If they did not count, the log of a node that often
         // restarts would grow without limit.
         let unpurged = entries.iter().take_while(|entry| entry.index <= state.applied.0);
-        self.applied_bytes +=
+        self.checkpoints.applied_bytes +=
             unpurged.map(|entry| entry.data.len() + ENTRY_OVERHEAD).sum::<usize>();
         let config = GroupConfig { replica: key.replica, ..cx.config.group.clone() };
         let restored = Restored {

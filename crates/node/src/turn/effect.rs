@@ -5,7 +5,6 @@ use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{LinkSecurity, Reply};
 use crate::protocol::transaction::ShardRead;
 use crate::state_machine::{GroupApply, PageJob, PageRead, RecoveryJob, ReplicaState, ScanJob};
-use crate::turn::event::Ticket;
 use bytes::Bytes;
 use flotilla_storage::log::LogBatch;
 use flotilla_storage::store::layout::Filing;
@@ -145,6 +144,10 @@ pub(crate) struct Waiter {
     pub(crate) expires: Instant,
 }
 
+/// The number of a client's request. The reply has the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ticket(pub u64);
+
 /// Where an answer goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyTo {
@@ -174,6 +177,8 @@ pub struct ReadJob {
     pub clock: Timestamp,
     /// An upper bound of the age of the data, for a stale read.
     pub lag_ms: Option<u64>,
+    /// The deadline of the request.
+    pub expires: Instant,
 }
 
 /// A line for the log of the process.
@@ -189,7 +194,7 @@ pub struct Notice {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NoticeLevel {
-    /// For the search for a cause.
+    /// Detail for troubleshooting.
     Debug,
     /// A change that can interest an operator.
     Info,

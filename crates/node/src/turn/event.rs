@@ -4,6 +4,7 @@ use crate::protocol::message::PeerMessage;
 use crate::protocol::request::{Reply, Request};
 use crate::state_machine::{GroupApplied, SharedView};
 use crate::turn::effect::ReplyTo;
+pub use crate::turn::effect::Ticket;
 use bytes::Bytes;
 use flotilla_storage::store::CheckpointAdvice;
 use flotilla_storage::store::layout::Filing;
@@ -18,10 +19,6 @@ pub struct Now {
     /// The wall clock. Only the replicated clocks of the shards use it.
     pub wall: Timestamp,
 }
-
-/// The number of a client's request. The reply has the same one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
 
 #[derive(Debug)]
 pub enum Event {

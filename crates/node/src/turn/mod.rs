@@ -31,7 +31,7 @@ pub(crate) struct Context {
     pub(crate) me: NodeId,
     pub(crate) started: Instant,
     pub(crate) now: Now,
-    /// Since when this process runs without a pause.
+    /// The end of the last pause of this process.
     pub(crate) awake_since: Instant,
     /// The latest control state that this node has.
     pub(crate) control: ControlState,
@@ -117,7 +117,7 @@ pub(crate) enum FollowUp {
     ControlConfirmed,
     /// Members have changed, so the planner can continue.
     ReportSoon,
-    /// Has the control group agree on a command.
+    /// Propose a command to the control group.
     Propose { command: ControlCommand, proposer: Proposer },
     /// The control group lost its quorum, and continues with its last replica, on this node.
     RecoverControl(Box<ControlRecovery>),

@@ -16,6 +16,20 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Leaderships that a node transfers to their preferred leaders in one round.
 const TRANSFERS_MAX: usize = 8;
 
+/// The next step of a group that `leader` leads.
+fn choose_step(leader: &Replica, record: &GroupRecord, cx: &Context) -> Option<Step> {
+    let now = cx.now.instant;
+    let has_settled = |node: NodeId| cx.peers.is_linked_for(node, SETTLE_TIME, now);
+    let caught_up = |id: ReplicaId| {
+        leader.is_heard(id, now)
+            && leader.group.is_caught_up(id)
+            && leader.node_of(id).is_some_and(has_settled)
+    };
+    let can_lead = |node: NodeId| cx.peers.can_lead(node, now);
+    let membership = leader.group.membership();
+    next_step(record, membership, leader.key.replica, caught_up, can_lead, leader.change_pending())
+}
+
 impl Shards {
     /// Takes the next step of each group towards its desired members and leader.
     pub(in crate::shards) fn reconcile_members(
@@ -28,18 +42,9 @@ impl Shards {
             return;
         }
         let mut transfers = 0;
-        let led: Vec<GroupId> = self
-            .replicas
-            .iter()
-            .filter(|(_, replica)| replica.is_leader())
-            .map(|(group, _)| *group)
-            .collect();
-        for group in led {
-            let (Some(replica), Some(record)) =
-                (self.replicas.get(&group), cx.control.groups.get(&group))
-            else {
-                continue;
-            };
+        for group in self.replicas.led() {
+            let replica = &self.replicas[&group];
+            let Some(record) = cx.control.groups.get(&group) else { continue };
             if replica.group.is_transferring() || cx.is_shutting_down {
                 continue;
             }
@@ -52,30 +57,13 @@ impl Shards {
                 self.hand_over_group(group, cx);
                 continue;
             }
-            let caught_up = |id: ReplicaId| {
-                let has_settled = || {
-                    replica.node_of(id).is_some_and(|node| {
-                        cx.peers.is_linked_for(node, SETTLE_TIME, cx.now.instant)
-                    })
-                };
-                replica.is_heard(id, cx.now.instant)
-                    && replica.group.is_caught_up(id)
-                    && has_settled()
-            };
             // With a control state that is older than its election, this leader could add a replica
             // that an earlier leader has removed, and that its node is deleting.
             if !is_current && confirmed.is_none_or(|at| at <= replica.leads_since) {
                 continue;
             }
             let can_lead = |node: NodeId| cx.peers.can_lead(node, cx.now.instant);
-            match next_step(
-                record,
-                replica.group.membership(),
-                replica.key.replica,
-                caught_up,
-                can_lead,
-                replica.change_pending(),
-            ) {
+            match choose_step(replica, record, cx) {
                 Some(Step::Propose(change)) => self.propose_membership(group, &change),
                 Some(Step::LeaveJoint) => {
                     self.propose_membership(group, &MembershipChange::leave_joint())

@@ -63,13 +63,12 @@ impl Shards {
             replica.campaign_at = None;
         }
         turn.stats.leader_changes += u64::from(leader.is_some());
-        let (key, term) = (replica.key, replica.group.term());
-        let line = leader.map_or_else(
-            || format!("{group} has no leader in {term}"),
-            |node| format!("{} leads {group} in {term}", cx.control.name_of(node)),
-        );
-        turn.notify(Notice::debug(line).of_replica(key));
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let term = replica.group.term();
+        let line = match leader {
+            Some(node) => format!("{} leads {group} in {term}", cx.control.name_of(node)),
+            None => format!("{group} has no leader in {term}"),
+        };
+        turn.notify(Notice::debug(line).of_replica(replica.key));
         if leader == Some(me) {
             replica.leads_since = cx.now.instant;
             replica.expiry.start_leading();
@@ -146,10 +145,8 @@ impl Shards {
 
     /// Whether this node leads no group that another node could lead.
     pub(crate) fn has_handed_over(&self) -> bool {
-        !self
-            .replicas
-            .values()
-            .any(|replica| replica.is_leader() && replica.group.membership().voters.len() > 1)
+        let mut leaders = self.replicas.values().filter(|replica| replica.is_leader());
+        leaders.all(|replica| replica.group.membership().voters.len() <= 1)
     }
 
     /// Followers do not wait for a leader whose process has ended. They forget it, and one of them
@@ -162,14 +159,8 @@ impl Shards {
             }
             let is_chosen = match replica.forget_dead_leader(cx) {
                 Some(lost) => {
-                    let survivors: Vec<NodeId> = replica
-                        .group
-                        .membership()
-                        .voters
-                        .values()
-                        .copied()
-                        .filter(|node| *node != lost)
-                        .collect();
+                    let voters = replica.group.membership().voters.values().copied();
+                    let survivors: Vec<NodeId> = voters.filter(|node| *node != lost).collect();
                     !survivors.is_empty() && survivors[group.0 as usize % survivors.len()] == me
                 }
                 // Its last attempt had no result. Without a quorum, the election timeout follows.
@@ -197,7 +188,7 @@ impl Shards {
         let interval = cx.config.group.heartbeat_ticks;
         let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
         let expires = |replica: &Replica| {
-            replica.expiry.is_due(soon)
+            replica.expiry.is_due(soon.max(replica.clock))
                 && replica.is_leader()
                 && replica.key.group != GroupId::CONTROL
         };
@@ -214,11 +205,11 @@ impl Shards {
 
     /// One tick for each replica. On a degraded node, they campaign later if another node can lead.
     pub(super) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
-        self.proposed_bytes = 0;
+        self.write_batch.proposed_bytes = 0;
         let others =
             cx.peers.degraded(cx.me, cx.now.instant).map(|_| cx.peers.able_to_lead(cx.now.instant));
         for (group, replica) in self.replicas.iter_mut() {
-            self.proposed_bytes += replica.clients.proposed_bytes();
+            self.write_batch.proposed_bytes += replica.clients.proposed_bytes();
             let yields = others.as_ref().is_some_and(|able| {
                 replica.group.membership().voters.values().any(|node| able.contains(node))
             });
@@ -262,18 +253,10 @@ impl Shards {
 
     /// Hands over all leaderships before the process ends.
     pub(crate) fn hand_over_all(&mut self, cx: &Context) {
-        let led: Vec<GroupId> = self
-            .replicas
-            .iter()
-            .filter(|(_, replica)| replica.is_leader())
-            .map(|(group, _)| *group)
-            .collect();
-        for group in led {
+        for group in self.replicas.led() {
             self.hand_over_group(group, cx);
         }
     }
-
-    // ---- outages ----
 
     /// Logs one line, however many groups lose their leader at once, and another one when all have
     /// a leader again.
@@ -314,26 +297,24 @@ impl Shards {
         let mut unreachable: Vec<&str> =
             unreachable.map(|(_, record)| record.profile.name.as_str()).collect();
         unreachable.sort_unstable();
-        let next = match unreachable.is_empty() {
-            true => "all nodes are reachable; `flotilla cluster status` shows more".to_owned(),
-            false => format!(
-                "start the nodes that are down, or repair the network; unreachable: {}",
-                unreachable.join(", ")
-            ),
+        let next = if unreachable.is_empty() {
+            "all nodes are reachable; `flotilla cluster status` shows more".to_owned()
+        } else {
+            let nodes = unreachable.join(", ");
+            format!("start the nodes that are down, or repair the network; unreachable: {nodes}")
         };
-        turn.notify(Notice::error(format!(
+        let line = format!(
             "{replicas} on this node ({}) {have} no leader, so shards do not serve unless other \
              nodes have a quorum: {next}",
             names(&groups)
-        )));
+        );
+        turn.notify(Notice::error(line));
     }
 
     /// Whether the log has a line that this group has no leader.
     pub(crate) fn has_reported_outage(&self, group: GroupId) -> bool {
         self.reported_outages.contains(&group)
     }
-
-    // ---- links ----
 
     pub(crate) fn handle_link_up(&mut self, peer: NodeId) {
         for replica in self.replicas.values_mut() {

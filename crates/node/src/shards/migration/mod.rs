@@ -9,15 +9,18 @@ pub(crate) mod slot_stats;
 
 use super::Shards;
 use super::replica::Replica;
+use super::snapshot::sender::Transfers;
 use crate::control::Stage;
-use crate::protocol::migration::{Migration, MigrationStep, Pace, PageEnd, PageRequest, Phase};
+use crate::protocol::migration::{
+    Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
+};
 use crate::protocol::report::{CLOCKS_LEVEL, SlotReport};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};
 use crate::state_machine::unused_version;
 use crate::turn::effect::{Notice, ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{GroupId, Instant, PlantedFault, ReplicaId, ReplicaKey};
+use flotilla_types::{GroupId, Instant, ReplicaId, ReplicaKey, planted_bug};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,28 +58,86 @@ fn step(group: GroupId, step: MigrationStep) -> Request {
     Request::Step(group, Arc::new(Step::Migrate(step)))
 }
 
+fn read(group: GroupId, read: ShardRead) -> Request {
+    Request::ReadShard(group, Arc::new(read))
+}
+
+/// The slots must not move to a shard that has fewer voters than their source.
+fn has_voters(target: &Replica, voters: u32, cx: &Context) -> bool {
+    planted_bug!(cx, OpenWithFewerVoters, return true);
+    target.group.membership().voters.len() >= voters as usize
+}
+
 impl Migrator {
     fn send(&mut self, request: Request, cx: &Context, turn: &mut Turn) {
-        (self.task, self.next_at) = (turn.next_number(), cx.now.instant + TIMEOUT);
+        self.task = turn.next_number();
+        self.next_at = cx.now.instant + TIMEOUT;
         let waiter =
             Waiter { to: ReplyTo::Task { task: self.task, participant: 0 }, expires: self.next_at };
         turn.follow_ups.push(FollowUp::Send { waiter, request });
     }
 
+    /// The pause between a successful request and the next one.
+    fn rest(&self, transfers: &Transfers, cx: &Context) -> Duration {
+        let now = cx.now.instant;
+        match self.pace {
+            Some((_, Pace::Urgent)) => Duration::ZERO,
+            Some((_, Pace::CaughtUp { .. })) => RETRY_PAUSE,
+            Some(_) if transfers.allowance(cx) == 0 => RETRY_PAUSE,
+            _ if !transfers.has_clients(now) => Duration::ZERO,
+            _ => (2 * (now - self.asked_at)).min(REST_MAX),
+        }
+    }
+
+    /// Proposes a page to the shard of `replica`.
+    fn load(
+        &mut self,
+        page: Box<Page>,
+        replica: &Replica,
+        transfers: &mut Transfers,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let group = replica.key.group;
+        match page.end {
+            PageEnd::Abort(position) => {
+                let Some(migration) = incoming(replica, cx) else {
+                    self.next_at = cx.now.instant + RETRY_PAUSE;
+                    return;
+                };
+                let abort = MigrationStep::Abort { migration, position };
+                return self.send(step(group, abort), cx, turn);
+            }
+            PageEnd::Copied(_, pace) => {
+                let sizes =
+                    page.changes.iter().map(|row| row.key.as_bytes().len() + row.value.len());
+                let bytes = sizes.sum::<usize>() as u64;
+                transfers.spend(bytes);
+                turn.stats.migrated_bytes += bytes;
+                self.copied_bytes += bytes;
+                self.pace = Some((page.serial + 1, pace));
+            }
+            PageEnd::Restart => {
+                let line = "a split or merge starts over: if this repeats, raise \
+                            --watch-history-bytes on all nodes";
+                turn.notify(Notice::warning(line).of_group(group));
+            }
+            _ => {}
+        }
+        self.send(step(group, MigrationStep::Load(page)), cx, turn);
+    }
+
     /// The release, if the last page has left the target up to date.
     fn release(&mut self, replica: &mut Replica, cx: &Context) -> Option<Request> {
-        let (own, now) = (&replica.ownership, cx.now.instant);
-        let (Phase::Receiving(migration, _), (serial, Pace::CaughtUp { growth, voters })) =
-            (&own.phase, self.pace?)
-        else {
-            return None;
-        };
-        let has_voters = replica.group.membership().voters.len() >= voters as usize
-            || cx.config.has_fault(PlantedFault::OpenWithFewerVoters);
-        if serial != own.serial || !has_voters || now < self.next_release_at {
+        let own = &replica.ownership;
+        let now = cx.now.instant;
+        let Phase::Receiving(migration, _) = &own.phase else { return None };
+        let (serial, Pace::CaughtUp { growth, voters }) = self.pace? else { return None };
+        if serial != own.serial || !has_voters(replica, voters, cx) || now < self.next_release_at {
             return None;
         }
-        (self.pace, self.release_asked_at) = (Some((serial, Pace::Urgent)), Some(now));
+        self.pace = Some((serial, Pace::Urgent));
+        self.release_asked_at = Some(now);
         replica.hold.begin_switch(now);
         let release = MigrationStep::Release {
             number: migration.number,
@@ -92,29 +153,30 @@ fn incoming(replica: &Replica, cx: &Context) -> Option<Migration> {
     let record = cx.control.layout.migration_of(replica.key.group.shard()?)?;
     let is_incoming =
         record.stage == Stage::Copying && record.migration.target.group() == replica.key.group;
-    Some(record.migration)
-        .filter(|migration| is_incoming && replica.ownership.may_abort(*migration))
+    (is_incoming && replica.ownership.may_abort(record.migration)).then_some(record.migration)
 }
 
 /// `copy_bytes` is what the rate limit allows.
 fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Request> {
-    let (group, own, layout) = (replica.key.group, &replica.ownership, &cx.control.layout);
-    let shard = group
-        .shard()
-        .filter(|_| replica.is_leader() && !replica.is_restoring() && !cx.is_shutting_down)?;
+    let group = replica.key.group;
+    let own = &replica.ownership;
+    let layout = &cx.control.layout;
+    let shard = group.shard()?;
+    if !replica.is_leader() || replica.is_restoring() || cx.is_shutting_down {
+        return None;
+    }
     let page = |group, phase, bytes: u64| {
         let bytes_max = bytes.min(2 * cx.config.snapshot_chunk_bytes as u64) as u32;
-        Request::ReadShard(
-            group,
-            Arc::new(ShardRead::Page(PageRequest { serial: own.serial, phase, bytes_max })),
-        )
+        read(group, ShardRead::Page(PageRequest { serial: own.serial, phase, bytes_max }))
     };
+    // A damaged target cannot load pages. If the source has released the slots, they have no owner
+    // until the abort.
+    if !replica.accepts_writes()
+        && let Some(migration) = incoming(replica, cx)
+    {
+        return Some(page(migration.source.group(), Phase::Aborted(migration), 0));
+    }
     match (&own.phase, layout.migration_of(shard)) {
-        // It cannot load pages. If the source has released the slots, they have no owner until the
-        // abort.
-        _ if let Some(migration) = incoming(replica, cx).filter(|_| !replica.accepts_writes()) => {
-            Some(page(migration.source.group(), Phase::Aborted(migration), 0))
-        }
         (Phase::Receiving(migration, _), _) => {
             Some(page(migration.source.group(), own.phase.clone(), copy_bytes))
         }
@@ -122,29 +184,19 @@ fn next_request(replica: &Replica, copy_bytes: u64, cx: &Context) -> Option<Requ
         (_, Some(record))
             if record.stage == Stage::Copying && own.number < record.migration.number =>
         {
-            let (migration, owned) =
-                (record.migration, layout.slots.slots_of(shard).unwrap_or_default());
+            let migration = record.migration;
+            let owned = layout.slots.slots_of(shard).unwrap_or_default();
+            if own.phase == Phase::Idle {
+                return Some(step(group, MigrationStep::Begin { migration, owned }));
+            }
             let version = unused_version(ReplicaId(cx.control.next_replica), cx.time());
-            let undo = MigrationStep::Undo { number: own.number, owned, version };
-            Some(step(
-                group,
-                if own.phase == Phase::Idle {
-                    MigrationStep::Begin { migration, owned }
-                } else {
-                    undo
-                },
-            ))
+            Some(step(group, MigrationStep::Undo { number: own.number, owned, version }))
         }
         (Phase::Idle, None) => {
             let is_large =
                 cx.config.shard_rules.is_some_and(|rules| replica.bytes > rules.bytes_max)
                     && replica.slot_stats.is_outdated(replica.bytes);
-            is_large.then(|| {
-                Request::ReadShard(
-                    group,
-                    Arc::new(ShardRead::Sizes(replica.slot_stats.cursor.clone())),
-                )
-            })
+            is_large.then(|| read(group, ShardRead::Sizes(replica.slot_stats.cursor.clone())))
         }
         (Phase::Released(migration), Some(record))
             if (record.migration, record.stage) == (*migration, Stage::Cleaning) =>
@@ -160,22 +212,20 @@ impl Shards {
     pub(super) fn begin_migrations(&mut self, cx: &Context, turn: &mut Turn) {
         for record in &cx.control.layout.migrations {
             let group = record.migration.target.group();
-            let Some(replica) =
-                record.founders.replica_on(cx.me).filter(|_| !self.replicas.contains_key(&group))
-            else {
+            if self.replicas.contains_key(&group) {
                 continue;
-            };
+            }
+            let Some(replica) = record.founders.replica_on(cx.me) else { continue };
             let key = ReplicaKey { group, replica };
             if cx.control.is_desired(key) && !self.tombstones.contains(&key) {
                 self.ensure_replica(key, cx.me, cx, turn);
             }
         }
-        for (group, _) in
-            self.replicas.iter().filter(|(_, replica)| next_request(replica, 0, cx).is_some())
-        {
-            self.migrators
-                .entry(*group)
-                .or_insert_with(|| Migrator { since: cx.now.instant, ..Migrator::default() });
+        for (group, replica) in self.replicas.iter() {
+            if next_request(replica, 0, cx).is_some() {
+                let migrator = Migrator { since: cx.now.instant, ..Migrator::default() };
+                self.migrators.entry(*group).or_insert(migrator);
+            }
         }
     }
 
@@ -197,10 +247,13 @@ impl Shards {
             if cx.now.instant < migrator.next_at {
                 return true;
             }
-            (migrator.pace, migrator.asked_at) = (None, cx.now.instant);
-            next_request(replica, self.transfers.allowance(cx), cx)
-                .map(|request| migrator.send(request, cx, turn))
-                .is_some()
+            migrator.pace = None;
+            migrator.asked_at = cx.now.instant;
+            let Some(request) = next_request(replica, self.transfers.allowance(cx), cx) else {
+                return false;
+            };
+            migrator.send(request, cx, turn);
+            true
         });
     }
 
@@ -220,18 +273,12 @@ impl Shards {
         else {
             return;
         };
-        let (Some(replica), now) = (self.replicas.get_mut(group), cx.now.instant) else { return };
+        let Some(replica) = self.replicas.get_mut(group) else { return };
+        let now = cx.now.instant;
         if task == migrator.release_task {
             migrator.next_release_at = now + RELEASE_PAUSE;
         }
-        migrator.next_at = now
-            + match migrator.pace {
-                Some((_, Pace::Urgent)) => Duration::ZERO,
-                Some((_, Pace::CaughtUp { .. })) => RETRY_PAUSE,
-                Some(_) if self.transfers.allowance(cx) == 0 => RETRY_PAUSE,
-                _ if !self.transfers.has_clients(now) => Duration::ZERO,
-                _ => (2 * (now - migrator.asked_at)).min(REST_MAX),
-            };
+        migrator.next_at = now + migrator.rest(&self.transfers, cx);
         match reply {
             Reply::Failed(Failure {
                 reason: FailureReason::DiskFull | FailureReason::Damaged,
@@ -241,41 +288,15 @@ impl Shards {
             Reply::Shard(ShardReply::Sizes(rows, cursor)) => {
                 replica.slot_stats.add_sizes(rows, cursor, replica.bytes)
             }
-            Reply::Shard(ShardReply::Page(page)) if let PageEnd::Abort(position) = page.end => {
-                match incoming(replica, cx) {
-                    Some(migration) => migrator.send(
-                        step(*group, MigrationStep::Abort { migration, position }),
-                        cx,
-                        turn,
-                    ),
-                    None => migrator.next_at = now + RETRY_PAUSE,
-                }
-            }
             Reply::Shard(ShardReply::Page(page)) => {
-                if let PageEnd::Copied(_, pace) = page.end {
-                    let bytes = page
-                        .changes
-                        .iter()
-                        .map(|change| (change.key.as_bytes().len() + change.value.len()) as u64)
-                        .sum::<u64>();
-                    self.transfers.spend(bytes);
-                    turn.stats.migrated_bytes += bytes;
-                    (migrator.pace, migrator.copied_bytes) =
-                        (Some((page.serial + 1, pace)), migrator.copied_bytes + bytes);
-                }
-                if page.end == PageEnd::Restart {
-                    let line = "a split or merge starts over: if this repeats, raise \
-                                --watch-history-bytes on all nodes";
-                    turn.notify(Notice::warning(line).of_group(*group));
-                }
-                migrator.send(step(*group, MigrationStep::Load(page)), cx, turn);
+                migrator.load(page, replica, &mut self.transfers, cx, turn)
             }
             _ => {
                 if let Some(release) = migrator.release(replica, cx) {
                     migrator.send(release, cx, turn);
                     migrator.release_task = migrator.task;
-                } else if let Some(asked) =
-                    migrator.release_asked_at.take_if(|_| replica.ownership.phase == Phase::Idle)
+                } else if replica.ownership.phase == Phase::Idle
+                    && let Some(asked) = migrator.release_asked_at.take()
                 {
                     turn.stats.migration_wait_us = (now - asked).as_micros() as u64;
                 }
@@ -290,6 +311,7 @@ impl Shards {
                 .checked_div((cx.now.instant - migrator.since).as_millis() as u64)
         };
         let reports_clock = cx.control.format_level >= CLOCKS_LEVEL;
+        let has_load = replica.measured_load(cx.now.instant).is_some_and(|load| load > 0);
         SlotReport {
             clock_ahead_ms: if reports_clock { replica.clock_ahead_ms(cx.time(), cx) } else { 0 },
             finished: if own.has_finished() { own.number } else { 0 },
@@ -302,11 +324,7 @@ impl Shards {
             },
             is_disk_full: self.has_full_disk(),
             by_size: replica.slot_stats.by_size,
-            by_load: replica
-                .load
-                .get(cx.now.instant)
-                .filter(|load| *load > 0)
-                .and_then(|_| replica.slot_stats.by_load()),
+            by_load: if has_load { replica.slot_stats.by_load() } else { None },
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Which requests a replica serves while its slots change, and the pages that it serves to the
 //! target of a migration.
 
+use super::slot_stats::SlotStats;
 use crate::protocol::keyspace::even_range;
 use crate::protocol::migration::{
     Copied, Migration, MigrationStep, Pace, Page, PageEnd, PageRequest, Phase,
@@ -17,7 +18,7 @@ use crate::shards::watch::history::Budget;
 use crate::state_machine::PageJob;
 use crate::turn::effect::{ReplyTo, StoreJob};
 use crate::turn::{Context, FollowUp, Turn};
-use flotilla_types::{Instant, PlantedFault, Slots};
+use flotilla_types::{Instant, Slots, planted_bug};
 use std::time::Duration;
 
 /// How long writes wait for a target that lags, and for prepared transactions in the first try of
@@ -93,7 +94,8 @@ impl Replica {
         }
         let has_changed = before.slots != self.ownership.slots;
         if has_changed {
-            (self.hold, self.slot_stats) = Default::default();
+            self.hold = Hold::default();
+            self.slot_stats = SlotStats::default();
         }
         has_changed
     }
@@ -114,20 +116,24 @@ impl Replica {
                 own.covers(*slots)
             }
             _ => {
+                planted_bug!(cx, SlotsNotChecked, {
+                    if request.is_write() {
+                        return true;
+                    }
+                });
                 request.keys().all(|key| own.has_key(key))
-                    || (request.is_write() && cx.config.has_fault(PlantedFault::SlotsNotChecked))
             }
         }
     }
 
     pub(crate) fn is_held(&self, waiting: &Waiting, cx: &Context) -> bool {
-        let Some(Migration { slots, .. }) =
-            self.ownership.pending().filter(|_| cx.now.instant < self.hold.until)
-        else {
+        if cx.now.instant >= self.hold.until {
             return false;
-        };
-        let is_source = self.ownership.covers(slots);
-        matches!(waiting, Waiting::Request(_, request) if (request.is_write() || !is_source) && request.keys().any(|key| slots.has_key(key)))
+        }
+        let Some(Migration { slots, .. }) = self.ownership.pending() else { return false };
+        let Waiting::Request(_, request) = waiting else { return false };
+        let is_read_of_source = self.ownership.covers(slots) && !request.is_write();
+        !is_read_of_source && request.keys().any(|key| slots.has_key(key))
     }
 
     /// The slots that the request would release.
@@ -149,14 +155,11 @@ impl Replica {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let (own, PageRequest { serial, phase, bytes_max }) = (&self.ownership, request.clone());
+        let own = &self.ownership;
+        let PageRequest { serial, phase, bytes_max } = request.clone();
         let empty_page = |end| {
-            Reply::Shard(ShardReply::Page(Box::new(Page {
-                serial,
-                changes: Vec::new(),
-                results: Vec::new(),
-                end,
-            })))
+            let page = Page { serial, changes: Vec::new(), results: Vec::new(), end };
+            Reply::Shard(ShardReply::Page(Box::new(page)))
         };
         // A copy could take long, or fail on a full or damaged disk. But a source that restarted
         // empty has nothing to serve.
@@ -173,11 +176,8 @@ impl Replica {
                 return turn.answer(to, empty_page(PageEnd::Abort(self.history.end)));
             }
             Phase::Aborted(_) => {
-                return turn.refuse(
-                    to,
-                    FailureReason::Damaged,
-                    "the target of the migration is damaged",
-                );
+                let detail = "the target of the migration is damaged";
+                return turn.refuse(to, FailureReason::Damaged, detail);
             }
             Phase::Receiving(migration, copied)
                 if own.phase == Phase::Sending(migration) || own.released == migration.number =>
@@ -186,14 +186,8 @@ impl Replica {
             }
             _ => return turn.answer(to, Reply::Failed(Failure::migrating())),
         };
-        match job {
-            Some(job) => turn.effects.store.push(StoreJob::ReadPage {
-                to,
-                replica: self.key,
-                job: Box::new(job),
-            }),
-            None => turn.answer(to, empty_page(PageEnd::Restart)),
-        }
+        let Some(job) = job else { return turn.answer(to, empty_page(PageEnd::Restart)) };
+        turn.effects.store.push(StoreJob::ReadPage { to, replica: self.key, job: Box::new(job) });
     }
 
     /// `None` if the history lacks changes.
@@ -204,23 +198,15 @@ impl Replica {
         mut copied: Copied,
         cx: &Context,
     ) -> Option<PageJob> {
-        let (page_bytes, is_released) =
-            (cx.config.snapshot_chunk_bytes, self.ownership.released == migration.number);
+        let page_bytes = cx.config.snapshot_chunk_bytes;
+        let is_released = self.ownership.released == migration.number;
         let needs_history = copied.listed != Listed::None
             && self.ownership.has_changes_after(copied.position, migration);
         let after = if needs_history { copied.position } else { self.history.end };
         let mut budget = Budget { bytes: CHANGES_FACTOR * page_bytes, changes: CHANGES_MAX };
-        let (changes, position, has_more) = match self.history.read(
-            migration.slots,
-            after,
-            &Filter::default(),
-            true,
-            &mut budget,
-        ) {
-            Watched::Changes { changes, end, has_more, .. } => (changes, end, has_more),
-            Watched::Expired | Watched::Behind => return None,
-        };
-        copied.position = position;
+        let read = self.history.read(migration.slots, after, &Filter::default(), true, &mut budget);
+        let Watched::Changes { changes, end, has_more, .. } = read else { return None };
+        copied.position = end;
         let (changes, unlisted): (Vec<_>, Vec<_>) = changes
             .into_iter()
             .map(|(_, change)| change)
@@ -247,8 +233,8 @@ impl Replica {
             _ if is_released => CHANGES_FACTOR * page_bytes,
             _ => (request.bytes_max as usize + 4 * created).min(2 * CHANGES_FACTOR * page_bytes),
         };
-        let may_open =
-            !has_more && (is_released || cx.config.has_fault(PlantedFault::OpenWithoutRelease));
+        let mut may_open = is_released && !has_more;
+        planted_bug!(cx, OpenWithoutRelease, may_open = !has_more);
         Some(PageJob::Copy {
             serial: request.serial,
             slots: migration.slots,

@@ -33,9 +33,14 @@ impl SlotStats {
     }
 
     pub(crate) fn by_load(&self) -> Option<Median> {
+        if self.samples.len() < SAMPLES {
+            return None;
+        }
         let mut counts = BTreeMap::new();
-        self.samples.iter().for_each(|slot| *counts.entry(*slot).or_default() += 1);
-        Median::of(&counts).filter(|_| self.samples.len() == SAMPLES)
+        for slot in &self.samples {
+            *counts.entry(*slot).or_default() += 1;
+        }
+        Median::of(&counts)
     }
 
     /// Whether the size has changed by a quarter since it was measured.
@@ -49,12 +54,13 @@ impl SlotStats {
         cursor: Option<Key>,
         shard_bytes: u64,
     ) {
-        rows.into_iter()
-            .for_each(|(slot, bytes)| *self.sizes.entry(slot).or_default() += u64::from(bytes));
+        for (slot, bytes) in rows {
+            *self.sizes.entry(slot).or_default() += u64::from(bytes);
+        }
         self.cursor = cursor;
         if self.cursor.is_none() {
-            (self.by_size, self.measured_bytes) =
-                (Median::of(&std::mem::take(&mut self.sizes)), shard_bytes);
+            self.by_size = Median::of(&std::mem::take(&mut self.sizes));
+            self.measured_bytes = shard_bytes;
         }
     }
 }

@@ -131,24 +131,20 @@ impl Damaged {
 impl Shards {
     /// Whether a damaged replica, or the rows of one, waits for its replacement.
     pub(crate) fn has_damage(&self, cx: &Context) -> bool {
-        let runs = |key: &ReplicaKey| {
-            self.replicas
-                .get(&key.group)
-                .is_some_and(|replica| replica.key == *key && replica.is_initialized())
-        };
+        let runs = |key| self.replicas.find(key).is_some_and(Replica::is_initialized);
         let mut desired = cx.control.replicas_on(cx.me).filter(|(_, placement_status)| {
             matches!(placement_status, PlacementStatus::Desired(_))
         });
         !self.damaged.replicas.is_empty()
             || !self.damaged.retired.is_empty()
-            || !desired.all(|(key, _)| runs(&key))
+            || !desired.all(|(key, _)| runs(key))
     }
 
     /// Without merges, checkpoints fail in the end. The log then keeps all entries, also in memory.
     pub(crate) fn is_store_stuck(&self, cx: &Context) -> bool {
-        self.has_damaged_table
-            && self.persisting
-            && cx.now.instant.saturating_since(self.last_persist) > CHECKPOINT_TIME_MAX
+        self.disk.has_damaged_table
+            && self.checkpoints.is_running
+            && cx.now.instant.saturating_since(self.checkpoints.began_at) > CHECKPOINT_TIME_MAX
     }
 
     /// Stops a replica that cannot run, and reports it.
@@ -177,17 +173,10 @@ impl Shards {
     ) {
         match reason {
             StopReason::Damaged(detail) => {
-                let remains = self
-                    .replicas
-                    .get(&key.group)
-                    .filter(|replica| replica.key == key)
-                    .map(Remains::running);
-                self.stop_damaged(
-                    key,
-                    detail,
-                    remains.map(|remains| Remains { damage: Some(detail.clone()), ..remains }),
-                    turn,
-                );
+                let remains = self.replicas.find(key).map(Remains::running);
+                let remains =
+                    remains.map(|remains| Remains { damage: Some(detail.clone()), ..remains });
+                self.stop_damaged(key, detail, remains, turn);
             }
             // Every replica of this version stops at such an entry: another replica would not help.
             reason => turn.effects.fatal = Some(format!("{key} cannot continue: {reason}")),
@@ -203,8 +192,7 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
-        else {
+        let Some(replica) = self.replicas.find_mut(key) else {
             return;
         };
         // A write of that row would stop the replica, and no majority can replace it.
@@ -234,17 +222,9 @@ impl Shards {
     /// Removes a replica permanently: it never votes again. [`Shards::delete_retired_rows`] deletes
     /// its rows later.
     pub(in crate::shards) fn retire(&mut self, key: ReplicaKey, turn: &mut Turn) {
-        let running = || {
-            self.replicas
-                .get(&key.group)
-                .filter(|replica| replica.key == key && replica.is_initialized())
-        };
-        let remains = self
-            .damaged
-            .replicas
-            .remove(&key)
-            .flatten()
-            .or_else(|| running().map(Remains::running));
+        let running = self.replicas.find(key).filter(|replica| replica.is_initialized());
+        let stopped = self.damaged.replicas.remove(&key).flatten();
+        let remains = stopped.or_else(|| running.map(Remains::running));
         self.tombstones.insert(key);
         self.log.push(LogRecord::Tombstone { replica: key });
         self.damaged.keep_rows(key, self.log.next_job(), remains);
@@ -258,11 +238,8 @@ impl Shards {
             return;
         }
         let here: Vec<ReplicaKey> = cx.control.replicas_on(cx.me).map(|(key, _)| key).collect();
-        let runs = |key: &ReplicaKey| {
-            self.replicas.get(&key.group).is_some_and(|replica| replica.key == *key)
-        };
         let is_known = |key: &ReplicaKey| {
-            runs(key)
+            self.replicas.has(*key)
                 || self.damaged.contains(*key)
                 || self.tombstones.contains(key)
                 || self.recoveries.is_source(*key)
@@ -312,9 +289,9 @@ impl Shards {
                 && cx.control.placement_status(*key) == PlacementStatus::Removed
                 && !is_source(key)
         };
-        let due: Vec<ReplicaKey> =
-            self.damaged.retired.extract_if(.., is_due).map(|(key, _)| key).collect();
-        turn.effects.store.extend(due.into_iter().map(|replica| StoreJob::Destroy { replica }));
+        for (replica, _) in self.damaged.retired.extract_if(.., is_due) {
+            turn.effects.store.push(StoreJob::Destroy { replica });
+        }
     }
 
     /// The damaged replicas, also those of which only the tombstone is left since a restart.

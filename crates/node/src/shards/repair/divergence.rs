@@ -49,7 +49,7 @@ pub(crate) fn compare(hashes: &BTreeMap<ReplicaId, u64>, membership: &Membership
 }
 
 impl Shards {
-    pub(in crate::shards) fn report_checkpoint(
+    pub(in crate::shards) fn report_digest(
         &mut self,
         group: GroupId,
         index: LogIndex,
@@ -60,14 +60,14 @@ impl Shards {
         let Some(replica) = self.replicas.get(&group) else { return };
         let own = replica.key.replica;
         if replica.is_leader() {
-            self.handle_checkpoint(group, own, index, hash, turn);
+            self.handle_digest(group, own, index, hash, turn);
         } else if let Some(node) = replica.leader_node().filter(|node| cx.peers.is_linked(*node)) {
             turn.send(node, PeerMessage::Digest { group, replica: own, index, hash });
         }
     }
 
     /// Compares the digests of a group led here.
-    pub(crate) fn handle_checkpoint(
+    pub(crate) fn handle_digest(
         &mut self,
         group: GroupId,
         from: ReplicaId,
@@ -114,7 +114,8 @@ impl Shards {
             Comparison::Minority(minority) => minority,
         };
         replica.diverged = false;
-        let (own, membership) = (replica.key.replica, replica.group.membership().clone());
+        let own = replica.key.replica;
+        let membership = replica.group.membership().clone();
         for id in minority {
             if *id == own {
                 self.handle_diverged(group, own, index, turn);
@@ -132,7 +133,7 @@ impl Shards {
         turn: &mut Turn,
     ) {
         let key = ReplicaKey { group, replica };
-        if self.replicas.get(&group).is_some_and(|here| here.key == key) {
+        if self.replicas.has(key) {
             let line =
                 format!("{key} differs from a majority of its group at {index} and is replaced");
             turn.notify(Notice::error(line).of_replica(key));

@@ -81,8 +81,7 @@ impl Shards {
             (is_here && may_begin).then_some((key(recovery.voter), recovery.from.map(key)))
         });
         let exists = |to: &ReplicaKey| {
-            let runs = self.replicas.get(&to.group).is_some_and(|replica| replica.key == *to);
-            runs || self.damaged.contains(*to) || self.tombstones.contains(to)
+            self.replicas.has(*to) || self.damaged.contains(*to) || self.tombstones.contains(to)
         };
         let missing: Vec<_> = desired.filter(|(to, _)| !exists(to)).collect();
         if missing.is_empty() && !self.may_hide_replicas {
@@ -102,13 +101,11 @@ impl Shards {
     ) {
         let ControlRecovery { to, from, copy, command } = recovery;
         // A replica without data waits for a snapshot that will never arrive.
-        let empty = self
-            .replicas
-            .get(&to.group)
-            .filter(|replica| from.is_none() && !replica.is_initialized())
-            .map(|replica| replica.key);
-        if let Some(empty) = empty {
-            self.remove_replica(empty, cx, turn);
+        if from.is_none()
+            && let Some(replica) = self.replicas.get(&to.group)
+            && !replica.is_initialized()
+        {
+            self.remove_replica(replica.key, cx, turn);
         }
         let control = NextControlState { copy: Some(Arc::new(copy)), command };
         self.begin_recovery(to, from, Some(control), cx, turn);
@@ -131,16 +128,18 @@ impl Shards {
         {
             return;
         }
-        let (mut entries, mut term) = (Vec::new(), Term(0));
+        let mut entries = Vec::new();
+        let mut term = Term(0);
         if let Some(remains) = remains {
-            (entries, term) = (remains.entries.clone(), remains.term);
+            entries = remains.entries.clone();
+            term = remains.term;
         } else if let Some(replica) = here {
-            let Some(tail) =
-                replica.group.entries_after(replica.applied).filter(|_| replica.install.is_none())
-            else {
+            if replica.install.is_some() {
                 return;
-            };
-            (entries, term) = (tail, replica.group.term());
+            }
+            let Some(tail) = replica.group.entries_after(replica.applied) else { return };
+            entries = tail;
+            term = replica.group.term();
         }
         let entries = entries.into_iter().map(without_effect_on_members).collect();
         if let Some(from) = from {
@@ -177,7 +176,9 @@ impl Shards {
                 let damage = from.and_then(|from| self.damaged.remains(from)?.damage.clone());
                 self.take_over(to, from, term, *state, cx, turn);
                 // It has the same rows, so a repeated write would stop it again.
-                damage.inspect(|detail| self.handle_damaged_rows(to, detail, cx, turn));
+                if let Some(detail) = damage {
+                    self.handle_damaged_rows(to, &detail, cx, turn);
+                }
             }
             Err(reason) => {
                 turn.effects.fatal = Some(format!(

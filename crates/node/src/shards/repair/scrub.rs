@@ -123,8 +123,8 @@ impl Shards {
         for group in led {
             self.end_scrub_if_complete(group, cx, turn);
         }
-        let is_busy = self.unapplied_bytes > cx.config.unapplied_bytes_max / 4
-            || self.log_is_full
+        let is_busy = self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max / 4
+            || self.disk.is_log_full
             || cx.is_shutting_down;
         if cx.config.scrub_bytes_per_second == 0 || is_busy || self.scrubs.queue.len() > 1 {
             return;
@@ -165,8 +165,7 @@ impl Shards {
     ) {
         let takes_part = mark.is_open && cx.config.scrub_bytes_per_second > 0;
         self.scrubs.drop_replica(key);
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
-        else {
+        let Some(replica) = self.replicas.find_mut(key) else {
             return;
         };
         let ScrubMark { index, term, .. } = mark;
@@ -184,7 +183,7 @@ impl Shards {
     /// Reads the next rows, if the rate limit allows.
     pub(in crate::shards) fn step_scrubs(&mut self, cx: &Context, turn: &mut Turn) {
         self.scrubs.rate_limit.refill(cx.config.scrub_bytes_per_second, cx.now.instant);
-        let is_behind = self.unapplied_bytes > cx.config.unapplied_bytes_max / 4;
+        let is_behind = self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max / 4;
         if self.scrubs.is_stepping || self.scrubs.rate_limit.allowance() == 0 || is_behind {
             return;
         }
@@ -213,16 +212,15 @@ impl Shards {
             turn.stats.scrub_bytes += bytes;
         }
         // There may be a newer mark by now, or the replica was removed.
-        let Some(reading) = self
-            .scrubs
-            .queue
-            .front_mut()
-            .filter(|reading| (reading.replica, reading.index) == (key, index))
-        else {
+        let Some(reading) = self.scrubs.queue.front_mut() else { return };
+        if reading.replica != key || reading.index != index {
             return;
-        };
+        }
         let hash = match step {
-            ScrubStep::More { bytes } => return reading.bytes_done += bytes,
+            ScrubStep::More { bytes } => {
+                reading.bytes_done += bytes;
+                return;
+            }
             ScrubStep::Done { hash, .. } => Some(hash),
             ScrubStep::Gone => None,
             ScrubStep::Damaged(detail) => {
@@ -231,9 +229,7 @@ impl Shards {
             }
             ScrubStep::Incomplete(detail) => {
                 self.scrubs.queue.pop_front();
-                if let Some(replica) =
-                    self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
-                {
+                if let Some(replica) = self.replicas.find_mut(key) {
                     replica.diverged = true;
                 }
                 return self.handle_scrub_damage(key, index, &detail, cx, turn);
@@ -254,8 +250,7 @@ impl Shards {
         turn: &mut Turn,
     ) {
         turn.stats.scrub_damage += 1;
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
-        else {
+        let Some(replica) = self.replicas.find_mut(key) else {
             return;
         };
         if replica.group.membership().voters.len() >= 3 {
@@ -283,8 +278,7 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
-        else {
+        let Some(replica) = self.replicas.find_mut(key) else {
             return;
         };
         let Some(own) = replica.scrub.own.as_mut().filter(|own| own.index == index) else { return };
@@ -293,10 +287,8 @@ impl Shards {
         if replica.is_leader() {
             self.handle_scrub_answer(key.group, key.replica, (index, term), hash, cx, turn);
         } else if let Some(node) = replica.leader_node().filter(|node| cx.peers.is_linked(*node)) {
-            turn.send(
-                node,
-                PeerMessage::Scrubbed { group: key.group, replica: key.replica, index, term, hash },
-            );
+            let ReplicaKey { group, replica } = key;
+            turn.send(node, PeerMessage::Scrubbed { group, replica, index, term, hash });
         }
     }
 
@@ -376,7 +368,8 @@ impl Shards {
         if waited_for && !out_of_time {
             return;
         }
-        let (index, copies) = (round.index, round.hashes().len());
+        let index = round.index;
+        let copies = round.hashes().len();
         let result = round.worst.unwrap_or(if copies == members.len() {
             ScrubResult::Agreed
         } else {
@@ -390,7 +383,8 @@ impl Shards {
             cx.now.instant + if result == ScrubResult::Agreed { interval } else { interval / SOON };
         if result == ScrubResult::Agreed {
             // The chained hash was compared as well.
-            (replica.diverged, replica.is_read_only) = (false, false);
+            replica.diverged = false;
+            replica.is_read_only = false;
         }
         turn.stats.scrubs_ended += 1;
         turn.stats.scrubs_whole += u64::from(result == ScrubResult::Agreed);

@@ -8,7 +8,7 @@ use crate::turn::effect::Waiter;
 use flotilla_types::{GroupId, Instant, KeyRange, LogIndex, Slots, Term};
 use std::collections::VecDeque;
 
-/// Why a request was refused that waited for a leadership check.
+/// The refusal of a request whose leadership check did not end in time.
 pub(crate) const NOT_CONFIRMED: &str =
     "no majority of the shard's replicas confirmed in time that this node leads it";
 
@@ -31,7 +31,7 @@ impl Waiting {
         *expires
     }
 
-    /// Whether its time has run out. Refuses it then.
+    /// Refuses the request if its deadline has passed, and returns whether it did.
     pub(crate) fn expire(
         &self,
         now: Instant,
@@ -89,8 +89,6 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    // ---- writes ----
-
     pub(crate) fn add_write(&mut self, waiter: Waiter, request: Request) {
         let cost = self.rewrites.cost_of(&request);
         // A released lock can admit many writes at once. A prepare has its locks, and cannot wait.
@@ -128,6 +126,8 @@ impl Clients {
         term: Term,
         bytes: usize,
     ) {
+        let previous = self.proposed.back().map(|proposed| (proposed.term, proposed.index));
+        assert!(previous < Some((term, index)), "entry {index} of {term} is out of order");
         let mut cost = Cost::default();
         let mut waiters = Vec::with_capacity(count);
         for pending in self.pending.drain(..count) {
@@ -217,8 +217,6 @@ impl Clients {
         }
     }
 
-    // ---- reads ----
-
     pub(crate) fn add_read(&mut self, read: Waiting) {
         self.reads.push(read);
     }
@@ -243,8 +241,6 @@ impl Clients {
         self.confirmed_reads.pop_front_if(|(index, _)| *index <= applied).map(|(_, read)| read)
     }
 
-    // ---- the end ----
-
     /// Answers clients whose time ran out.
     pub(crate) fn expire(&mut self, now: Instant, turn: &mut Turn) {
         let is_over = |waiter: &Waiter| waiter.expires <= now;
@@ -264,10 +260,8 @@ impl Clients {
         for waiter in self.proposed.iter_mut().flat_map(|proposed| &mut proposed.waiters) {
             if let Some(late) = waiter.take_if(|waiter| is_over(waiter)) {
                 let detail = "no majority of the shard's replicas confirmed the write in time";
-                turn.answer(
-                    late.to,
-                    Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)),
-                );
+                let failure = Failure::unknown(FailureReason::Timeout, detail);
+                turn.answer(late.to, Reply::Failed(failure));
             }
         }
     }
@@ -276,7 +270,9 @@ impl Clients {
     /// proposed.
     pub(crate) fn dismiss(mut self, group: GroupId, turn: &mut Turn) {
         self.route_pending(group, turn);
-        self.confirmed_reads.drain(..).for_each(|(_, read)| read.route(group, turn));
+        for (_, read) in self.confirmed_reads {
+            read.route(group, turn);
+        }
         for waiter in self.proposed.into_iter().flat_map(|proposed| proposed.waiters).flatten() {
             let detail = "the shard's replica left this node while the write was in progress";
             turn.answer(waiter.to, Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)));

@@ -22,11 +22,14 @@ use crate::protocol::ownership::Ownership;
 use crate::protocol::restore::{RestoreState, ShardState};
 use crate::protocol::watch::Position;
 use crate::state_machine::ReplicaState;
+use crate::turn::effect::{ReadJob, Waiter};
 use crate::turn::{Context, Turn};
 use clients::{Clients, Waiting};
 use flotilla_consensus::{Group, RaftRole};
 use flotilla_storage::store::layout::Filing;
-use flotilla_types::{Instant, LogIndex, NodeId, PlantedFault, ReplicaId, ReplicaKey, Role, Term};
+use flotilla_types::{
+    Instant, Key, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, Timestamp, planted_bug,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -68,7 +71,8 @@ impl Load {
     pub(crate) fn measure(&mut self, leads: bool, now: Instant) {
         let done = std::mem::take(&mut self.done);
         let Some((since, last)) = self.measured.filter(|_| leads) else {
-            (self.measured, self.milli_per_second) = (leads.then_some((now, now)), 0);
+            self.measured = leads.then_some((now, now));
+            self.milli_per_second = 0;
             return;
         };
         let elapsed_ms = now.saturating_since(last).as_millis() as u64;
@@ -92,8 +96,8 @@ impl Load {
 
 /// One member of a Raft group. Invariants:
 /// - While `install` is set, no `Ready` is taken from the Raft group.
-/// - `synced_wait` is the number of the last log job with records of this replica. It is 0 if all
-///   of them are on disk.
+/// - `synced_wait` is the number of the last log job with records of this replica, or 0.
+/// - `applied` never goes back, and never exceeds the commit index.
 pub(crate) struct Replica {
     pub(crate) key: ReplicaKey,
     pub(crate) group: Group,
@@ -111,6 +115,8 @@ pub(crate) struct Replica {
     pub(crate) next_generation: u32,
     pub(crate) applied: LogIndex,
     pub(crate) applied_term: Term,
+    /// The shard's clock, as last applied here.
+    pub(crate) clock: Timestamp,
     /// Entries that the apply thread has not finished: the last index and the bytes of each run.
     pub(crate) applying: VecDeque<(LogIndex, usize)>,
     /// Keys in the state machine, and the bytes of these and their values.
@@ -169,6 +175,7 @@ impl Replica {
             key,
             group,
             applied_term: Term(0),
+            clock: Timestamp(0),
             clients: Clients::default(),
             locks: Locks::default(),
             lock_queue: LockQueue::default(),
@@ -211,15 +218,22 @@ impl Replica {
     /// Continues with a state from the store or from a snapshot.
     pub(crate) fn load(&mut self, state: &ReplicaState, now: Instant) {
         (self.applied, self.applied_term) = state.applied;
-        (self.keys, self.bytes, self.expiry.clock) = (state.keys, state.bytes, state.clock);
-        (self.history, self.restore) =
-            (History::starting_at(Position::of(state.version), state.clock), state.restore);
-        (self.locks, self.ownership, self.slot_stats) =
-            (Locks::default(), state.ownership.clone(), SlotStats::default());
-        state
-            .transactions
-            .iter()
-            .for_each(|(id, open)| self.locks.update(id, Some(open), None, now));
+        self.keys = state.keys;
+        self.bytes = state.bytes;
+        self.clock = state.clock;
+        self.history = History::starting_at(Position::of(state.version), state.clock);
+        self.restore = state.restore;
+        self.ownership = state.ownership.clone();
+        self.slot_stats = SlotStats::default();
+        self.locks = Locks::default();
+        for (id, open) in state.transactions.iter() {
+            self.locks.update(id, Some(open), None, now);
+        }
+    }
+
+    /// Whether it has applied its own removal from the group.
+    pub(crate) fn has_left(&self) -> bool {
+        self.is_initialized() && !self.group.membership().contains(self.key.replica)
     }
 
     /// Whether it has data. A new replica waits for its first snapshot.
@@ -247,27 +261,20 @@ impl Replica {
         self.group.has_work() || self.clients.has_pending()
     }
 
-    // ---- requests ----
-
     pub(crate) fn is_restoring(&self) -> bool {
         self.restore.is_some_and(RestoreState::is_closed)
     }
 
     pub(crate) fn state(&self) -> Box<ShardState> {
-        let (position, oldest, has_locks) =
-            (self.history.end, self.history.start, self.locks.holder_count() > 0);
-        let (is_migrating, is_uncounted) =
-            (self.ownership.phase != Phase::Idle, self.ownership.is_recovered);
-        let (clock, marks) = (self.history.clock, self.history.marks.clone());
         Box::new(ShardState {
-            position,
-            oldest,
-            clock,
-            marks,
+            position: self.history.end,
+            oldest: self.history.start,
+            clock: self.history.clock,
+            marks: self.history.marks.clone(),
             keys: self.own_keys(),
-            has_locks,
-            is_migrating,
-            is_uncounted,
+            has_locks: self.locks.holder_count() > 0,
+            is_migrating: self.ownership.phase != Phase::Idle,
+            is_uncounted: self.ownership.is_recovered,
             restore: self.restore,
         })
     }
@@ -282,9 +289,12 @@ impl Replica {
 
     /// Whether it can serve reads once a quorum has confirmed that it leads.
     pub(crate) fn may_serve_reads(&self, cx: &Context) -> bool {
-        let has_own_entry =
-            self.group.serves_reads() || cx.config.has_fault(PlantedFault::ReadBeforeOwnTermEntry);
-        self.is_leader() && has_own_entry && !self.diverged
+        if !self.is_leader() || self.diverged {
+            return false;
+        }
+        planted_bug!(cx, ReadBeforeOwnTermEntry, return true);
+        // Until an entry of its own term commits, the leader's commit index may be behind.
+        self.group.serves_reads()
     }
 
     pub(crate) fn may_serve_stale(&self) -> bool {
@@ -293,6 +303,18 @@ impl Replica {
 
     pub(crate) fn may_serve_scans(&self) -> bool {
         self.is_leader() && !self.diverged && !self.group.is_transferring()
+    }
+
+    pub(crate) fn read_job(&self, waiter: Waiter, key: Key) -> ReadJob {
+        ReadJob {
+            to: waiter.to,
+            replica: self.key,
+            filing: self.filing,
+            key,
+            clock: self.clock,
+            lag_ms: None,
+            expires: waiter.expires,
+        }
     }
 
     /// Runs a confirmed read as soon as `index` is applied.
@@ -316,8 +338,6 @@ impl Replica {
             self.admit(read, scans, cx, turn);
         }
     }
-
-    // ---- the other replicas ----
 
     /// This replica got a message that `from` sent after `sent_after`.
     pub(crate) fn note_heard(
@@ -379,6 +399,11 @@ impl Replica {
     pub(crate) fn voter_term(&self) -> Option<Term> {
         let is_voter = self.group.membership().role_of(self.key.replica) == Some(Role::Voter);
         is_voter.then(|| self.group.term())
+    }
+
+    /// In reads per second. `None` until this replica has led for long enough.
+    pub(crate) fn measured_load(&self, now: Instant) -> Option<u64> {
+        self.load.get(now)
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -1,7 +1,7 @@
 //! The replicas on this node, by their group.
 
 use super::Replica;
-use flotilla_types::GroupId;
+use flotilla_types::{GroupId, ReplicaKey};
 use std::ops::Index;
 
 /// A write looks up its replica dozens of times. Group ids are small and dense, so they are the
@@ -29,11 +29,32 @@ impl Replicas {
         Some(&mut self.slots.get_mut(group.0 as usize)?.as_mut()?.1)
     }
 
+    /// The replica of the group, unless another one has taken its place.
+    pub(crate) fn find(&self, key: ReplicaKey) -> Option<&Replica> {
+        self.get(&key.group).filter(|here| here.key == key)
+    }
+
+    pub(crate) fn find_mut(&mut self, key: ReplicaKey) -> Option<&mut Replica> {
+        self.get_mut(&key.group).filter(|here| here.key == key)
+    }
+
+    pub(crate) fn has(&self, key: ReplicaKey) -> bool {
+        self.find(key).is_some()
+    }
+
+    /// The groups that this node leads.
+    pub(crate) fn led(&self) -> Vec<GroupId> {
+        let leaders = self.values().filter(|replica| replica.is_leader());
+        leaders.map(|replica| replica.key.group).collect()
+    }
+
     pub(crate) fn insert(&mut self, replica: Replica) {
         let group = replica.key.group;
         self.slots.resize_with(self.slots.len().max(group.0 as usize + 1), || None);
-        self.len +=
-            usize::from(self.slots[group.0 as usize].replace((group, Box::new(replica))).is_none());
+        let replaced = self.slots[group.0 as usize].replace((group, Box::new(replica)));
+        if replaced.is_none() {
+            self.len += 1;
+        }
     }
 
     pub(crate) fn remove(&mut self, group: &GroupId) -> Option<Replica> {

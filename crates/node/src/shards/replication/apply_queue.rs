@@ -17,6 +17,10 @@ pub(crate) struct ApplyQueue {
     due: BTreeMap<ReplicaKey, GroupApply>,
     gathering: BTreeMap<ReplicaKey, GroupApply>,
     gathered_bytes: usize,
+    /// The entries here, and those that the apply thread has not finished.
+    unapplied_bytes: usize,
+    /// The number of jobs with entries that the apply thread has finished.
+    jobs_done: u64,
 }
 
 impl ApplyQueue {
@@ -36,6 +40,26 @@ impl ApplyQueue {
             None => drop(runs.insert(key, run)),
         }
         self.gathered_bytes += bytes;
+        self.unapplied_bytes += bytes;
+    }
+
+    pub(crate) fn unapplied_bytes(&self) -> usize {
+        self.unapplied_bytes
+    }
+
+    /// Entries of this size were applied, or their replica was dropped.
+    pub(crate) fn release(&mut self, bytes: usize) {
+        assert!(bytes <= self.unapplied_bytes, "entries are released only once");
+        self.unapplied_bytes -= bytes;
+    }
+
+    pub(crate) fn finish_job(&mut self) {
+        self.jobs_done += 1;
+    }
+
+    /// The number of the oldest job that is not finished.
+    pub(crate) fn oldest_job(&self) -> Option<u64> {
+        (self.unapplied_bytes > 0).then_some(self.jobs_done)
     }
 
     pub(crate) fn drop_replica(&mut self, replica: ReplicaKey) {

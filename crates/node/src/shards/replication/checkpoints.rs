@@ -5,9 +5,11 @@
 //! merges fail on a full disk. The last ones are therefore kept for deletes that can free it.
 
 use crate::shards::Shards;
+use crate::state_machine::SWEEP_BYTES;
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
 use flotilla_storage::store::CheckpointAdvice;
+use flotilla_types::Instant;
 use std::time::Duration;
 
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(5);
@@ -23,9 +25,13 @@ const RESERVED: u64 = 128;
 /// lasts until the data has shrunk ten million times.
 const SHARE: u64 = 4;
 
-/// The reasons for a checkpoint, other than the size of the log.
-#[derive(Debug, Default)]
-pub(crate) struct CheckpointNeeds {
+/// The last checkpoint, and the reasons for the next one.
+#[derive(Debug)]
+pub(crate) struct Checkpoints {
+    pub(crate) began_at: Instant,
+    pub(crate) is_running: bool,
+    /// Entries and rows that the store got since the last checkpoint began.
+    pub(crate) applied_bytes: usize,
     pub(crate) advice: CheckpointAdvice,
     /// The work of the apply thread since the last checkpoint.
     pub(crate) effort_bytes: u64,
@@ -33,36 +39,55 @@ pub(crate) struct CheckpointNeeds {
     pub(crate) shrunk_bytes: u64,
 }
 
+impl Checkpoints {
+    pub(crate) fn new(now: Instant) -> Checkpoints {
+        Checkpoints {
+            began_at: now,
+            is_running: false,
+            applied_bytes: 0,
+            advice: CheckpointAdvice::default(),
+            effort_bytes: 0,
+            shrunk_bytes: 0,
+        }
+    }
+
+    fn begin(&mut self, now: Instant) {
+        *self = Checkpoints { is_running: true, advice: self.advice, ..Checkpoints::new(now) };
+    }
+
+    /// A sweep has deleted rows. They free their space after a checkpoint.
+    pub(crate) fn note_swept(&mut self) {
+        self.applied_bytes += SWEEP_BYTES;
+        self.shrunk_bytes += SWEEP_BYTES as u64;
+    }
+}
+
 impl Shards {
-    pub(in crate::shards) fn persist(&mut self, cx: &Context, turn: &mut Turn) {
-        if self.persisting || !self.is_checkpoint_due(cx) {
+    pub(in crate::shards) fn begin_checkpoint_if_due(&mut self, cx: &Context, turn: &mut Turn) {
+        if self.checkpoints.is_running || !self.is_checkpoint_due(cx) {
             return;
         }
-        self.persisting = true;
-        self.applied_bytes = 0;
-        self.checkpoint_needs.effort_bytes = 0;
-        self.checkpoint_needs.shrunk_bytes = 0;
-        self.last_persist = cx.now.instant;
+        self.checkpoints.begin(cx.now.instant);
         turn.effects.store.push(StoreJob::Persist);
     }
 
     fn is_checkpoint_due(&self, cx: &Context) -> bool {
         // Never rationed: a log that fills the disk would refuse deletes too.
-        if self.applied_bytes >= cx.config.persist_bytes {
+        if self.checkpoints.applied_bytes >= cx.config.persist_bytes {
             return true;
         }
-        let CheckpointNeeds { advice, effort_bytes, shrunk_bytes } = self.checkpoint_needs;
-        let elapsed = cx.now.instant.saturating_since(self.last_persist);
+        let Checkpoints { advice, effort_bytes, shrunk_bytes, .. } = self.checkpoints;
+        let elapsed = cx.now.instant.saturating_since(self.checkpoints.began_at);
         if let Some(remaining) = advice.remaining {
             return elapsed >= FULL_DISK_INTERVAL
                 && shrunk_bytes > self.shrunk_bytes_min(remaining);
         }
         let interval =
-            if self.disk_is_low { FULL_DISK_INTERVAL } else { cx.config.persist_interval };
+            if self.disk.is_low { FULL_DISK_INTERVAL } else { cx.config.persist_interval };
         let has_garbage = shrunk_bytes >= GARBAGE_BYTES || advice.speeds_up_scans;
         effort_bytes / EFFORT_FACTOR >= cx.config.persist_bytes as u64
             || (has_garbage && elapsed >= GARBAGE_INTERVAL)
-            || (self.applied_bytes > 0 && elapsed >= interval)
+            || (self.checkpoints.applied_bytes > 0 && elapsed >= interval)
     }
 
     /// By how much the data must shrink to deserve one of the `remaining` checkpoints.

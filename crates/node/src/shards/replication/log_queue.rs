@@ -140,7 +140,8 @@ impl LogQueue {
             return None;
         }
         self.sent += 1;
-        let (bytes, held) = (std::mem::take(&mut self.batch_bytes), std::mem::take(&mut self.held));
+        let bytes = std::mem::take(&mut self.batch_bytes);
+        let held = std::mem::take(&mut self.held);
         let has_proposals = std::mem::take(&mut self.has_proposals);
         self.jobs.push_back(UnsyncedJob { number: self.sent, bytes, has_proposals, held });
         Some(LogJob {
@@ -154,11 +155,9 @@ impl LogQueue {
     pub(crate) fn handle_synced(&mut self, job: u64) -> Vec<Held> {
         self.synced = self.synced.max(job);
         let mut released = Vec::new();
-        while let Some(UnsyncedJob { bytes, held, .. }) =
-            self.jobs.pop_front_if(|unsynced| unsynced.number <= job)
-        {
-            self.unsynced_bytes -= bytes;
-            released.extend(held);
+        while let Some(synced) = self.jobs.pop_front_if(|unsynced| unsynced.number <= job) {
+            self.unsynced_bytes -= synced.bytes;
+            released.extend(synced.held);
         }
         released
     }

@@ -3,6 +3,7 @@
 pub(crate) mod apply_queue;
 pub(crate) mod catch_up;
 pub(crate) mod checkpoints;
+pub(crate) mod disk;
 pub(crate) mod fast_followers;
 pub(crate) mod log_queue;
 pub(crate) mod raft;

@@ -13,7 +13,7 @@ use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
 use flotilla_consensus::{Message, MessageKind, Ready, StepError};
 use flotilla_storage::log::{InstallPhase, LogRecord};
-use flotilla_types::{GroupId, LogIndex, NodeId, PlantedFault, ReplicaKey};
+use flotilla_types::{GroupId, LogIndex, NodeId, ReplicaKey, planted_bug};
 use std::collections::BTreeMap;
 
 impl Shards {
@@ -30,32 +30,29 @@ impl Shards {
         {
             self.take_ready(group, ready, cx, turn);
         }
-        let desired = self
-            .replicas
-            .get_mut(&group)
-            .map(|replica| replica.group.snapshots_needed())
-            .unwrap_or_default();
-        for follower in desired {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        for follower in replica.group.snapshots_needed() {
             self.begin_transfer(group, follower, cx, turn);
         }
     }
 
     fn take_ready(&mut self, group: GroupId, mut ready: Ready, cx: &Context, turn: &mut Turn) {
         self.send_raft(group, std::mem::take(&mut ready.send_now), cx, turn);
-        if cx.config.has_fault(PlantedFault::LoneVoterSendsBeforeSync) {
-            self.send_raft(group, std::mem::take(&mut ready.send_when_persisted), cx, turn);
-        }
+        planted_bug!(cx, LoneVoterSendsBeforeSync, {
+            self.send_raft(group, std::mem::take(&mut ready.send_when_persisted), cx, turn)
+        });
+        planted_bug!(cx, VoteNotPersisted, ready.hard_state.take_if(|_| ready.snapshot.is_none()));
         let committed = std::mem::take(&mut ready.committed);
         self.queue_apply(group, committed, cx, turn);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let key = replica.key;
+        assert!(replica.install.is_none(), "{key} took a `Ready` while it installs a snapshot");
         if let Some(snapshot) = &ready.snapshot {
             // The store must apply earlier entries before it switches to the snapshot.
             self.apply.release_all();
             let incoming = replica.incoming.take();
-            let Some((incoming, state)) = incoming.and_then(|incoming| {
-                incoming.complete_at(snapshot.index).map(|state| (incoming, state))
-            }) else {
+            let state = incoming.as_ref().and_then(|incoming| incoming.complete_at(snapshot.index));
+            let Some((incoming, state)) = incoming.zip(state) else {
                 turn.effects.fatal =
                     Some(format!("{key} got a snapshot at {} without its rows", snapshot.index));
                 return;
@@ -79,16 +76,15 @@ impl Shards {
     /// are on disk.
     fn persist_ready(&mut self, group: GroupId, ready: Ready, cx: &Context, turn: &mut Turn) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let (key, number) = (replica.key, ready.number);
+        let key = replica.key;
+        let number = ready.number;
         let messages = ready.send_when_persisted;
         if !ready.needs_log && self.log.is_synced(replica) {
             replica.group.on_persisted(number);
             return self.send_raft(group, messages, cx, turn);
         }
         if ready.needs_log {
-            if let Some(hard_state) = ready.hard_state
-                && !cx.config.has_fault(PlantedFault::VoteNotPersisted)
-            {
+            if let Some(hard_state) = ready.hard_state {
                 self.log.push(LogRecord::HardState { replica: key, hard_state });
             }
             if !ready.entries.is_empty() {
@@ -101,14 +97,12 @@ impl Shards {
     }
 
     pub(crate) fn handle_log_synced(&mut self, job: u64, cx: &Context, turn: &mut Turn) {
-        self.log_is_full = false;
-        if self.awaited_entry.is_none() {
+        self.disk.is_log_full = false;
+        if !self.write_batch.is_awaited() {
             self.release_writes();
         }
         for Held { replica: key, number, messages, install } in self.log.handle_synced(job) {
-            let Some(replica) =
-                self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
-            else {
+            let Some(replica) = self.replicas.find_mut(key) else {
                 continue;
             };
             match install {
@@ -160,21 +154,10 @@ impl Shards {
         if !self.ensure_replica(key, from, cx, turn) {
             return;
         }
-        if message.entry_count() > 0 {
-            let unsynced_bytes = self.log.pending_bytes();
-            let is_stuck = group != GroupId::CONTROL && self.is_store_stuck(cx);
-            if is_stuck
-                || self.unapplied_bytes > cx.config.unapplied_bytes_max
-                || unsynced_bytes > cx.config.unsynced_bytes_max
-            {
-                turn.stats.appends_dropped += 1;
-                return; // Raft sends it again, as after a full link.
-            }
-            self.log
-                .note_accepted(message.entries_bytes() + message.entry_count() * ENTRY_OVERHEAD);
-            if !self.log.has_unsynced_proposals() {
-                self.release_writes();
-            }
+        if message.entry_count() > 0 && !self.admit_append(group, &message, cx) {
+            // Raft sends it again, as after a full link.
+            turn.stats.appends_dropped += 1;
+            return;
         }
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         // The sender may be the leader that this replica could not find.
@@ -188,7 +171,9 @@ impl Shards {
         if candidate_end.is_some() {
             replica.forget_dead_leader(cx);
         }
-        let (sender, term, commit) = (message.from(), message.term(), replica.group.commit());
+        let sender = message.from();
+        let term = message.term();
+        let commit = replica.group.commit();
         let is_ack = message.kind() == MessageKind::AppendAnswer;
         let sent_after = cx.peers.sent_after(from);
         match replica.group.step(message) {
@@ -216,6 +201,21 @@ impl Shards {
         {
             replica.campaign_at = Some(cx.now.instant);
         }
+    }
+
+    /// Counts the entries of an append, or returns false if this node has no room for them.
+    fn admit_append(&mut self, group: GroupId, append: &Message, cx: &Context) -> bool {
+        let is_stuck = group != GroupId::CONTROL && self.is_store_stuck(cx);
+        let is_behind = self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max
+            || self.log.pending_bytes() > cx.config.unsynced_bytes_max;
+        if is_stuck || is_behind {
+            return false;
+        }
+        self.log.note_accepted(append.entries_bytes() + append.entry_count() * ENTRY_OVERHEAD);
+        if !self.log.has_unsynced_proposals() {
+            self.release_writes();
+        }
+        true
     }
 
     /// A replica did not accept a message.
@@ -247,7 +247,7 @@ impl Shards {
         indexes: &BTreeMap<ReplicaKey, LogIndex>,
         cx: &Context,
     ) {
-        self.persisting = false;
+        self.checkpoints.is_running = false;
         let keep_max = cx.config.log_keep_bytes;
         let share = keep_max / self.replicas.len().max(1);
         let mut held: usize =

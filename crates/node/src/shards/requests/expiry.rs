@@ -30,8 +30,6 @@ pub(crate) struct Expiry {
     is_finding: bool,
     /// The entry that deletes the last keys found.
     proposed: Option<LogIndex>,
-    /// The shard's clock, as last applied here.
-    pub(crate) clock: Timestamp,
 }
 
 impl Expiry {
@@ -43,11 +41,10 @@ impl Expiry {
 
     /// Whether a key may have expired at this time.
     pub(crate) fn is_due(&self, time: Timestamp) -> bool {
-        self.due.is_some_and(|due| due <= time.max(self.clock))
+        self.due.is_some_and(|due| due <= time)
     }
 
     pub(crate) fn take_applied(&mut self, applied: &GroupApplied) {
-        self.clock = applied.clock;
         if let Some(deadline) = applied.deadline {
             self.due = Some(self.due.map_or(deadline, |due| due.min(deadline)));
         }
@@ -62,7 +59,7 @@ impl Shards {
         for replica in self.replicas.values_mut() {
             replica.read_clock(node_time, cx);
         }
-        if self.unapplied_bytes > cx.config.unapplied_bytes_max
+        if self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max
             || cx.is_shutting_down
             || cx.is_paused()
         {
@@ -81,13 +78,13 @@ impl Shards {
             }
             let time = replica.time_at(node_time, cx);
             let expiry = &mut replica.expiry;
-            let elapsed_ms = time.0.saturating_sub(expiry.clock.0);
+            let elapsed_ms = time.0.saturating_sub(replica.clock.0);
             let is_busy = expiry.is_finding || expiry.proposed.is_some();
             if is_busy || (replica.is_read_only && elapsed_ms < step_ms) {
                 continue;
             }
             let needs_steps = time > node_time && expiry.due.is_some();
-            if expiry.is_due(time) {
+            if expiry.is_due(time.max(replica.clock)) {
                 expiry.is_finding = true;
                 turn.effects.store.push(StoreJob::FindExpired {
                     replica: replica.key,
@@ -110,8 +107,7 @@ impl Shards {
     ) {
         let found =
             found.inspect_err(|detail| self.handle_damaged_rows(key, detail, cx, turn)).ok();
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
-        else {
+        let Some(replica) = self.replicas.find_mut(key) else {
             return;
         };
         replica.expiry.is_finding = false;

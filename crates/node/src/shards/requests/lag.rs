@@ -47,9 +47,11 @@ impl Freshness {
 pub(crate) fn lag_ms(replica: &Replica, key: &Key, cx: &Context) -> u64 {
     // A prepared transaction may be acknowledged already.
     let holder = replica.locks.holder(key).filter(|holder| holder.is_prepared);
-    holder
-        .map_or_else(|| current_at(replica, cx), |holder| holder.current_at)
-        .map_or(cx.now.wall.0, |current| millis_up(cx.now.instant.saturating_since(current)))
+    let current = match holder {
+        Some(holder) => holder.current_at,
+        None => current_at(replica, cx),
+    };
+    current.map_or(cx.now.wall.0, |current| millis_up(cx.now.instant.saturating_since(current)))
 }
 
 /// The last moment at which a replica is known to have had all committed data.
@@ -89,11 +91,8 @@ fn confirmed_at(leader: &Replica, now: Instant, confirming: Option<ReplicaId>) -
 impl Shards {
     /// When a quorum last confirmed this node as the leader of the control group.
     pub(crate) fn control_confirmed_at(&self, cx: &Context) -> Option<Instant> {
-        confirmed_at(
-            self.replicas.get(&GroupId::CONTROL).filter(|replica| replica.is_leader())?,
-            cx.now.instant,
-            None,
-        )
+        let leader = self.replicas.get(&GroupId::CONTROL).filter(|replica| replica.is_leader())?;
+        confirmed_at(leader, cx.now.instant, None)
     }
 
     /// Sends the commit indexes of the groups led here, in the tick of their heartbeats.
@@ -102,37 +101,34 @@ impl Shards {
             return;
         }
         let mut commits: BTreeMap<NodeId, Vec<LeaderCommit>> = BTreeMap::new();
-        for (group, replica) in
-            self.replicas.iter_mut().filter(|(_, replica)| replica.group.serves_reads())
-        {
-            let (term, commit) = (replica.group.term(), replica.group.commit());
+        for (group, replica) in self.replicas.iter_mut() {
+            if !replica.group.serves_reads() {
+                continue;
+            }
+            let term = replica.group.term();
+            let commit = replica.group.commit();
             if let Some(confirmed) = confirmed_at(replica, cx.now.instant, None) {
                 replica.freshness.note_commit(commit, confirmed, replica.applied);
             }
-            for (follower, node) in
-                replica.group.membership().members().into_iter().filter(|(_, node)| *node != cx.me)
-            {
+            for (follower, node) in replica.group.membership().members() {
+                if node == cx.me {
+                    continue;
+                }
                 // Even an empty message is sent. With five voters, nothing is confirmed until
                 // another follower has answered one.
                 let groups = commits.entry(node).or_default();
                 let Some(confirmed) = confirmed_at(replica, cx.now.instant, Some(follower)) else {
                     continue;
                 };
-                let unconfirmed_ms = millis_up(cx.now.instant.saturating_since(confirmed))
-                    .min(u64::from(u32::MAX)) as u32;
+                let unconfirmed_ms = millis_up(cx.now.instant.saturating_since(confirmed));
+                let unconfirmed_ms = u32::try_from(unconfirmed_ms).unwrap_or(u32::MAX);
                 groups.push(LeaderCommit { group: *group, term, commit, unconfirmed_ms });
             }
         }
         for (node, groups) in commits {
             if let Some(receiver_clock) = cx.peers.monotonic_clock_of(node, cx.now.instant) {
-                turn.send(
-                    node,
-                    PeerMessage::LeaderCommits(LeaderCommits {
-                        sent_at: cx.now.instant,
-                        receiver_clock,
-                        groups,
-                    }),
-                );
+                let commits = LeaderCommits { sent_at: cx.now.instant, receiver_clock, groups };
+                turn.send(node, PeerMessage::LeaderCommits(commits));
             }
         }
     }
@@ -144,22 +140,17 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        turn.send(
-            from,
-            PeerMessage::LeaderCommitsSeen { asked: commits.sent_at, clock: cx.now.instant },
-        );
+        let seen = PeerMessage::LeaderCommitsSeen { asked: commits.sent_at, clock: cx.now.instant };
+        turn.send(from, seen);
         if commits.receiver_clock == Instant::ZERO {
             return;
         }
+        let sent_after = commits.receiver_clock.min(cx.now.instant);
         for LeaderCommit { group, term, commit, unconfirmed_ms } in &commits.groups {
             let unconfirmed_nanos = u64::from(*unconfirmed_ms) * 1_000_000;
-            if let Some(replica) =
-                self.replicas.get_mut(group).filter(|replica| replica.group.term() == *term)
-                && let Some(at) = commits
-                    .receiver_clock
-                    .min(cx.now.instant)
-                    .as_nanos()
-                    .checked_sub(unconfirmed_nanos)
+            if let Some(replica) = self.replicas.get_mut(group)
+                && replica.group.term() == *term
+                && let Some(at) = sent_after.as_nanos().checked_sub(unconfirmed_nanos)
             {
                 replica.freshness.note_commit(*commit, Instant::from_nanos(at), replica.applied);
             }

@@ -61,9 +61,9 @@ impl Replica {
 
     /// The same for callers that have the node's time.
     pub(crate) fn time_at(&self, node_time: Timestamp, cx: &Context) -> Timestamp {
-        let mut clock = self.leader_clock.continued(cx.now.instant).max(self.expiry.clock);
+        let mut clock = self.leader_clock.continued(cx.now.instant).max(self.clock);
         if let Some(former) = cx.peers.former_time(cx.now)
-            && !self.leader_clock.has_left(former, self.expiry.clock)
+            && !self.leader_clock.has_left(former, self.clock)
         {
             clock = clock.max(former);
         }
@@ -79,15 +79,15 @@ impl Replica {
     pub(crate) fn read_clock(&mut self, node_time: Timestamp, cx: &Context) {
         let former = cx.peers.former_time(cx.now);
         self.leader_clock.has_left_former_time =
-            former.is_some_and(|former| self.leader_clock.has_left(former, self.expiry.clock));
-        self.leader_clock.seen = Some(self.expiry.clock);
+            former.is_some_and(|former| self.leader_clock.has_left(former, self.clock));
+        self.leader_clock.seen = Some(self.clock);
 
         let now = cx.now.instant;
         let continued = self.leader_clock.continued(now);
         if !self.is_leader() || node_time == Timestamp(0) {
             self.leader_clock.reading = None;
-        } else if self.expiry.clock > continued {
-            self.leader_clock.reading = Some((self.expiry.clock, now));
+        } else if self.clock > continued {
+            self.leader_clock.reading = Some((self.clock, now));
         } else if continued > node_time && !is_ahead(continued, node_time) {
             // A fast monotonic clock must not put the shard ahead.
             self.leader_clock.reading = Some((node_time, now));

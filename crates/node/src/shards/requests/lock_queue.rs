@@ -1,5 +1,5 @@
-//! Every write and confirmed read passes the lock table here. If a transaction has one of its keys,
-//! it waits in the leader's memory.
+//! Every write and confirmed read passes the lock table here. If a transaction has locked one of
+//! its keys, it waits in the leader's memory.
 //!
 //! Only prepares take locks. They never overtake an earlier request for the same key, so nothing
 //! starves.
@@ -12,10 +12,11 @@ use crate::protocol::watch::ListRequest;
 use crate::shards::replica::Replica;
 use crate::shards::replica::clients::{NOT_CONFIRMED, Waiting};
 use crate::state_machine::PageJob;
-use crate::turn::effect::{ReadJob, StoreJob};
+use crate::turn::effect::{ReplyTo, StoreJob, Waiter};
 use crate::turn::{Context, Turn};
-use flotilla_types::{Instant, Key, KeyRange, PlantedFault};
+use flotilla_types::{Instant, Key, KeyRange, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 const WAITING_MAX: usize = 10_000;
@@ -39,7 +40,8 @@ struct Entry {
     number: u64,
     waiting: Waiting,
     until: Instant,
-    /// While this key is in the way, its thousands of others need no check.
+    /// The key that last blocked the request. Its other keys are checked only when this one is
+    /// free, because a transaction can have thousands.
     blocker: Option<Key>,
 }
 
@@ -53,7 +55,9 @@ impl LockQueue {
     }
 
     fn push(&mut self, entry: Entry) {
-        self.ranges.extend(range_of(&entry.waiting).map(|range| (entry.number, range)));
+        if let Some(range) = range_of(&entry.waiting) {
+            self.ranges.insert(entry.number, range);
+        }
         if let Waiting::Request(_, request) = &entry.waiting {
             self.keys.extend(request.keys().map(|key| (key.clone(), entry.number)));
             self.bytes += request.bytes();
@@ -65,7 +69,9 @@ impl LockQueue {
     fn forget(&mut self, entry: &Entry) {
         self.ranges.remove(&entry.number);
         if let Waiting::Request(_, request) = &entry.waiting {
-            request.keys().for_each(|key| _ = self.keys.remove(&(key.clone(), entry.number)));
+            for key in request.keys() {
+                self.keys.remove(&(key.clone(), entry.number));
+            }
             self.bytes -= request.bytes();
         }
     }
@@ -91,11 +97,17 @@ fn range_of(waiting: &Waiting) -> Option<KeyRange> {
 /// The state machine itself refuses writes during a restore.
 fn is_read_of_client(waiting: &Waiting) -> bool {
     let Waiting::Request(_, request) = waiting else { return true };
-    !request.is_write()
-        && !matches!(
-            request.shard_read(),
-            Some(ShardRead::State(_) | ShardRead::List(ListRequest { is_for_restore: true, .. }))
-        )
+    match request.shard_read() {
+        Some(ShardRead::State(_)) => false,
+        Some(ShardRead::List(list)) => !list.is_for_restore,
+        _ => !request.is_write(),
+    }
+}
+
+/// The first attempt of a transaction prepares in all shards at once, so it must not wait.
+fn is_first_attempt(waiting: &Waiting) -> bool {
+    let Waiting::Request(_, request) = waiting else { return false };
+    request.prepare().is_some_and(|prepare| !prepare.may_wait)
 }
 
 /// Why a request cannot run now.
@@ -108,6 +120,15 @@ enum Obstacle<'a> {
     Hold,
     /// A new replica cannot catch up with the writes.
     CatchUp,
+}
+
+/// What blocks one key. The strongest reason not to wait comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Conflict {
+    StuckHolder,
+    UndecidedHolder,
+    EarlierRequest,
+    DecidedHolder,
 }
 
 enum Verdict {
@@ -154,7 +175,8 @@ impl Replica {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let (number, now) = (self.lock_queue.next_number, cx.now.instant);
+        let number = self.lock_queue.next_number;
+        let now = cx.now.instant;
         if self.find_obstacle(&waiting, number, &mut None, cx).is_none() {
             return self.run(waiting, scans, cx, turn);
         }
@@ -185,9 +207,7 @@ impl Replica {
         if self.released_by(request).is_some() {
             return self.hold.begin_release(now);
         }
-        if cx.config.has_fault(PlantedFault::UnorderedWaits) {
-            return time;
-        }
+        planted_bug!(cx, UnorderedWaits, return time);
         let lowest = request.prepare().and_then(|prepare| prepare.participants.first());
         let has_locks = lowest.is_some_and(|group| *group != self.key.group);
         if has_locks { time.min(WAIT_WITH_LOCKS_MAX) } else { time }
@@ -206,17 +226,16 @@ impl Replica {
         }
     }
 
-    fn judge(
-        &self,
-        Entry { number, waiting, until, blocker }: &mut Entry,
-        cx: &Context,
-    ) -> Verdict {
+    fn judge(&self, entry: &mut Entry, cx: &Context) -> Verdict {
+        let Entry { number, waiting, until, blocker } = entry;
         let Some(obstacle) = self.find_obstacle(waiting, *number, blocker, cx) else {
             return Verdict::Run;
         };
-        let is_first_attempt = matches!(waiting, Waiting::Request(_, request) if request.prepare().is_some_and(|prepare| !prepare.may_wait));
+        if !self.is_leader() {
+            return Verdict::Route;
+        }
+        let is_first_attempt = is_first_attempt(waiting);
         let may_wait = match obstacle {
-            _ if !self.is_leader() => return Verdict::Route,
             // Its locks in higher shards could block the transactions that a release waits for.
             Obstacle::Hold if is_first_attempt => {
                 return Verdict::Refuse(Obstacle::Queue.failure());
@@ -272,55 +291,69 @@ impl Replica {
         blocker: &mut Option<Key>,
         cx: &Context,
     ) -> Option<Obstacle<'_>> {
-        let holder = match waiting {
-            _ if self.is_held(waiting, cx) => return Some(Obstacle::Hold),
-            Waiting::Request(_, request)
-                if self.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) =>
-            {
+        if self.is_held(waiting, cx) {
+            return Some(Obstacle::Hold);
+        }
+        if let Waiting::Request(_, request) = waiting {
+            if self.catch_up.as_ref().is_some_and(|catch_up| catch_up.delays(request, cx)) {
                 return Some(Obstacle::CatchUp);
             }
-            Waiting::Request(_, request) if let Some(slots) = self.released_by(request) => self
-                .locks
-                .holder_in_slots(slots)
-                .filter(|_| !cx.config.has_fault(PlantedFault::ReleaseIgnoresLocks)),
-            // A get is confirmed and up to date, so it can go before any transaction that is not
-            // prepared here.
-            Waiting::Request(_, Request::Get { key }) => self.locks.holder(key).filter(|holder| {
-                holder.is_prepared && !cx.config.has_fault(PlantedFault::ReadIgnoresLock)
-            }),
-            // It may release locks.
-            Waiting::Request(_, Request::Step(_, step)) if step.transaction().is_none() => None,
-            _ if !self.is_leader() || self.applied_term != self.group.term() => {
-                return Some(Obstacle::UnknownLocks);
+            if let Some(slots) = self.released_by(request) {
+                planted_bug!(cx, ReleaseIgnoresLocks, return None);
+                return self.locks.holder_in_slots(slots).map(Obstacle::Holder);
             }
-            _ if self.locks.holder_count() == 0 => None,
-            Waiting::Request(_, request) if range_of(waiting).is_none() => {
-                // The lowest rank is the strongest reason not to wait.
-                let ranked = |key: &Key| match self.locks.holder(key) {
-                    Some(holder) if !holder.is_decided => {
-                        Some((u8::from(holder.stuck_on.is_none()), Obstacle::Holder(holder)))
-                    }
-                    _ if request.prepare().is_some() && self.lock_queue.has(key, number) => {
-                        Some((2, Obstacle::Queue))
-                    }
-                    holder => holder.map(|holder| (3, Obstacle::Holder(holder))),
-                };
-                if let Some((_, obstacle)) = blocker.as_ref().and_then(ranked) {
-                    return Some(obstacle);
+            match request {
+                // A get is confirmed and up to date, so it can go before any transaction that is
+                // not prepared here.
+                Request::Get { key } => {
+                    planted_bug!(cx, ReadIgnoresLock, return None);
+                    let holder = self.locks.holder(key)?;
+                    return holder.is_prepared.then_some(Obstacle::Holder(holder));
                 }
-                let ((_, obstacle), key) = request
-                    .keys()
-                    .filter_map(|key| Some((ranked(key)?, key)))
-                    .min_by_key(|((rank, _), _)| *rank)?;
-                *blocker = Some(key.clone());
-                return Some(obstacle);
+                // Such a step may release locks.
+                Request::Step(_, step) if step.transaction().is_none() => return None,
+                _ => {}
             }
-            _ => self
-                .locks
-                .holder_in(&range_of(waiting)?)
-                .filter(|_| !cx.config.has_fault(PlantedFault::ScanIgnoresLock)),
+        }
+        if !self.is_leader() || self.applied_term != self.group.term() {
+            return Some(Obstacle::UnknownLocks);
+        }
+        if self.locks.holder_count() == 0 {
+            return None;
+        }
+        if let Some(range) = range_of(waiting) {
+            planted_bug!(cx, ScanIgnoresLock, return None);
+            return self.locks.holder_in(&range).map(Obstacle::Holder);
+        }
+        let Waiting::Request(_, request) = waiting else { return None };
+        let conflict_of = |key: &Key| self.conflict_of(key, request, number);
+        let conflict = match blocker.as_ref().and_then(conflict_of) {
+            Some(conflict) => conflict,
+            None => {
+                let conflicts = request.keys().filter_map(|key| Some((conflict_of(key)?, key)));
+                let (conflict, key) = conflicts.min_by_key(|(conflict, _)| *conflict)?;
+                *blocker = Some(key.clone());
+                conflict
+            }
         };
-        holder.map(Obstacle::Holder)
+        match conflict {
+            Conflict::EarlierRequest => Some(Obstacle::Queue),
+            _ => self.locks.holder(blocker.as_ref()?).map(Obstacle::Holder),
+        }
+    }
+
+    /// `number` is the place of the request in the queue.
+    fn conflict_of(&self, key: &Key, request: &Request, number: u64) -> Option<Conflict> {
+        let must_queue = || request.prepare().is_some() && self.lock_queue.has(key, number);
+        match self.locks.holder(key) {
+            Some(Holder { is_decided: false, stuck_on: Some(_), .. }) => {
+                Some(Conflict::StuckHolder)
+            }
+            Some(Holder { is_decided: false, .. }) => Some(Conflict::UndecidedHolder),
+            _ if must_queue() => Some(Conflict::EarlierRequest),
+            Some(_) => Some(Conflict::DecidedHolder),
+            None => None,
+        }
     }
 
     fn run(&mut self, waiting: Waiting, scans: &mut ScanParts, cx: &Context, turn: &mut Turn) {
@@ -342,59 +375,50 @@ impl Replica {
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.charge(&request);
         }
-        let (to, replica) = (waiter.to, self.key);
-        let page = |job| StoreJob::ReadPage { to, replica, job: Box::new(job) };
         turn.stats.reads += u64::from(!request.is_write());
         match request {
-            Request::Get { key } => turn.effects.reads.push(ReadJob {
-                to,
-                replica,
-                filing: self.filing,
-                key,
-                clock: self.expiry.clock,
-                lag_ms: None,
-            }),
-            Request::ReadShard(_, read) => match &*read {
-                ShardRead::Part { .. } => turn.effects.store.push(StoreJob::ReadPart {
-                    to,
-                    replica,
-                    read,
-                    now: self.time(cx),
-                }),
-                ShardRead::List(request) => {
-                    turn.effects.store.push(page(PageJob::List(request.clone())))
-                }
-                ShardRead::Sizes(after) => {
-                    turn.effects.store.push(page(PageJob::Sizes(after.clone())))
-                }
-                ShardRead::Page(request) => self.read_page(to, request, cx, turn),
-                ShardRead::State(_) => {
-                    turn.answer(to, Reply::Shard(ShardReply::State(self.state())))
-                }
-                _ if self.ownership.is_recovered => {
-                    turn.answer(to, Reply::Shard(ShardReply::Uncounted))
-                }
-                _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_keys()))),
-            },
-            Request::Step(_, ref step) => {
-                match &**step {
-                    Step::Prepare(_) if self.locks.is_full() => {
-                        return turn.refuse(
-                            to,
-                            FailureReason::Overloaded,
-                            "the shard has too many open transactions: try again shortly",
-                        );
-                    }
-                    Step::Prepare(prepare) => _ = self.locks.lock(prepare, cx.now.instant),
-                    Step::Migrate(_) if self.released_by(&request).is_some() => {
-                        self.hold.begin_switch(cx.now.instant)
-                    }
-                    Step::Resolve(id, Some(_)) => self.locks.note_decided(*id),
-                    _ => {}
-                }
-                self.clients.add_write(waiter, request);
-            }
-            request => self.clients.add_write(waiter, request),
+            Request::Get { key } => turn.effects.reads.push(self.read_job(waiter, key)),
+            Request::ReadShard(_, read) => self.run_shard_read(waiter.to, read, cx, turn),
+            request => self.run_write(waiter, request, cx, turn),
         }
+    }
+
+    fn run_shard_read(&mut self, to: ReplyTo, read: Arc<ShardRead>, cx: &Context, turn: &mut Turn) {
+        let replica = self.key;
+        let page = |job| StoreJob::ReadPage { to, replica, job: Box::new(job) };
+        let jobs = &mut turn.effects.store;
+        match &*read {
+            ShardRead::Part { .. } => {
+                jobs.push(StoreJob::ReadPart { to, replica, read, now: self.time(cx) })
+            }
+            ShardRead::List(request) => jobs.push(page(PageJob::List(request.clone()))),
+            ShardRead::Sizes(after) => jobs.push(page(PageJob::Sizes(after.clone()))),
+            ShardRead::Page(request) => self.read_page(to, request, cx, turn),
+            ShardRead::State(_) => turn.answer(to, Reply::Shard(ShardReply::State(self.state()))),
+            _ if self.ownership.is_recovered => {
+                turn.answer(to, Reply::Shard(ShardReply::Uncounted))
+            }
+            _ => turn.answer(to, Reply::Shard(ShardReply::Count(self.own_keys()))),
+        }
+    }
+
+    fn run_write(&mut self, waiter: Waiter, request: Request, cx: &Context, turn: &mut Turn) {
+        if let Request::Step(_, step) = &request {
+            match &**step {
+                Step::Prepare(_) if self.locks.is_full() => {
+                    let detail = "the shard has too many open transactions: try again shortly";
+                    return turn.refuse(waiter.to, FailureReason::Overloaded, detail);
+                }
+                Step::Prepare(prepare) => {
+                    self.locks.lock(prepare, cx.now.instant);
+                }
+                Step::Migrate(_) if self.released_by(&request).is_some() => {
+                    self.hold.begin_switch(cx.now.instant)
+                }
+                Step::Resolve(id, Some(_)) => self.locks.note_decided(*id),
+                _ => {}
+            }
+        }
+        self.clients.add_write(waiter, request);
     }
 }

@@ -131,13 +131,16 @@ impl Locks {
         match open {
             Some(OpenTransaction::Prepared { prepare, .. }) => {
                 let holder = self.lock(prepare, now);
-                (holder.is_prepared, holder.current_at) = (true, current_at);
+                holder.is_prepared = true;
+                holder.current_at = current_at;
                 return;
             }
             Some(OpenTransaction::Committed { participants, .. }) => {
-                _ = self.committed.insert(id, (participants.clone(), now + COMMITTED_REMINDER))
+                self.committed.insert(id, (participants.clone(), now + COMMITTED_REMINDER));
             }
-            None => _ = self.committed.remove(&id),
+            None => {
+                self.committed.remove(&id);
+            }
         }
         self.unlock(id);
     }
@@ -150,36 +153,42 @@ impl Locks {
             .filter(|(_, holder)| !holder.is_prepared)
             .map(|(id, _)| *id)
             .collect();
-        proposed.into_iter().for_each(|id| self.unlock(id));
+        for id in proposed {
+            self.unlock(id);
+        }
     }
 
-    fn watch(&mut self, leaderless: &BTreeSet<GroupId>, cx: &Context, turn: &mut Turn) {
+    fn drive(&mut self, leaderless: &BTreeSet<GroupId>, cx: &Context, turn: &mut Turn) {
         let now = cx.now.instant;
-        let mut ask = |node, id: TransactionId, participants: &[GroupId]| match node == cx.me {
-            true => turn.follow_ups.push(FollowUp::Finish(id, participants.to_vec())),
-            false => turn.send(node, PeerMessage::Finish(id, participants.to_vec())),
+        let mut ask = |node, id: TransactionId, participants: &[GroupId]| {
+            if node == cx.me {
+                turn.follow_ups.push(FollowUp::Finish(id, participants.to_vec()));
+            } else {
+                turn.send(node, PeerMessage::Finish(id, participants.to_vec()));
+            }
         };
-        let is_near = |node| node == cx.me || (cx.peers.is_linked(node) && cx.is_reachable(node));
+        let is_available =
+            |node| node == cx.me || (cx.peers.is_linked(node) && cx.is_reachable(node));
         for (id, holder) in self.holders.iter_mut().filter(|(_, holder)| holder.is_prepared) {
-            holder.stuck_on = holder
-                .participants
-                .iter()
-                .copied()
-                .find(|group| now - holder.since >= STUCK_AFTER && leaderless.contains(group));
-            if !is_near(id.coordinator) || now - holder.since >= PREPARED_TIME_MAX {
+            if now - holder.since >= STUCK_AFTER {
+                let mut participants = holder.participants.iter().copied();
+                holder.stuck_on = participants.find(|group| leaderless.contains(group));
+            }
+            if !is_available(id.coordinator) || now - holder.since >= PREPARED_TIME_MAX {
                 ask(cx.me, *id, &holder.participants);
             } else if holder.remind_at <= now {
                 holder.remind_at = now + PREPARED_REMINDER;
                 ask(id.coordinator, *id, &holder.participants);
             }
         }
-        for (id, (participants, remind_at)) in
-            self.committed.iter_mut().filter(|(_, (_, at))| *at <= now)
-        {
+        for (id, (participants, remind_at)) in &mut self.committed {
+            if now < *remind_at {
+                continue;
+            }
             *remind_at = now + COMMITTED_REMINDER;
             if cx.is_removed(id.coordinator) && cx.control.format_level >= FENCE_LEVEL {
                 ask(cx.me, *id, participants);
-            } else if is_near(id.coordinator) {
+            } else if is_available(id.coordinator) {
                 ask(id.coordinator, *id, participants);
             }
         }
@@ -187,31 +196,26 @@ impl Locks {
 }
 
 impl Shards {
-    /// Has the open transactions of the shards led here finished: by their coordinator, or else by
-    /// this node.
-    pub(in crate::shards) fn watch_transactions(&mut self, cx: &Context, turn: &mut Turn) {
-        let old = self
-            .replicas
-            .values()
-            .flat_map(|replica| replica.locks.holders.values())
-            .filter(|holder| cx.now.instant - holder.since >= STUCK_AFTER);
-        let is_leaderless = |group: &GroupId| match self
-            .replicas
-            .get(group)
-            .filter(|replica| replica.is_initialized())
-        {
-            Some(replica) => replica.leaderless_since.is_some(),
-            None => cx.control.groups.get(group).is_some_and(|record| {
-                2 * record.voters.iter().filter(|voter| cx.is_reachable(voter.node)).count()
-                    <= record.voters.len()
-            }),
-        };
-        let leaderless = old
-            .flat_map(|holder| holder.participants.iter().copied())
-            .filter(is_leaderless)
-            .collect();
+    /// Asks the coordinators to finish the open transactions of the shards led here. This node
+    /// finishes those whose coordinator is unreachable or late.
+    pub(in crate::shards) fn drive_transactions(&mut self, cx: &Context, turn: &mut Turn) {
+        let holders = self.replicas.values().flat_map(|replica| replica.locks.holders.values());
+        let old = holders.filter(|holder| cx.now.instant - holder.since >= STUCK_AFTER);
+        let participants = old.flat_map(|holder| holder.participants.iter().copied());
+        let leaderless = participants.filter(|group| self.seems_leaderless(*group, cx)).collect();
         for replica in self.replicas.values_mut().filter(|replica| replica.is_leader()) {
-            replica.locks.watch(&leaderless, cx, turn);
+            replica.locks.drive(&leaderless, cx, turn);
         }
+    }
+
+    fn seems_leaderless(&self, group: GroupId, cx: &Context) -> bool {
+        if let Some(replica) = self.replicas.get(&group)
+            && replica.is_initialized()
+        {
+            return replica.leaderless_since.is_some();
+        }
+        let Some(record) = cx.control.groups.get(&group) else { return false };
+        let reachable = record.voters.iter().filter(|voter| cx.is_reachable(voter.node)).count();
+        2 * reachable <= record.voters.len()
     }
 }

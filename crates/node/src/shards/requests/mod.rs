@@ -12,21 +12,50 @@ pub(crate) mod scan;
 pub(crate) mod writes;
 
 use super::Shards;
-use super::replica::Load;
 use super::replica::clients::Waiting;
+use super::replica::{Load, Replica};
 use crate::protocol::migration::MigrationStep;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
-use crate::protocol::transaction::Step;
-use crate::protocol::transaction::{ShardRead, ShardReply};
-use crate::turn::effect::ReadJob;
+use crate::protocol::transaction::{ShardRead, ShardReply, Step};
+use crate::turn::effect::{ReadJob, Waiter};
 use crate::turn::{Context, ControlGroup, LocalReplica, LocalRequest, Turn};
-use flotilla_types::{GroupId, Key, PlantedFault, Timestamp};
+use flotilla_types::{GroupId, Key, NodeId, Term, Timestamp, planted_bug};
 use lag::lag_ms;
 
 const DISK_FULL: &str =
     "the disk of the shard's leader is full: free some space there, or delete keys";
 /// Writes of one group that can wait for the end of a turn.
 const PENDING_BYTES_MAX: usize = 64 << 20;
+
+fn ends_transaction(request: &Request) -> bool {
+    let Request::Step(_, step) = request else { return false };
+    matches!(**step, Step::Resolve(..) | Step::Forget(_) | Step::Fence(_))
+}
+
+impl Replica {
+    fn serve_stale(&self, waiter: Waiter, key: Key, cx: &Context, turn: &mut Turn) {
+        if self.is_restoring() {
+            turn.answer(waiter.to, Reply::Failed(Failure::restoring()));
+        } else if !self.slots(cx).has_key(&key) {
+            turn.moved(waiter, Request::GetStale { key }, self.ownership.released);
+        } else if self.may_serve_stale() {
+            let lag_ms = Some(lag_ms(self, &key, cx));
+            turn.effects.reads.push(ReadJob { lag_ms, ..self.read_job(waiter, key) });
+        } else {
+            let detail = "the shard's replica on this node is being replaced: try another node";
+            turn.refuse(waiter.to, FailureReason::NoQuorum, detail);
+        }
+    }
+
+    /// A read needs no leadership check if the forwarding node's voter was in this leader's term
+    /// after the request began, and the two are a quorum.
+    fn is_confirmed_by(&self, forwarder: Option<(NodeId, Term)>, cx: &Context) -> bool {
+        planted_bug!(cx, ReadFromFormerLeader, return true);
+        let Some((node, term)) = forwarder else { return false };
+        self.group.term() == term
+            && self.group.membership().is_quorum(|_, voter| voter == node || voter == cx.me)
+    }
+}
 
 impl Shards {
     /// What the replica of a group on this node knows of it.
@@ -47,16 +76,16 @@ impl Shards {
 
     /// The control group as its replica on this node sees it.
     pub(crate) fn control_group(&self) -> ControlGroup<'_> {
-        self.replicas.get(&GroupId::CONTROL).map_or_else(ControlGroup::default, |replica| {
-            ControlGroup {
-                leader: replica.leader_node(),
-                leads: replica.is_leader(),
-                is_current: replica.group.serves_reads()
-                    && replica.applied >= replica.group.commit(),
-                term: replica.group.term(),
-                membership: Some(replica.group.membership()),
-            }
-        })
+        let Some(replica) = self.replicas.get(&GroupId::CONTROL) else {
+            return ControlGroup::default();
+        };
+        ControlGroup {
+            leader: replica.leader_node(),
+            leads: replica.is_leader(),
+            is_current: replica.group.serves_reads() && replica.applied >= replica.group.commit(),
+            term: replica.group.term(),
+            membership: Some(replica.group.membership()),
+        }
     }
 
     /// Why a put of the key would be refused now, if this node leads its shard and has no space on
@@ -72,96 +101,51 @@ impl Shards {
         let LocalRequest { group, waiter, request, confirmed_by } = request;
         let refusal = self.refusal_of_write(group, &request, cx);
         let Some(replica) = self.replicas.get_mut(&group) else {
-            return turn.refuse(
-                waiter.to,
-                FailureReason::NotLeader,
-                "the shard's replica left this node",
-            );
+            let detail = "the shard's replica left this node";
+            return turn.refuse(waiter.to, FailureReason::NotLeader, detail);
         };
-        if let Some(key) =
-            request.keys().next().filter(|_| !matches!(request, Request::GetStale { .. }))
-        {
+        let is_stale_read = matches!(request, Request::GetStale { .. });
+        if !is_stale_read && let Some(key) = request.keys().next() {
             let load = if request.is_write() { Load::WRITE } else { 1 };
             self.transfers.note_served(cx.now.instant);
             replica.load.add(load);
             replica.slot_stats.note_request(key, load);
         }
         match request {
-            Request::GetStale { .. } if replica.is_restoring() => {
-                turn.answer(waiter.to, Reply::Failed(Failure::restoring()))
-            }
-            Request::GetStale { ref key } if !replica.slots(cx).has_key(key) => {
-                turn.moved(waiter, request, replica.ownership.released)
-            }
-            Request::GetStale { key } if replica.may_serve_stale() => {
-                let (lag_ms, clock) = (Some(lag_ms(replica, &key, cx)), replica.expiry.clock);
-                turn.effects.reads.push(ReadJob {
-                    to: waiter.to,
-                    replica: replica.key,
-                    filing: replica.filing,
-                    key,
-                    clock,
-                    lag_ms,
-                });
-            }
-            Request::GetStale { .. } => {
-                turn.refuse(
-                    waiter.to,
-                    FailureReason::NoQuorum,
-                    "the shard's replica on this node is being replaced: try another node",
-                );
-            }
+            Request::GetStale { key } => replica.serve_stale(waiter, key, cx, turn),
             Request::ReadShard(_, ref read) if let ShardRead::SaveCursor(slots, key) = &**read => {
                 let cursor = self.cursors.save(group, (*slots, key.clone()), turn.next_number());
                 turn.answer(waiter.to, Reply::Shard(ShardReply::Cursor(cursor)));
             }
             Request::ReadShard(_, ref read) if let ShardRead::LoadCursor(cursor) = **read => {
-                turn.answer(
-                    waiter.to,
-                    Reply::Shard(ShardReply::Position(self.cursors.load(group, cursor))),
-                );
+                let position = self.cursors.load(group, cursor);
+                turn.answer(waiter.to, Reply::Shard(ShardReply::Position(position)));
             }
             Request::ReadShard(_, ref read) if let ShardRead::Watch(watch) = &**read => {
                 self.watches.add(waiter.to, watch.clone(), turn)
             }
-            Request::ReadShard(_, ref read)
-                if cx.config.has_fault(PlantedFault::StartNotConfirmed)
-                    && matches!(**read, ShardRead::State(slots) if replica.ownership.covers(slots)) =>
-            {
-                turn.answer(waiter.to, Reply::Shard(ShardReply::State(replica.state())));
-            }
             Request::Get { .. } | Request::ReadShard(..) => {
-                let read = Waiting::Request(waiter, request);
-                let is_confirmed = confirmed_by.is_some_and(|(node, term)| {
-                    replica.group.term() == term
-                        && replica
-                            .group
-                            .membership()
-                            .is_quorum(|_, voter| voter == node || voter == cx.me)
+                planted_bug!(cx, StartNotConfirmed, {
+                    if let Some(ShardRead::State(slots)) = request.shard_read()
+                        && replica.ownership.covers(*slots)
+                    {
+                        let state = ShardReply::State(replica.state());
+                        return turn.answer(waiter.to, Reply::Shard(state));
+                    }
                 });
-                if (is_confirmed || cx.config.has_fault(PlantedFault::ReadFromFormerLeader))
-                    && replica.may_serve_reads(cx)
-                {
-                    // The forwarding node's voter was in our term after the request began. Together
-                    // we are a quorum, so no leadership check is needed.
-                    return replica.read_at(
-                        replica.group.commit(),
-                        read,
-                        &mut self.scans,
-                        cx,
-                        turn,
-                    );
+                let read = Waiting::Request(waiter, request);
+                if replica.is_confirmed_by(confirmed_by, cx) && replica.may_serve_reads(cx) {
+                    replica.read_at(replica.group.commit(), read, &mut self.scans, cx, turn);
+                } else {
+                    replica.clients.add_read(read);
+                    self.reads.note_waiting(group);
                 }
-
-                replica.clients.add_read(read);
-                self.reads.note_waiting(group);
             }
             Request::Write(_) | Request::Step(..) => match refusal {
                 Some((reason, detail)) => {
-                    turn.stats.refused += u64::from(matches!(
-                        reason,
-                        FailureReason::DiskFull | FailureReason::Overloaded
-                    ));
+                    if matches!(reason, FailureReason::DiskFull | FailureReason::Overloaded) {
+                        turn.stats.refused += 1;
+                    }
                     turn.refuse(waiter.to, reason, detail);
                 }
                 None => {
@@ -176,11 +160,8 @@ impl Shards {
             | Request::Admin(_)
             | Request::ClusterStatus
             | Request::Pause(_) => {
-                turn.refuse(
-                    waiter.to,
-                    FailureReason::NotLeader,
-                    "a shard does not serve such requests",
-                );
+                let detail = "a shard does not serve such requests";
+                turn.refuse(waiter.to, FailureReason::NotLeader, detail);
             }
         }
     }
@@ -207,8 +188,8 @@ impl Shards {
         let share = if request.is_large() { 2 } else { 1 };
         // Otherwise the moving slots of a damaged shard would have no owner.
         let aborts = request.migration_step().is_some_and(MigrationStep::aborts);
-        let releases_locks = matches!(request, Request::Step(_, step) if matches!(**step, Step::Resolve(..) | Step::Forget(_) | Step::Fence(_)));
-        if !(replica.accepts_writes() || aborts || (releases_locks && !replica.diverged)) {
+        let releases_locks = ends_transaction(request) && !replica.diverged;
+        if !(replica.accepts_writes() || aborts || releases_locks) {
             let detail = "the shard's replicas differ or are damaged and no majority agrees, so \
                           writes are refused: see `flotilla cluster status`";
             return Some((FailureReason::Damaged, detail));
@@ -223,23 +204,22 @@ impl Shards {
             return Some((FailureReason::NoQuorum, detail));
         }
         if self.is_store_stuck(cx) {
-            return Some((
-                FailureReason::Damaged,
-                "the store of the shard's leader is damaged and accepts no writes: see `flotilla \
-                 cluster status`",
-            ));
+            let detail = "the store of the shard's leader is damaged and accepts no writes: see \
+                          `flotilla cluster status`";
+            return Some((FailureReason::Damaged, detail));
         }
-        if self.log_is_full || (self.disk_is_low && request.needs_room()) {
+        if self.disk.is_log_full || (self.disk.is_low && request.needs_room()) {
             return Some((FailureReason::DiskFull, DISK_FULL));
         }
         if replica.clients.rewrites.is_overloaded_by(request) {
             return Some((FailureReason::Overloaded, rewrites::OVERLOADED));
         }
-        let is_behind = self.unapplied_bytes > cx.config.unapplied_bytes_max / share;
-        (is_behind || replica.clients.pending_bytes() > PENDING_BYTES_MAX / share).then_some((
-            FailureReason::Overloaded,
-            "the store is behind with applying writes: try again shortly",
-        ))
+        let is_behind = self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max / share;
+        if is_behind || replica.clients.pending_bytes() > PENDING_BYTES_MAX / share {
+            let detail = "the store is behind with applying writes: try again shortly";
+            return Some((FailureReason::Overloaded, detail));
+        }
+        None
     }
 
     /// Answers clients whose time ran out.

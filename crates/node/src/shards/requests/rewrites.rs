@@ -102,7 +102,9 @@ impl Rewrites {
         if let Request::Write(mutation) = request {
             add(mutation);
         } else if let Some(transaction) = request.transaction() {
-            transaction.mutations().for_each(add);
+            for mutation in transaction.mutations() {
+                add(mutation);
+            }
         }
         if is_costly { Cost { usual: 0, costly: bytes } } else { Cost { usual: bytes, costly: 0 } }
     }

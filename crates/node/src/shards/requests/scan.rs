@@ -14,7 +14,7 @@ use crate::state_machine::{ScanJob, Scanned, SharedView};
 use crate::turn::effect::{RangeJob, StoreJob};
 use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_storage::store::layout::Filing;
-use flotilla_types::{GroupId, Instant, NodeId, PlantedFault, ReplicaKey, Slots};
+use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Slots, planted_bug};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The parts in progress.
@@ -56,19 +56,7 @@ impl ScanParts {
             id,
             request,
             expires,
-            slots: groups
-                .iter()
-                .map(|(group, slots)| {
-                    (
-                        *group,
-                        if cx.config.has_fault(PlantedFault::ScanShowsForeignRows) {
-                            Slots::ALL
-                        } else {
-                            *slots
-                        },
-                    )
-                })
-                .collect(),
+            slots: groups.iter().copied().collect(),
             waiting: BTreeSet::new(),
             ready: Vec::new(),
             views_missing: 0,
@@ -78,27 +66,22 @@ impl ScanParts {
         };
         let is_leaving = cx.is_shutting_down && id.0 != cx.me;
         for (group, slots) in groups {
-            match replicas
-                .get_mut(&group)
-                .filter(|replica| !is_leaving && replica.may_serve_scans())
-            {
-                Some(replica) => {
-                    if part.request.fill == PageFill::Readable
-                        && replica.group.membership().voters.len() < 3
-                    {
-                        part.skipping.insert(group);
-                    }
-                    if part.waiting.insert(group) {
-                        replica.clients.add_read(Waiting::Scan {
-                            part: number,
-                            range: part.request.range.clone(),
-                            slots,
-                            expires,
-                        });
-                        reads.note_waiting(group);
-                    }
+            planted_bug!(cx, ScanShowsForeignRows, part.slots.insert(group, Slots::ALL));
+            let replica = match replicas.get_mut(&group) {
+                Some(replica) if !is_leaving && replica.may_serve_scans() => replica,
+                _ => {
+                    part.refused.push(group);
+                    continue;
                 }
-                None => part.refused.push(group),
+            };
+            let is_replaceable = replica.group.membership().voters.len() >= 3;
+            if part.request.fill == PageFill::Readable && !is_replaceable {
+                part.skipping.insert(group);
+            }
+            if part.waiting.insert(group) {
+                let range = part.request.range.clone();
+                replica.clients.add_read(Waiting::Scan { part: number, range, slots, expires });
+                reads.note_waiting(group);
             }
         }
         self.parts.insert(number, part);
@@ -123,11 +106,9 @@ impl ScanParts {
     ) {
         let Some(part) = self.parts.get_mut(&number) else { return };
         part.views_missing -= 1;
-        part.viewed.extend(
-            shards.into_iter().map(|(replica, filing)| {
-                (replica, filing, part.slots[&replica.group], view.clone())
-            }),
-        );
+        for (replica, filing) in shards {
+            part.viewed.push((replica, filing, part.slots[&replica.group], view.clone()));
+        }
         self.changed.insert(number);
     }
 

@@ -2,6 +2,7 @@
 //! to them.
 
 use crate::shards::Shards;
+use crate::shards::replica::Replica;
 use crate::shards::replication::log_queue::ENTRY_OVERHEAD;
 use crate::state_machine::{GroupApplied, GroupApply};
 use crate::turn::{Context, ControlApplied, FollowUp, Turn};
@@ -19,7 +20,7 @@ impl Shards {
         // Shards without a quorum must not fill the memory, nor stop the others. So each has a
         // share.
         let share = cx.config.unapplied_bytes_max / self.replicas.len().max(1);
-        let is_crowded = self.proposed_bytes > cx.config.unapplied_bytes_max;
+        let is_crowded = self.write_batch.proposed_bytes > cx.config.unapplied_bytes_max;
         let Some(replica) =
             self.replicas.get_mut(&group).filter(|replica| replica.clients.has_pending())
         else {
@@ -32,27 +33,26 @@ impl Shards {
             return;
         }
         // These writes then share a sync, and often an entry.
-        if self.log.has_unsynced_proposals() || self.awaited_entry.is_some() {
-            self.waiting.insert(group);
+        if self.log.has_unsynced_proposals() || self.write_batch.is_awaited() {
+            self.write_batch.defer(group);
             return;
         }
         let clock = replica.time(cx);
         let mut bytes_here = 0;
         while replica.clients.has_pending() {
             if self.log.unsynced_bytes() + bytes_here > cx.config.unsynced_bytes_max {
-                self.waiting.insert(group);
+                self.write_batch.defer(group);
                 return;
             }
-            let count = replica.clients.fill(&mut self.mutations);
-            let entry = self.mutations.finish(clock);
+            let count = replica.clients.fill(&mut self.write_batch.mutations);
+            let entry = self.write_batch.mutations.finish(clock);
             let bytes = entry.len() + ENTRY_OVERHEAD;
             match replica.group.propose_to(entry, self.fast_followers.preferred()) {
                 Ok((term, index)) => {
                     bytes_here += bytes;
-                    self.proposed_bytes += bytes;
                     turn.stats.proposals += 1;
                     self.log.note_proposal();
-                    self.write_batch.add((group, index), count, bytes);
+                    self.write_batch.add(group, index, count, bytes);
                     self.fast_followers.note_writes(count);
                     turn.stats.mutations += count as u64;
                     replica.clients.note_proposed(count, index, term, bytes);
@@ -77,14 +77,12 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
+        let Some(last_index) = entries.last().map(|last| last.index) else { return };
         // The leader of a migration notes its clients when they arrive. Its own pages do not count.
-        if !entries.is_empty() && group != GroupId::CONTROL && !self.migrators.contains_key(&group)
-        {
+        if group != GroupId::CONTROL && !self.migrators.contains_key(&group) {
             self.transfers.note_served(cx.now.instant);
         }
-        let Some(replica) = self.replicas.get_mut(&group).filter(|_| !entries.is_empty()) else {
-            return;
-        };
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
         let needs_answers = replica.clients.has_proposed() || group == GroupId::CONTROL;
         let mut memberships = Vec::new();
         let mut bytes = 0;
@@ -99,19 +97,13 @@ impl Shards {
                 memberships.push((entry.index, replica.group.apply_membership(&change)));
             }
         }
-        replica.applying.extend(entries.last().map(|last| (last.index, bytes)));
-        let key = replica.key;
+        replica.applying.push_back((last_index, bytes));
         let is_awaited = needs_answers || !memberships.is_empty() || replica.is_leader();
-        self.unapplied_bytes += bytes;
         if !memberships.is_empty() {
             turn.follow_ups.push(FollowUp::ReportSoon);
         }
-        // A group can have several Readies in a turn.
-        self.apply.push(
-            GroupApply { replica: key, entries, memberships, needs_answers },
-            bytes,
-            is_awaited,
-        );
+        let run = GroupApply { replica: replica.key, entries, memberships, needs_answers };
+        self.apply.push(run, bytes, is_awaited);
     }
 
     pub(in crate::shards) fn handle_applied(
@@ -120,51 +112,27 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let (key, group) = (applied.replica, applied.replica.group);
-        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.key == key)
-        else {
-            return;
-        };
+        let key = applied.replica;
+        let group = applied.replica.group;
+        let Some(replica) = self.replicas.find_mut(key) else { return };
         let (index, term) = applied.applied;
         if let Some(reason) = &applied.stopped {
             return self.stop_replica(key, reason, turn);
         }
-        assert!(
-            index >= replica.applied,
-            "{key} was applied backwards, from {} to {index}",
-            replica.applied
-        );
-        replica.restore = applied.restore;
+        assert!(index >= replica.applied, "{key} was applied backwards, to {index}");
+        assert!(index <= replica.group.commit(), "{key} applied {index}, which is not committed");
         let has_new_slots = replica.set_ownership(std::mem::take(&mut applied.ownership), turn);
         self.watches.record(&mut applied, &mut self.replicas, cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let has_new_locks = !applied.transactions.is_empty() || replica.applied_term != term;
-        for (id, open) in &applied.transactions {
-            replica.locks.update(
-                *id,
-                open.as_deref(),
-                replica.freshness.current_at(replica.applied),
-                cx.now.instant,
-            );
-        }
-        (replica.applied, replica.applied_term) = (index, term);
         while let Some((_, bytes)) = replica.applying.pop_front_if(|(last, _)| *last <= index) {
-            self.unapplied_bytes -= bytes;
-            self.applied_bytes += bytes;
+            self.apply.release(bytes);
+            self.checkpoints.applied_bytes += bytes;
         }
-        let needs = &mut self.checkpoint_needs;
+        let needs = &mut self.checkpoints;
         needs.effort_bytes += applied.effort.bytes;
         needs.shrunk_bytes = (needs.shrunk_bytes + replica.bytes).saturating_sub(applied.bytes);
-        let costly_keys = std::mem::take(&mut applied.effort.costly_keys);
-        replica.clients.rewrites.note_costly(costly_keys, cx.now.instant);
-        replica.keys = applied.keys;
-        replica.bytes = applied.bytes;
-        replica.expiry.take_applied(&applied);
-        replica.group.on_applied(index);
-        for (index, term, results) in applied.answers {
-            replica.clients.handle_results(index, term, results, turn);
-        }
-        replica.clients.settle_superseded((term, index.next()), false, turn);
+        replica.advance(&mut applied, cx, turn);
         if has_new_locks || has_new_slots {
             replica.admit_waiting(&mut self.scans, cx, turn);
         }
@@ -172,7 +140,7 @@ impl Shards {
         if replica.has_work() {
             self.dirty.insert(group);
         }
-        if self.awaited_entry.is_some_and(|awaited| awaited.0 == group && awaited.1 <= index) {
+        if self.write_batch.ends_by(group, index) {
             self.release_writes();
         }
         if applied.control.is_some() || !applied.control_answers.is_empty() {
@@ -184,7 +152,7 @@ impl Shards {
             turn.follow_ups.push(FollowUp::ControlApplied(applied));
         }
         if let Some((index, hash)) = applied.marked_digest {
-            self.report_checkpoint(group, index, hash, cx, turn);
+            self.report_digest(group, index, hash, cx, turn);
         }
         if let Some(mark) = applied.scrub {
             self.handle_scrub_mark(key, mark, cx, turn);
@@ -193,5 +161,31 @@ impl Shards {
             replica.run_reads(&mut self.scans, cx, turn);
         }
         self.leave_if_removed(group, cx, turn);
+    }
+}
+
+impl Replica {
+    /// Adopts the state after applied entries, and answers their clients.
+    fn advance(&mut self, applied: &mut GroupApplied, cx: &Context, turn: &mut Turn) {
+        let current_at = self.freshness.current_at(self.applied);
+        for (id, open) in &applied.transactions {
+            self.locks.update(*id, open.as_deref(), current_at, cx.now.instant);
+        }
+        let (index, term) = applied.applied;
+        self.applied = index;
+        self.applied_term = term;
+        self.keys = applied.keys;
+        self.bytes = applied.bytes;
+        self.clock = applied.clock;
+        self.restore = applied.restore;
+        self.expiry.take_applied(applied);
+        self.group.on_applied(index);
+
+        let costly_keys = std::mem::take(&mut applied.effort.costly_keys);
+        self.clients.rewrites.note_costly(costly_keys, cx.now.instant);
+        for (index, term, results) in applied.answers.drain(..) {
+            self.clients.handle_results(index, term, results, turn);
+        }
+        self.clients.settle_superseded((term, index.next()), false, turn);
     }
 }

@@ -57,6 +57,11 @@ impl Incoming {
         self.complete.clone().filter(|state| state.applied.0 == index)
     }
 
+    /// The job that deletes the rows received so far.
+    pub(crate) fn abort(self, replica: ReplicaKey) -> StoreJob {
+        StoreJob::AbortInstall { replica, generation: self.generation }
+    }
+
     pub(crate) fn install_record(&self, snapshot: &SnapshotMeta) -> InstallRecord {
         InstallRecord { index: snapshot.index, term: snapshot.term, generation: self.generation }
     }
@@ -88,15 +93,13 @@ impl Shards {
         }
         // The rest of the disk is for the log and for deletes. A replica that lags may need a
         // snapshot to learn of them.
-        let (first, lacks_space) = (
-            number == 0,
-            group != GroupId::CONTROL
-                && (is_stuck || (self.disk_is_low && !replica.is_initialized())),
-        );
-        if let Some(abandoned) = replica.incoming.take_if(|_| first || lacks_space) {
-            turn.effects
-                .store
-                .push(StoreJob::AbortInstall { replica: key, generation: abandoned.generation });
+        let is_disk_reserved = self.disk.is_low && !replica.is_initialized();
+        let lacks_space = group != GroupId::CONTROL && (is_stuck || is_disk_reserved);
+        let first = number == 0;
+        if (first || lacks_space)
+            && let Some(abandoned) = replica.incoming.take()
+        {
+            turn.effects.store.push(abandoned.abort(key));
         }
         if first && !lacks_space {
             let generation = replica.next_generation;
@@ -111,18 +114,16 @@ impl Shards {
                 complete: None,
             });
         }
-        let Some(incoming) = replica
-            .incoming
-            .as_mut()
-            .filter(|i| i.from == from && i.transfer == transfer && i.next_number == number)
-        else {
+        let Some(incoming) = &mut replica.incoming else { return turn.send(from, refusal) };
+        if incoming.from != from || incoming.transfer != transfer || incoming.next_number != number
+        {
             return turn.send(from, refusal);
-        };
+        }
         incoming.next_number += 1;
         incoming.chunk_at = cx.now.instant;
         incoming.finish = finish;
         let generation = incoming.generation;
-        self.applied_bytes += bytes.len();
+        self.checkpoints.applied_bytes += bytes.len();
         turn.effects.store.push(StoreJob::InstallRows {
             replica: key,
             generation,
@@ -139,8 +140,7 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
-        else {
+        let Some(replica) = self.replicas.find_mut(key) else {
             return;
         };
         let Some(incoming) =
@@ -174,19 +174,18 @@ impl Shards {
                 offered == Some((state.applied.0, state.applied.1, state.membership.clone()))
             };
             incoming.complete = ReplicaState::decode(state).ok().filter(fits);
-            match incoming.complete.is_some().then(|| replica.group.step(*message)) {
-                Some(Ok(())) => self.take_readies(key.group, cx, turn),
-                Some(Err(error)) => self.handle_step_error(key, from, &error, cx, turn),
-                None => {}
+            if incoming.complete.is_some() {
+                match replica.group.step(*message) {
+                    Ok(()) => self.take_readies(key.group, cx, turn),
+                    Err(error) => self.handle_step_error(key, from, &error, cx, turn),
+                }
             }
             self.dirty.insert(key.group);
             // Raft does not need it if the replica has caught up meanwhile.
             if let Some(replica) = self.replicas.get_mut(&key.group)
                 && let Some(unused) = replica.incoming.take()
             {
-                turn.effects
-                    .store
-                    .push(StoreJob::AbortInstall { replica: key, generation: unused.generation });
+                turn.effects.store.push(unused.abort(key));
             }
         }
         turn.send(from, taken);
@@ -222,7 +221,8 @@ impl Shards {
                 replica.group.on_applied(index);
                 turn.stats.snapshots_installed += 1;
                 self.send_raft(group, ready.send_when_persisted, cx, turn);
-                if let Some(control) = state.control.as_ref().filter(|_| group == GroupId::CONTROL)
+                if group == GroupId::CONTROL
+                    && let Some(control) = &state.control
                 {
                     let applied = ControlApplied {
                         state: Some(Arc::clone(control)),
@@ -247,8 +247,7 @@ impl Shards {
         state: Option<Box<ReplicaState>>,
         turn: &mut Turn,
     ) {
-        let Some(replica) = self.replicas.get_mut(&key.group).filter(|replica| replica.key == key)
-        else {
+        let Some(replica) = self.replicas.find_mut(key) else {
             return;
         };
         let Some(install) =

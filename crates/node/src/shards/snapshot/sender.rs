@@ -39,11 +39,19 @@ pub(crate) struct Transfers {
     /// each heartbeat.
     paused: BTreeMap<(GroupId, ReplicaId), Instant>,
     /// The snapshots that arrived recently. Their receivers do not answer while they install them.
-    delivered: Vec<(GroupId, ReplicaId, LogIndex, Instant)>,
+    delivered: Vec<Delivered>,
     /// Acknowledgements of received chunks, and when to send them.
     pub(crate) resting: Vec<(Instant, NodeId, PeerMessage)>,
     /// When this node last served a client.
     served_at: Instant,
+}
+
+#[derive(Debug)]
+struct Delivered {
+    group: GroupId,
+    to: ReplicaId,
+    index: LogIndex,
+    at: Instant,
 }
 
 #[derive(Debug)]
@@ -132,7 +140,7 @@ impl Transfers {
     pub(crate) fn oldest_index(&self, group: GroupId) -> Option<LogIndex> {
         let sent =
             self.outgoing.values().filter_map(|o| Some((o.source.group, o.position.as_ref()?.0)));
-        let delivered = self.delivered.iter().map(|(group, _, index, _)| (*group, *index));
+        let delivered = self.delivered.iter().map(|delivered| (delivered.group, delivered.index));
         sent.chain(delivered).filter(|(of, _)| *of == group).map(|(_, index)| index).min()
     }
 }
@@ -200,9 +208,8 @@ impl Shards {
     ) {
         let Some(outgoing) = self.transfers.outgoing.get_mut(&transfer) else { return };
         let Some(chunk) = chunk else {
-            self.transfers
-                .paused
-                .insert((outgoing.source.group, outgoing.to), cx.now.instant + UNREADABLE_PAUSE);
+            let until = cx.now.instant + UNREADABLE_PAUSE;
+            self.transfers.paused.insert((outgoing.source.group, outgoing.to), until);
             return self.end_transfer(transfer, false, turn);
         };
         outgoing.progress_at = cx.now.instant;
@@ -210,10 +217,11 @@ impl Shards {
             let (index, term) = chunk.state.applied;
             outgoing.position = Some((index, chunk.state.encode()));
             let meta = SnapshotMeta { index, term, membership: chunk.state.membership.clone() };
-            let (source, to) = (outgoing.source, outgoing.to);
+            let source = outgoing.source;
+            let to = outgoing.to;
             let group = source.group;
             outgoing.ready = Some(chunk);
-            let here = self.replicas.get_mut(&group).filter(|replica| replica.key == source);
+            let here = self.replicas.find_mut(source);
             let offered = here.is_some_and(|replica| replica.group.offer_snapshot(to, &meta));
             if !offered {
                 return self.end_transfer(transfer, false, turn);
@@ -289,7 +297,8 @@ impl Shards {
         outgoing.number += 1;
         outgoing.in_flight = true;
         outgoing.last_sent = last;
-        let (node, source) = (outgoing.node, outgoing.source);
+        let node = outgoing.node;
+        let source = outgoing.source;
         turn.send(node, message);
         if !last {
             self.read_chunk(transfer, source, false, cx, turn);
@@ -299,12 +308,8 @@ impl Shards {
     /// Sends the acknowledgements whose rest is over. Waiting for a tick would limit a transfer to
     /// one chunk per tick.
     pub(crate) fn resume_transfers(&mut self, cx: &Context, turn: &mut Turn) {
-        let rested: Vec<_> = self
-            .transfers
-            .resting
-            .extract_if(.., |(until, _, _)| *until <= cx.now.instant)
-            .collect();
-        for (_, to, taken) in rested {
+        let resting = &mut self.transfers.resting;
+        for (_, to, taken) in resting.extract_if(.., |(until, ..)| *until <= cx.now.instant) {
             turn.send(to, taken);
         }
     }
@@ -346,9 +351,8 @@ impl Shards {
         outgoing.in_flight = false;
         outgoing.progress_at = cx.now.instant;
         if !accepted {
-            self.transfers
-                .paused
-                .insert((outgoing.source.group, outgoing.to), cx.now.instant + REFUSED_PAUSE);
+            let until = cx.now.instant + REFUSED_PAUSE;
+            self.transfers.paused.insert((outgoing.source.group, outgoing.to), until);
             self.end_transfer(transfer, false, turn);
         } else if outgoing.last_sent {
             turn.stats.snapshots_sent += 1;
@@ -362,21 +366,13 @@ impl Shards {
     fn end_transfer(&mut self, transfer: u64, delivered: bool, turn: &mut Turn) {
         let Some(outgoing) = self.transfers.outgoing.remove(&transfer) else { return };
         turn.effects.store.push(StoreJob::CloseSnapshot { transfer });
-        if let Some((index, _)) = outgoing.position.filter(|_| delivered) {
-            self.transfers.delivered.push((
-                outgoing.source.group,
-                outgoing.to,
-                index,
-                outgoing.progress_at,
-            ));
+        let Outgoing { source, to, position, progress_at: at, .. } = outgoing;
+        if delivered && let Some((index, _)) = position {
+            self.transfers.delivered.push(Delivered { group: source.group, to, index, at });
         }
-        if let Some(replica) = self
-            .replicas
-            .get_mut(&outgoing.source.group)
-            .filter(|replica| replica.key == outgoing.source)
-        {
-            replica.group.report_snapshot(outgoing.to, delivered);
-            self.dirty.insert(outgoing.source.group);
+        if let Some(replica) = self.replicas.find_mut(source) {
+            replica.group.report_snapshot(to, delivered);
+            self.dirty.insert(source.group);
         }
     }
 
@@ -401,23 +397,18 @@ impl Shards {
 
     /// Ends transfers without progress, in both directions.
     pub(in crate::shards) fn expire_transfers(&mut self, cx: &Context, turn: &mut Turn) {
-        self.end_transfers_where(
-            |outgoing| cx.now.instant.saturating_since(outgoing.progress_at) > TRANSFER_TIMEOUT,
-            turn,
-        );
-        self.transfers.delivered.retain(|(group, to, index, at)| {
+        let age = |at: Instant| cx.now.instant.saturating_since(at);
+        self.end_transfers_where(|outgoing| age(outgoing.progress_at) > TRANSFER_TIMEOUT, turn);
+        self.transfers.delivered.retain(|Delivered { group, to, index, at }| {
             let progress = self.replicas.get(group).and_then(|replica| replica.group.progress(*to));
             progress.is_none_or(|progress| progress.matched < *index)
-                && cx.now.instant.saturating_since(*at) <= TRANSFER_TIMEOUT
+                && age(*at) <= TRANSFER_TIMEOUT
         });
         for replica in self.replicas.values_mut() {
-            if let Some(stale) = replica.incoming.take_if(|incoming| {
-                cx.now.instant.saturating_since(incoming.chunk_at) > INCOMING_TIMEOUT
-            }) {
-                turn.effects.store.push(StoreJob::AbortInstall {
-                    replica: replica.key,
-                    generation: stale.generation,
-                });
+            let stale =
+                replica.incoming.take_if(|incoming| age(incoming.chunk_at) > INCOMING_TIMEOUT);
+            if let Some(stale) = stale {
+                turn.effects.store.push(stale.abort(replica.key));
             }
         }
     }
@@ -499,7 +490,8 @@ mod tests {
 
     #[test]
     fn move_rate_does_not_apply_to_control_group() {
-        let (mut cx, mut turn) = (context(), Turn::default());
+        let mut cx = context();
+        let mut turn = Turn::default();
         cx.control.move_bytes_per_second = 1;
         let mut shards =
             Shards::start(Recovered::default(), [].into(), Rng::new(1), &cx, &mut turn)

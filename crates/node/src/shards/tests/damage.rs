@@ -21,7 +21,8 @@ impl TestShards {
     /// log job.
     fn store_jobs(&mut self) -> (Vec<ReplicaKey>, Vec<ReplicaKey>, Option<u64>) {
         let effects = self.flush();
-        let (mut deleted, mut created) = (Vec::new(), Vec::new());
+        let mut deleted = Vec::new();
+        let mut created = Vec::new();
         for job in effects.store {
             match job {
                 StoreJob::Destroy { replica } => deleted.push(replica),
@@ -57,7 +58,8 @@ impl TestShards {
         record.voters = vec![member(RECOVERED.replica)];
         record.leaving = from.map(member).into_iter().collect();
         record.recovery = Some(GroupRecovery { voter: RECOVERED.replica, from });
-        (control.epoch, control.next_replica) = (control.epoch + 1, 10);
+        control.epoch = control.epoch + 1;
+        control.next_replica = 10;
         self.adopt(control);
         self.begin_recoveries()
     }
@@ -264,14 +266,16 @@ fn control_group_that_begins_empty_keeps_its_state_after_a_crash() {
     let voter = Member { replica: recovered.replica, node: NodeId(1) };
     record.voters = vec![voter];
     record.recovery = Some(GroupRecovery { voter: recovered.replica, from: None });
-    (control.epoch, control.next_replica) = (1 << 20, (1 << 20) + 1);
+    control.epoch = 1 << 20;
+    control.next_replica = (1 << 20) + 1;
     let state = ReplicaState {
         applied: START,
         control: Some(control.clone().into()),
         ..ReplicaState::new(Membership::of_voters([voter]))
     };
     // The store has it, but not the log.
-    let (cx, mut turn) = (Context { control, ..context() }, Turn::default());
+    let cx = Context { control, ..context() };
+    let mut turn = Turn::default();
     let stored = [(recovered, Ok(state))].into();
     let shards = Shards::start(Recovered::default(), stored, Rng::new(1), &cx, &mut turn)
         .expect("it starts");
@@ -379,7 +383,8 @@ fn only_replica_that_lost_rows_does_not_report_keys_as_absent() {
     let may_serve_reads =
         |test: &TestShards| test.shards.replicas[&SHARD.group].may_serve_reads(&test.cx);
     assert!(may_serve_reads(&test));
-    let (index, term) = (test.shard().applied, test.shard().group.term());
+    let index = test.shard().applied;
+    let term = test.shard().group.term();
     test.shards.handle_scrub_mark(
         SHARD,
         ScrubMark { index, term, is_open: true },
@@ -452,7 +457,7 @@ fn transactions_end_in_a_shard_that_refuses_writes() {
 fn writes_are_refused_while_a_damaged_store_makes_no_checkpoint() {
     let mut test = TestShards::leading(1, 1 << 20);
     test.shards.handle_store(crate::StoreEvent::TableDamaged, &test.cx, &mut test.turn);
-    test.shards.persisting = true;
+    test.shards.checkpoints.is_running = true;
     for (seconds, is_refused) in [(0, false), (11, true)] {
         test.at(seconds).serve(
             seconds,
@@ -471,7 +476,9 @@ fn new_replica_does_not_take_the_reserve_of_the_disk() {
     test.record().voters = vec![Member { replica: ReplicaId(2), node: NodeId(1) }];
     for (number, is_low) in [(0, false), (1, true), (0, true)] {
         test.shards.handle_disk_room(is_low, &mut test.turn);
-        let (group, from, to) = (SHARD.group, ReplicaId(3), ReplicaId(2));
+        let group = SHARD.group;
+        let from = ReplicaId(3);
+        let to = ReplicaId(2);
         let chunk = PeerMessage::SnapshotChunk {
             group,
             from,
@@ -489,8 +496,11 @@ fn new_replica_does_not_take_the_reserve_of_the_disk() {
 #[test]
 fn stuck_store_takes_no_snapshot() {
     let mut test = TestShards::following(NodeConfig::default(), 1);
-    (test.shards.has_damaged_table, test.shards.persisting) = (true, true);
-    let (group, from, to) = (SHARD.group, ReplicaId(2), SHARD.replica);
+    test.shards.disk.has_damaged_table = true;
+    test.shards.checkpoints.is_running = true;
+    let group = SHARD.group;
+    let from = ReplicaId(2);
+    let to = SHARD.replica;
     for (seconds, is_refused) in [(5, false), (15, true)] {
         let chunk = PeerMessage::SnapshotChunk {
             group,

@@ -36,10 +36,9 @@ fn released() -> TestShards {
 /// `None` if the target must start over.
 fn next_page(test: &mut TestShards, position: u64) -> Option<PageJob> {
     let copied = Copied { listed: Listed::All, position: Position(position), ..Copied::default() };
-    let (request, mut turn) = (
-        PageRequest { serial: 1, phase: Phase::Receiving(MIGRATION, copied), bytes_max: 1 },
-        Turn::default(),
-    );
+    let request =
+        PageRequest { serial: 1, phase: Phase::Receiving(MIGRATION, copied), bytes_max: 1 };
+    let mut turn = Turn::default();
     test.shard().read_page(ReplyTo::Local(Ticket(1)), &request, &context(), &mut turn);
     if let StoreJob::ReadPage { job, .. } = turn.effects.store.pop()? { Some(*job) } else { None }
 }

@@ -37,7 +37,8 @@ pub(super) struct TestShards {
 
 impl TestShards {
     fn start(recovered: Recovered, stored: StoredStates, config: NodeConfig) -> TestShards {
-        let (cx, mut turn) = (Context { config, ..context() }, Turn::default());
+        let cx = Context { config, ..context() };
+        let mut turn = Turn::default();
         let shards =
             Shards::start(recovered, stored, Rng::new(1), &cx, &mut turn).expect("it starts");
         TestShards { cx, turn, shards }

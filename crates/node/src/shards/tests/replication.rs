@@ -36,7 +36,9 @@ fn log_keeps_entries_for_slow_followers_within_its_limit() {
     let purged = |keep_bytes, accepted_up_to: &[(u64, u64)], later| {
         purged_of(1, keep_bytes, accepted_up_to, later)
     };
-    let (both, one_behind, one_down) = ([(2, 6), (3, 6)], [(2, 6), (3, 4)], [(2, 6)]);
+    let both = [(2, 6), (3, 6)];
+    let one_behind = [(2, 6), (3, 4)];
+    let one_down = [(2, 6)];
     assert_eq!(purged(1 << 20, &one_behind, 0), 2, "all entries fit");
     assert_eq!(purged(3000, &both, 0), 7, "no follower lacks the purged entries");
     assert_eq!(purged(3000, &one_behind, 0), 5, "a follower that answers lacks the later ones");
@@ -152,7 +154,8 @@ fn writes_wait_for_the_running_sync_and_share_the_next_one() {
 #[test]
 fn incomplete_snapshot_is_deleted_after_its_sender_stopped() {
     let mut test = TestShards::empty(false);
-    let (group, to) = (GroupId(1), ReplicaId(2));
+    let group = GroupId(1);
+    let to = ReplicaId(2);
     let chunk = PeerMessage::SnapshotChunk {
         group,
         from: ReplicaId(1),
@@ -194,7 +197,8 @@ fn voter_of_later_term_does_not_confirm_leader() {
 fn writes_in_progress_are_limited_over_all_shards() {
     const SHARDS: u32 = 32;
     let mut config = NodeConfig { unapplied_bytes_max: 20_000, ..NodeConfig::default() };
-    (config.group.uncommitted_bytes_max, config.group.message_bytes_max) = (10_000, 5_000);
+    config.group.uncommitted_bytes_max = 10_000;
+    config.group.message_bytes_max = 5_000;
     let mut test = TestShards::following(config, SHARDS);
     test.cx.control.shards_min = SHARDS;
     test.cx.slots = crate::protocol::keyspace::SlotMap::even(SHARDS).into();
@@ -254,8 +258,9 @@ fn only_replica_with_damaged_rows_is_read_and_not_written() {
     let is_read = |is_read_only, diverged| {
         let mut test = TestShards::leading(1, 1 << 20);
         let shard = test.shard();
-        (shard.applied, shard.is_read_only, shard.diverged) =
-            (shard.group.commit(), is_read_only, diverged);
+        shard.applied = shard.group.commit();
+        shard.is_read_only = is_read_only;
+        shard.diverged = diverged;
         assert_eq!(shard.accepts_writes(), !is_read_only && !diverged);
         let shard = &test.shards.replicas[&SHARD.group];
         shard.may_serve_reads(&test.cx)

@@ -60,7 +60,7 @@ impl Leader {
     /// Whether a checkpoint begins at this time. It ends at once.
     fn checkpoints_at(&mut self, seconds: u64) -> bool {
         let test = self.test.at(seconds);
-        test.shards.persist(&test.cx, &mut test.turn);
+        test.shards.begin_checkpoint_if_due(&test.cx, &mut test.turn);
         let has_begun = test.flush().store.iter().any(|job| matches!(job, StoreJob::Persist));
         self.handle(StoreEvent::Persisted(BTreeMap::new()));
         has_begun
@@ -216,7 +216,7 @@ fn small_deletes_on_a_full_disk_leave_the_last_checkpoints_to_large_ones() {
     leader.write(&put("small", 100));
     leader.write(&put("small", 0));
     leader.set_remaining(190);
-    leader.test.shards.disk_is_low = true;
+    leader.test.shards.disk.is_low = true;
     assert!(!leader.checkpoints_at(86_400));
     leader.write(&Mutation { change: flotilla_types::Change::Delete, ..put("big", 0) });
     assert!(leader.checkpoints_at(86_400));
@@ -225,15 +225,15 @@ fn small_deletes_on_a_full_disk_leave_the_last_checkpoints_to_large_ones() {
 #[test]
 fn checkpoints_last_until_a_terabyte_is_deleted_in_small_steps() {
     let mut leader = Leader::new();
-    leader.test.shards.disk_is_low = true;
+    leader.test.shards.disk.is_low = true;
     leader.test.shard().bytes = 1 << 40;
     let mut remaining = 191;
     let mut stored = 1 << 40;
     for step in 1..=14_000 {
         let deleted = leader.test.shard().bytes / 1_000;
         leader.test.shard().bytes -= deleted;
-        leader.test.shards.checkpoint_needs.shrunk_bytes += deleted;
-        leader.test.shards.applied_bytes += 100;
+        leader.test.shards.checkpoints.shrunk_bytes += deleted;
+        leader.test.shards.checkpoints.applied_bytes += 100;
         leader.set_remaining(remaining);
         if leader.checkpoints_at(10 * step) {
             remaining -= 1;

@@ -81,7 +81,9 @@ impl History {
         if !(self.start..=self.end).contains(&after) {
             return if leads && after < self.start { Watched::Expired } else { Watched::Behind };
         }
-        let (mut changes, mut end, clock) = (Vec::new(), after, self.clock);
+        let mut changes = Vec::new();
+        let mut end = after;
+        let clock = self.clock;
         let departure = self.departures.iter().copied().find(|departure| {
             departure.position > after && departure.slots.intersection(slots).is_some()
         });
@@ -100,7 +102,8 @@ impl History {
                         departure: None,
                     };
                 }
-                (end, budget.changes) = (recorded.position, budget.changes - 1);
+                end = recorded.position;
+                budget.changes -= 1;
                 if filter.matches(recorded.key) && slots.contains(Slot::of(recorded.key)) {
                     let change = run.expand(&recorded, filter.keys_only);
                     budget.bytes = budget.bytes.saturating_sub(change.bytes());

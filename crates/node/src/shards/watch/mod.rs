@@ -16,7 +16,7 @@ use crate::state_machine::apply::changes::ChangeRun;
 use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Instant, PlantedFault, Slots};
+use flotilla_types::{GroupId, Instant, Slots, planted_bug};
 use history::{Budget, History};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -69,11 +69,8 @@ impl Watches {
 
     pub(crate) fn add(&mut self, to: ReplyTo, request: WatchRequest, turn: &mut Turn) {
         if request.wait_ms > 0 && self.len() >= REQUESTS_MAX {
-            return turn.refuse(
-                to,
-                FailureReason::Overloaded,
-                "the shard's leader has too many watches",
-            );
+            let detail = "the shard's leader has too many watches";
+            return turn.refuse(to, FailureReason::Overloaded, detail);
         }
         self.due.push_back((to, request));
     }
@@ -85,18 +82,23 @@ impl Watches {
         replicas: &mut Replicas,
         cx: &Context,
     ) {
-        let (group, runs, end) = (applied.replica.group, applied.changes.take(), applied.position);
-        match &runs {
-            _ if self.waiting.is_empty() || replicas[&group].leader_seen != Some(cx.me) => {}
-            Some(runs) if applied.departures.is_empty() => runs
-                .iter()
-                .flat_map(ChangeRun::changes)
-                .for_each(|change| self.wake_key(group, change.key, replicas)),
-            _ => self.wake_shard(group, replicas),
+        let group = applied.replica.group;
+        let runs = applied.changes.take();
+        let end = applied.position;
+        if !self.waiting.is_empty() && replicas[&group].leader_seen == Some(cx.me) {
+            match &runs {
+                Some(runs) if applied.departures.is_empty() => {
+                    for change in runs.iter().flat_map(ChangeRun::changes) {
+                        self.wake_key(group, change.key, replicas);
+                    }
+                }
+                _ => self.wake_shard(group, replicas),
+            }
         }
         let Some(replica) = replicas.get_mut(&group) else { return };
         let Some(runs) = runs else {
-            return replica.history = History::starting_at(end, applied.clock);
+            replica.history = History::starting_at(end, applied.clock);
+            return;
         };
         replica.history.advance_clock(applied.clock, &applied.marks);
         for run in &runs {
@@ -111,11 +113,8 @@ impl Watches {
     fn wake_key(&mut self, group: GroupId, key: &[u8], replicas: &Replicas) {
         let matches = |one: &mut Waiting| one.has_shard(group) && one.request.filter.matches(key);
         let before = self.due.len();
-        for list in self
-            .waiting
-            .range_mut(..=key.len())
-            .filter_map(|(length, lists)| lists.get_mut(&key[..*length]))
-        {
+        for (length, lists) in self.waiting.range_mut(..=key.len()) {
+            let Some(list) = lists.get_mut(&key[..*length]) else { continue };
             self.due.extend(list.extract_if(.., matches).map(|one| one.wake(replicas)));
         }
         self.waiting_count -= self.due.len() - before;
@@ -150,54 +149,40 @@ impl Watches {
 
     /// Handles some due requests, then drops the oldest changes.
     pub(crate) fn answer(&mut self, replicas: &mut Replicas, cx: &Context, turn: &mut Turn) {
-        let (now, mut bytes, mut changes) = (cx.now.instant, 0, 0);
-        while let Some((to, request)) = self.due.pop_front_if(|_| {
-            self.paced_until < now + TURN_ANSWERS_MAX * ANSWER_INTERVAL
-                && bytes < TURN_BYTES_MAX
-                && changes < TURN_CHANGES_MAX
-        }) {
+        let now = cx.now.instant;
+        let mut bytes = 0;
+        let mut changes = 0;
+        while self.paced_until < now + TURN_ANSWERS_MAX * ANSWER_INTERVAL
+            && bytes < TURN_BYTES_MAX
+            && changes < TURN_CHANGES_MAX
+            && let Some((to, request)) = self.due.pop_front()
+        {
             let mut budget =
                 Budget { bytes: request.bytes_max as usize, changes: TURN_CHANGES_MAX };
-            let read = |(group, slots, after): &(GroupId, Slots, Position)| {
-                let Some(replica) = replicas.get(group).filter(|replica| !replica.diverged) else {
-                    return Watched::Behind;
-                };
-                let is_planted = cx.config.has_fault(PlantedFault::HistoryClaimsMore);
-                let after = if is_planted { replica.history.start.max(*after) } else { *after };
-                replica.history.read(
-                    *slots,
-                    after,
-                    &request.filter,
-                    replica.leader_seen == Some(cx.me),
-                    &mut budget,
-                )
-            };
-            let shards: Vec<Watched> = request.positions.iter().map(read).collect();
+            let shards = read_histories(&request, replicas, &mut budget, cx);
             changes += TURN_CHANGES_MAX - budget.changes + REQUEST_CHANGES;
-            let is_quiet = |shard: &Watched| {
-                matches!(shard, Watched::Changes { changes, has_more: false, leads: true, departure: None, .. }
-                    if changes.is_empty() || cx.config.has_fault(PlantedFault::WaitWithoutCheck))
-            };
-            if request.wait_ms > 0 && shards.iter().all(is_quiet) {
-                let (prefix, until) = (
-                    request.filter.prefix.clone(),
-                    now + Duration::from_millis(request.wait_ms.into()),
-                );
-                self.waiting
-                    .entry(prefix.len())
-                    .or_default()
-                    .entry(prefix)
-                    .or_default()
-                    .push(Waiting { to, request, until });
-                self.waiting_count += 1;
+            if request.wait_ms > 0 && shards.iter().all(|shard| is_quiet(shard, cx)) {
+                self.begin_wait(to, request, now);
             } else {
                 self.paced_until = self.paced_until.max(now) + ANSWER_INTERVAL;
                 bytes += shards.iter().map(Watched::bytes).sum::<usize>();
                 turn.answer(to, Reply::Shard(ShardReply::Watched(shards)));
             }
         }
-        while let Some((group, last, bytes)) =
-            self.runs.pop_front_if(|_| self.history_bytes > cx.config.watch_history_bytes)
+        self.trim_histories(replicas, cx);
+    }
+
+    fn begin_wait(&mut self, to: ReplyTo, request: WatchRequest, now: Instant) {
+        let prefix = request.filter.prefix.clone();
+        let until = now + Duration::from_millis(request.wait_ms.into());
+        let lists = self.waiting.entry(prefix.len()).or_default();
+        lists.entry(prefix).or_default().push(Waiting { to, request, until });
+        self.waiting_count += 1;
+    }
+
+    fn trim_histories(&mut self, replicas: &mut Replicas, cx: &Context) {
+        while self.history_bytes > cx.config.watch_history_bytes
+            && let Some((group, last, bytes)) = self.runs.pop_front()
         {
             self.history_bytes -= bytes;
             if let Some(replica) = replicas.get_mut(&group) {
@@ -205,6 +190,33 @@ impl Watches {
             }
         }
     }
+}
+
+fn read_histories(
+    request: &WatchRequest,
+    replicas: &Replicas,
+    budget: &mut Budget,
+    cx: &Context,
+) -> Vec<Watched> {
+    let read = |&(group, slots, mut after): &(GroupId, Slots, Position)| {
+        let Some(replica) = replicas.get(&group).filter(|replica| !replica.diverged) else {
+            return Watched::Behind;
+        };
+        planted_bug!(cx, HistoryClaimsMore, after = after.max(replica.history.start));
+        let leads = replica.leader_seen == Some(cx.me);
+        replica.history.read(slots, after, &request.filter, leads, budget)
+    };
+    request.positions.iter().map(read).collect()
+}
+
+/// Whether a shard has nothing to report, and this node would learn of its next change.
+fn is_quiet(shard: &Watched, cx: &Context) -> bool {
+    let Watched::Changes { changes, has_more: false, leads: true, departure: None, .. } = shard
+    else {
+        return false;
+    };
+    planted_bug!(cx, WaitWithoutCheck, return true);
+    changes.is_empty()
 }
 
 impl Waiting {

@@ -1,0 +1,43 @@
+//! Measures the replicas on this node, for reports and metrics.
+
+use super::Shards;
+use crate::protocol::stats::NodeStats;
+use crate::turn::Context;
+
+impl Shards {
+    /// Averages the load of the groups led here. Call this before each report.
+    pub(crate) fn measure_load(&mut self, cx: &Context) {
+        for replica in self.replicas.values_mut() {
+            let leads = replica.is_leader();
+            replica.load.measure(leads, cx.now.instant);
+        }
+    }
+
+    /// Sets the gauges that describe the replicas.
+    pub(crate) fn add_stats(&self, stats: &mut NodeStats) {
+        let replicas = || self.replicas.values();
+        let leaders = || replicas().filter(|replica| replica.is_leader());
+        let lags = || replicas().map(|replica| replica.group.commit().0 - replica.applied.0);
+        stats.replicas = self.replicas.len() as u64;
+        stats.leaders = leaders().count() as u64;
+        stats.leaderless = replicas().filter_map(|replica| replica.leaderless_since).count() as u64;
+        stats.damaged = self.damaged.keys().count() as u64;
+        stats.term_max = replicas().map(|replica| replica.group.term().0).max().unwrap_or(0);
+        stats.keys = replicas().map(|replica| replica.keys).sum();
+        stats.key_bytes = self.bytes();
+        stats.scrub_views = self.scrubs.views() as u64;
+
+        stats.unapplied_entries = lags().sum();
+        stats.unapplied_entries_max = lags().max().unwrap_or(0);
+        stats.prepared_transactions =
+            leaders().map(|leader| leader.locks.holder_count() as u64).sum();
+        stats.lock_waiters = replicas().map(|replica| replica.lock_queue.len() as u64).sum();
+        stats.watch_requests = self.watches.len() as u64;
+
+        stats.entry_bytes = replicas().map(|replica| replica.group.entries_bytes() as u64).sum();
+        stats.unapplied_bytes = self.apply.unapplied_bytes() as u64;
+        stats.unsynced_bytes = self.log.unsynced_bytes() as u64;
+        stats.snapshot_bytes = self.transfers.bytes() as u64;
+        stats.history_bytes = self.watches.history_bytes as u64;
+    }
+}
