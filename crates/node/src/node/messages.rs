@@ -28,7 +28,7 @@ impl Node {
             }
             PeerMessage::LeaderCommits(commits) => shards.handle_commits(from, &commits, cx, turn),
             PeerMessage::Digest { group, replica, index, hash } => {
-                shards.handle_checkpoint(group, replica, index, hash, turn)
+                shards.handle_digest(group, replica, index, hash, turn)
             }
             PeerMessage::Scrubbed { group, replica, index, term, hash } => {
                 shards.handle_scrub_answer(group, replica, (index, term), hash, cx, turn);

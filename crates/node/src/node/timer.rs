@@ -108,7 +108,7 @@ impl Node {
             oldest_log_job: shards.oldest_log_job(),
             oldest_apply_job: shards.oldest_apply_job(),
             has_full_disk: shards.has_full_disk(),
-            has_damaged_table: shards.has_damaged_table,
+            has_damaged_table: shards.has_damaged_table(),
             has_stuck_store: shards.is_store_stuck(cx),
             is_shutting_down: cx.is_shutting_down,
         };

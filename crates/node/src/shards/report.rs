@@ -5,7 +5,6 @@ use super::replica::Replica;
 use crate::peers::SILENCE_MAX;
 use crate::protocol::ownership::Ownership;
 use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
-use crate::protocol::stats::NodeStats;
 use crate::turn::Context;
 use flotilla_consensus::RaftRole;
 use flotilla_storage::store::layout::Filing;
@@ -97,7 +96,7 @@ impl Shards {
                 .get(&replica.key.group)
                 .map_or(0, |record| record.epoch),
             bytes: replica.bytes,
-            load: replica.load.get(cx.now.instant),
+            load: replica.measured_load(cx.now.instant),
             scrub: self.scrub_report(replica),
             lagging: lagging_replicas(replica, cx),
             sending: self.transfers.sending(replica.key.group, cx.now.instant),
@@ -136,45 +135,6 @@ impl Shards {
             .filter(|replica| replica.is_initialized())
             .filter_map(report)
             .collect()
-    }
-
-    /// Averages the load of the groups led here. Call this before each report.
-    pub(crate) fn measure_load(&mut self, cx: &Context) {
-        for replica in self.replicas.values_mut() {
-            let leads = replica.is_leader();
-            replica.load.measure(leads, cx.now.instant);
-        }
-    }
-
-    /// Adds what the replicas here contain now.
-    pub(crate) fn add_stats(&self, stats: &mut NodeStats) {
-        stats.unapplied_bytes = self.unapplied_bytes as u64;
-        stats.unsynced_bytes = self.log.unsynced_bytes() as u64;
-        stats.snapshot_bytes = self.transfers.bytes() as u64;
-        stats.scrub_views = self.scrubs.views() as u64;
-        stats.replicas = self.replicas.len() as u64;
-        stats.damaged = self.damaged.keys().count() as u64;
-        (stats.leaders, stats.leaderless, stats.term_max, stats.unapplied_entries) = (0, 0, 0, 0);
-        (stats.unapplied_entries_max, stats.entry_bytes, stats.keys, stats.key_bytes) =
-            (0, 0, 0, 0);
-        (stats.prepared_transactions, stats.lock_waiters) = (0, 0);
-        (stats.watch_requests, stats.history_bytes) =
-            (self.watches.len() as u64, self.watches.history_bytes as u64);
-        for replica in self.replicas.values() {
-            let LogIndex(commit) = replica.group.commit();
-            let lag = commit.saturating_sub(replica.applied.0);
-            stats.leaders += u64::from(replica.is_leader());
-            stats.leaderless += u64::from(replica.leaderless_since.is_some());
-            stats.term_max = stats.term_max.max(replica.group.term().0);
-            stats.unapplied_entries += lag;
-            stats.unapplied_entries_max = stats.unapplied_entries_max.max(lag);
-            stats.entry_bytes += replica.group.entries_bytes() as u64;
-            stats.prepared_transactions +=
-                if replica.is_leader() { replica.locks.holder_count() as u64 } else { 0 };
-            stats.lock_waiters += replica.lock_queue.len() as u64;
-            stats.keys += replica.keys;
-            stats.key_bytes += replica.bytes;
-        }
     }
 }
 
