@@ -8,8 +8,9 @@ impl Shards {
     /// Averages the load of the groups led here. Call this before each report.
     pub(crate) fn measure_load(&mut self, cx: &Context) {
         for replica in self.replicas.values_mut() {
-            let leads = replica.is_leader();
-            replica.load.measure(leads, cx.now.instant);
+            if let Some(leader) = &mut replica.leader {
+                leader.load.measure(cx.now.instant);
+            }
         }
     }
 

@@ -59,7 +59,8 @@ impl Shards {
             }
             // With a control state that is older than its election, this leader could add a replica
             // that an earlier leader has removed, and that its node is deleting.
-            if !is_current && confirmed.is_none_or(|at| at <= replica.leads_since) {
+            let Some(leader) = &replica.leader else { continue };
+            if !is_current && confirmed.is_none_or(|at| at <= leader.since) {
                 continue;
             }
             let can_lead = |node: NodeId| cx.peers.can_lead(node, cx.now.instant);
@@ -89,26 +90,25 @@ impl Shards {
     /// as committed on its disk. Otherwise, restarted voters would wait for votes of deleted
     /// replicas. A later entry shows it, since it is synced with the commit index.
     fn mark_membership(&mut self, group: GroupId, cx: &Context) {
-        let (Some(replica), Some(record)) =
-            (self.replicas.get_mut(&group), cx.control.groups.get(&group))
-        else {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        if !has_former_members(replica, cx) || replica.change_pending() {
             return;
-        };
-        let has_left =
-            record.going().any(|member| !replica.group.membership().contains(member.replica));
-        let is_marked =
-            replica.membership_mark.is_some_and(|(term, _)| term == replica.group.term());
-        if has_left && !is_marked && !replica.change_pending() {
-            replica.membership_mark = replica.group.propose(Bytes::new()).ok();
+        }
+        if let Some(leader) = &mut replica.leader
+            && leader.membership_mark.is_none()
+        {
+            let proposed = replica.group.propose(Bytes::new());
+            leader.membership_mark = proposed.ok().map(|(_, index)| index);
             self.dirty.insert(group);
         }
     }
 
     fn propose_membership(&mut self, group: GroupId, change: &MembershipChange) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let Some(leader) = &mut replica.leader else { return };
         if let Ok((_, index)) = replica.group.propose_membership(change) {
-            replica.change_at = Some(index);
-            replica.membership_mark = None;
+            leader.change_at = Some(index);
+            leader.membership_mark = None;
             self.dirty.insert(group);
         }
     }
@@ -119,12 +119,13 @@ impl Shards {
         replica: &Replica,
         cx: &Context,
     ) -> bool {
-        let is_marked = replica
-            .membership_mark
-            .is_some_and(|(term, index)| term == replica.group.term() && replica.applied >= index);
-        let has_left = |record: &GroupRecord| {
-            record.going().any(|member| !replica.group.membership().contains(member.replica))
-        };
-        is_marked || !cx.control.groups.get(&replica.key.group).is_some_and(has_left)
+        let mark = replica.leader.as_ref().and_then(|leader| leader.membership_mark);
+        mark.is_some_and(|index| replica.applied >= index) || !has_former_members(replica, cx)
     }
+}
+
+/// Whether the control state still lists members that have left the replica's group.
+fn has_former_members(replica: &Replica, cx: &Context) -> bool {
+    let Some(record) = cx.control.groups.get(&replica.key.group) else { return false };
+    record.going().any(|member| !replica.group.membership().contains(member.replica))
 }

@@ -40,6 +40,7 @@ impl Shards {
     pub(super) fn handle_leader_change(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
         let me = cx.me;
         let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.update_role(cx);
         let leader = if replica.is_leader() { Some(me) } else { replica.leader_node() };
         let before = std::mem::replace(&mut replica.leader_seen, leader);
         let campaigns =
@@ -69,32 +70,21 @@ impl Shards {
             None => format!("{group} has no leader in {term}"),
         };
         turn.notify(Notice::debug(line).of_replica(replica.key));
-        if leader == Some(me) {
-            replica.leads_since = cx.now.instant;
-            replica.expiry.start_leading();
-            replica.scrub.start_leading(cx.config.scrub_interval, cx.now.instant);
-        }
-        if before == Some(me) {
-            replica.clients.route_pending(group, turn);
-            replica.locks.drop_proposed();
-            replica.admit_waiting(&mut self.scans, cx, turn);
-            replica.checkpoints.clear();
-            replica.scrub.stop_leading();
-            replica.change_at = None;
-            self.reads.route_all(group, &mut self.replicas, &mut self.scans, turn);
-            self.drop_transfers_of(group, turn);
-            self.watches.wake_shard(group, &self.replicas);
-        }
-        if leader == Some(me) {
+        if let Some(elected) = &mut replica.leader {
             // The heartbeats of all groups go out in the same tick, which saves frames and
             // wake-ups.
             let interval = cx.config.group.heartbeat_ticks;
-            if let Some(replica) = self.replicas.get_mut(&group) {
-                replica.ticks_to_skip = (interval - self.ticks % interval) % interval;
-            }
+            elected.ticks_to_skip = (interval - self.ticks % interval) % interval;
             // Clients wait for the entries that it has gathered as a follower.
             self.apply.release_all();
             turn.stats.elections_won += 1;
+        } else if before == Some(me) {
+            replica.clients.route_pending(group, turn);
+            replica.locks.drop_proposed();
+            replica.admit_waiting(&mut self.scans, cx, turn);
+            self.reads.route_all(group, &mut self.replicas, &mut self.scans, turn);
+            self.drop_transfers_of(group, turn);
+            self.watches.wake_shard(group, &self.replicas);
         }
         if leader.is_some() {
             turn.follow_ups.push(FollowUp::LeaderFound(group));
@@ -170,6 +160,7 @@ impl Shards {
             };
             if is_chosen && replica.group.role() != RaftRole::Candidate {
                 replica.group.campaign();
+                replica.update_role(cx);
                 replica.campaign_at = Some(cx.now.instant + LOST_LEADER_GRACE);
             }
             self.dirty.insert(*group);
@@ -188,9 +179,8 @@ impl Shards {
         let interval = cx.config.group.heartbeat_ticks;
         let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
         let expires = |replica: &Replica| {
-            replica.expiry.is_due(soon.max(replica.clock))
-                && replica.is_leader()
-                && replica.key.group != GroupId::CONTROL
+            let Some(leader) = &replica.leader else { return false };
+            replica.key.group != GroupId::CONTROL && leader.expiry.is_due(soon.max(replica.clock))
         };
         let needs_ticks = self
             .replicas
@@ -214,11 +204,12 @@ impl Shards {
                 replica.group.membership().voters.values().any(|node| able.contains(node))
             });
             replica.group.add_missed_ticks(missed);
-            match replica.ticks_to_skip.checked_sub(1) {
-                Some(left) => replica.ticks_to_skip = left,
-                None if yields => replica.group.tick_patiently(),
-                None => replica.group.tick(),
+            match &mut replica.leader {
+                Some(leader) if leader.ticks_to_skip > 0 => leader.ticks_to_skip -= 1,
+                _ if yields => replica.group.tick_patiently(),
+                _ => replica.group.tick(),
             }
+            replica.update_role(cx);
             if replica.has_work() {
                 self.dirty.insert(*group);
             }

@@ -75,18 +75,16 @@ impl Shards {
         hash: u64,
         turn: &mut Turn,
     ) {
-        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_leader())
-        else {
-            return;
-        };
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let Some(leader) = &mut replica.leader else { return };
         if replica.group.membership().role_of(from).is_none() {
             return;
         }
-        let at = replica.checkpoints.entry(index).or_default();
+        let at = leader.digests.entry(index).or_default();
         at.insert(from, hash);
         let comparison = compare(at, replica.group.membership());
-        while replica.checkpoints.len() > DIGESTS_KEPT {
-            replica.checkpoints.pop_first();
+        while leader.digests.len() > DIGESTS_KEPT {
+            leader.digests.pop_first();
         }
         self.handle_comparison(group, index, &comparison, turn);
     }

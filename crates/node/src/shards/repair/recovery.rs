@@ -234,6 +234,7 @@ impl Shards {
         if let Some(replica) = self.replicas.get_mut(&to.group) {
             replica.synced_wait = self.log.next_job();
             replica.group.campaign();
+            replica.update_role(cx);
         }
         if let Some(control) = control {
             let applied = ControlApplied {

@@ -15,6 +15,7 @@ use crate::protocol::report::{LastScrub, ScrubReport, ScrubResult};
 use crate::shards::Shards;
 use crate::shards::rate_limit::RateLimit;
 use crate::shards::replica::Replica;
+use crate::shards::replica::leader::Leader;
 use crate::state_machine::{ScrubMark, ScrubStep, scrub_mark};
 use crate::turn::effect::{Notice, StoreJob};
 use crate::turn::{Context, Turn};
@@ -48,20 +49,19 @@ struct Reading {
     bytes_done: u64,
 }
 
-/// The scrubs of one replica.
+/// The scrubs of one leader. Those of earlier leaders are not known.
 #[derive(Debug)]
 pub(crate) struct Scrub {
-    /// When the leader begins the next one.
+    /// When the next one begins.
     due: Instant,
-    /// The last mark applied here.
-    own: Option<Own>,
-    /// The scrub that this replica leads.
+    /// The scrub in progress.
     round: Option<Round>,
     last: Option<LastScrub>,
 }
 
+/// A replica's work for the last mark that it has applied.
 #[derive(Clone, Copy, Debug)]
-struct Own {
+pub(crate) struct OwnScrub {
     index: LogIndex,
     term: Term,
     began: Instant,
@@ -96,31 +96,29 @@ impl Scrubs {
 }
 
 impl Scrub {
-    pub(crate) fn new(now: Instant) -> Scrub {
-        Scrub { due: now, own: None, round: None, last: None }
+    pub(crate) fn new(cx: &Context) -> Scrub {
+        Scrub { due: cx.now.instant + cx.config.scrub_interval / SOON, round: None, last: None }
+    }
+}
+
+impl Replica {
+    fn leads_scrub(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.scrub.round.is_some())
     }
 
-    /// Another replica leads now.
-    pub(crate) fn stop_leading(&mut self) {
-        self.round = None;
-    }
-
-    /// The scrubs of earlier leaders are not known.
-    pub(crate) fn start_leading(&mut self, interval: Duration, now: Instant) {
-        *self = Scrub { due: now + interval / SOON, own: self.own, ..Scrub::new(now) };
+    /// When its next scrub is due. `None` if it cannot begin one now.
+    fn next_scrub(&self) -> Option<Instant> {
+        let leader = self.leader.as_ref()?;
+        let is_changing = self.group.is_transferring() || self.change_pending();
+        let may_begin = self.group.serves_reads() && self.install.is_none() && !is_changing;
+        may_begin.then_some(leader.scrub.due)
     }
 }
 
 impl Shards {
     /// Ends complete scrubs, and begins the next one.
     pub(in crate::shards) fn begin_and_end_scrubs(&mut self, cx: &Context, turn: &mut Turn) {
-        let led: Vec<GroupId> = self
-            .replicas
-            .iter()
-            .filter(|(_, replica)| replica.scrub.round.is_some())
-            .map(|(group, _)| *group)
-            .collect();
-        for group in led {
+        for group in self.replicas.led() {
             self.end_scrub_if_complete(group, cx, turn);
         }
         let is_busy = self.apply.unapplied_bytes() > cx.config.unapplied_bytes_max / 4
@@ -129,29 +127,23 @@ impl Shards {
         if cx.config.scrub_bytes_per_second == 0 || is_busy || self.scrubs.queue.len() > 1 {
             return;
         }
-        if self.replicas.values().any(|replica| replica.scrub.round.is_some()) {
+        if self.replicas.values().any(Replica::leads_scrub) {
             return;
         }
-        let may = |replica: &Replica| {
-            replica.group.serves_reads()
-                && replica.install.is_none()
-                && !replica.group.is_transferring()
-                && !replica.change_pending()
-        };
-        let due = self
-            .replicas
-            .iter_mut()
-            .filter(|(_, replica)| replica.scrub.due <= cx.now.instant && may(replica));
-        let Some((group, replica)) = due.min_by_key(|(_, replica)| replica.scrub.due) else {
+        let ready =
+            self.replicas.values_mut().filter_map(|replica| Some((replica.next_scrub()?, replica)));
+        let Some((due, replica)) = ready.min_by_key(|(due, _)| *due) else { return };
+        let Some(Leader { scrub, .. }) = &mut replica.leader else { return };
+        if cx.now.instant < due {
             return;
-        };
+        }
         // If the group accepts no mark now, the others do not wait for it.
-        replica.scrub.due = cx.now.instant + cx.config.scrub_interval / SOON;
+        scrub.due = cx.now.instant + cx.config.scrub_interval / SOON;
         if let Ok((term, index)) = replica.group.propose(scrub_mark()) {
-            replica.scrub.round = Some(Round::new(index, term, cx.now.instant));
+            scrub.round = Some(Round::new(index, term, cx.now.instant));
             turn.stats.proposals += 1;
             turn.stats.scrubs_begun += 1;
-            self.dirty.insert(*group);
+            self.dirty.insert(replica.key.group);
         }
     }
 
@@ -169,7 +161,7 @@ impl Shards {
             return;
         };
         let ScrubMark { index, term, .. } = mark;
-        replica.scrub.own = Some(Own { index, term, began: cx.now.instant, ended: None });
+        replica.scrub = Some(OwnScrub { index, term, began: cx.now.instant, ended: None });
         if takes_part {
             self.scrubs.queue.push_back(Reading { replica: key, index, bytes_done: 0 });
         } else {
@@ -258,7 +250,9 @@ impl Shards {
             return self.answer_scrub(key, index, None, cx, turn);
         }
         replica.is_read_only = true;
-        if let Some(round) = &mut replica.scrub.round {
+        if let Some(leader) = &mut replica.leader
+            && let Some(round) = &mut leader.scrub.round
+        {
             round.worst = Some(ScrubResult::Undecided);
         }
         let line = format!(
@@ -281,7 +275,7 @@ impl Shards {
         let Some(replica) = self.replicas.find_mut(key) else {
             return;
         };
-        let Some(own) = replica.scrub.own.as_mut().filter(|own| own.index == index) else { return };
+        let Some(own) = replica.scrub.as_mut().filter(|own| own.index == index) else { return };
         own.ended = Some(cx.now.instant);
         let term = own.term;
         if replica.is_leader() {
@@ -302,18 +296,12 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let Some(replica) = self.replicas.get_mut(&group).filter(|replica| replica.is_leader())
-        else {
-            return;
-        };
-        if replica.group.membership().role_of(from).is_none() {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let Some(leader) = &mut replica.leader else { return };
+        let Some(round) = &mut leader.scrub.round else { return };
+        if replica.group.membership().role_of(from).is_none() || (round.index, round.term) != at {
             return;
         }
-        let Some(round) =
-            replica.scrub.round.as_mut().filter(|round| (round.index, round.term) == at)
-        else {
-            return;
-        };
         round.answers.insert(from, hash);
         let comparison = compare(&round.hashes(), replica.group.membership());
         match &comparison {
@@ -338,49 +326,31 @@ impl Shards {
 
     /// Ends a scrub if all replicas have answered, or are cut off, or take too long.
     fn end_scrub_if_complete(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
-        let Some(replica) = self.replicas.get(&group) else { return };
-        let members = replica.group.membership().members();
-        let me = cx.me;
-        let cut_off: Vec<ReplicaId> = members
-            .iter()
-            .filter(|(_, node)| **node != me && !cx.peers.is_linked(**node))
-            .map(|(id, _)| *id)
-            .collect();
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        let is_leader = replica.is_leader();
-        let Scrub { own, round: Some(round), .. } = &mut replica.scrub else { return };
-        if !is_leader {
-            replica.scrub.round = None;
-            return;
-        }
-        round.absent.extend(cut_off);
-        let waited_for =
-            members.keys().any(|id| !round.answers.contains_key(id) && !round.absent.contains(id));
-        let own = own.filter(|own| (own.index, own.term) == (round.index, round.term));
-        let out_of_time = match own {
-            None => cx.now.instant.saturating_since(round.began) > MARK_TIME_MAX,
-            Some(Own { ended: None, .. }) => false,
-            Some(Own { began, ended: Some(ended), .. }) => {
-                cx.now.instant.saturating_since(ended)
-                    > ended.saturating_since(began) * TIME_FACTOR + ANSWER_WITHIN
+        let Some(Leader { scrub, .. }) = &mut replica.leader else { return };
+        let Some(round) = &mut scrub.round else { return };
+        let members = replica.group.membership().members();
+        for (id, node) in &members {
+            if *node != cx.me && !cx.peers.is_linked(*node) {
+                round.absent.insert(*id);
             }
-        };
-        if waited_for && !out_of_time {
+        }
+        let is_awaited = |id| !round.answers.contains_key(id) && !round.absent.contains(id);
+        if members.keys().any(is_awaited) && !round.is_overdue(replica.scrub, cx.now.instant) {
             return;
         }
         let index = round.index;
         let copies = round.hashes().len();
-        let result = round.worst.unwrap_or(if copies == members.len() {
-            ScrubResult::Agreed
-        } else {
-            ScrubResult::Incomplete
-        });
+        let result = match round.worst {
+            Some(worst) => worst,
+            None if copies == members.len() => ScrubResult::Agreed,
+            None => ScrubResult::Incomplete,
+        };
         let interval = cx.config.scrub_interval;
-        replica.scrub.round = None;
-        replica.scrub.last =
-            Some(LastScrub { index, at: cx.now.wall, result, copies: copies as u32 });
-        replica.scrub.due =
-            cx.now.instant + if result == ScrubResult::Agreed { interval } else { interval / SOON };
+        let pause = if result == ScrubResult::Agreed { interval } else { interval / SOON };
+        scrub.round = None;
+        scrub.last = Some(LastScrub { index, at: cx.now.wall, result, copies: copies as u32 });
+        scrub.due = cx.now.instant + pause;
         if result == ScrubResult::Agreed {
             // The chained hash was compared as well.
             replica.diverged = false;
@@ -392,22 +362,33 @@ impl Shards {
 
     /// The scrubs of a group led here, for reports.
     pub(in crate::shards) fn scrub_report(&self, replica: &Replica) -> ScrubReport {
+        let Some(Leader { scrub, .. }) = &replica.leader else { return ScrubReport::default() };
         let reading = self.scrubs.queue.iter().find(|reading| reading.replica == replica.key);
         let has_ended = |round: &Round| {
-            replica.scrub.own.is_some_and(|own| own.index == round.index && own.ended.is_some())
+            replica.scrub.is_some_and(|own| own.index == round.index && own.ended.is_some())
         };
-        let done = |round| {
-            reading.map_or(if has_ended(round) { replica.bytes } else { 0 }, |reading| {
-                reading.bytes_done
-            })
-        };
-        ScrubReport { last: replica.scrub.last, bytes_done: replica.scrub.round.as_ref().map(done) }
+        let bytes_done = scrub.round.as_ref().map(|round| match reading {
+            Some(reading) => reading.bytes_done,
+            None if has_ended(round) => replica.bytes,
+            None => 0,
+        });
+        ScrubReport { last: scrub.last, bytes_done }
     }
 }
 
 impl Round {
     fn new(index: LogIndex, term: Term, began: Instant) -> Round {
         Round { index, term, began, answers: BTreeMap::new(), absent: BTreeSet::new(), worst: None }
+    }
+
+    /// `own` is the leader's work for its last applied mark.
+    fn is_overdue(&self, own: Option<OwnScrub>, now: Instant) -> bool {
+        let Some(own) = own.filter(|own| own.index == self.index && own.term == self.term) else {
+            return now.saturating_since(self.began) > MARK_TIME_MAX;
+        };
+        let Some(ended) = own.ended else { return false };
+        let took = ended.saturating_since(own.began);
+        now.saturating_since(ended) > took * TIME_FACTOR + ANSWER_WITHIN
     }
 
     fn hashes(&self) -> BTreeMap<ReplicaId, u64> {

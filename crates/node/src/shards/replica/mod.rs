@@ -2,13 +2,13 @@
 //! its state machine.
 
 pub(crate) mod clients;
+pub(crate) mod leader;
 pub(crate) mod table;
 
 use super::migration::ownership::Hold;
 use super::migration::slot_stats::SlotStats;
-use super::repair::scrub::Scrub;
+use super::repair::scrub::OwnScrub;
 use super::replication::catch_up::CatchUp;
-use super::requests::expiry::Expiry;
 use super::requests::lag::Freshness;
 use super::requests::leader_clock::LeaderClock;
 use super::requests::lock_queue::LockQueue;
@@ -30,22 +30,13 @@ use flotilla_storage::store::layout::Filing;
 use flotilla_types::{
     Instant, Key, LogIndex, NodeId, ReplicaId, ReplicaKey, Role, Term, Timestamp, planted_bug,
 };
+use leader::Leader;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// A replica that has sent nothing for this long does not answer its leader: more than two election
 /// timeouts.
 const HEARD_WITHIN: Duration = Duration::from_secs(3);
-
-/// The last message that a leader got from another replica.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Heard {
-    /// The term of both replicas.
-    pub(crate) term: Term,
-    pub(crate) at: Instant,
-    /// The earliest time at which the other replica sent it, if known.
-    pub(crate) sent_after: Option<Instant>,
-}
 
 /// The work that a leader does for clients, in reads per second, averaged over about ten seconds.
 #[derive(Debug, Default)]
@@ -67,12 +58,11 @@ impl Load {
         self.done += reads;
     }
 
-    /// Call this regularly. The average starts again when the replica becomes the leader.
-    pub(crate) fn measure(&mut self, leads: bool, now: Instant) {
+    /// Call this regularly.
+    pub(crate) fn measure(&mut self, now: Instant) {
         let done = std::mem::take(&mut self.done);
-        let Some((since, last)) = self.measured.filter(|_| leads) else {
-            self.measured = leads.then_some((now, now));
-            self.milli_per_second = 0;
+        let Some((since, last)) = self.measured else {
+            self.measured = Some((now, now));
             return;
         };
         let elapsed_ms = now.saturating_since(last).as_millis() as u64;
@@ -80,9 +70,9 @@ impl Load {
             self.done = done;
             return;
         }
-        let share = elapsed_ms.min(Self::AVERAGED_OVER.as_millis() as u64);
-        let rate = done.saturating_mul(1_000_000) / elapsed_ms;
         let over = Self::AVERAGED_OVER.as_millis() as u64;
+        let share = elapsed_ms.min(over);
+        let rate = done.saturating_mul(1_000_000) / elapsed_ms;
         self.milli_per_second = (self.milli_per_second * (over - share) + rate * share) / over;
         self.measured = Some((since, now));
     }
@@ -128,11 +118,10 @@ pub(crate) struct Replica {
     /// The nodes of replicas that are not in our configuration yet, or not any more.
     pub(crate) senders: BTreeMap<ReplicaId, NodeId>,
 
-    // The leader.
+    /// Set while this replica leads.
+    pub(crate) leader: Option<Leader>,
     /// The leader at the end of the last turn.
     pub(crate) leader_seen: Option<NodeId>,
-    /// When this replica last became the leader.
-    pub(crate) leads_since: Instant,
     /// Whether it was a candidate at the end of the last turn.
     pub(crate) campaigns_seen: bool,
     pub(crate) leaderless_since: Option<Instant>,
@@ -140,27 +129,11 @@ pub(crate) struct Replica {
     pub(crate) asked_if_removed: Option<Instant>,
     /// When this replica should campaign, because its leader's process has ended.
     pub(crate) campaign_at: Option<Instant>,
-    /// Skipped by a new leader, so that its heartbeats go out with those of the other groups led
-    /// here.
-    pub(crate) ticks_to_skip: usize,
     pub(crate) freshness: Freshness,
-    /// The last messages of the other replicas to this leader.
-    pub(crate) heard: BTreeMap<ReplicaId, Heard>,
-
-    // Work of the leader.
-    /// The configuration change that this leader has proposed and that is not committed yet.
-    pub(crate) change_at: Option<LogIndex>,
-    /// The entry that shows that a quorum has the last membership on disk, proposed by this leader.
-    pub(crate) membership_mark: Option<(Term, LogIndex)>,
-    /// Digests of the replicas' state machines at the same index.
-    pub(crate) checkpoints: BTreeMap<LogIndex, BTreeMap<ReplicaId, u64>>,
-    pub(crate) load: Load,
-    pub(crate) expiry: Expiry,
     pub(crate) leader_clock: LeaderClock,
     pub(crate) catch_up: Option<CatchUp>,
-    pub(crate) scrub: Scrub,
 
-    // Damage.
+    pub(crate) scrub: Option<OwnScrub>,
     /// It differs from other replicas, and they may be right: it serves nothing.
     pub(crate) diverged: bool,
     /// Some rows are damaged, and no other replica has them. The others can be read, but a write
@@ -194,22 +167,15 @@ impl Replica {
             install: None,
             senders: BTreeMap::new(),
             leader_seen: None,
-            leads_since: now,
+            leader: None,
             campaigns_seen: false,
             leaderless_since: Some(now),
             asked_if_removed: None,
             campaign_at: None,
-            ticks_to_skip: 0,
             freshness: Freshness::default(),
-            heard: BTreeMap::new(),
-            change_at: None,
-            membership_mark: None,
-            checkpoints: BTreeMap::new(),
-            load: Load::default(),
-            expiry: Expiry::default(),
             leader_clock: LeaderClock::default(),
             catch_up: None,
-            scrub: Scrub::new(now),
+            scrub: None,
             diverged: false,
             is_read_only: false,
         }
@@ -339,26 +305,12 @@ impl Replica {
         }
     }
 
-    /// This replica got a message that `from` sent after `sent_after`.
-    pub(crate) fn note_heard(
-        &mut self,
-        from: ReplicaId,
-        sent_after: Option<Instant>,
-        now: Instant,
-    ) {
-        if self.is_leader() {
-            self.heard.insert(from, Heard { term: self.group.term(), at: now, sent_after });
-        }
-    }
-
     /// The index up to which all other replicas that answer this leader have its log. `None` if it
     /// has not heard any. Replicas that need a snapshot do not count. On followers, the end of the
     /// log: only a leader sends entries.
     pub(crate) fn matched_by_others(&self, now: Instant) -> Option<LogIndex> {
-        if !self.is_leader() {
-            return Some(self.group.last_index());
-        }
-        let answering = self
+        let Some(leader) = &self.leader else { return Some(self.group.last_index()) };
+        let answering = leader
             .heard
             .keys()
             .filter(|id| self.is_heard(**id, now))
@@ -388,10 +340,7 @@ impl Replica {
 
     /// When a replica last answered this leader.
     pub(crate) fn last_heard(&self, replica: ReplicaId) -> Option<Instant> {
-        self.heard
-            .get(&replica)
-            .filter(|heard| heard.term == self.group.term())
-            .map(|heard| heard.at)
+        Some(self.leader.as_ref()?.heard.get(&replica)?.at)
     }
 
     /// The term, if this replica is a voter and so confirms the leader of that term. A learner does
@@ -403,7 +352,7 @@ impl Replica {
 
     /// In reads per second. `None` until this replica has led for long enough.
     pub(crate) fn measured_load(&self, now: Instant) -> Option<u64> {
-        self.load.get(now)
+        self.leader.as_ref()?.load.get(now)
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -413,7 +362,8 @@ impl Replica {
     /// Whether a configuration change is in progress. A new leader does not know yet whether
     /// earlier ones were committed.
     pub(crate) fn change_pending(&self) -> bool {
-        self.change_at.is_some() || self.group.has_pending_change()
+        let is_proposed = self.leader.as_ref().is_some_and(|leader| leader.change_at.is_some());
+        is_proposed || self.group.has_pending_change()
     }
 
     /// The leader, as far as this replica knows.

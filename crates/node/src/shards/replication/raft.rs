@@ -8,6 +8,7 @@
 use super::log_queue::{ENTRY_OVERHEAD, Held};
 use crate::protocol::message::PeerMessage;
 use crate::shards::Shards;
+use crate::shards::replica::leader::Heard;
 use crate::shards::snapshot::receiver::Install;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, Turn};
@@ -176,13 +177,15 @@ impl Shards {
         let commit = replica.group.commit();
         let is_ack = message.kind() == MessageKind::AppendAnswer;
         let sent_after = cx.peers.sent_after(from);
-        match replica.group.step(message) {
-            // A voter that already takes part in a later election does not confirm this leader.
-            Ok(()) if term == replica.group.term() => {
-                replica.note_heard(sender, sent_after, cx.now.instant)
-            }
-            Ok(()) => {}
-            Err(error) => return self.handle_step_error(key, from, &error, cx, turn),
+        if let Err(error) = replica.group.step(message) {
+            return self.handle_step_error(key, from, &error, cx, turn);
+        }
+        replica.update_role(cx);
+        // A voter that already takes part in a later election does not confirm this leader.
+        if let Some(leader) = &mut replica.leader
+            && term == replica.group.term()
+        {
+            leader.heard.insert(sender, Heard { at: cx.now.instant, sent_after });
         }
         if replica.has_work() {
             self.dirty.insert(group);

@@ -7,6 +7,7 @@
 
 use crate::shards::Shards;
 use crate::shards::replica::Replica;
+use crate::shards::replica::leader::Leader;
 use crate::state_machine::{ExpiredKeys, GroupApplied, MutationBatch};
 use crate::turn::effect::StoreJob;
 use crate::turn::{Context, Turn};
@@ -21,8 +22,8 @@ const AHEAD_CLOCK_STEP_MS: u64 = 5_000;
 /// While the store is stuck, all entries stay in memory.
 const STUCK_CLOCK_STEP_MS: u64 = 60_000;
 
-/// The state of one replica. Only leaders use it.
-#[derive(Debug, Default)]
+/// A leader's search for expired keys.
+#[derive(Debug)]
 pub(crate) struct Expiry {
     /// No key expires earlier. `None`: no key expires.
     due: Option<Timestamp>,
@@ -34,9 +35,8 @@ pub(crate) struct Expiry {
 
 impl Expiry {
     /// The next deadline is not known after an election.
-    pub(crate) fn start_leading(&mut self) {
-        self.due = Some(Timestamp(0));
-        self.proposed = None;
+    pub(crate) fn new() -> Expiry {
+        Expiry { due: Some(Timestamp(0)), is_finding: false, proposed: None }
     }
 
     /// Whether a key may have expired at this time.
@@ -66,18 +66,14 @@ impl Shards {
             return;
         }
         let step_ms = if self.is_store_stuck(cx) { STUCK_CLOCK_STEP_MS } else { CLOCK_STEP_MS };
-        // A later block of a restore may extend a deadline.
-        for (group, replica) in
-            self.replicas.iter_mut().filter(|(_, replica)| !replica.is_restoring())
-        {
-            if *group == GroupId::CONTROL
-                || !replica.group.serves_reads()
-                || replica.install.is_some()
-            {
+        for (group, replica) in self.replicas.iter_mut() {
+            let is_ready = replica.group.serves_reads() && replica.install.is_none();
+            // A later block of a restore may extend a deadline.
+            if *group == GroupId::CONTROL || !is_ready || replica.is_restoring() {
                 continue;
             }
             let time = replica.time_at(node_time, cx);
-            let expiry = &mut replica.expiry;
+            let Some(Leader { expiry, .. }) = &mut replica.leader else { continue };
             let elapsed_ms = time.0.saturating_sub(replica.clock.0);
             let is_busy = expiry.is_finding || expiry.proposed.is_some();
             if is_busy || (replica.is_read_only && elapsed_ms < step_ms) {
@@ -105,21 +101,27 @@ impl Shards {
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let found =
-            found.inspect_err(|detail| self.handle_damaged_rows(key, detail, cx, turn)).ok();
-        let Some(replica) = self.replicas.find_mut(key) else {
-            return;
-        };
-        replica.expiry.is_finding = false;
+        if let Err(detail) = &found {
+            self.handle_damaged_rows(key, detail, cx, turn);
+        }
+        let Some(replica) = self.replicas.find_mut(key) else { return };
+        let Some(Leader { expiry, .. }) = &mut replica.leader else { return };
+        expiry.is_finding = false;
         let keys = match found {
-            Some(found) if found.keys.is_empty() => return replica.expiry.due = found.next,
+            Ok(found) if found.keys.is_empty() => {
+                expiry.due = found.next;
+                return;
+            }
             _ if replica.is_read_only => Vec::new(),
-            Some(found) => found.keys,
+            Ok(found) => found.keys,
             // Another replica takes over.
-            None => return replica.expiry.due = None,
+            Err(_) => {
+                expiry.due = None;
+                return;
+            }
         };
         // There may be more. The next tick asks again when these are deleted.
-        replica.expiry.due = Some(Timestamp(0));
+        expiry.due = Some(Timestamp(0));
         replica.propose_expiry(&keys, cx, turn);
         self.dirty.insert(key.group);
     }
@@ -128,17 +130,19 @@ impl Shards {
 impl Replica {
     /// Advances the shard's clock, and deletes those of the keys that have expired by then.
     fn propose_expiry(&mut self, keys: &[Key], cx: &Context, turn: &mut Turn) {
-        if !self.is_leader() || self.diverged {
+        if self.diverged {
             return;
         }
+        let time = self.time(cx);
+        let Some(leader) = &mut self.leader else { return };
         let mut batch = MutationBatch::default();
         for key in keys {
             batch.push(&Mutation::new(key.clone(), Change::Expire));
         }
-        if let Ok((_, index)) = self.group.propose(batch.finish(self.time(cx))) {
+        if let Ok((_, index)) = self.group.propose(batch.finish(time)) {
             turn.stats.proposals += 1;
             turn.stats.mutations += keys.len() as u64;
-            self.expiry.proposed = Some(index);
+            leader.expiry.proposed = Some(index);
         }
     }
 }

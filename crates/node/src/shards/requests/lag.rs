@@ -64,35 +64,26 @@ pub(crate) fn current_at(replica: &Replica, cx: &Context) -> Option<Instant> {
 }
 
 /// The last moment at which a quorum that includes `confirming` knew no later leader than this one.
-fn confirmed_at(leader: &Replica, now: Instant, confirming: Option<ReplicaId>) -> Option<Instant> {
-    let sent_after = |replica: ReplicaId| match replica {
-        replica if replica == leader.key.replica || Some(replica) == confirming => Some(now),
-        replica => leader
-            .heard
-            .get(&replica)
-            .filter(|heard| heard.term == leader.group.term())
-            .and_then(|heard| heard.sent_after),
+fn confirmed_at(replica: &Replica, now: Instant, confirming: Option<ReplicaId>) -> Option<Instant> {
+    let heard = &replica.leader.as_ref()?.heard;
+    let sent_after = |id: ReplicaId| {
+        let confirms_now = id == replica.key.replica || Some(id) == confirming;
+        if confirms_now { Some(now) } else { heard.get(&id)?.sent_after }
     };
-    let membership = leader.group.membership();
+    let membership = replica.group.membership();
     let is_quorum = |moment: Instant| {
         membership.is_quorum(|replica, _| sent_after(replica).is_some_and(|at| at >= moment))
     };
     if is_quorum(now) {
         return Some(now);
     }
-    leader
-        .heard
-        .keys()
-        .filter_map(|replica| sent_after(*replica))
-        .filter(|moment| is_quorum(*moment))
-        .max()
+    heard.keys().filter_map(|id| sent_after(*id)).filter(|moment| is_quorum(*moment)).max()
 }
 
 impl Shards {
     /// When a quorum last confirmed this node as the leader of the control group.
     pub(crate) fn control_confirmed_at(&self, cx: &Context) -> Option<Instant> {
-        let leader = self.replicas.get(&GroupId::CONTROL).filter(|replica| replica.is_leader())?;
-        confirmed_at(leader, cx.now.instant, None)
+        confirmed_at(self.replicas.get(&GroupId::CONTROL)?, cx.now.instant, None)
     }
 
     /// Sends the commit indexes of the groups led here, in the tick of their heartbeats.

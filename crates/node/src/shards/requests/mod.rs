@@ -108,7 +108,9 @@ impl Shards {
         if !is_stale_read && let Some(key) = request.keys().next() {
             let load = if request.is_write() { Load::WRITE } else { 1 };
             self.transfers.note_served(cx.now.instant);
-            replica.load.add(load);
+            if let Some(leader) = &mut replica.leader {
+                leader.load.add(load);
+            }
             replica.slot_stats.note_request(key, load);
         }
         match request {

@@ -88,13 +88,16 @@ impl Shards {
         let mut bytes = 0;
         for entry in &entries {
             bytes += entry.data.len() + ENTRY_OVERHEAD;
-            if replica.change_at == Some(entry.index) {
-                replica.change_at = None;
+            if let Some(leader) = &mut replica.leader
+                && leader.change_at == Some(entry.index)
+            {
+                leader.change_at = None;
             }
             if entry.kind == EntryKind::Membership {
                 let change = MembershipChange::decode(entry.data.clone())
                     .expect("committed entries are our own encoding");
                 memberships.push((entry.index, replica.group.apply_membership(&change)));
+                replica.update_role(cx);
             }
         }
         replica.applying.push_back((last_index, bytes));
@@ -178,7 +181,9 @@ impl Replica {
         self.bytes = applied.bytes;
         self.clock = applied.clock;
         self.restore = applied.restore;
-        self.expiry.take_applied(applied);
+        if let Some(leader) = &mut self.leader {
+            leader.expiry.take_applied(applied);
+        }
         self.group.on_applied(index);
 
         let costly_keys = std::mem::take(&mut applied.effort.costly_keys);

@@ -175,7 +175,9 @@ impl Shards {
             };
             incoming.complete = ReplicaState::decode(state).ok().filter(fits);
             if incoming.complete.is_some() {
-                match replica.group.step(*message) {
+                let stepped = replica.group.step(*message);
+                replica.update_role(cx);
+                match stepped {
                     Ok(()) => self.take_readies(key.group, cx, turn),
                     Err(error) => self.handle_step_error(key, from, &error, cx, turn),
                 }

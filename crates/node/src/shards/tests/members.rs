@@ -68,7 +68,10 @@ fn members_have_left_although_preferred_leader_is_degraded() {
     test.at(5).cx.peers.handle_degraded(NodeId(2), DegradedReason::DiskFull, at(5).instant);
     hear_voters(&mut test);
     test.reconcile(5);
-    assert!(test.shard().membership_mark.is_some() && !test.shard().group.is_transferring());
+    assert!(
+        test.shard().leader.as_ref().and_then(|leader| leader.membership_mark).is_some()
+            && !test.shard().group.is_transferring()
+    );
 }
 
 #[test]
@@ -106,7 +109,7 @@ fn replica_with_damaged_rows_hands_over() {
 fn members_change_only_by_control_state_confirmed_since_election() {
     let changes = |confirmed| {
         let mut test = TestShards::leading(1, 1 << 20);
-        test.shard().leads_since = at(5).instant;
+        test.shard().leader.as_mut().expect("it leads").since = at(5).instant;
         test.record().learners = vec![Member { replica: ReplicaId(4), node: NodeId(4) }];
         test.at(6).reconcile(confirmed);
         test.shard().change_pending()

@@ -189,7 +189,7 @@ fn voter_of_later_term_does_not_confirm_leader() {
     let pre_vote = Message::decode(&mut Reader::new(bytes.freeze())).expect("a message");
     test.at(8).handle_raft(SHARD.group, pre_vote);
     assert!(test.shard().is_leader());
-    assert_eq!(test.shard().heard[&ReplicaId(2)].at, at(0).instant);
+    assert_eq!(test.shard().last_heard(ReplicaId(2)), Some(at(0).instant));
 }
 
 /// The other voters answer heartbeats and cannot write, since their disks are full.

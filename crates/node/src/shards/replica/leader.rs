@@ -1,0 +1,65 @@
+//! The state that a replica has only while it leads.
+
+use super::{Load, Replica};
+use crate::shards::repair::scrub::Scrub;
+use crate::shards::requests::expiry::Expiry;
+use crate::turn::Context;
+use flotilla_types::{Instant, LogIndex, ReplicaId, Term};
+use std::collections::BTreeMap;
+
+/// Created for one term and dropped with it, so that nothing carries over to a later leadership.
+#[derive(Debug)]
+pub(crate) struct Leader {
+    term: Term,
+    /// The time of the election.
+    pub(crate) since: Instant,
+    /// Skipped after the election, so that heartbeats go out with those of the other groups.
+    pub(crate) ticks_to_skip: usize,
+    pub(crate) heard: BTreeMap<ReplicaId, Heard>,
+    /// The configuration change that is proposed and not committed yet.
+    pub(crate) change_at: Option<LogIndex>,
+    /// The entry whose commit shows that a quorum has the last membership on disk.
+    pub(crate) membership_mark: Option<LogIndex>,
+    /// Digests of the replicas' state machines at the same index.
+    pub(crate) digests: BTreeMap<LogIndex, BTreeMap<ReplicaId, u64>>,
+    pub(crate) load: Load,
+    pub(crate) expiry: Expiry,
+    pub(crate) scrub: Scrub,
+}
+
+/// The last message of another replica in the leader's term.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Heard {
+    pub(crate) at: Instant,
+    /// The earliest time at which the other replica sent it, if known.
+    pub(crate) sent_after: Option<Instant>,
+}
+
+impl Leader {
+    fn new(term: Term, cx: &Context) -> Leader {
+        Leader {
+            term,
+            since: cx.now.instant,
+            ticks_to_skip: 0,
+            heard: BTreeMap::new(),
+            change_at: None,
+            membership_mark: None,
+            digests: BTreeMap::new(),
+            load: Load::default(),
+            expiry: Expiry::new(),
+            scrub: Scrub::new(cx),
+        }
+    }
+}
+
+impl Replica {
+    /// Creates or drops the [`Leader`]. Call this after anything that can change Raft's role.
+    pub(crate) fn update_role(&mut self, cx: &Context) {
+        let term = self.group.term();
+        if !self.is_leader() {
+            self.leader = None;
+        } else if self.leader.as_ref().is_none_or(|leader| leader.term != term) {
+            self.leader = Some(Leader::new(term, cx));
+        }
+    }
+}
