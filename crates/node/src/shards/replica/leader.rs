@@ -1,6 +1,7 @@
 //! The state that a replica has only while it leads.
 
-use super::{Load, Replica};
+use super::Replica;
+use super::load::Load;
 use crate::shards::repair::scrub::Scrub;
 use crate::shards::requests::expiry::Expiry;
 use crate::turn::Context;

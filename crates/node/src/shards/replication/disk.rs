@@ -1,5 +1,9 @@
 //! The condition of this node's disk, as the log and the store report it.
 
+use crate::shards::Shards;
+use crate::turn::Turn;
+use crate::turn::effect::Notice;
+
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
     /// Space is low: writes that need more of it are refused.
@@ -8,4 +12,44 @@ pub(crate) struct Disk {
     pub(crate) is_log_full: bool,
     /// A table of the store cannot be merged.
     pub(crate) has_damaged_table: bool,
+}
+
+impl Shards {
+    /// Whether the disk has no space for writes.
+    pub(crate) fn has_full_disk(&self) -> bool {
+        self.disk.is_log_full || self.disk.is_low
+    }
+
+    pub(crate) fn has_damaged_table(&self) -> bool {
+        self.disk.has_damaged_table
+    }
+
+    pub(crate) fn handle_log_disk_full(&mut self, turn: &mut Turn) {
+        self.disk.is_log_full = true;
+        turn.notify(Notice::error(
+            "the disk is full: free some space, because writes wait until then",
+        ));
+    }
+
+    pub(crate) fn handle_disk_room(&mut self, is_low: bool, turn: &mut Turn) {
+        self.disk.is_low = is_low;
+        let notice = if is_low {
+            Notice::error(
+                "the disk is almost full: puts and increments are refused with status 507 until \
+                 there is space; deletes still work",
+            )
+        } else {
+            Notice::info("the disk has space again: puts are accepted")
+        };
+        turn.notify(notice);
+    }
+
+    /// The number of the oldest log job that is not synced.
+    pub(crate) fn oldest_log_job(&self) -> Option<u64> {
+        self.log.oldest_job()
+    }
+
+    pub(crate) fn oldest_apply_job(&self) -> Option<u64> {
+        self.apply.oldest_job()
+    }
 }

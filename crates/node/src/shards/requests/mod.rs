@@ -12,8 +12,9 @@ pub(crate) mod scan;
 pub(crate) mod writes;
 
 use super::Shards;
+use super::replica::Replica;
 use super::replica::clients::Waiting;
-use super::replica::{Load, Replica};
+use super::replica::load::Load;
 use crate::protocol::migration::MigrationStep;
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::transaction::{ShardRead, ShardReply, Step};

@@ -1,0 +1,198 @@
+//! Drives Raft's timers, replaces dead leaders early, and reacts to changes of the leader.
+
+use crate::shards::Shards;
+use crate::shards::replica::Replica;
+use crate::turn::effect::Notice;
+use crate::turn::{Context, FollowUp, Turn};
+use flotilla_consensus::RaftRole;
+use flotilla_types::{GroupId, NodeId, Timestamp};
+use std::time::Duration;
+
+/// If a leader's process has ended, a follower campaigns after this time unless the link returns.
+const LOST_LEADER_GRACE: Duration = Duration::from_millis(100);
+/// It repeats its campaign for this long.
+const CAMPAIGN_TIME_MAX: Duration = Duration::from_secs(2);
+/// A node does not sleep if a key expires within this time.
+const EXPIRY_SOON_MS: u64 = 1_000;
+
+impl Replica {
+    /// Forgets the leader if its process has ended, and returns its node. A replica with a leader
+    /// grants no votes.
+    pub(crate) fn forget_dead_leader(&mut self, cx: &Context) -> Option<NodeId> {
+        self.campaign_at.take()?;
+        let lost = self.leader_node().filter(|lost| !cx.peers.is_linked(*lost))?;
+        self.group.forget_leader();
+        Some(lost)
+    }
+}
+
+impl Shards {
+    /// Starts or ends the leader's work on this node if the group's leader has changed.
+    pub(in crate::shards) fn handle_leader_change(
+        &mut self,
+        group: GroupId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let me = cx.me;
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        replica.update_role(cx);
+        let leader = if replica.is_leader() { Some(me) } else { replica.leader_node() };
+        let before = std::mem::replace(&mut replica.leader_seen, leader);
+        let campaigns =
+            matches!(replica.group.role(), RaftRole::PreCandidate | RaftRole::Candidate);
+        // A lone voter wins in the turn in which it campaigns.
+        let has_won = leader == Some(me) && before != leader;
+        if (campaigns || has_won) && !replica.campaigns_seen {
+            turn.stats.elections_begun += 1;
+        }
+        replica.campaigns_seen = campaigns;
+        match leader {
+            Some(_) => replica.leaderless_since = None,
+            None => {
+                replica.leaderless_since.get_or_insert(cx.now.instant);
+            }
+        }
+        if leader == before {
+            return;
+        }
+        if leader.is_some() {
+            replica.campaign_at = None;
+        }
+        turn.stats.leader_changes += u64::from(leader.is_some());
+        let term = replica.group.term();
+        let line = match leader {
+            Some(node) => format!("{} leads {group} in {term}", cx.control.name_of(node)),
+            None => format!("{group} has no leader in {term}"),
+        };
+        turn.notify(Notice::debug(line).of_replica(replica.key));
+        if let Some(elected) = &mut replica.leader {
+            // The heartbeats of all groups go out in the same tick, which saves frames and
+            // wake-ups.
+            let interval = cx.config.group.heartbeat_ticks;
+            elected.ticks_to_skip = (interval - self.ticks % interval) % interval;
+            // Clients wait for the entries that it has gathered as a follower.
+            self.apply.release_all();
+            turn.stats.elections_won += 1;
+        } else if before == Some(me) {
+            replica.clients.route_pending(group, turn);
+            replica.locks.drop_proposed();
+            replica.admit_waiting(&mut self.scans, cx, turn);
+            self.reads.route_all(group, &mut self.replicas, &mut self.scans, turn);
+            self.drop_transfers_of(group, turn);
+            self.watches.wake_shard(group, &self.replicas);
+        }
+        if leader.is_some() {
+            turn.follow_ups.push(FollowUp::LeaderFound(group));
+        }
+    }
+
+    /// Followers do not wait for a leader whose process has ended. They forget it, and one of them
+    /// campaigns, a different one for each group. Pre-votes and votes decide as always.
+    pub(in crate::shards) fn replace_dead_leaders(&mut self, cx: &Context) {
+        let me = cx.me;
+        for (group, replica) in self.replicas.iter_mut() {
+            if replica.campaign_at.is_none_or(|at| at > cx.now.instant) {
+                continue;
+            }
+            let is_chosen = match replica.forget_dead_leader(cx) {
+                Some(lost) => {
+                    let voters = replica.group.membership().voters.values().copied();
+                    let survivors: Vec<NodeId> = voters.filter(|node| *node != lost).collect();
+                    !survivors.is_empty() && survivors[group.0 as usize % survivors.len()] == me
+                }
+                // Its last attempt had no result. Without a quorum, the election timeout follows.
+                None => replica.leaderless_since.is_some_and(|since| {
+                    cx.now.instant.saturating_since(since) < CAMPAIGN_TIME_MAX
+                }),
+            };
+            if is_chosen && replica.group.role() != RaftRole::Candidate {
+                replica.group.campaign();
+                replica.update_role(cx);
+                replica.campaign_at = Some(cx.now.instant + LOST_LEADER_GRACE);
+            }
+            self.dirty.insert(*group);
+        }
+    }
+
+    /// Whether the groups led here send their heartbeats in this tick. Other regular messages then
+    /// need no wake-up of their own.
+    pub(crate) fn is_heartbeat_tick(&self, cx: &Context) -> bool {
+        self.ticks.is_multiple_of(cx.config.group.heartbeat_ticks)
+    }
+
+    /// The ticks that an idle node may sleep through: those before the next heartbeat, if all is
+    /// well and no key expires.
+    pub(crate) fn idle_ticks(&self, cx: &Context) -> usize {
+        let interval = cx.config.group.heartbeat_ticks;
+        let soon = Timestamp(cx.time().0.saturating_add(EXPIRY_SOON_MS));
+        let expires = |replica: &Replica| {
+            let Some(leader) = &replica.leader else { return false };
+            replica.key.group != GroupId::CONTROL && leader.expiry.is_due(soon.max(replica.clock))
+        };
+        let needs_ticks = self
+            .replicas
+            .values()
+            .any(|replica| replica.leaderless_since.is_some() || expires(replica));
+        if needs_ticks || cx.peers.degraded(cx.me, cx.now.instant).is_some() {
+            0
+        } else {
+            interval - 1 - self.ticks % interval
+        }
+    }
+
+    /// One tick for each replica. On a degraded node, they campaign later if another node can lead.
+    pub(in crate::shards) fn tick_replicas(&mut self, missed: usize, cx: &Context) {
+        self.write_batch.proposed_bytes = 0;
+        let others =
+            cx.peers.degraded(cx.me, cx.now.instant).map(|_| cx.peers.able_to_lead(cx.now.instant));
+        for (group, replica) in self.replicas.iter_mut() {
+            self.write_batch.proposed_bytes += replica.clients.proposed_bytes();
+            let yields = others.as_ref().is_some_and(|able| {
+                replica.group.membership().voters.values().any(|node| able.contains(node))
+            });
+            replica.group.add_missed_ticks(missed);
+            match &mut replica.leader {
+                Some(leader) if leader.ticks_to_skip > 0 => leader.ticks_to_skip -= 1,
+                _ if yields => replica.group.tick_patiently(),
+                _ => replica.group.tick(),
+            }
+            replica.update_role(cx);
+            if replica.has_work() {
+                self.dirty.insert(*group);
+            }
+        }
+    }
+
+    pub(crate) fn handle_link_up(&mut self, peer: NodeId) {
+        for replica in self.replicas.values_mut() {
+            if replica.leader_node() == Some(peer) {
+                replica.campaign_at = None;
+            }
+        }
+    }
+
+    /// `refused`: the peer's process has ended.
+    pub(crate) fn handle_link_down(
+        &mut self,
+        peer: NodeId,
+        refused: bool,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        self.drop_transfers_to(peer, turn);
+        self.scans.drop_for(peer);
+        self.send_deferred();
+        for replica in self.replicas.values_mut() {
+            if let Some(there) = replica.group.membership().replica_on(peer)
+                && replica.is_leader()
+            {
+                replica.group.report_unreachable(there);
+                replica.group.abandon_transfer_to(there);
+            }
+            if refused && replica.leader_node() == Some(peer) {
+                replica.campaign_at = Some(cx.now.instant + LOST_LEADER_GRACE);
+            }
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! Creates and removes replicas while the node runs, as the control state demands.
+//!
+//! A removed replica leaves a tombstone, so that it never votes again.
+
+use super::Shards;
+use super::replica::Replica;
+use crate::boot;
+use crate::control::PlacementStatus;
+use crate::protocol::message::PeerMessage;
+use crate::protocol::ownership::Ownership;
+use crate::state_machine::{GENESIS_START, ReplicaState};
+use crate::turn::effect::{Notice, StoreJob};
+use crate::turn::{Context, Turn};
+use flotilla_consensus::{Group, GroupConfig, Restored};
+use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, ReplicaKey, planted_bug};
+use std::time::Duration;
+
+/// A replica without a leader for this long asks whether it was removed: 10 election timeouts.
+const ORPHAN_AFTER: Duration = Duration::from_secs(12);
+/// By then, the other nodes know a new shard too.
+const FOUNDING_TIME: Duration = Duration::from_millis(150);
+
+impl Shards {
+    /// Whether the addressed replica is here. Creates it if the control state lists it, and
+    /// notifies the sender if it was removed.
+    pub(super) fn ensure_replica(
+        &mut self,
+        key: ReplicaKey,
+        from: NodeId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> bool {
+        if self.replicas.has(key) {
+            return true;
+        }
+        let is_stopped = self.damaged.contains(key) && !self.tombstones.contains(&key);
+        if is_stopped || self.recoveries.is_source(key) {
+            return false;
+        }
+        match self.placement_status(key, cx) {
+            PlacementStatus::Removed => {
+                turn.send(from, PeerMessage::Gone { group: key.group, replica: key.replica });
+                false
+            }
+            // A recovery creates it from the data on this node, not from messages.
+            PlacementStatus::Desired(_) if cx.control.is_to_be_recovered(key) => false,
+            PlacementStatus::Desired(_)
+                if !self.replicas.contains_key(&key.group) && self.is_desired_here(key, cx) =>
+            {
+                if self.may_hide_replicas {
+                    // The sender repeats its message until this node has the latest control state.
+                    return false;
+                }
+                self.create_replica(key, cx, turn);
+                true
+            }
+            PlacementStatus::Unknown => {
+                turn.send(from, PeerMessage::ControlAsk { epoch: cx.control.epoch, orphan: None });
+                false
+            }
+            _ => false,
+        }
+    }
+
+    /// Creates an empty replica. It waits for its first snapshot, unless it is one of the first of
+    /// a new shard.
+    fn create_replica(&mut self, key: ReplicaKey, cx: &Context, turn: &mut Turn) {
+        let state = match cx.control.layout.founders_with(key) {
+            Some(founders) => ReplicaState {
+                applied: GENESIS_START,
+                ownership: Ownership::of_new_shard(),
+                ..ReplicaState::new(founders.clone())
+            },
+            None => ReplicaState::new(Membership::default()),
+        };
+        self.log.push(boot::created(key, &state));
+        let config = GroupConfig { replica: key.replica, ..cx.config.group.clone() };
+        let restored = Restored {
+            hard_state: Default::default(),
+            membership: state.membership.clone(),
+            applied: state.applied.0,
+            start: state.applied,
+            entries: Vec::new(),
+        };
+        let group =
+            Group::new(config, restored, self.rng.fork()).expect("an empty replica is consistent");
+        let mut replica = Replica::new(key, group, cx.now.instant);
+        replica.synced_wait = self.log.next_job();
+        replica.load(&state, cx.now.instant);
+        let is_preferred = cx.control.groups[&key.group].preferred_leader == Some(cx.me);
+        if replica.is_initialized() && is_preferred {
+            replica.campaign_at = Some(cx.now.instant + FOUNDING_TIME);
+        }
+        self.replicas.insert(replica);
+        turn.effects.store.push(StoreJob::Create { replica: key, state: Box::new(state) });
+    }
+
+    /// Whether a replica with this id may exist on this node.
+    fn placement_status(&self, key: ReplicaKey, cx: &Context) -> PlacementStatus {
+        if self.tombstones.contains(&key) {
+            PlacementStatus::Removed
+        } else {
+            cx.control.placement_status(key)
+        }
+    }
+
+    fn is_desired_here(&self, key: ReplicaKey, cx: &Context) -> bool {
+        cx.control.replicas_on(cx.me).any(|(desired, placement_status)| {
+            desired == key && matches!(placement_status, PlacementStatus::Desired(_))
+        })
+    }
+
+    /// The control state has changed.
+    pub(crate) fn handle_control(&mut self, cx: &Context, turn: &mut Turn) {
+        self.retire_replaced(cx, turn);
+        self.delete_retired_rows(cx, turn);
+        // A removed learner does not notice that messages stop. It would stay, and send requests to
+        // the last leader.
+        let removed: Vec<ReplicaKey> = self
+            .replicas
+            .values()
+            .map(|replica| replica.key)
+            .filter(|key| cx.control.placement_status(*key) == PlacementStatus::Removed)
+            .collect();
+        for key in removed {
+            self.remove_replica(key, cx, turn);
+        }
+    }
+
+    /// Another node does not have a replica any more, or reports that one of this node was removed.
+    /// Only the control group decides that.
+    pub(crate) fn handle_gone(
+        &mut self,
+        group: GroupId,
+        replica: ReplicaId,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let Some(here) = self.replicas.get_mut(&group) else { return };
+        here.group.report_unreachable(replica);
+        let key = here.key;
+        if key.replica == replica && cx.control.placement_status(key) == PlacementStatus::Removed {
+            self.remove_replica(key, cx, turn);
+        }
+    }
+
+    /// Asks the control group about replicas that have no leader, or that are not in their own
+    /// configuration.
+    pub(super) fn ask_about_orphans(&mut self, cx: &Context, turn: &mut Turn) {
+        // A replica that has applied its own removal never campaigns, so it never loses its last
+        // leader.
+        let is_leaderless = |replica: &Replica| {
+            let Some(since) = replica.leaderless_since else { return false };
+            let asked = replica.asked_if_removed.unwrap_or(since);
+            cx.now.instant.saturating_since(since.max(asked)) > ORPHAN_AFTER
+        };
+        let orphans =
+            self.replicas.values().filter(|replica| replica.has_left() || is_leaderless(replica));
+        let orphans: Vec<ReplicaKey> = orphans.map(|replica| replica.key).collect();
+        let asked = cx.control.planners();
+        for key in orphans {
+            if cx.control.placement_status(key) == PlacementStatus::Removed {
+                self.remove_replica(key, cx, turn);
+                continue;
+            }
+            if let Some(replica) = self.replicas.get_mut(&key.group) {
+                replica.asked_if_removed = Some(cx.now.instant);
+            }
+            for node in &asked {
+                if *node != cx.me && cx.peers.is_linked(*node) {
+                    let orphan = Some((key.group, key.replica));
+                    turn.send(*node, PeerMessage::ControlAsk { epoch: cx.control.epoch, orphan });
+                }
+            }
+        }
+    }
+
+    /// Removes a replica that is neither in its own applied configuration nor desired by the
+    /// control group.
+    pub(super) fn leave_if_removed(&mut self, group: GroupId, cx: &Context, turn: &mut Turn) {
+        let Some(replica) = self.replicas.get(&group) else { return };
+        if replica.has_left()
+            && cx.control.placement_status(replica.key) == PlacementStatus::Removed
+        {
+            self.remove_replica(replica.key, cx, turn);
+        }
+    }
+
+    /// Removes a replica that its group runs without.
+    pub(super) fn remove_replica(&mut self, key: ReplicaKey, cx: &Context, turn: &mut Turn) {
+        planted_bug!(cx, RemovedReplicaStays, return);
+        turn.notify(Notice::info(format!("{key} was removed from this node")).of_replica(key));
+        self.retire(key, turn);
+    }
+
+    /// Drops a replica from memory and answers its clients, or passes them on.
+    pub(super) fn dismiss(&mut self, key: ReplicaKey, turn: &mut Turn) {
+        if !self.replicas.has(key) {
+            return;
+        }
+        self.drop_transfers_of(key.group, turn);
+        self.watches.wake_shard(key.group, &self.replicas);
+        self.reads.route_all(key.group, &mut self.replicas, &mut self.scans, turn);
+        let Some(mut replica) = self.replicas.remove(&key.group) else { return };
+        self.apply.drop_replica(key);
+        self.scrubs.drop_replica(key);
+        for (_, bytes) in replica.applying {
+            self.apply.release(bytes);
+        }
+        for waiting in replica.lock_queue.take() {
+            waiting.route(key.group, turn);
+        }
+        replica.clients.dismiss(key.group, turn);
+    }
+}

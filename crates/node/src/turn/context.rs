@@ -1,0 +1,105 @@
+//! The state that all parts of a node can read.
+
+use crate::config::NodeConfig;
+use crate::control::{ControlState, NodeState};
+use crate::peers::Peers;
+use crate::protocol::access::TokenHash;
+use crate::protocol::keyspace::SlotMap;
+use crate::turn::event::Now;
+use flotilla_types::{GroupId, Instant, Key, Membership, NodeId, PlantedFault, Term, Timestamp};
+use std::sync::Arc;
+
+/// What all parts can read.
+pub(crate) struct Context {
+    pub(crate) config: NodeConfig,
+    /// This node.
+    pub(crate) me: NodeId,
+    pub(crate) started: Instant,
+    pub(crate) now: Now,
+    /// The end of the last pause of this process.
+    pub(crate) awake_since: Instant,
+    /// The latest control state that this node has.
+    pub(crate) control: ControlState,
+    /// Its slots, with the releases that shards have reported since.
+    pub(crate) slots: Arc<SlotMap>,
+    pub(crate) peers: Peers,
+    pub(crate) is_shutting_down: bool,
+    /// Until then, a backup looks for a moment without writes.
+    pub(crate) paused_until: Instant,
+}
+
+impl Context {
+    /// For `planted_bug!`.
+    pub(crate) fn has_fault(&self, fault: PlantedFault) -> bool {
+        self.config.has_fault(fault)
+    }
+
+    pub(crate) fn group_of(&self, key: &Key) -> GroupId {
+        self.slots.shard_of(key).group()
+    }
+
+    /// The time for an entry that is proposed now. 0, which changes no shard's clock, if the time
+    /// is not known.
+    pub(crate) fn time(&self) -> Timestamp {
+        self.peers.time(&self.control, self.now)
+    }
+
+    /// The time by which a token expires. Clocks that are set back do not extend its life.
+    pub(crate) fn token_time(&self, token: Option<TokenHash>) -> Timestamp {
+        let former = token.and_then(|token| self.peers.former_time_of(token, self.now));
+        self.time().max(former.unwrap_or(Timestamp(0)))
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.now.instant < self.paused_until
+    }
+
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
+        self.control.nodes.get(&node).is_some_and(|record| record.state == NodeState::Removed)
+    }
+
+    /// Whether another node is connected and answers.
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+        self.peers.unreachable_since(node, self.now.instant).is_none()
+    }
+}
+
+/// What a replica on this node knows of its group. Requests are routed by it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LocalReplica {
+    /// It has data. A new replica waits for its first snapshot.
+    pub(crate) is_initialized: bool,
+    pub(crate) is_leader: bool,
+    /// It leads and is handing its leadership over.
+    pub(crate) is_transferring: bool,
+    pub(crate) term: Term,
+    /// The term, if it is a voter.
+    pub(crate) voter_term: Option<Term>,
+    pub(crate) may_serve_stale: bool,
+    pub(crate) may_serve_scans: bool,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) leaderless_since: Option<Instant>,
+}
+
+/// Finds the replica of a group on this node.
+pub(crate) type Local<'a> = &'a dyn Fn(GroupId) -> Option<LocalReplica>;
+
+/// What this node knows of the control group.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ControlGroup<'a> {
+    pub(crate) leader: Option<NodeId>,
+    /// This node leads it.
+    pub(crate) leads: bool,
+    /// This node leads it and has applied all that was committed before: its control state is the
+    /// latest.
+    pub(crate) is_current: bool,
+    /// The term and the members, if this node has a replica.
+    pub(crate) term: Term,
+    pub(crate) membership: Option<&'a Membership>,
+}
+
+impl ControlGroup<'_> {
+    pub(crate) fn has_replica_on(&self, node: NodeId) -> bool {
+        self.membership.is_some_and(|membership| membership.replica_on(node).is_some())
+    }
+}
