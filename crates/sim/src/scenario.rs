@@ -171,13 +171,17 @@ impl Scenario {
         match self.family {
             Family::Mixed => {}
             Family::Feeds => {
-                (self.tellers, self.shards) = (rng.between(1, 3) as u32, rng.between(1, 5) as u32);
-                (self.fault_interval, self.fault_time) = (ms(rng.between(800, 2_500)), ms(20_000));
+                self.tellers = rng.between(1, 3) as u32;
+                self.shards = rng.between(1, 5) as u32;
+                self.fault_interval = ms(rng.between(800, 2_500));
+                self.fault_time = ms(20_000);
                 self.node.watch_history_bytes = 1 << rng.between(12, 20);
             }
             Family::Split => {
-                (self.tellers, self.shards) = (rng.between(1, 4) as u32, rng.between(1, 2) as u32);
-                (self.fault_interval, self.fault_time) = (ms(rng.between(800, 3_000)), ms(20_000));
+                self.tellers = rng.between(1, 4) as u32;
+                self.shards = rng.between(1, 2) as u32;
+                self.fault_interval = ms(rng.between(800, 3_000));
+                self.fault_time = ms(20_000);
                 self.node.watch_history_bytes =
                     1 << if rng.chance(1, 3) { rng.between(7, 10) } else { rng.between(12, 20) };
                 self.node.snapshot_chunk_bytes = self
@@ -192,7 +196,8 @@ impl Scenario {
                 });
             }
             Family::Transactions => {
-                (self.tellers, self.shards) = (rng.between(4, 12) as u32, rng.between(2, 6) as u32);
+                self.tellers = rng.between(4, 12) as u32;
+                self.shards = rng.between(2, 6) as u32;
                 self.fault_interval = ms(rng.between(800, 2_500));
                 self.node.log_keep_bytes = self.node.log_keep_bytes.min(1 << rng.between(12, 24));
             }

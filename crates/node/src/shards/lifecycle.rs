@@ -105,9 +105,8 @@ impl Shards {
     }
 
     fn is_desired_here(&self, key: ReplicaKey, cx: &Context) -> bool {
-        cx.control.replicas_on(cx.me).any(|(desired, placement_status)| {
-            desired == key && matches!(placement_status, PlacementStatus::Desired(_))
-        })
+        let desired = cx.control.groups.get(&key.group).and_then(|record| record.desired_on(cx.me));
+        desired.is_some_and(|(member, _)| member.replica == key.replica)
     }
 
     /// The control state has changed.

@@ -70,26 +70,26 @@ impl Incoming {
 impl Shards {
     pub(crate) fn handle_snapshot_chunk(
         &mut self,
-        from: NodeId,
+        node: NodeId,
         message: PeerMessage,
         cx: &Context,
         turn: &mut Turn,
     ) {
-        let PeerMessage::SnapshotChunk { group, from: sender, to, transfer, number, bytes, finish } =
+        let PeerMessage::SnapshotChunk { group, from, to, transfer, number, bytes, finish } =
             message
         else {
             return;
         };
         let key = ReplicaKey { group, replica: to };
         let refusal = PeerMessage::SnapshotTaken { group, transfer, number, accepted: false };
-        if !self.ensure_replica(key, from, cx, turn) {
-            return turn.send(from, refusal);
+        if !self.ensure_replica(key, node, cx, turn) {
+            return turn.send(node, refusal);
         }
         let is_stuck = self.is_store_stuck(cx);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
-        replica.senders.insert(sender, from);
+        replica.senders.insert(from, node);
         if replica.install.is_some() {
-            return turn.send(from, refusal);
+            return turn.send(node, refusal);
         }
         // The rest of the disk is for the log and for deletes. A replica that lags may need a
         // snapshot to learn of them.
@@ -105,7 +105,7 @@ impl Shards {
             let generation = replica.next_generation;
             replica.next_generation += 1;
             replica.incoming = Some(Incoming {
-                from,
+                from: node,
                 transfer,
                 next_number: 0,
                 chunk_at: cx.now.instant,
@@ -114,10 +114,10 @@ impl Shards {
                 complete: None,
             });
         }
-        let Some(incoming) = &mut replica.incoming else { return turn.send(from, refusal) };
-        if incoming.from != from || incoming.transfer != transfer || incoming.next_number != number
+        let Some(incoming) = &mut replica.incoming else { return turn.send(node, refusal) };
+        if incoming.from != node || incoming.transfer != transfer || incoming.next_number != number
         {
-            return turn.send(from, refusal);
+            return turn.send(node, refusal);
         }
         incoming.next_number += 1;
         incoming.chunk_at = cx.now.instant;

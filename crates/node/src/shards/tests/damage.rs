@@ -465,7 +465,10 @@ fn writes_are_refused_while_a_damaged_store_makes_no_checkpoint() {
             Request::Write(Mutation::put(Key::new("k").expect("short"), "v")),
             60,
         );
-        let is_damaged = |(_, reply): &(_, Reply)| matches!(reply, Reply::Failed(failure) if failure.reason == FailureReason::Damaged);
+        let is_damaged = |(_, reply): &(_, Reply)| match reply {
+            Reply::Failed(failure) => failure.reason == FailureReason::Damaged,
+            _ => false,
+        };
         assert_eq!(test.flush().replies.iter().any(is_damaged), is_refused);
     }
 }
