@@ -75,6 +75,10 @@ pub struct NodeStats {
     pub unapplied_entries_max: u64,
     /// Bytes of entries in memory.
     pub entry_bytes: u64,
+    /// Memory of requests that wait in the shards, and of prepared transactions.
+    pub waiting_bytes: u64,
+    /// Memory of the results of requests with an idempotency key.
+    pub idempotency_bytes: u64,
     /// Bytes of outgoing snapshots in memory.
     pub snapshot_bytes: u64,
     /// Bytes of scans in memory.

@@ -1,6 +1,6 @@
 //! The work that one part of a node passes to another.
 
-use crate::control::{ControlAnswer, ControlCommand, ControlState};
+use crate::control::{ControlAnswer, ControlChange, ControlCommand, ControlState};
 use crate::protocol::request::{Failure, Reply, Request};
 use crate::protocol::scan::{ScanPart, ScanRequest};
 use crate::protocol::transaction::TransactionId;
@@ -92,6 +92,8 @@ pub(crate) struct ControlRecovery {
 #[derive(Debug, Default)]
 pub(crate) struct ControlApplied {
     pub(crate) state: Option<Arc<ControlState>>,
+    /// The commands that led to the state. Empty after a snapshot or a recovery.
+    pub(crate) changes: Vec<ControlChange>,
     pub(crate) answers: Vec<(LogIndex, Term, ControlAnswer)>,
     /// The state comes from a recovery on this node, so no other node has it.
     pub(crate) is_recovered: bool,

@@ -149,6 +149,7 @@ impl Shards {
         if applied.control.is_some() || !applied.control_answers.is_empty() {
             let applied = ControlApplied {
                 state: applied.control,
+                changes: applied.control_changes,
                 answers: applied.control_answers,
                 is_recovered: false,
             };
