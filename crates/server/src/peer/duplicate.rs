@@ -6,8 +6,8 @@
 
 use super::Links;
 use super::handshake::Hello;
-use super::incoming::channel_number;
-use flotilla_node::protocol::message::Channel;
+use super::incoming::key_of;
+use flotilla_node::protocol::message::{Channel, LeaderCommits, PeerMessage};
 use flotilla_types::NodeId;
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -17,8 +17,10 @@ use tokio::time::{Instant, sleep};
 const REFUSAL: &str = "another process runs with this node's id";
 /// For this long after a hello, the last bytes of a process that has ended may still arrive.
 const LAST_BYTES_TIME: Duration = Duration::from_millis(500);
-/// A linked process sends several messages per second. Less than the limit of a handshake.
+/// A linked process answers a probe within this time. Less than the limit of a handshake.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Nodes that share no Raft group send nothing unless they are asked.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A longer wait means that this node has stalled, and could not hear the other process.
 const POLL_TIME_MAX: Duration = Duration::from_millis(250);
@@ -31,19 +33,23 @@ const CONFIRM_TIME: Duration = Duration::from_secs(2);
 const WAIT_TIME_MAX: Duration = Duration::from_secs(20);
 
 impl Links {
-    /// The reason to refuse a hello, if another process of its node keeps sending. Waits until that
+    /// The reason to refuse a hello, if another process of its node still answers. Waits until that
     /// is clear, which takes no time after an ordinary restart.
     pub(super) async fn find_duplicate(&self, hello: &Hello) -> Option<String> {
         let mut listened = Duration::ZERO;
         let mut bytes_before = None;
+        let mut next_probe = LAST_BYTES_TIME;
         while listened < SILENCE_MAX {
             let place = self.other_process(hello)?;
-            let bytes = self.count_of(hello.node).get().bytes_received;
+            let bytes = self.remote(hello.node).stats().bytes_received;
             if bytes_before.is_some_and(|before| bytes > before) {
                 return Some(reason_for(hello.node, &place));
             }
-            if listened >= LAST_BYTES_TIME {
+            if listened >= next_probe {
                 bytes_before = Some(bytes);
+                next_probe = listened + PROBE_INTERVAL;
+                self.send(hello.node, probe());
+                self.flush();
             }
             let began = Instant::now();
             sleep(POLL_INTERVAL).await;
@@ -55,7 +61,7 @@ impl Links {
     /// The address of another process that is connected with the id in `hello`.
     fn other_process(&self, hello: &Hello) -> Option<String> {
         let incoming = self.0.incoming.borrow();
-        let current = incoming.get(&(hello.node, channel_number(Channel::Main)))?;
+        let current = incoming.get(&key_of(hello.node, Channel::Main))?;
         if current.incarnation == hello.incarnation {
             return None;
         }
@@ -92,6 +98,16 @@ impl Links {
     pub(crate) async fn superseded(&self) -> String {
         self.0.duplicate.wait().await.clone()
     }
+}
+
+/// A message without any effect that every release answers.
+fn probe() -> PeerMessage {
+    let unknown = flotilla_types::Instant::ZERO;
+    PeerMessage::LeaderCommits(LeaderCommits {
+        sent_at: unknown,
+        receiver_clock: unknown,
+        groups: Vec::new(),
+    })
 }
 
 /// `place` is the address of the process that stays. The refused one compares it with its own.

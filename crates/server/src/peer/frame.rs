@@ -7,28 +7,32 @@
 //!
 //! A connection sends one large message at a time.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_node::protocol::message::PeerMessage;
 use flotilla_node::protocol::request::LARGE_REQUEST_BYTES;
 use flotilla_types::GroupId;
 use flotilla_types::wire::{DecodeError, Reader};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 /// Limit for the payload.
 pub const FRAME_BYTES_MAX: usize = 256 << 10;
 /// Enough for the largest configurable value and its metadata.
 pub const MESSAGE_BYTES_MAX: usize = 80 << 20;
 /// All parts except the last one fill a frame.
-const PARTS_MAX: usize = MESSAGE_BYTES_MAX / (FRAME_BYTES_MAX - 2) + 1;
+const PARTS_MAX: usize = MESSAGE_BYTES_MAX / PART_BYTES_MAX + 1;
+const PART_BYTES_MAX: usize = FRAME_BYTES_MAX - 2;
 /// Length and checksum before the payload.
 const HEADER_BYTES: usize = 8;
+/// The header, the kind and the flag before a part.
+const PART_HEADER_BYTES: usize = HEADER_BYTES + 2;
 /// A frame with this size takes no further message.
 const FRAME_CLOSE_BYTES: usize = 64 << 10;
 /// Longer messages are sent in parts: those of large requests, with their metadata. Together with
 /// [`FRAME_CLOSE_BYTES`], this is less than a frame.
 const WHOLE_BYTES_MAX: usize = LARGE_REQUEST_BYTES + (8 << 10);
 /// A larger buffer is freed when it is empty.
-const IDLE_BYTES_MAX: usize = 1 << 20;
+const IDLE_BYTES_MAX: usize = 4 << 10;
 
 /// First byte of a payload. Complete messages follow.
 const KIND_WHOLE: u8 = 1;
@@ -53,73 +57,108 @@ pub enum FrameError {
 /// A queue of messages that are read as bytes of frames.
 #[derive(Debug, Default)]
 pub struct FrameWriter {
-    /// Frames. The last one may be open.
+    /// Frames of small messages. The last one may be open.
     buffer: BytesMut,
-    /// Bytes of `buffer` that are already written.
-    sent: usize,
+    /// The capacity for the next buffer, after the last one was freed.
+    next_capacity: usize,
     /// Start of the open frame.
     open: Option<usize>,
     parts: VecDeque<Large>,
     parts_bytes: usize,
-    /// End of a part in `buffer`.
-    part_end: usize,
     /// The number of messages in `parts` per group.
     in_parts: BTreeMap<GroupId, usize>,
     /// Frames closed since the last [`FrameWriter::take_closed`].
     closed: u64,
 }
 
+/// A message that is sent in parts. The header of each part overwrites the end of the previous
+/// part, which is written by then. So the parts need no copy.
 #[derive(Debug)]
 struct Large {
     group: Option<GroupId>,
-    rest: Bytes,
+    /// Space for the first header, and the message.
+    bytes: BytesMut,
+    /// The unwritten bytes of the current frame. The next part begins at its end.
+    frame: Range<usize>,
+}
+
+impl Large {
+    fn memory_bytes(&self) -> usize {
+        self.bytes.capacity() + size_of::<Large>()
+    }
+
+    fn frame_next_part(&mut self) {
+        let start = self.frame.end - PART_HEADER_BYTES;
+        let end = self.bytes.len().min(self.frame.end + PART_BYTES_MAX);
+        let is_last = end == self.bytes.len();
+        let frame = &mut self.bytes[start..end];
+        frame[HEADER_BYTES] = KIND_PART;
+        frame[HEADER_BYTES + 1] = u8::from(is_last);
+        write_header(frame);
+        self.frame = start..end;
+    }
+}
+
+fn write_header(frame: &mut [u8]) {
+    let (header, payload) = frame.split_at_mut(HEADER_BYTES);
+    assert!(payload.len() <= FRAME_BYTES_MAX, "a frame is closed before it grows too long");
+    header[..4].copy_from_slice(&(payload.len() as u32).to_le_bytes());
+    header[4..].copy_from_slice(&crc32c::crc32c(payload).to_le_bytes());
 }
 
 impl FrameWriter {
-    pub fn pending_bytes(&self) -> usize {
-        self.buffer.len() - self.sent + self.parts_bytes
+    pub(super) fn pending_bytes(&self) -> usize {
+        self.whole_bytes() + self.parts_bytes
     }
 
-    /// The pending bytes of large messages. All others are sent first.
-    pub fn parts_bytes(&self) -> usize {
-        self.parts_bytes + self.part_end.saturating_sub(self.sent)
+    /// The unwritten bytes of small messages.
+    pub(super) fn whole_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
+    /// The memory of large messages. Each keeps all of it until its last part is written.
+    pub(super) fn parts_bytes(&self) -> usize {
+        self.parts_bytes
+    }
+
+    /// The same without the message that is being written, unless neither that nor `message` is an
+    /// append. So one large value never makes replication and clients lock each other out.
+    pub(super) fn parts_bytes_competing_with(&self, message: &PeerMessage) -> usize {
+        match self.parts.front() {
+            Some(first) if first.group.is_some() || message.ordered_by().is_some() => {
+                self.parts_bytes - first.memory_bytes()
+            }
+            _ => self.parts_bytes,
+        }
     }
 
     /// Whether the message must wait for a large one of its group.
-    pub fn must_wait(&self, message: &PeerMessage) -> bool {
+    pub(super) fn must_wait(&self, message: &PeerMessage) -> bool {
         message.ordered_by().is_some_and(|group| self.in_parts.contains_key(&group))
     }
 
     /// Whether the message is sent in parts: it is large, or must wait for a large one.
-    pub fn goes_in_parts(&self, message: &PeerMessage) -> bool {
+    pub(super) fn goes_in_parts(&self, message: &PeerMessage) -> bool {
         message.encoded_bytes_about() > WHOLE_BYTES_MAX || self.must_wait(message)
     }
 
     pub fn push(&mut self, message: &PeerMessage) {
-        let group = message.ordered_by();
         if self.goes_in_parts(message) {
-            // Growing the common buffer would copy it and leave half of it empty.
-            let mut encoded = BytesMut::with_capacity(message.encoded_bytes_about());
-            message.encode(&mut encoded);
-            return self.push_parts(group, encoded.freeze());
+            return self.push_parts(message, message.encoded_bytes_about());
         }
-        let frame = self.open.unwrap_or_else(|| {
-            let frame = self.buffer.len();
-            self.buffer.put_bytes(0, HEADER_BYTES);
-            self.buffer.put_u8(KIND_WHOLE);
-            frame
-        });
-        self.open = Some(frame);
+        let length_before = self.buffer.len();
+        let frame = self.open.unwrap_or_else(|| self.begin_frame());
         let start = self.buffer.len();
         message.encode(&mut self.buffer);
-        if self.buffer.len() - start > WHOLE_BYTES_MAX {
-            let encoded = self.buffer.split_off(start).freeze();
-            if start == frame + HEADER_BYTES + 1 {
-                self.buffer.truncate(frame);
-                self.open = None;
-            }
-            self.push_parts(group, encoded);
-        } else if self.buffer.len() - frame >= FRAME_CLOSE_BYTES {
+        let length = self.buffer.len() - start;
+        if length > WHOLE_BYTES_MAX {
+            // The estimate was too low.
+            self.buffer.truncate(length_before);
+            self.free_if_empty();
+            return self.push_parts(message, length);
+        }
+        self.open = Some(frame);
+        if self.buffer.len() - frame >= FRAME_CLOSE_BYTES {
             self.close_frame();
         }
     }
@@ -127,85 +166,91 @@ impl FrameWriter {
     /// The next bytes to write. [`FrameWriter::advance`] removes them.
     pub fn chunk(&mut self) -> &[u8] {
         self.close_frame();
-        if self.sent == self.buffer.len() {
-            self.reset();
-            self.frame_part();
+        let Some(large) = self.parts.front_mut() else { return &self.buffer };
+        if large.frame.is_empty() {
+            if !self.buffer.is_empty() {
+                return &self.buffer;
+            }
+            large.frame_next_part();
+            self.closed += 1;
         }
-        &self.buffer[self.sent..]
+        &large.bytes[large.frame.clone()]
     }
 
-    /// Removes written bytes.
+    /// Removes written bytes of the last chunk. No message may have been pushed since.
     pub fn advance(&mut self, count: usize) {
-        self.sent += count;
-        assert!(self.sent <= self.buffer.len(), "more was written than there was");
-        if self.sent == self.buffer.len() && self.open.is_none() {
-            self.reset();
-        } else if self.sent > IDLE_BYTES_MAX && self.open.is_none() {
-            // With a slow peer, the buffer would otherwise keep written bytes.
-            bytes::Buf::advance(&mut self.buffer, self.sent);
-            self.part_end = self.part_end.saturating_sub(self.sent);
-            self.sent = 0;
+        assert!(self.open.is_none(), "a message was pushed during a write");
+        match self.parts.front_mut() {
+            Some(large) if !large.frame.is_empty() => {
+                assert!(count <= large.frame.len(), "more was written than there was");
+                large.frame.start += count;
+                if large.frame.start == large.bytes.len() {
+                    self.pop_large();
+                }
+            }
+            _ if count == self.buffer.len() => {
+                self.next_capacity = (2 * count).min(FRAME_BYTES_MAX);
+                self.buffer.clear();
+                self.free_if_empty();
+            }
+            _ => self.buffer.advance(count),
         }
     }
 
     /// The number of frames closed since the last call.
-    pub fn take_closed(&mut self) -> u64 {
+    pub(super) fn take_closed(&mut self) -> u64 {
         std::mem::take(&mut self.closed)
     }
 
-    /// Discards all messages after the connection ended.
-    pub fn clear(&mut self) {
-        *self = FrameWriter::default();
-    }
-
-    fn reset(&mut self) {
-        (self.sent, self.part_end) = (0, 0);
-        if self.buffer.capacity() > IDLE_BYTES_MAX {
-            self.buffer = BytesMut::new()
-        } else {
-            self.buffer.clear()
+    fn free_if_empty(&mut self) {
+        // Unlike the capacity, this includes the space before the buffer's start.
+        if self.buffer.is_empty() && self.buffer.try_reclaim(IDLE_BYTES_MAX + 1) {
+            self.buffer = BytesMut::new();
         }
     }
 
-    fn push_parts(&mut self, group: Option<GroupId>, encoded: Bytes) {
-        self.parts_bytes += encoded.len();
-        if let Some(group) = group {
-            *self.in_parts.entry(group).or_default() += 1;
+    /// Returns its start.
+    fn begin_frame(&mut self) -> usize {
+        if self.buffer.capacity() == 0 {
+            self.buffer.reserve(self.next_capacity);
         }
-        self.parts.push_back(Large { group, rest: encoded });
-    }
-
-    /// Moves the next part into the buffer.
-    fn frame_part(&mut self) {
-        let Some(large) = self.parts.front_mut() else { return };
-        let part = large.rest.split_to(large.rest.len().min(FRAME_BYTES_MAX - 2));
-        let last = large.rest.is_empty();
-        self.parts_bytes -= part.len();
-        self.open = Some(self.buffer.len());
-        self.buffer.reserve(HEADER_BYTES + 2 + part.len());
+        let start = self.buffer.len();
         self.buffer.put_bytes(0, HEADER_BYTES);
-        self.buffer.put_u8(KIND_PART);
-        self.buffer.put_u8(u8::from(last));
-        self.buffer.put_slice(&part);
-        self.close_frame();
-        self.part_end = self.buffer.len();
-        if last && let Some(group) = self.parts.pop_front().and_then(|large| large.group) {
-            let count = self.in_parts.get_mut(&group).expect("`push_parts` counts each message");
-            *count -= 1;
-            if *count == 0 {
-                self.in_parts.remove(&group);
-            }
-        }
+        self.buffer.put_u8(KIND_WHOLE);
+        start
     }
 
     fn close_frame(&mut self) {
-        let Some(frame) = self.open.take() else { return };
-        let length = self.buffer.len() - frame - HEADER_BYTES;
-        assert!(length <= FRAME_BYTES_MAX, "a frame is closed before it grows too long");
-        let checksum = crc32c::crc32c(&self.buffer[frame + HEADER_BYTES..]);
-        self.buffer[frame..frame + 4].copy_from_slice(&(length as u32).to_le_bytes());
-        self.buffer[frame + 4..frame + HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
-        self.closed += 1;
+        if let Some(start) = self.open.take() {
+            write_header(&mut self.buffer[start..]);
+            self.closed += 1;
+        }
+    }
+
+    fn push_parts(&mut self, message: &PeerMessage, length_about: usize) {
+        // Without a margin, a slightly low estimate would double the buffer.
+        let mut bytes =
+            BytesMut::with_capacity(PART_HEADER_BYTES + length_about + length_about / 64);
+        bytes.put_bytes(0, PART_HEADER_BYTES);
+        message.encode(&mut bytes);
+        let group = message.ordered_by();
+        if let Some(group) = group {
+            *self.in_parts.entry(group).or_default() += 1;
+        }
+        let large = Large { group, bytes, frame: PART_HEADER_BYTES..PART_HEADER_BYTES };
+        self.parts_bytes += large.memory_bytes();
+        self.parts.push_back(large);
+    }
+
+    fn pop_large(&mut self) {
+        let large = self.parts.pop_front().expect("its last part was just written");
+        self.parts_bytes -= large.memory_bytes();
+        let Some(group) = large.group else { return };
+        let count = self.in_parts.get_mut(&group).expect("`push_parts` counts each message");
+        *count -= 1;
+        if *count == 0 {
+            self.in_parts.remove(&group);
+        }
     }
 }
 
@@ -218,6 +263,11 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
+    /// The received bytes of an incomplete large message.
+    pub(super) fn parts_bytes(&self) -> usize {
+        self.parts_bytes
+    }
+
     /// The missing bytes of the first frame in `buffer`, as far as its length is known.
     pub fn missing_bytes(&self, buffer: &[u8]) -> usize {
         let length = buffer.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize);
@@ -263,9 +313,7 @@ impl FrameReader {
                 }
                 self.parts.push(part);
                 if last {
-                    let mut whole = BytesMut::with_capacity(std::mem::take(&mut self.parts_bytes));
-                    self.parts.drain(..).for_each(|part| whole.put_slice(&part));
-                    let mut reader = Reader::new(whole.freeze());
+                    let mut reader = Reader::new(self.join_parts());
                     into.push(PeerMessage::decode(&mut reader)?);
                     reader.finish()?;
                 }
@@ -273,6 +321,16 @@ impl FrameReader {
             kind => return Err(FrameError::Kind(kind)),
         }
         Ok(true)
+    }
+
+    /// Also copies a single part: an entry may stay for minutes, and must not keep a larger read
+    /// buffer alive.
+    fn join_parts(&mut self) -> Bytes {
+        let mut whole = BytesMut::with_capacity(std::mem::take(&mut self.parts_bytes));
+        for part in self.parts.drain(..) {
+            whole.put_slice(&part);
+        }
+        whole.freeze()
     }
 }
 
@@ -379,6 +437,41 @@ mod tests {
         writer.advance(first);
         writer.push(&reply(2, 1));
         assert!(writer.chunk().len() < 1000, "the small message is next");
+    }
+
+    #[test]
+    fn headers_of_parts_overwrite_no_unsent_byte() {
+        let mut overhead = BytesMut::new();
+        PeerMessage::Report(Bytes::new()).encode(&mut overhead);
+        for length in [PART_BYTES_MAX, PART_BYTES_MAX + 1, 3 * PART_BYTES_MAX - 1] {
+            let bytes: Bytes = (overhead.len()..length).map(|at| (at % 251) as u8).collect();
+            let mut writer = FrameWriter::default();
+            writer.push(&PeerMessage::Report(bytes.clone()));
+            let mut wire = BytesMut::new();
+            while writer.pending_bytes() > 0 {
+                let count = writer.chunk().len().min(FRAME_BYTES_MAX + 3);
+                wire.put_slice(&writer.chunk()[..count]);
+                writer.advance(count);
+                if count > FRAME_BYTES_MAX {
+                    writer.push(&gone(1));
+                }
+            }
+            let mut reader = FrameReader::default();
+            let mut messages = Vec::new();
+            while reader.next(&mut wire, &mut messages).expect("valid frames") {}
+            messages.retain(|message| !matches!(message, PeerMessage::Gone { .. }));
+            assert!(matches!(&messages[..], [PeerMessage::Report(read)] if *read == bytes));
+        }
+    }
+
+    #[test]
+    fn idle_writer_frees_its_buffer() {
+        for piece in [1000, usize::MAX] {
+            let mut writer = FrameWriter::default();
+            writer.push(&reply(1, 60_000));
+            carry(&mut writer, piece);
+            assert!(!writer.buffer.try_reclaim(IDLE_BYTES_MAX + 1));
+        }
     }
 
     #[test]

@@ -77,9 +77,11 @@ impl Hello {
     /// # Errors
     /// With the reason if the connection must be refused.
     pub fn check(&self, cluster: ClusterId, node: NodeId) -> Result<u32, String> {
-        let (low, high) = (self.formats.0.max(LINK_FORMATS.0), self.formats.1.min(LINK_FORMATS.1));
+        let theirs = self.formats;
+        let ours = LINK_FORMATS;
+        let low = theirs.0.max(ours.0);
+        let high = theirs.1.min(ours.1);
         if low > high {
-            let (theirs, ours) = (self.formats, LINK_FORMATS);
             return Err(format!(
                 "node {} supports link formats {} to {}, node {node} supports {} to {}: stop the \
                  nodes of the earlier release, and upgrade all of them",
@@ -165,10 +167,7 @@ impl Answer {
                 body.put_u32_le(*format);
             }
             Answer::Refused { reason } => {
-                let end = (0..=reason.len().min(BODY_BYTES_MAX - 5))
-                    .rev()
-                    .find(|end| reason.is_char_boundary(*end))
-                    .unwrap_or(0);
+                let end = reason.floor_char_boundary(BODY_BYTES_MAX - 5);
                 body.put_u8(1);
                 body.write_bytes(&reason.as_bytes()[..end]);
             }
@@ -190,12 +189,8 @@ impl Answer {
             // The reason is logged, so control characters are removed.
             1 => {
                 let reason = reader.bytes("reason")?;
-                Ok(Answer::Refused {
-                    reason: String::from_utf8_lossy(&reason)
-                        .chars()
-                        .filter(|c| !c.is_control())
-                        .collect(),
-                })
+                let reason = String::from_utf8_lossy(&reason).replace(char::is_control, "");
+                Ok(Answer::Refused { reason })
             }
             2 => Ok(Answer::Removed),
             3 => Ok(Answer::Joining),

@@ -1,65 +1,63 @@
-//! Accepts connections from peers and receives their messages.
+//! Accepts connections from peers, and starts a [`Receiver`] for each.
 //!
 //! Connections and handshakes are limited, and each frame is checked. If a peer opens a second
 //! connection for a channel, it replaces the first one, unless that belongs to another process that
 //! still runs.
 
-use super::frame::FrameReader;
+use super::Links;
 use super::handshake::{self, Answer, Hello};
+use super::receive_budget::ReceiveBudget;
+use super::receiver::{Gate, ReceiveError, Receiver};
 use super::socket;
-use super::{Links, count};
+use super::thread::LinkThread;
 use crate::tls::Socket;
-use bytes::BytesMut;
 use flotilla_node::protocol::message::Channel;
 use flotilla_node::turn::event::Event;
 use flotilla_types::NodeId;
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-/// Size of a read buffer. Messages are slices of it and keep it alive. So it is filled completely
-/// before the next one is allocated: otherwise, a small entry could keep a large buffer alive.
-const READ_BYTES: usize = 64 << 10;
-/// Minimum space for a read.
-const READ_BYTES_MIN: usize = 4 << 10;
-/// Bytes that a connection reads before it yields to others.
-const READ_TURN_BYTES: usize = 1 << 20;
+/// A node and the number of a channel.
+pub(super) type Key = (NodeId, u8);
 
-/// The newest connection of a peer and channel.
+/// The newest connection of a peer and channel. Dropping it closes the connection.
 pub(super) struct Current {
     pub(super) incarnation: u64,
     /// From its hello.
     pub(super) address: Option<String>,
     number: u64,
-    /// False once a newer connection has replaced it.
-    is_current: Rc<Cell<bool>>,
+    gate: Arc<Gate>,
     task: AbortHandle,
 }
 
 impl Current {
     /// Closes the connection as if the peer had closed it.
     pub(super) fn close(&self) {
-        self.task.abort();
-    }
-
-    /// Closes the connection and discards unread messages.
-    pub(super) fn end(&self) {
-        self.is_current.set(false);
+        self.gate.close();
         self.task.abort();
     }
 }
 
-pub(super) fn channel_number(channel: Channel) -> u8 {
-    match channel {
-        Channel::Main => 0,
-        Channel::Bulk => 1,
+impl Drop for Current {
+    fn drop(&mut self) {
+        self.close();
     }
+}
+
+pub(super) fn key_of(node: NodeId, channel: Channel) -> Key {
+    (node, channel as u8)
+}
+
+/// The keys of all connections from a node.
+pub(super) fn keys_of(node: NodeId) -> RangeInclusive<Key> {
+    (node, 0)..=(node, u8::MAX)
 }
 
 /// Accepts connections from other nodes until it is aborted.
@@ -69,15 +67,14 @@ pub async fn listen(links: Links, listener: TcpListener) {
         match listener.accept().await {
             Ok((stream, from)) => {
                 greetings.retain(|greeting| !greeting.is_finished());
-                // The oldest one goes, so that silent connections cannot lock members out.
+                // The oldest one ends, so that silent connections cannot lock members out.
                 if greetings.len() >= links.0.options.connections_max
                     && let Some(oldest) = greetings.pop_front()
                 {
                     oldest.abort();
                 }
-                greetings.push_back(
-                    tokio::task::spawn_local(greet(links.clone(), stream, from)).abort_handle(),
-                );
+                let greeting = tokio::task::spawn_local(greet(links.clone(), stream, from));
+                greetings.push_back(greeting.abort_handle());
             }
             Err(error) => {
                 // Usually, the process has run out of file descriptors.
@@ -96,32 +93,21 @@ impl Links {
         if (hello.cluster, hello.node, hello.to) == (options.cluster, options.node, options.node) {
             return Answer::Yourself;
         }
-        match key {
-            None if !options.accepts_plain => return Answer::NeedsTls,
-            Some(key)
-                if !self
-                    .0
-                    .peers
-                    .borrow()
-                    .get(&hello.node)
-                    .is_some_and(|peer| peer.main.has_key(key)) =>
-            {
-                return if self.0.removed.borrow().contains(&hello.node) {
-                    Answer::Removed
-                } else {
-                    Answer::Unknown
-                };
-            }
-            _ => {}
+        if key.is_none() && !options.accepts_plain {
+            return Answer::NeedsTls;
         }
+        let peers = self.0.peers.borrow();
+        let peer = peers.get(&hello.node);
+        let is_removed = self.0.removed.borrow().contains(&hello.node);
+        if let Some(key) = key
+            && !peer.is_some_and(|peer| peer.main.has_key(key))
+        {
+            return if is_removed { Answer::Removed } else { Answer::Unknown };
+        }
+        let is_crowded = self.0.incoming.borrow().len() >= options.connections_max;
         match hello.check(options.cluster, options.node) {
-            Ok(_) if self.0.removed.borrow().contains(&hello.node) => Answer::Removed,
-            Ok(_)
-                if self.0.incoming.borrow().len() >= options.connections_max
-                    && !self.0.peers.borrow().contains_key(&hello.node) =>
-            {
-                Answer::Unknown
-            }
+            Ok(_) if is_removed => Answer::Removed,
+            Ok(_) if is_crowded && peer.is_none() => Answer::Unknown,
             Ok(format) => Answer::Accepted { format },
             Err(reason) => Answer::Refused { reason },
         }
@@ -150,7 +136,8 @@ async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
     };
     let refusal = match timeout(links.0.options.handshake_time_max, greeting).await {
         Ok(Ok((hello, Answer::Accepted { .. }, stream))) => {
-            return drop(tokio::task::spawn_local(serve(links, hello, stream)));
+            tokio::task::spawn_local(serve(links, hello, stream));
+            return;
         }
         // The other node tries again, and logs it if that does not help.
         Ok(Ok((_, Answer::NeedsTls | Answer::Unknown, _))) => return,
@@ -172,113 +159,79 @@ async fn greet(links: Links, stream: TcpStream, from: SocketAddr) {
 
 /// Receives messages on a connection after its handshake, if it is the newest of its peer.
 async fn serve(links: Links, hello: Hello, stream: Socket) {
-    let key = (hello.node, channel_number(hello.channel));
-    let main = hello.channel == Channel::Main;
-    let replaced = {
-        let mut incoming = links.0.incoming.borrow_mut();
-        if incoming.get(&key).is_some_and(|current| {
-            current.incarnation == hello.incarnation && current.number >= hello.number
-        }) {
-            return;
-        }
-        incoming.remove(&key)
-    };
-    if let Some(old) = replaced {
-        old.end();
-        if main && old.incarnation != hello.incarnation {
-            links.leave_process(hello.node);
-        }
-        if main {
-            links.main_changed(hello.node, false);
-        }
+    if !replace_older(&links, &hello) {
+        return;
     }
-    let is_current = Rc::new(Cell::new(true));
-    // A separate task, which a newer connection can abort.
-    let task = tokio::task::spawn_local(receive(
-        links.clone(),
-        hello.node,
-        stream,
-        Rc::clone(&is_current),
-    ));
-    let (incarnation, number) = (hello.incarnation, hello.number);
+    let Hello { node, channel, incarnation, number, address, .. } = hello;
+    let key = key_of(node, channel);
+    let remote = links.remote(node);
+    let thread = Rc::clone(&links.0.threads[remote.thread]);
+    let gate = Arc::new(Gate::new(remote));
+    let budget = Arc::clone(&links.0.receive_budget);
+    // A separate task, which a newer connection can abort. It starts after `LinkUp` is reported.
+    let task = tokio::task::spawn_local(receive(stream, thread, Arc::clone(&gate), budget));
     let current = Current {
         incarnation,
-        address: hello.address,
+        address,
         number,
-        is_current: Rc::clone(&is_current),
+        gate: Arc::clone(&gate),
         task: task.abort_handle(),
     };
     links.0.incoming.borrow_mut().insert(key, current);
-    if main {
-        links.follow_address(hello.node);
-        links.main_changed(hello.node, false);
-        links.dial_now(hello.node);
+    if channel == Channel::Main {
+        links.follow_address(node);
+        links.main_changed(node, false);
+        links.dial_now(node);
     }
+
     let ended = task.await;
-    if !is_current.get() {
+    let is_own = |current: &Current| Arc::ptr_eq(&current.gate, &gate);
+    if !links.0.incoming.borrow().get(&key).is_some_and(is_own) {
         return;
     }
-    if let Ok(Some(reason)) = ended {
-        links.warn_once(format!("closed the connection from node {}: {reason}", hello.node));
+    match ended {
+        Ok(Err(ReceiveError::Frame(error))) => {
+            links.warn_once(format!("closed the connection from node {node}: {error}"));
+        }
+        Ok(Err(ReceiveError::Io(error))) => {
+            tracing::debug!(peer = %node, "connection from the peer broke: {error}");
+        }
+        Ok(Ok(())) | Err(_) => {}
     }
     links.0.incoming.borrow_mut().remove(&key);
-    links.drop_unused_counts();
-    if main {
-        links.main_changed(hello.node, false);
+    links.drop_unused_remotes();
+    if channel == Channel::Main {
+        links.main_changed(node, false);
     }
 }
 
-/// Reads frames until the connection ends. Returns the reason if a frame is invalid.
-async fn receive(
-    links: Links,
-    from: NodeId,
-    mut stream: Socket,
-    is_current: Rc<Cell<bool>>,
-) -> Option<String> {
-    let (mut frames, mut buffer, mut turn_bytes) = (FrameReader::default(), BytesMut::new(), 0);
-    // Each read allocates space for as many messages as the last one had.
-    let mut message_count = 0;
-    let peer_count = links.count_of(from);
-    loop {
-        if buffer.capacity() - buffer.len() < READ_BYTES_MIN {
-            buffer.reserve(READ_BYTES.max(frames.missing_bytes(&buffer)));
-        }
-        let bytes = match stream.read_buf(&mut buffer).await {
-            Ok(0) => return None,
-            Ok(bytes) => bytes,
-            Err(error) => {
-                tracing::debug!(peer = %from, "connection from the peer broke: {error}");
-                return None;
-            }
-        };
-        if !is_current.get() {
-            return None;
-        }
-        let (mut messages, mut frame_count) = (Vec::with_capacity(message_count), 0);
-        let outcome = loop {
-            match frames.next(&mut buffer, &mut messages) {
-                Ok(true) => frame_count += 1,
-                Ok(false) => break None,
-                Err(error) => break Some(error.to_string()),
-            }
-        };
-        message_count = messages.len();
-        count(&peer_count, |stats| {
-            stats.bytes_received += bytes as u64;
-            stats.frames_received += frame_count;
-            stats.reads += 1;
-            stats.messages_received += message_count as u64;
-        });
-        if !messages.is_empty() {
-            links.report(Event::Messages { from, messages });
-        }
-        if outcome.is_some() {
-            return outcome;
-        }
-        turn_bytes += bytes;
-        if turn_bytes >= READ_TURN_BYTES {
-            turn_bytes = 0;
-            tokio::task::yield_now().await;
-        }
+/// Closes the connection that this one replaces. Returns false if that one is newer.
+fn replace_older(links: &Links, hello: &Hello) -> bool {
+    let key = key_of(hello.node, hello.channel);
+    let mut incoming = links.0.incoming.borrow_mut();
+    let Some(current) = incoming.get(&key) else { return true };
+    let is_same_process = current.incarnation == hello.incarnation;
+    if is_same_process && current.number >= hello.number {
+        return false;
     }
+    incoming.remove(&key);
+    drop(incoming);
+    if hello.channel == Channel::Main {
+        if !is_same_process {
+            links.leave_process(hello.node);
+        }
+        links.main_changed(hello.node, false);
+    }
+    true
+}
+
+async fn receive(
+    socket: Socket,
+    thread: Rc<LinkThread>,
+    gate: Arc<Gate>,
+    budget: Arc<ReceiveBudget>,
+) -> Result<(), ReceiveError> {
+    let (stream, decryption) = socket.into_parts();
+    let stream = thread.adopt(stream).await?;
+    thread.run(Receiver::new(stream, decryption, gate, budget).run()).await?
 }

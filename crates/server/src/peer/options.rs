@@ -17,7 +17,7 @@ pub struct LinkOptions {
     pub key: NodeKey,
     /// Whether other nodes may connect without TLS.
     pub accepts_plain: bool,
-    /// Limit for the queue of each of a peer's two connections.
+    /// Limit for the queued and received messages of all peers together.
     pub buffer_bytes_max: ByteSize,
     /// Limit for handshakes in progress, and for plain connections of unknown nodes.
     pub connections_max: usize,
@@ -37,7 +37,7 @@ impl LinkOptions {
             advertised: None,
             key,
             accepts_plain: false,
-            buffer_bytes_max: ByteSize(64 << 20),
+            buffer_bytes_max: ByteSize(256 << 20),
             connections_max: 512,
             handshake_time_max: Duration::from_secs(5),
             connect_time_max: Duration::from_secs(2),

@@ -7,7 +7,6 @@ use flotilla_node::turn::effect::PeerAddress;
 use flotilla_node::turn::event::Event;
 use flotilla_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
 impl Links {
     /// Closes the connections of nodes that were removed from the cluster, and refuses new ones.
@@ -22,7 +21,7 @@ impl Links {
 
     /// The address in the hello of a node's main connection, while that is open.
     fn announced_address(&self, node: NodeId) -> Option<String> {
-        let key = (node, incoming::channel_number(Channel::Main));
+        let key = incoming::key_of(node, Channel::Main);
         self.0.incoming.borrow().get(&key)?.address.clone()
     }
 
@@ -42,7 +41,7 @@ impl Links {
     /// Ends the other connections with a process whose main connection was replaced. Otherwise,
     /// this node could send to one process and hear from another.
     pub(super) fn leave_process(&self, node: NodeId) {
-        let bulk = (node, incoming::channel_number(Channel::Bulk));
+        let bulk = incoming::key_of(node, Channel::Bulk);
         if let Some(current) = self.0.incoming.borrow().get(&bulk) {
             current.close();
         }
@@ -62,11 +61,9 @@ impl Links {
         for (node, mut address) in desired {
             if let Some(peer) = peers.get(&node) {
                 if !peer.main.has_key(&address.security.public_key) {
-                    self.0
-                        .incoming
-                        .borrow()
-                        .range((node, 0)..=(node, u8::MAX))
-                        .for_each(|(_, current)| current.close());
+                    for (_, current) in self.0.incoming.borrow().range(incoming::keys_of(node)) {
+                        current.close();
+                    }
                 } else if let Some(announced) = self.announced_address(node) {
                     address.address = announced;
                 }
@@ -74,20 +71,15 @@ impl Links {
                 peer.bulk.set_address(&address);
             } else {
                 added.push(node);
-                let count = self.count_of(node);
-                let dial =
-                    |channel| Outgoing::start(self, node, channel, &address, Rc::clone(&count));
-                let (main, bulk) = (dial(Channel::Main), dial(Channel::Bulk));
-                peers.insert(
-                    node,
-                    Peer {
-                        main,
-                        bulk,
-                        count,
-                        reported: Reported::Nothing,
-                        prefers_other_since: None,
-                    },
-                );
+                let remote = self.remote(node);
+                let peer = Peer {
+                    main: Outgoing::start(self, &remote, Channel::Main, &address),
+                    bulk: Outgoing::start(self, &remote, Channel::Bulk, &address),
+                    remote,
+                    reported: Reported::Nothing,
+                    prefers_other_since: None,
+                };
+                peers.insert(node, peer);
             }
         }
         drop(peers);
@@ -95,34 +87,31 @@ impl Links {
         for node in added {
             self.follow_address(node);
         }
-        self.drop_unused_counts();
+        self.drop_unused_remotes();
     }
 
     /// Reports to the node if a main connection changed the state of the link.
     pub(super) fn main_changed(&self, node: NodeId, refused: bool) {
         let incoming =
-            self.0.incoming.borrow().contains_key(&(node, incoming::channel_number(Channel::Main)));
+            self.0.incoming.borrow().contains_key(&incoming::key_of(node, Channel::Main));
         let mut peers = self.0.peers.borrow_mut();
         let Some(peer) = peers.get_mut(&node) else { return };
-        let up = incoming && peer.main.is_connected();
-        let (reported, event) = match (peer.reported, up) {
-            (Reported::Up, true) => return,
-            (_, true) => (Reported::Up, Event::LinkUp { peer: node }),
-            (Reported::Up, false) => {
-                (Reported::Down { refused }, Event::LinkDown { peer: node, refused })
-            }
-            // Sometimes the refusal, which means that the process ended, is known only after the
-            // link went down.
-            (Reported::Nothing | Reported::Down { refused: false }, false) if refused => {
-                (Reported::Down { refused }, Event::LinkDown { peer: node, refused })
-            }
-            (_, false) => return,
-        };
+        let is_up = incoming && peer.main.is_connected();
+        let reported = if is_up { Reported::Up } else { Reported::Down { refused } };
+        // Sometimes the refusal, which means that the process ended, is known only after the link
+        // went down.
+        let is_news = is_up || refused || peer.reported == Reported::Up;
+        if !is_news || reported == peer.reported {
+            return;
+        }
         peer.reported = reported;
-        drop(peers);
         // The node logs this with the peer's name, at a higher level.
         tracing::debug!(peer = %node, ?reported, "link changed");
-        self.report(event);
+        if is_up {
+            self.report(Event::LinkUp { peer: node });
+        } else {
+            self.report(Event::LinkDown { peer: node, refused });
+        }
     }
 
     /// Dials a peer that has just dialed this node.

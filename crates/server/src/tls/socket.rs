@@ -5,6 +5,7 @@ use crate::tls::Acceptor;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use flotilla_node::protocol::access::TokenHash;
+use rustls::ServerConnection;
 use rustls::pki_types::CertificateDer;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -42,6 +43,17 @@ impl Socket {
     /// The hash of the public key that a client has proven with a certificate.
     pub(crate) fn client_key(&self) -> Option<TokenHash> {
         client_key(self.certificate()?)
+    }
+
+    /// For a caller that decrypts the stream itself.
+    pub(crate) fn into_parts(self) -> (TcpStream, Option<Box<ServerConnection>>) {
+        match self {
+            Socket::Plain(stream) => (stream, None),
+            Socket::Tls(stream) => {
+                let (stream, session) = stream.into_inner();
+                (stream, Some(Box::new(session)))
+            }
+        }
     }
 
     fn certificate(&self) -> Option<&CertificateDer<'static>> {

@@ -48,6 +48,24 @@ fn silent_process_is_replaced_but_one_that_sends_is_not() {
 }
 
 #[test]
+fn process_on_a_quiet_link_is_asked_before_it_is_replaced() {
+    run(|| async {
+        let (a, b) = linked().await;
+        let hello = hello(&b, 1);
+        let answering = async {
+            loop {
+                a.event().await;
+                a.send(&b, gone(1));
+            }
+        };
+        tokio::select! {
+            reason = b.links.find_duplicate(&hello) => assert!(reason.is_some()),
+            () = answering => {}
+        }
+    });
+}
+
+#[test]
 fn own_stall_does_not_count_as_silence_of_the_linked_process() {
     run(|| async {
         let (a, b) = linked().await;

@@ -1,13 +1,15 @@
 //! Tests links over loopback sockets, between nodes and with invalid clients.
 
 mod addresses;
+mod memory;
+mod threads;
 
 use super::handshake::{self, Answer, Hello, LINK_FORMATS};
 use super::*;
 use crate::tls::NodeKey;
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_node::protocol::message::Forward;
-use flotilla_node::protocol::request::{LinkSecurity, Request};
+use flotilla_node::protocol::request::{Failure, LinkSecurity, Reply, Request};
 use flotilla_node::turn::effect::PeerAddress;
 use flotilla_types::wire::{Reader, Write};
 use flotilla_types::{
@@ -63,7 +65,9 @@ impl End {
     }
 
     async fn event(&self) -> Event {
-        self.events.lock().await.recv().await.expect("the links exist")
+        let event = self.events.lock().await.recv().await.expect("the links exist");
+        self.links.flush();
+        event
     }
 
     /// The next event as text.
@@ -180,6 +184,7 @@ async fn blocked_peer(a: &End) -> TcpStream {
         .expect("a listens");
     while counted(a).messages_sent == 0 {
         a.links.send(NodeId(2), gone(0));
+        a.links.flush();
         tokio::task::yield_now().await;
     }
     stream
@@ -241,6 +246,10 @@ fn framed(message: &PeerMessage) -> Vec<u8> {
     writer.chunk().to_vec()
 }
 
+fn pending_bytes(end: &End) -> usize {
+    end.links.views().iter().map(|view| view.pending_bytes).sum()
+}
+
 /// The counters of the only peer.
 fn counted(end: &End) -> LinkStats {
     end.links.views().first().expect("it has a peer").stats
@@ -285,7 +294,7 @@ fn nodes_prove_their_keys() {
             received += &b.next().await;
         }
         assert_eq!(received.matches("gone 1").count(), 3, "{received}");
-        assert_eq!(a.links.pending_bytes(b.node), 0);
+        assert_eq!(pending_bytes(&a), 0);
 
         let (_, plain) = dial(&b, &hello(&b, 1)).await;
         assert_eq!(plain, Answer::NeedsTls);
@@ -349,10 +358,10 @@ fn queue_for_slow_peer_is_limited() {
             a.links.flush();
             tokio::task::yield_now().await;
         }
-        let pending = a.links.pending_bytes(NodeId(2));
+        let pending = pending_bytes(&a);
         assert!(
-            ((512 << 10)..(700 << 10)).contains(&pending),
-            "half of the queue, and all further replies without their value: {pending}"
+            ((300 << 10)..(450 << 10)).contains(&pending),
+            "a third of the budget, and all further replies without their value: {pending}"
         );
         // Small requests have a separate limit, which leaves space for Raft.
         let dropped_before = counted(&a).messages_dropped;
@@ -361,7 +370,7 @@ fn queue_for_slow_peer_is_limited() {
             a.links.send(NodeId(2), forward(forwards));
             forwards += 1;
         }
-        let pending = a.links.pending_bytes(NodeId(2)) - pending;
+        let pending = pending_bytes(&a) - pending;
         assert!(pending < (200 << 10) && forwards > 1000, "{forwards} in {pending} bytes");
         assert_eq!(
             a.next().await,
@@ -373,10 +382,7 @@ fn queue_for_slow_peer_is_limited() {
         for _ in 0..50_000 {
             a.links.send(NodeId(2), gone(1));
         }
-        assert!(
-            counted(&a).messages_dropped > dropped
-                && a.links.pending_bytes(NodeId(2)) <= (1 << 20) + 100
-        );
+        assert!(counted(&a).messages_dropped > dropped && pending_bytes(&a) <= (1 << 20) + 100);
     });
 }
 
@@ -542,7 +548,7 @@ fn results_without_space_do_not_deny_that_the_transaction_ran() {
         succeeded: true,
         results: vec![OperationResult::Absent; 100],
     });
-    let short = without_data(&PeerMessage::Reply { id: 1, reply, leader: None });
+    let short = unsent::without_data(&PeerMessage::Reply { id: 1, reply, leader: None });
     assert!(
         matches!(
             short,
