@@ -6,7 +6,10 @@
 //! lead: a slow leader is better than none. It notifies its peers, so that they do not transfer
 //! leaderships to it.
 
-use crate::protocol::message::DegradedReason;
+use super::Peers;
+use crate::protocol::message::{DegradedReason, PeerMessage};
+use crate::turn::effect::{Effects, Notice};
+use crate::turn::event::Now;
 use flotilla_types::{Instant, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,6 +68,62 @@ pub(super) struct LeaderEligibility {
     next_message: Instant,
     /// Degraded peers, and when they last reported it.
     peers: BTreeMap<NodeId, (DegradedReason, Instant)>,
+}
+
+impl Peers {
+    /// See [`LeaderEligibility::has_busy_disk`].
+    pub(crate) fn has_busy_disk(&self) -> bool {
+        self.leader_eligibility.has_busy_disk()
+    }
+
+    /// Whether a peer is linked and not degraded.
+    pub(crate) fn can_lead(&self, node: NodeId, now: Instant) -> bool {
+        self.is_linked(node) && self.leader_eligibility.peer(node, now).is_none()
+    }
+
+    /// Why a node should not lead. For this node: as of the last tick.
+    pub(crate) fn degraded(&self, node: NodeId, now: Instant) -> Option<DegradedReason> {
+        if node == self.me {
+            self.leader_eligibility.own()
+        } else {
+            self.leader_eligibility.peer(node, now)
+        }
+    }
+
+    pub(crate) fn handle_degraded(&mut self, from: NodeId, reason: DegradedReason, now: Instant) {
+        self.leader_eligibility.note_peer(from, reason, now);
+    }
+
+    /// Checks whether this node should lead, and notifies the peers if not. Call this with each
+    /// tick.
+    pub(crate) fn watch_own_health(&mut self, signs: Signs, effects: &mut Effects, now: Now) {
+        let offset_ms = self.clock.offset_ms(now);
+        let (before, is_due) = self.leader_eligibility.watch(signs, offset_ms, now.instant);
+        let reason = self.leader_eligibility.own();
+        match (before, reason) {
+            (_, Some(DegradedReason::ShuttingDown)) => {}
+            (_, Some(reason)) if before != Some(reason) => {
+                let detail = match offset_ms {
+                    Some(offset) if reason == DegradedReason::WrongClock => {
+                        format!(
+                            " ({offset:+} ms from the median of all nodes): check its NTP service"
+                        )
+                    }
+                    _ => String::new(),
+                };
+                let line = format!(
+                    "this node hands its leaderships over to other nodes: it {}{detail}",
+                    reason.in_words()
+                );
+                effects.notices.push(Notice::warning(line));
+            }
+            (Some(_), None) => effects.notices.push(Notice::info("this node can lead again")),
+            _ => {}
+        }
+        if let Some(reason) = reason.filter(|_| is_due) {
+            self.send_to_all(&PeerMessage::Degraded { reason }, effects);
+        }
+    }
 }
 
 impl LeaderEligibility {

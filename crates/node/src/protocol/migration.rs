@@ -8,6 +8,7 @@
 //! After a recovery, or if it is damaged, the target may `Abort`. The migration then gets a new
 //! number, and both shards `Undo` their steps.
 
+pub use super::key_head::KeyHead;
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -145,18 +146,6 @@ pub struct Departure {
     pub position: Position,
     pub slots: Slots,
     pub target: ShardId,
-}
-
-/// The content of a key row without an inline value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct KeyHead {
-    pub version: Version,
-    /// The length of the value.
-    pub value_bytes: u32,
-    /// The number of chunk rows; 0: the value is inline.
-    pub chunks: u32,
-    /// The key expires when the shard's clock reaches this time.
-    pub deadline: Option<Timestamp>,
 }
 
 impl MigrationStep {

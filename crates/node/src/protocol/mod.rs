@@ -2,10 +2,14 @@
 
 pub mod access;
 pub mod admin;
+mod failure;
+pub mod health;
+pub mod key_head;
 pub mod keyspace;
 pub mod message;
 pub mod migration;
 pub mod ownership;
+mod profile;
 pub mod report;
 pub mod request;
 pub mod restore;

@@ -1,19 +1,20 @@
 //! Client requests and their replies. HTTP and Redis use the same types, and nodes forward them to
 //! each other.
 
-use super::access::TokenHash;
+pub use super::failure::{Failure, FailureReason};
+pub use super::profile::{Formats, JoinRequest, LinkSecurity, NodeProfile};
+
 use super::admin::{AdminReply, AdminRequest};
 use super::migration::{MigrationStep, PageEnd};
 use super::restore::RestoreStep;
 use super::scan::{ScanPage, ScanRequest};
 use super::transaction::{Prepare, ShardRead, ShardReply, Step};
 use super::watch::{KeyChange, Watched};
-use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_types::wire::{DecodeError, Reader, Write};
 use flotilla_types::{
-    Change, Edit, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, Outcome,
-    Timestamp, Transaction, TransactionResult, Version,
+    Change, Edit, GroupId, Key, Mutation, MutationResult, NodeId, OperationResult, Timestamp,
+    Transaction, TransactionResult, Version,
 };
 use std::sync::Arc;
 
@@ -44,138 +45,6 @@ pub enum Request {
     ReadShard(GroupId, Arc<ShardRead>),
     /// Asks all nodes to hold back new writes for so many milliseconds. 0 ends the pause.
     Pause(u32),
-}
-
-/// Sent by a node when it joins and after each restart.
-#[derive(
-    Clone,
-    Debug,
-    PartialEq,
-    Eq,
-    serde::Serialize,
-    serde::Deserialize,
-    BorshSerialize,
-    BorshDeserialize,
-)]
-pub struct NodeProfile {
-    /// Unique among the members.
-    pub name: String,
-    /// HOST:PORT of the HTTP API.
-    pub http: String,
-    /// HOST:PORT for other nodes.
-    pub peer: String,
-    /// HOST:PORT for Redis clients.
-    pub resp: Option<String>,
-    /// The replicas of a group are spread over zones.
-    pub zone: String,
-    /// The node's share of replicas, relative to other nodes; 0: no replicas.
-    #[serde(default = "default_weight")]
-    pub weight: u32,
-    pub formats: Formats,
-    /// The format level that its data directory is marked with. Releases that do not support it
-    /// refuse to start there. 0 for a node of release 0.1, which does not report it.
-    #[serde(default)]
-    pub data_format: u32,
-    #[serde(default)]
-    pub security: LinkSecurity,
-}
-
-impl NodeProfile {
-    /// A node in the default zone with the usual share of replicas, without TLS.
-    pub fn new(name: &str, http: &str, peer: &str) -> NodeProfile {
-        NodeProfile {
-            name: name.to_owned(),
-            http: http.to_owned(),
-            peer: peer.to_owned(),
-            resp: None,
-            zone: "default".to_owned(),
-            weight: default_weight(),
-            formats: Formats::SUPPORTED,
-            data_format: Formats::SUPPORTED.max,
-            security: LinkSecurity::default(),
-        }
-    }
-}
-
-/// How other nodes connect to a node, and how they know that it is the right one.
-#[derive(
-    Clone,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    serde::Serialize,
-    serde::Deserialize,
-    BorshSerialize,
-    BorshDeserialize,
-)]
-pub struct LinkSecurity {
-    /// Its public key, as base64. Empty: it has none, as in the simulation.
-    pub public_key: String,
-    /// Whether it accepts connections without TLS.
-    pub accepts_plain: bool,
-}
-
-/// The supported format levels, from `min` to `max` inclusive.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    PartialEq,
-    Eq,
-    serde::Serialize,
-    serde::Deserialize,
-    BorshSerialize,
-    BorshDeserialize,
-)]
-#[serde(from = "(u32, u32)", into = "(u32, u32)")]
-pub struct Formats {
-    pub min: u32,
-    pub max: u32,
-}
-
-impl Formats {
-    /// The format levels that this release supports.
-    pub const SUPPORTED: Formats = Formats { min: 1, max: 2 };
-}
-
-impl From<(u32, u32)> for Formats {
-    fn from((min, max): (u32, u32)) -> Formats {
-        Formats { min, max }
-    }
-}
-
-impl From<Formats> for (u32, u32) {
-    fn from(formats: Formats) -> (u32, u32) {
-        (formats.min, formats.max)
-    }
-}
-
-/// Safe to repeat: the id identifies the node.
-#[derive(
-    Clone,
-    Debug,
-    PartialEq,
-    Eq,
-    serde::Serialize,
-    serde::Deserialize,
-    BorshSerialize,
-    BorshDeserialize,
-)]
-pub struct JoinRequest {
-    pub id: NodeId,
-    #[serde(flatten)]
-    pub profile: NodeProfile,
-    /// First remove the dead node with the same name.
-    pub replace: bool,
-    /// The join token, which the control leader checks too. Set by the node that receives the
-    /// request.
-    #[serde(skip)]
-    pub token: Option<TokenHash>,
-}
-
-fn default_weight() -> u32 {
-    100
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,82 +82,6 @@ pub enum Reply {
     Transaction(TransactionResult),
     Shard(ShardReply),
     Failed(Failure),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Failure {
-    pub reason: FailureReason,
-    /// Whether the write can have happened; [`Outcome::NotApplied`] for requests that do not write.
-    pub outcome: Outcome,
-    /// One line for the user: the failure and the next step.
-    pub detail: String,
-}
-
-/// Each reason has its own error code and HTTP status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum FailureReason {
-    /// The shard has no quorum, or this node cannot reach its leader.
-    NoQuorum,
-    Timeout,
-    /// Too many requests are in progress.
-    Overloaded,
-    DiskFull,
-    /// Stored data failed its checksum.
-    Damaged,
-    ShuttingDown,
-    /// The node does not lead the shard and has not proposed the write. Never sent to clients.
-    NotLeader,
-    TooLarge,
-    /// The cluster does not accept the node, or the token was revoked.
-    Forbidden,
-    /// A transaction has locked a key.
-    Locked,
-    /// A restore has closed the shard.
-    Restoring,
-    /// The shard does not own a slot. Has the number of its last migration whose slots are
-    /// released.
-    Moved(u64),
-    /// After a restore, requests with an `Idempotency-Key` must wait for this many seconds.
-    Restored(u32),
-}
-
-impl Failure {
-    /// The request had no effect.
-    pub fn not_applied(reason: FailureReason, detail: impl Into<String>) -> Failure {
-        Failure { reason, outcome: Outcome::NotApplied, detail: detail.into() }
-    }
-
-    pub(crate) fn no_leader(group: GroupId) -> Failure {
-        let detail = format!(
-            "no leader of {group} could be reached in time: a majority of its replicas may be \
-             down or cut off"
-        );
-        Failure::not_applied(FailureReason::NoQuorum, detail)
-    }
-
-    pub fn moved(released: u64) -> Failure {
-        Failure::not_applied(
-            FailureReason::Moved(released),
-            "the keys are moving to another shard: try again, or see `flotilla cluster status`",
-        )
-    }
-
-    /// Like [`Failure::moved`], without a new owner.
-    pub fn migrating() -> Failure {
-        Failure::moved(0)
-    }
-
-    pub fn restoring() -> Failure {
-        Failure::not_applied(
-            FailureReason::Restoring,
-            "a restore is in progress: wait, or run `flotilla restore` again if it was interrupted",
-        )
-    }
-
-    /// The write may have happened.
-    pub fn unknown(reason: FailureReason, detail: impl Into<String>) -> Failure {
-        Failure { reason, outcome: Outcome::Unknown, detail: detail.into() }
-    }
 }
 
 impl Request {

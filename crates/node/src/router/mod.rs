@@ -4,28 +4,24 @@
 //! accepted by a replica on this node. It is answered once. A write is sent again only if the other
 //! node answered that it did not propose it.
 
+mod leaders;
 mod merge;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod unanswered;
 
 use crate::protocol::message::{Forward, PeerMessage};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::turn::effect::{ReplyTo, Waiter};
 use crate::turn::{Context, FollowUp, Local, LocalRequest, Turn};
-use flotilla_types::{GroupId, Instant, NodeId, Outcome, PlantedFault};
+use flotilla_types::{GroupId, Instant, NodeId, Outcome};
 pub use merge::merge;
 use scan::Scans;
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::time::Duration;
 
-/// How long a request waits after a node that knew no leader refused it.
-const NO_LEADER_PAUSE: Duration = Duration::from_millis(40);
-/// Other nodes relay requests after this node has missed a shard's leader for this long, which is
-/// longer than an election.
-const RELAY_AFTER: Duration = Duration::from_secs(2);
 /// The time between two relays that did not reach the leader either.
 const RELAY_PAUSE: Duration = Duration::from_millis(250);
 const NOT_LEADER: &str = "another node leads the shard";
@@ -71,117 +67,6 @@ struct Forwarded {
 }
 
 impl Router {
-    // ---- leaders ----
-
-    /// The leader of a group as far as this node knows, if it is another node.
-    pub(crate) fn leader_of(&self, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
-        Router::leader_with(self.hints.get(&group).copied(), group, local, cx)
-    }
-
-    fn leader_with(
-        hint: Option<NodeId>,
-        group: GroupId,
-        local: Local,
-        cx: &Context,
-    ) -> Option<NodeId> {
-        let is_other = |node: &NodeId| *node != cx.me;
-        if let Some(replica) = local(group).filter(|replica| replica.is_initialized) {
-            return replica.leader.filter(is_other);
-        }
-        hint.or_else(|| {
-            let record = cx.control.groups.get(&group)?;
-            let voters = record.voters.iter().map(|member| member.node);
-            record
-                .preferred_leader
-                .into_iter()
-                .chain(voters)
-                .find(|node| is_other(node) && cx.peers.is_linked(*node))
-        })
-    }
-
-    /// The leader, if this node is connected to it.
-    fn linked_leader_of(&self, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
-        self.leader_of(group, local, cx).filter(|node| cx.peers.is_linked(*node))
-    }
-
-    /// The node that would get a request for the group now, if it responds.
-    pub(crate) fn route_of(&self, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
-        if local(group).is_some_and(|replica| replica.is_leader) {
-            return Some(cx.me);
-        }
-        self.linked_leader_of(group, local, cx)
-            .or_else(|| self.relay_for(group, None, local, cx))
-            .filter(|node| cx.is_reachable(*node))
-    }
-
-    /// The next member that may know the leader. `asked` may be cut off from it.
-    fn next_to_ask(&self, group: GroupId, asked: NodeId, cx: &Context) -> Option<NodeId> {
-        let members = cx.control.groups.get(&group)?.all().map(|member| member.node);
-        let others: BTreeSet<NodeId> =
-            members.filter(|node| *node != cx.me && cx.peers.is_linked(*node)).collect();
-        let behind = others.range((Bound::Excluded(asked), Bound::Unbounded)).next();
-        behind.or_else(|| others.first()).copied()
-    }
-
-    /// A node that may reach the leader that this one misses, a different one each time.
-    fn relay_for(
-        &self,
-        group: GroupId,
-        request: Option<&Request>,
-        local: Local,
-        cx: &Context,
-    ) -> Option<NodeId> {
-        let replica = local(group)?;
-        // A learner never campaigns, so it keeps a leader that it cannot reach.
-        let missed_since = match replica.leader {
-            Some(leader) => cx.peers.unreachable_since(leader, cx.now.instant)?,
-            None => replica.leaderless_since?,
-        };
-        let may_try = |found: &CutOff| {
-            found.has_relay
-                || (found.next_try <= cx.now.instant && !request.is_some_and(Request::is_large))
-        };
-        if cx.now.instant.saturating_since(missed_since) < RELAY_AFTER
-            || !self.cut_off.get(&group).is_none_or(may_try)
-        {
-            return None;
-        }
-        let linked = cx.peers.linked();
-        let turns = cx.now.instant.as_nanos() / RELAY_PAUSE.as_nanos() as u64;
-        linked.get((turns as usize).checked_rem(linked.len())?).copied()
-    }
-
-    /// `from` does not lead the group, and reports who does. Returns when to ask again.
-    fn note_not_leader(
-        &mut self,
-        group: GroupId,
-        from: NodeId,
-        leader: Option<NodeId>,
-        cx: &Context,
-    ) -> Instant {
-        let reachable = leader.filter(|node| *node != from && cx.peers.is_linked(*node));
-        match reachable {
-            Some(_) => _ = self.cut_off.remove(&group),
-            None if leader.is_none() && !self.cut_off.contains_key(&group) => {}
-            None => {
-                _ = self.cut_off.insert(
-                    group,
-                    CutOff { has_relay: false, next_try: cx.now.instant + RELAY_PAUSE },
-                )
-            }
-        }
-        match reachable.or_else(|| self.next_to_ask(group, from, cx)) {
-            Some(node) => self.hints.insert(group, node),
-            None => self.hints.remove(&group),
-        };
-        match reachable {
-            Some(_) => Instant::ZERO,
-            None => cx.now.instant + NO_LEADER_PAUSE,
-        }
-    }
-
-    // ---- requests ----
-
     /// Passes a request to its shard's leader, on this node or another one, or parks it until a
     /// leader is known.
     pub(crate) fn route(
@@ -425,86 +310,6 @@ impl Router {
         for Parked { waiter, request, .. } in self.parked.remove(&group).unwrap_or_default() {
             self.route(waiter, request, local, cx, turn);
         }
-    }
-
-    // ---- links and time ----
-
-    /// A connection was established, so leaders may be reachable directly.
-    pub(crate) fn handle_link_up(&mut self) {
-        self.cut_off.clear();
-    }
-
-    /// A connection broke. Requests that were forwarded over it may have arrived.
-    pub(crate) fn handle_link_down(&mut self, node: NodeId, cx: &Context, turn: &mut Turn) {
-        let lost: Vec<_> = self
-            .forwarded
-            .extract_if(.., |_, forwarded| forwarded.node == node)
-            .map(|(_, lost)| *lost)
-            .collect();
-        for Forwarded { waiter, group, request, .. } in lost {
-            if request.is_write() && !cx.config.has_fault(PlantedFault::ForwardedWriteSentAgain) {
-                let detail = format!(
-                    "the connection to the shard's leader, {}, was lost before it answered",
-                    cx.control.name_of(node)
-                );
-                turn.answer(
-                    waiter.to,
-                    Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)),
-                );
-            } else {
-                self.park_or_refuse(group, waiter, request, Instant::ZERO, turn);
-            }
-        }
-        self.hints.retain(|_, hint| *hint != node);
-        self.scans.handle_link_down(node);
-    }
-
-    pub(crate) fn tick(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
-        self.expire(cx, turn);
-        self.expire_scans(local, cx, turn);
-        self.retry_parked(local, cx, turn);
-        self.retry_scans(local, cx, turn);
-    }
-
-    /// Answers requests whose time ran out.
-    fn expire(&mut self, cx: &Context, turn: &mut Turn) {
-        let is_over = |waiter: &Waiter| waiter.expires <= cx.now.instant;
-        for (group, parked) in &mut self.parked {
-            // A prepare does not wait for a leader, because its transaction has locks in other
-            // shards. A watch has other shards too.
-            for late in parked.extract_if(.., |parked| {
-                is_over(&parked.waiter)
-                    || parked.request.prepare().is_some()
-                    || parked.request.is_watch()
-            }) {
-                turn.answer(late.waiter.to, Reply::Failed(Failure::no_leader(*group)));
-            }
-        }
-        self.parked.retain(|_, parked| !parked.is_empty());
-        // Looking at thousands of watches in each tick would delay other clients.
-        if cx.now.instant < self.next_expiry
-            && cx.peers.linked().into_iter().all(|node| cx.is_reachable(node))
-        {
-            return;
-        }
-        // A coordinator or a watch can ask the next leader instead.
-        let is_in_vain = |sent: &Forwarded| {
-            (matches!(sent.waiter.to, ReplyTo::Task { .. }) || sent.request.is_watch())
-                && !cx.is_reachable(sent.node)
-        };
-        for (_, late) in self
-            .forwarded
-            .extract_if(.., |_, forwarded| is_over(&forwarded.waiter) || is_in_vain(forwarded))
-        {
-            let detail = "the shard's leader did not answer in time";
-            let failure = match late.request.may_change_something() {
-                true => Failure::unknown(FailureReason::Timeout, detail),
-                false => Failure::not_applied(FailureReason::Timeout, detail),
-            };
-            turn.answer(late.waiter.to, Reply::Failed(failure));
-        }
-        self.next_expiry =
-            self.forwarded.values().map(|sent| sent.waiter.expires).min().unwrap_or(cx.now.instant);
     }
 }
 

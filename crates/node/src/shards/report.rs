@@ -3,33 +3,11 @@
 use super::Shards;
 use super::replica::Replica;
 use crate::peers::SILENCE_MAX;
-use crate::protocol::ownership::Ownership;
 use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
+pub use crate::protocol::status::GroupView;
 use crate::turn::Context;
-use flotilla_consensus::RaftRole;
-use flotilla_storage::store::layout::Filing;
-use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId, ReplicaKey, Term};
+use flotilla_types::{GroupId, ReplicaId, ReplicaKey, Term};
 use std::collections::BTreeMap;
-
-/// One replica, for the checks of the simulation.
-#[derive(Clone, Debug)]
-pub struct GroupView {
-    pub group: GroupId,
-    pub replica: ReplicaId,
-    pub role: RaftRole,
-    pub term: Term,
-    pub leader: Option<ReplicaId>,
-    pub applied: LogIndex,
-    pub commit: LogIndex,
-    /// Where its current rows are.
-    pub filing: Filing,
-    pub membership: Membership,
-    /// Transactions with locks.
-    pub prepared: usize,
-    /// Committed transactions whose rows are not deleted yet.
-    pub committed: usize,
-    pub ownership: Ownership,
-}
 
 impl Shards {
     /// The replicas on this node.

@@ -7,7 +7,7 @@
 //! | 0.1 | a list of problems | |
 
 use super::{ClusterStatus, ShardStatus};
-use crate::cluster_health::{Health, HealthLevel};
+use crate::protocol::health::{Health, HealthLevel};
 use serde_json::{Map, Value, json};
 
 impl ClusterStatus {

@@ -1,16 +1,17 @@
 //! The status of the cluster, as the HTTP API, the command line and the dashboard show it. `view`
 //! builds it from the parts of the node.
 
+mod group_view;
 mod json;
 
-use crate::cluster_health::Health;
 pub use crate::control::UpgradeStatus;
 pub use crate::node::view::View;
 pub use crate::protocol::admin::MigrationStatus;
+use crate::protocol::health::Health;
 pub use crate::protocol::report::Figures;
-pub use crate::shards::GroupView;
 use bytes::Bytes;
 use flotilla_types::{ClusterId, NodeId, ShardId};
+pub use group_view::GroupView;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 

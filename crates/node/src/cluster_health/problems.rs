@@ -1,0 +1,235 @@
+//! Describes each failure with the next step, and summarizes the health in one line.
+
+use super::words::{NAMES_MAX, names, shards_in_words, time_in_words};
+use super::{
+    Evidence, HealthLevel, JOIN_TIME, NodeEvidence, SUSPECT_TIME, Shards, TRANSITION_TIME,
+};
+use crate::protocol::message::DegradedReason;
+use flotilla_types::{GroupId, NodeId};
+
+impl Shards {
+    pub(super) fn problems(&self, evidence: &Evidence) -> Vec<String> {
+        let mut problems = Vec::new();
+        if !self.down.is_empty() {
+            let verb = if self.down.len() == 1 { "does" } else { "do" };
+            problems.push(format!(
+                "{} ({}) {verb} not serve requests without a leader: start the nodes that are \
+                 down; if they are lost, see `flotilla cluster recover`",
+                shards_in_words(self.down.len()),
+                names(&self.down)
+            ));
+        }
+        if !self.full.is_empty() {
+            problems.push(format!(
+                "{} ({}) may refuse puts because disks are full: delete keys or add space; reads \
+                 and deletes work while any space is left",
+                shards_in_words(self.full.len()),
+                names(&self.full)
+            ));
+        }
+        if self.restoring > 0 {
+            problems.push(
+                "clients get 503 until the restore is complete: wait, or run `flotilla restore` \
+                 again if it was interrupted"
+                    .to_owned(),
+            );
+        }
+        if !self.undecided.is_empty() {
+            problems.push(format!(
+                "the replicas of {} differ and no majority agrees, so writes are refused: restore \
+                 a backup, or the replica that you trust",
+                names(&self.undecided)
+            ));
+        }
+        let reduced =
+            self.reduced.iter().map(|((there, desired), count)| match (there < desired, count) {
+                (true, 1) => format!("1 shard has {there} of {desired} replicas"),
+                (true, _) => format!("{count} shards have {there} of {desired} replicas"),
+                (false, 1) => "1 shard is replacing a lost replica".to_owned(),
+                (false, _) => format!("{count} shards are replacing a lost replica"),
+            });
+        let reduced: Vec<String> = reduced.collect();
+        if !reduced.is_empty() {
+            let nodes = evidence
+                .nodes
+                .values()
+                .filter(|node| node.takes_replicas && node.is_available() && !node.has_full_disk())
+                .count();
+            let next = match nodes >= evidence.replicas_desired {
+                true => "the missing replicas catch up, or are replaced automatically",
+                false if evidence.nodes.values().any(|node| !node.is_available()) => {
+                    "start the nodes that are down, or another one with --join"
+                }
+                false => "start another node with --join",
+            };
+            problems.push(format!("{}: {next}", reduced.join(", ")));
+        }
+        problems
+    }
+}
+
+/// Nodes that are unreachable or degraded. A lost node can only be removed if all shards continue
+/// without it.
+pub(super) fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String> {
+    let mut problems = Vec::new();
+    let mut nodes: Vec<(&NodeId, &NodeEvidence)> = evidence.nodes.iter().collect();
+    nodes.sort_by_key(|(_, node)| &node.name);
+    for (id, node) in nodes {
+        let name = &node.name;
+        if node.runs_twice {
+            problems.push(format!(
+                "{name} runs twice, on copies of one data directory: stop the process whose log \
+                 says that it is refused"
+            ));
+        }
+        match node.unreachable_for {
+            _ if node.is_joining() => {}
+            Some(time) if time < SUSPECT_TIME => problems.push(format!("{name} does not answer")),
+            // Perhaps this node is the one that is cut off.
+            Some(time) if !evidence.control_has_leader => problems.push(format!(
+                "{} has not reached {name} for {}: start {name}, or repair the network",
+                evidence.name(evidence.seen_by),
+                time_in_words(time)
+            )),
+            // Then its link is the problem.
+            Some(_) if evidence.is_reached_by_others(*id) => {}
+            Some(time) => {
+                let removal = if can_remove {
+                    format!(
+                        ", or remove it with `flotilla cluster remove {name} --force` if it is \
+                         lost"
+                    )
+                } else {
+                    String::new()
+                };
+                problems.push(format!(
+                    "{name} has been down for {}: start it again{removal}",
+                    time_in_words(time)
+                ));
+            }
+            None if let Some(
+                damage @ (DegradedReason::DamagedStore | DegradedReason::StuckStore),
+            ) = node.degraded =>
+            {
+                let next = match evidence.nodes.len() {
+                    1 => "restore a backup into a new cluster",
+                    _ => {
+                        "restart it when all shards serve without it, so that it copies its data \
+                         from the other nodes"
+                    }
+                };
+                problems.push(format!("{name} {}: {next}", damage.in_words()));
+            }
+            None => problems.extend(node.degraded.map(|degraded| {
+                format!("{name} {}: other nodes lead its shards if they can", degraded.in_words())
+            })),
+        }
+    }
+    problems
+}
+
+/// Too few nodes are left for the desired replicas. A cluster that still grows has no such problem.
+pub(super) fn size_problem(evidence: &Evidence) -> Option<String> {
+    let nodes = evidence.nodes.values().filter(|node| node.takes_replicas).count();
+    let missing = evidence.replicas_desired.saturating_sub(nodes);
+    (evidence.has_shrunk && missing > 0).then(|| {
+        let (replicas, more) = (
+            evidence.replicas_desired,
+            if missing == 1 { "one more".to_owned() } else { format!("{missing} more") },
+        );
+        format!(
+            "each shard needs {replicas} nodes, and the cluster has {nodes}: start {more} with \
+             --join"
+        )
+    })
+}
+
+/// Members that run, and do not reach each other.
+pub(super) fn broken_links(evidence: &Evidence) -> Vec<[String; 2]> {
+    let mut pairs = Vec::new();
+    for (a, node) in &evidence.nodes {
+        for (b, other) in evidence.nodes.range(*a..).skip(1) {
+            let runs = |id: NodeId, node: &NodeEvidence| {
+                node.unreachable_for.is_none() || evidence.is_reached_by_others(id)
+            };
+            let grace =
+                if node.has_replicas && other.has_replicas { TRANSITION_TIME } else { JOIN_TIME };
+            let is_broken = [node.links.get(b), other.links.get(a)]
+                .into_iter()
+                .flatten()
+                .flatten()
+                .any(|time| *time >= grace);
+            if is_broken && runs(*a, node) && runs(*b, other) {
+                pairs.push([node.name.clone(), other.name.clone()]);
+            }
+        }
+    }
+    pairs
+}
+
+pub(super) fn link_problem(pairs: &[[String; 2]]) -> Option<String> {
+    let shown: Vec<String> =
+        pairs.iter().take(NAMES_MAX).map(|[a, b]| format!("{a} and {b}")).collect();
+    let more = if pairs.len() > NAMES_MAX {
+        format!(", and {} more pairs", pairs.len() - NAMES_MAX)
+    } else {
+        String::new()
+    };
+    (!pairs.is_empty()).then(|| {
+        format!(
+            "{}{more} cannot reach each other: check the firewall, and that --advertise-peer of \
+             both is an address that all nodes reach",
+            shown.join(", ")
+        )
+    })
+}
+
+pub(super) fn summary(
+    evidence: &Evidence,
+    shards: &Shards,
+    level: HealthLevel,
+    can_lose_nodes: usize,
+) -> String {
+    let nodes = evidence.nodes.len();
+    let total = evidence.groups.keys().filter(|group| **group != GroupId::CONTROL).count();
+    let down = shards.down.len();
+    let losses = match can_lose_nodes {
+        // The others may have a quorum without this node.
+        _ if down > 0 && !evidence.control_has_leader => {
+            format!(
+                "{} does not reach a quorum, so {down} of {total} shards do not serve here",
+                evidence.name(evidence.seen_by)
+            )
+        }
+        _ if down > 0 => format!("{down} of {total} shards do not serve"),
+        _ if shards.restoring > 0 => "a restore is incomplete".to_owned(),
+        0 if shards.unknown > 0 => "the state of some shards is not known yet".to_owned(),
+        0 if nodes == 1 && level != HealthLevel::Ok => "this is the only node".to_owned(),
+        0 if level != HealthLevel::Ok => "cannot lose another node".to_owned(),
+        0 if nodes == 1 => "cannot lose it; start two more with --join for failover".to_owned(),
+        0 if nodes == 2 => {
+            "cannot lose a node; start a third one with --join for failover".to_owned()
+        }
+        0 if shards.incomplete > 0 => "cannot lose a node until all replicas are copied".to_owned(),
+        0 => "cannot lose a node at this moment".to_owned(),
+        1 => "can lose any 1 node".to_owned(),
+        losses => format!("can lose any {losses} nodes"),
+    };
+    let mut joining: Vec<&str> = evidence
+        .nodes
+        .values()
+        .filter(|node| node.is_joining())
+        .map(|node| node.name.as_str())
+        .collect();
+    joining.sort_unstable();
+    let joining = match joining.len() {
+        0 => String::new(),
+        1 => format!("; {} is joining", joining[0]),
+        _ => format!("; {} are joining", joining.join(", ")),
+    };
+    format!(
+        "{nodes} node{}, {}: {losses}{joining}",
+        if nodes == 1 { "" } else { "s" },
+        shards_in_words(total)
+    )
+}

@@ -1,0 +1,127 @@
+//! Collects the evidence of the cluster's health from the parts of the node.
+
+use super::View;
+use crate::cluster::Led;
+use crate::cluster_health::{
+    Evidence, GroupEvidence, Health, JOIN_TIME, NodeEvidence, TRANSITION_TIME, assess,
+};
+use crate::control::{NodeState, Stage};
+use crate::protocol::report::{Report, ScrubResult};
+use crate::protocol::status::GroupView;
+use flotilla_types::{GroupId, NodeId};
+use std::collections::{BTreeMap, BTreeSet};
+
+impl View<'_> {
+    /// The health of the cluster, if this node leads the control group: the others do not get all
+    /// reports.
+    pub fn cluster_health(&self) -> Option<Health> {
+        self.shards.control_group().leads.then(|| assess(&self.evidence()))
+    }
+
+    /// All that this node knows about the health of the cluster.
+    pub(super) fn evidence(&self) -> Evidence {
+        let View { cx, shards, cluster, .. } = *self;
+        let now = cx.now.instant;
+        let own = shards.report(cx);
+        let report_of = |node: NodeId| {
+            if node == cx.me { Some(&own) } else { cluster.reports().fresh(node, now) }
+        };
+        let led = cluster.reports().led(&own, cx);
+        let with_replicas = self.nodes_with_replicas(&led);
+        let nodes = cx.control.members().map(|(id, record)| {
+            let evidence = NodeEvidence {
+                name: record.profile.name.clone(),
+                unreachable_for: cx
+                    .peers
+                    .unreachable_since(id, now)
+                    .map(|since| now.saturating_since(since)),
+                degraded: cx.peers.degraded(id, now),
+                runs_twice: cx.peers.duplicates.contains(id, now),
+                takes_replicas: record.state == NodeState::Active && record.profile.weight > 0,
+                has_replicas: with_replicas.contains(&id),
+                links: report_of(id)
+                    .map(|report: &Report| report.links.clone())
+                    .unwrap_or_default(),
+            };
+            (id, evidence)
+        });
+        let nodes: BTreeMap<NodeId, NodeEvidence> = nodes.collect();
+        // The reports of a node that only others reach do not arrive here, but it continues to
+        // lead.
+        let is_reached = |node: NodeId| {
+            nodes.values().any(|other| {
+                other.unreachable_for.is_none() && other.links.get(&node) == Some(&None)
+            })
+        };
+        // A new shard matters once it may open.
+        let mut in_use = cx.control.layout.groups_in_use();
+        for record in cx
+            .control
+            .layout
+            .migrations
+            .iter()
+            .filter(|record| record.stage == Stage::Planned && record.is_split())
+        {
+            in_use.remove(&record.migration.target.group());
+        }
+        let groups = in_use.iter().map(|group| {
+            let led = led.get(group);
+            let mut evidence = self.group_evidence(*group, led);
+            if led.is_some_and(|led| is_reached(led.report.leader)) {
+                evidence.leaderless_for = None;
+            }
+            (*group, evidence)
+        });
+        let control_leader = self.leader_of(GroupId::CONTROL);
+        Evidence {
+            seen_by: cx.me,
+            control_has_leader: control_leader.is_some_and(|node| {
+                nodes.get(&node).is_some_and(|node| node.unreachable_for.is_none())
+            }),
+            replicas_desired: cx.control.replicas_desired as usize,
+            has_shrunk: cx.control.nodes.values().any(|record| record.state == NodeState::Removed),
+            groups: groups.collect(),
+            nodes,
+        }
+    }
+
+    fn nodes_with_replicas(&self, led: &BTreeMap<GroupId, Led<'_>>) -> BTreeSet<NodeId> {
+        let here: Vec<GroupView> = self.shards.views().collect();
+        let reported = led.iter().map(|(group, led)| (*group, &led.report.membership));
+        let known = reported.chain(here.iter().map(|view| (view.group, &view.membership)));
+        known
+            .filter(|(group, _)| *group != GroupId::CONTROL)
+            .flat_map(|(_, membership)| membership.members().into_values())
+            .collect()
+    }
+
+    fn group_evidence(&self, group: GroupId, led: Option<&Led<'_>>) -> GroupEvidence {
+        let now = self.cx.now.instant;
+        let replica = self.shards.local(group).filter(|replica| replica.is_initialized);
+        let Some(Led { report, lost }) = led else {
+            // Only the voters of the control group get reports. The other nodes know their own
+            // replicas.
+            let is_lost = self.shards.has_reported_outage(group);
+            let must_know = replica.is_none()
+                && self.shards.control_group().leads
+                && now.saturating_since(self.cx.started) >= JOIN_TIME;
+            let leaderless_for =
+                is_lost.then_some(TRANSITION_TIME).or(must_know.then_some(JOIN_TIME));
+            return GroupEvidence { leaderless_for, ..GroupEvidence::default() };
+        };
+        // The report of a new leader has not arrived yet.
+        let has_new_leader =
+            replica.is_some_and(|replica| replica.term > report.term && replica.leader.is_some());
+        GroupEvidence {
+            membership: Some(report.membership.clone()),
+            lagging: report.lagging.iter().copied().collect(),
+            lagging_for: self.cluster.reports().lagging_for(group, now),
+            leaderless_for: lost.filter(|_| !has_new_leader).map(|at| now.saturating_since(at)),
+            is_restoring: report.is_restoring,
+            is_undecided: report
+                .scrub
+                .last
+                .is_some_and(|last| last.result == ScrubResult::Undecided),
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Read-only queries that combine several parts of the node.
+
+mod evidence;
+mod status;
+
+use crate::cluster::Cluster;
+use crate::cluster_health::JOIN_TIME;
+use crate::protocol::access::{Rights, TokenHash};
+use crate::protocol::request::Failure;
+use crate::protocol::status::Location;
+use crate::router::Router;
+use crate::shards::Shards;
+use crate::state_machine::REPLICA_MARGIN_BITS;
+use crate::turn::Context;
+use flotilla_types::{GroupId, Key, NodeId, Timestamp};
+
+/// The cluster and this node, as of the last event of the node.
+#[derive(Clone, Copy)]
+pub struct View<'a> {
+    pub(crate) cx: &'a Context,
+    pub(crate) shards: &'a Shards,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) router: &'a Router,
+}
+
+impl View<'_> {
+    /// The name of a node, or its id if this node does not know its name.
+    pub fn name_of(&self, node: NodeId) -> String {
+        self.cx.control.name_of(node)
+    }
+
+    /// Whether another node is connected and answers.
+    pub fn is_reachable(&self, node: NodeId) -> bool {
+        self.cx.is_reachable(node)
+    }
+
+    /// The name and the rights of the user with this token.
+    pub fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
+        self.cx
+            .control
+            .user_of(token, self.cx.token_time(Some(token)))
+            .map(|(name, user)| (name.to_owned(), user.rights.clone()))
+    }
+
+    /// Whether a join token is still valid; `None` if the cluster does not list it.
+    pub fn accepts_join_token(&self, token: TokenHash) -> Option<bool> {
+        self.cx.control.accepts_join_token(token, self.cx.token_time(Some(token)))
+    }
+
+    /// Whether the control group's leader has been silent for some seconds. The members may have
+    /// changed without this node.
+    pub fn is_lost(&self) -> bool {
+        self.cluster.control_copy.misses_leader(&self.shards.control_group(), self.cx)
+    }
+
+    /// Whether the control group's leader has not confirmed its list of users lately: it has just
+    /// started, or is cut off.
+    pub fn may_lack_users(&self) -> bool {
+        !self.shards.has_latest_control()
+            && self.cluster.control_copy.confirmed(self.cx.now.instant).is_none()
+    }
+
+    /// The time by the clocks of the nodes; 0 while it is not known.
+    pub fn time(&self) -> Timestamp {
+        self.cx.time()
+    }
+
+    /// The format level that this node's data directory must be marked with.
+    pub fn data_format(&self) -> u32 {
+        self.cx.control.data_format(self.cx.time())
+    }
+
+    /// Why a put of the key would be refused now, if this node leads its shard and has no space on
+    /// its disk.
+    pub fn refusal_of_put(&self, key: &Key) -> Option<Failure> {
+        self.shards.refusal_of_put(key, self.cx)
+    }
+
+    /// Whether this node leads no group that another node could lead.
+    pub fn has_handed_over(&self) -> bool {
+        self.shards.has_handed_over()
+    }
+
+    /// Whether a damaged replica, or the rows of one, waits for its replacement.
+    pub fn has_damage(&self) -> bool {
+        self.shards.has_damage(self.cx)
+    }
+
+    /// Whether `flotilla cluster recover` was ever used. Shards may have begun empty then, so
+    /// damaged files may have their last data.
+    pub fn was_recovered(&self) -> bool {
+        self.cx.control.next_replica >> REPLICA_MARGIN_BITS > 0
+    }
+
+    /// The fewest voters that a group has here, or should have.
+    pub fn voters_min(&self) -> usize {
+        let desired = self.cx.control.groups.values().map(|record| record.voters.len());
+        self.shards
+            .views()
+            .map(|view| view.membership.voters.len())
+            .filter(|count| *count > 0)
+            .chain(desired)
+            .min()
+            .unwrap_or(0)
+    }
+
+    /// The leader of a group, as far as this node knows.
+    pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
+        let leads = self.shards.local(group).is_some_and(|replica| replica.is_leader);
+        if leads {
+            Some(self.cx.me)
+        } else {
+            self.router.leader_of(group, &|group| self.shards.local(group), self.cx)
+        }
+    }
+
+    /// Whether this node can serve requests. At first it must know the leaders of all groups, and
+    /// its replicas must catch up. So a rolling restart does not stop the next node too early.
+    /// Later it stays ready as long as it knows any, so that a partial outage does not spread to
+    /// the shards that still serve.
+    pub fn is_ready(&self) -> bool {
+        let mut groups = self.cx.control.groups.keys();
+        let has_settled = self.cx.now.instant.saturating_since(self.cx.started) >= JOIN_TIME;
+        let knows = |group: &GroupId| self.leader_of(*group).is_some();
+        !self.cx.is_shutting_down
+            && self.shards.has_caught_up(self.cx)
+            && if has_settled { groups.any(knows) } else { groups.all(knows) }
+    }
+
+    /// The shard of a key, and the nodes that have it.
+    pub fn locate(&self, key: &Key) -> Location {
+        let control = &self.cx.control;
+        let shard = self.cx.slots.shard_of(key);
+        let group = shard.group();
+        let replica = self.shards.views().find(|view| view.group == group && view.applied.0 > 0);
+        let nodes: Vec<NodeId> = match replica {
+            Some(replica) => replica.membership.members().into_values().collect(),
+            None => control
+                .groups
+                .get(&group)
+                .map(|record| record.desired().map(|member| member.node).collect())
+                .unwrap_or_default(),
+        };
+        let mut replicas: Vec<String> =
+            nodes.into_iter().map(|node| control.name_of(node)).collect();
+        replicas.sort_unstable();
+        let leader = self.leader_of(group).map(|node| control.name_of(node));
+        Location { slot: key.slot().0, shard, leader, replicas }
+    }
+}

@@ -1,0 +1,51 @@
+//! The health of the cluster, as clients see it.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Whether an operator has to act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum HealthLevel {
+    /// All shards serve, and nothing has failed.
+    Ok,
+    /// All shards serve, but something has failed.
+    Degraded,
+    /// Some shards do not serve.
+    Down,
+}
+
+/// The health of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Health {
+    /// Whether an operator has to act.
+    pub level: HealthLevel,
+    /// Every shard keeps serving after the loss of any this many nodes.
+    pub can_lose_nodes: usize,
+    /// One line with the size of the cluster and the two facts above.
+    pub summary: String,
+    /// What has failed, each with the next step.
+    pub problems: Vec<String>,
+    /// Pairs of members that run but do not reach each other, by name.
+    pub unreachable: Vec<[String; 2]>,
+    /// Shards that do not have all their replicas yet, for whatever reason.
+    pub shards_incomplete: usize,
+}
+
+impl fmt::Display for HealthLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            HealthLevel::Ok => "ok",
+            HealthLevel::Degraded => "degraded",
+            HealthLevel::Down => "down",
+        })
+    }
+}
+
+/// One line for the level and the summary, and one per problem.
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.level, self.summary)?;
+        self.problems.iter().try_for_each(|problem| write!(f, "\n- {problem}"))
+    }
+}

@@ -1,0 +1,26 @@
+//! The state of one replica.
+
+use crate::protocol::ownership::Ownership;
+use flotilla_consensus::RaftRole;
+use flotilla_storage::store::layout::Filing;
+use flotilla_types::{GroupId, LogIndex, Membership, ReplicaId, Term};
+
+/// One replica, for the checks of the simulation.
+#[derive(Clone, Debug)]
+pub struct GroupView {
+    pub group: GroupId,
+    pub replica: ReplicaId,
+    pub role: RaftRole,
+    pub term: Term,
+    pub leader: Option<ReplicaId>,
+    pub applied: LogIndex,
+    pub commit: LogIndex,
+    /// Where its current rows are.
+    pub filing: Filing,
+    pub membership: Membership,
+    /// Transactions with locks.
+    pub prepared: usize,
+    /// Committed transactions whose rows are not deleted yet.
+    pub committed: usize,
+    pub ownership: Ownership,
+}

@@ -1,0 +1,134 @@
+//! Finds the leader of a group, or a node that can relay requests to it.
+
+use super::{CutOff, Local, RELAY_PAUSE, Router};
+use crate::protocol::request::Request;
+use crate::turn::Context;
+use flotilla_types::{GroupId, Instant, NodeId};
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::time::Duration;
+
+/// How long a request waits after a node that knew no leader refused it.
+const NO_LEADER_PAUSE: Duration = Duration::from_millis(40);
+/// Other nodes relay requests after this node has missed a shard's leader for this long, which is
+/// longer than an election.
+const RELAY_AFTER: Duration = Duration::from_secs(2);
+
+impl Router {
+    /// The leader of a group as far as this node knows, if it is another node.
+    pub(crate) fn leader_of(&self, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
+        Router::leader_with(self.hints.get(&group).copied(), group, local, cx)
+    }
+
+    pub(super) fn leader_with(
+        hint: Option<NodeId>,
+        group: GroupId,
+        local: Local,
+        cx: &Context,
+    ) -> Option<NodeId> {
+        let is_other = |node: &NodeId| *node != cx.me;
+        if let Some(replica) = local(group).filter(|replica| replica.is_initialized) {
+            return replica.leader.filter(is_other);
+        }
+        hint.or_else(|| {
+            let record = cx.control.groups.get(&group)?;
+            let voters = record.voters.iter().map(|member| member.node);
+            record
+                .preferred_leader
+                .into_iter()
+                .chain(voters)
+                .find(|node| is_other(node) && cx.peers.is_linked(*node))
+        })
+    }
+
+    /// The leader, if this node is connected to it.
+    pub(super) fn linked_leader_of(
+        &self,
+        group: GroupId,
+        local: Local,
+        cx: &Context,
+    ) -> Option<NodeId> {
+        self.leader_of(group, local, cx).filter(|node| cx.peers.is_linked(*node))
+    }
+
+    /// The node that would get a request for the group now, if it responds.
+    pub(crate) fn route_of(&self, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
+        if local(group).is_some_and(|replica| replica.is_leader) {
+            return Some(cx.me);
+        }
+        self.linked_leader_of(group, local, cx)
+            .or_else(|| self.relay_for(group, None, local, cx))
+            .filter(|node| cx.is_reachable(*node))
+    }
+
+    /// The next member that may know the leader. `asked` may be cut off from it.
+    pub(super) fn next_to_ask(
+        &self,
+        group: GroupId,
+        asked: NodeId,
+        cx: &Context,
+    ) -> Option<NodeId> {
+        let members = cx.control.groups.get(&group)?.all().map(|member| member.node);
+        let others: BTreeSet<NodeId> =
+            members.filter(|node| *node != cx.me && cx.peers.is_linked(*node)).collect();
+        let behind = others.range((Bound::Excluded(asked), Bound::Unbounded)).next();
+        behind.or_else(|| others.first()).copied()
+    }
+
+    /// A node that may reach the leader that this one misses, a different one each time.
+    pub(super) fn relay_for(
+        &self,
+        group: GroupId,
+        request: Option<&Request>,
+        local: Local,
+        cx: &Context,
+    ) -> Option<NodeId> {
+        let replica = local(group)?;
+        // A learner never campaigns, so it keeps a leader that it cannot reach.
+        let missed_since = match replica.leader {
+            Some(leader) => cx.peers.unreachable_since(leader, cx.now.instant)?,
+            None => replica.leaderless_since?,
+        };
+        let may_try = |found: &CutOff| {
+            found.has_relay
+                || (found.next_try <= cx.now.instant && !request.is_some_and(Request::is_large))
+        };
+        if cx.now.instant.saturating_since(missed_since) < RELAY_AFTER
+            || !self.cut_off.get(&group).is_none_or(may_try)
+        {
+            return None;
+        }
+        let linked = cx.peers.linked();
+        let turns = cx.now.instant.as_nanos() / RELAY_PAUSE.as_nanos() as u64;
+        linked.get((turns as usize).checked_rem(linked.len())?).copied()
+    }
+
+    /// `from` does not lead the group, and reports who does. Returns when to ask again.
+    pub(super) fn note_not_leader(
+        &mut self,
+        group: GroupId,
+        from: NodeId,
+        leader: Option<NodeId>,
+        cx: &Context,
+    ) -> Instant {
+        let reachable = leader.filter(|node| *node != from && cx.peers.is_linked(*node));
+        match reachable {
+            Some(_) => _ = self.cut_off.remove(&group),
+            None if leader.is_none() && !self.cut_off.contains_key(&group) => {}
+            None => {
+                _ = self.cut_off.insert(
+                    group,
+                    CutOff { has_relay: false, next_try: cx.now.instant + RELAY_PAUSE },
+                )
+            }
+        }
+        match reachable.or_else(|| self.next_to_ask(group, from, cx)) {
+            Some(node) => self.hints.insert(group, node),
+            None => self.hints.remove(&group),
+        };
+        match reachable {
+            Some(_) => Instant::ZERO,
+            None => cx.now.instant + NO_LEADER_PAUSE,
+        }
+    }
+}
