@@ -28,13 +28,12 @@ pub fn recovery(bytes: Bytes) {
 
 /// An encoded report.
 pub fn report_seed() -> Bytes {
-    let (epoch, replicas, bytes, keys) = (3, 4, 5, 6);
     Report {
         at: Instant::ZERO,
-        epoch,
-        replicas,
-        bytes,
-        keys,
+        epoch: 3,
+        replicas: 4,
+        bytes: 5,
+        keys: 6,
         shutting_down: false,
         damaged: Vec::new(),
         links: BTreeMap::new(),

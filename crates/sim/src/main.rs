@@ -26,7 +26,8 @@ struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     /// Run these seeds, without B
-    #[arg(long, value_name = "A..B", value_parser = parse_range, default_value = "0..100", conflicts_with = "seed")]
+    #[arg(long, value_name = "A..B", value_parser = parse_range, default_value = "0..100")]
+    #[arg(conflicts_with = "seed")]
     seeds: Range<u64>,
     /// Run only this seed
     #[arg(long)]
@@ -170,7 +171,8 @@ fn main() -> ExitCode {
     let jobs = arguments
         .jobs
         .unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
-    let (began, done) = (Instant::now(), AtomicU64::new(0));
+    let began = Instant::now();
+    let done = AtomicU64::new(0);
     let total = arguments.seeds.end - arguments.seeds.start;
     let outcomes = run_seeds(arguments.seeds, variant, jobs, |outcome| {
         let done = done.fetch_add(1, Ordering::Relaxed) + 1;
@@ -282,7 +284,8 @@ fn run_resharding(seeds: Range<u64>, filter: &str) -> ExitCode {
 
 fn run_fleet(seeds: Range<u64>, size: FleetSize) -> ExitCode {
     for seed in seeds {
-        let (began, mut last) = (Instant::now(), Instant::now());
+        let began = Instant::now();
+        let mut last = began;
         println!(
             "seed {seed}: {} nodes in {} zones, {} shards",
             size.nodes, size.zones, size.shards

@@ -49,27 +49,22 @@ impl Reports {
     /// Records a report, and returns whether the groups that the node leads, or their members, have
     /// changed.
     pub(super) fn add(&mut self, from: NodeId, report: Report, now: Instant) -> bool {
-        let led = |report: &Report| {
-            report
-                .groups
-                .iter()
-                .map(|(group, led)| {
-                    (*group, led.membership.clone(), led.record_epoch, led.slots.finished)
-                })
-                .collect::<Vec<_>>()
-        };
         for (group, led) in &report.groups {
             self.led_before.remove(group);
-            match led.lagging.is_empty() {
-                true => _ = self.lagging_since.remove(group),
-                false => _ = self.lagging_since.entry(*group).or_insert(now),
+            if led.lagging.is_empty() {
+                self.lagging_since.remove(group);
+            } else {
+                self.lagging_since.entry(*group).or_insert(now);
             }
         }
-        let after = led(&report);
         let Some((_, before)) = self.latest.insert(from, (now, report)) else { return true };
-        let has_changed = led(&before) != after;
+        let (_, after) = &self.latest[&from];
+        let mut has_changed = before.groups.len() != after.groups.len();
         for (group, led) in before.groups {
-            if !after.iter().any(|(still_led, ..)| *still_led == group) {
+            if let Some(still_led) = after.groups.get(&group) {
+                has_changed |= has_progressed(&led, still_led);
+            } else {
+                has_changed = true;
                 self.led_before.insert(group, (now, led));
             }
         }
@@ -83,9 +78,8 @@ impl Reports {
 
     /// The last report of a node, if it still shows the present state.
     pub(crate) fn fresh(&self, node: NodeId, now: Instant) -> Option<&Report> {
-        self.last(node)
-            .filter(|(at, _)| now.saturating_since(*at) < FRESH_TIME)
-            .map(|(_, report)| report)
+        let (at, report) = self.last(node)?;
+        (now.saturating_since(at) < FRESH_TIME).then_some(report)
     }
 
     /// Whether a node has reported to this process, or had enough time to do so.
@@ -100,41 +94,38 @@ impl Reports {
         let damaged = reports().flat_map(|report| &report.damaged).copied().collect();
         let mut observed = Observed { damaged, epoch_min: cx.control.epoch, ..Observed::default() };
         for node in cx.control.nodes.keys() {
-            let heard = self.last(*node).map(|(at, _)| at);
-            let silent_since = heard.unwrap_or(cx.started);
-            let health = match heard {
-                _ if *node == cx.me => NodeHealth::Up,
-                Some(at) if cx.now.instant.saturating_since(at) < REPORT_TIMEOUT => NodeHealth::Up,
-                _ => NodeHealth::Down {
-                    for_time: cx
-                        .now
-                        .instant
-                        .saturating_since(silent_since.max(self.watching_since)),
-                },
-            };
-            if let Some((_, report)) = self.last(*node).filter(|_| health == NodeHealth::Up) {
+            let health = self.health_of(*node, cx);
+            if health == NodeHealth::Up
+                && let Some((_, report)) = self.last(*node)
+            {
                 observed.epoch_min = observed.epoch_min.min(report.epoch);
-                observed
-                    .free_bytes
-                    .extend(report.figures.disk_free_bytes.map(|bytes| (*node, bytes)));
+                if let Some(bytes) = report.figures.disk_free_bytes {
+                    observed.free_bytes.insert(*node, bytes);
+                }
             }
-            if matches!(
-                cx.peers.degraded(*node, cx.now.instant),
-                Some(DegradedReason::DiskFull | DegradedReason::StuckStore)
-            ) {
+            let degraded = cx.peers.degraded(*node, cx.now.instant);
+            if matches!(degraded, Some(DegradedReason::DiskFull | DegradedReason::StuckStore)) {
                 observed.full.insert(*node);
             }
             observed.nodes.insert(*node, health);
         }
-        for (group, led) in reports()
-            .flat_map(|report| &report.groups)
-            .filter(|(group, _)| !cx.control.is_dropped(**group))
-        {
-            if observed.groups.get(group).is_none_or(|known| known.term < led.term) {
+        for (group, led) in reports().flat_map(|report| &report.groups) {
+            let is_latest = observed.groups.get(group).is_none_or(|known| known.term < led.term);
+            if is_latest && !cx.control.is_dropped(*group) {
                 observed.groups.insert(*group, led.clone());
             }
         }
         observed
+    }
+
+    fn health_of(&self, node: NodeId, cx: &Context) -> NodeHealth {
+        let now = cx.now.instant;
+        let heard = self.last(node).map(|(at, _)| at);
+        if node == cx.me || heard.is_some_and(|at| now.saturating_since(at) < REPORT_TIMEOUT) {
+            return NodeHealth::Up;
+        }
+        let silent_since = heard.unwrap_or(cx.started).max(self.watching_since);
+        NodeHealth::Down { for_time: now.saturating_since(silent_since) }
     }
 
     /// The latest leader of each group. `own` is this node's report now.
@@ -147,17 +138,21 @@ impl Reports {
                 led.insert(*group, found);
             }
         };
-        own.groups.iter().for_each(|(group, report)| add(group, report, None));
+        for (group, report) in &own.groups {
+            add(group, report, None);
+        }
         for (node, (at, report)) in &self.latest {
             let answers = *node != cx.me
                 && self.fresh(*node, cx.now.instant).is_some()
                 && cx.is_reachable(*node);
-            report
-                .groups
-                .iter()
-                .for_each(|(group, led)| add(group, led, (!answers).then_some(*at)));
+            let lost = if answers { None } else { Some(*at) };
+            for (group, report) in &report.groups {
+                add(group, report, lost);
+            }
         }
-        self.led_before.iter().for_each(|(group, (at, report))| add(group, report, Some(*at)));
+        for (group, (at, report)) in &self.led_before {
+            add(group, report, Some(*at));
+        }
         led
     }
 
@@ -171,15 +166,19 @@ impl Reports {
     pub(super) fn watch(&mut self, cx: &Context) {
         let now = cx.now.instant;
         self.led_before.retain(|group, _| !cx.control.is_dropped(*group));
-        let was_paused =
-            now.saturating_since(std::mem::replace(&mut self.last_watch, now)) > REPORT_TIMEOUT;
-        let is_heard = |node: NodeId| {
-            node == cx.me
-                || self.last(node).is_some_and(|(at, _)| now.saturating_since(at) < REPORT_TIMEOUT)
-        };
+        let was_paused = now.saturating_since(self.last_watch) > REPORT_TIMEOUT;
+        self.last_watch = now;
+        let is_heard = |node| self.health_of(node, cx) == NodeHealth::Up;
         let heard = cx.control.members().filter(|(node, _)| is_heard(*node)).count();
         if was_paused || heard * 2 <= cx.control.members().count() {
             self.watching_since = now;
         }
     }
+}
+
+/// Whether a group has taken a step that the planner may be waiting for.
+fn has_progressed(before: &GroupReport, after: &GroupReport) -> bool {
+    before.membership != after.membership
+        || before.record_epoch != after.record_epoch
+        || before.slots.finished != after.slots.finished
 }

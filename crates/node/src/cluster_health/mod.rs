@@ -22,7 +22,7 @@ pub(crate) use words::{names, time_in_words};
 use crate::protocol::message::DegradedReason;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId};
 use problems::{broken_links, link_problem, node_problems, size_problem, summary};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tolerance::tolerated_losses;
 
@@ -46,8 +46,16 @@ struct Shards {
     /// Shards that serve but lost replicas, by how many are left and desired.
     reduced: BTreeMap<(usize, usize), usize>,
     incomplete: usize,
-    /// No report says how they are.
+    /// Shards whose leaders have not reported.
     unknown: usize,
+}
+
+/// The state of one group.
+struct GroupHealth {
+    serves: bool,
+    /// It has no quorum without the nodes whose disks are full.
+    is_full: bool,
+    can_lose_nodes: usize,
 }
 
 /// Judges the cluster.
@@ -55,63 +63,13 @@ pub fn assess(evidence: &Evidence) -> Health {
     let mut can_lose_nodes = evidence.nodes.len();
     let mut shards = Shards::default();
     let mut control_is_down = !evidence.control_has_leader;
-    let unreliable: BTreeSet<&NodeId> = evidence
-        .nodes
-        .iter()
-        .filter(|(_, node)| node.degraded == Some(DegradedReason::SlowDisk) || node.has_full_disk())
-        .map(|(id, _)| id)
-        .collect();
     for (group, state) in &evidence.groups {
-        let tolerated = |counts: &dyn Fn(ReplicaId, NodeId) -> bool| {
-            let is_there = |replica: ReplicaId, node: NodeId| {
-                evidence.is_available(node) && counts(replica, node)
-            };
-            tolerated_losses(state.membership.as_ref()?, can_lose_nodes, is_there, |a, b| {
-                evidence.is_connected(a, b)
-            })
-        };
-        let losses = tolerated(&|replica, _| !state.lagging.contains(&replica));
-        // A new leader reports all others as lagging until it hears them.
-        let is_transition =
-            || state.lagging_for < TRANSITION_TIME && tolerated(&|_, _| true).is_some();
-        let has_leader = state.leaderless_for.is_none_or(|time| time < TRANSITION_TIME);
-        // Without a report, the membership is unknown.
-        let serves =
-            has_leader && (state.membership.is_none() || losses.is_some() || is_transition());
-        let has_space = |node| !evidence.nodes.get(&node).is_some_and(NodeEvidence::has_full_disk);
-        let is_full = !unreliable.is_empty()
-            && losses.is_some()
-            && tolerated(&|_, node| has_space(node)).is_none();
-        // A slow disk may be one that hangs, and a full one may have no space for the log.
-        let losses = if unreliable.is_empty() {
-            losses
-        } else {
-            tolerated(&|replica, node| {
-                !state.lagging.contains(&replica) && !unreliable.contains(&node)
-            })
-        };
-        can_lose_nodes = losses.filter(|_| serves && !state.is_undecided).unwrap_or(0);
+        let health = assess_group(evidence, state, can_lose_nodes);
+        can_lose_nodes = health.can_lose_nodes;
         if *group == GroupId::CONTROL {
-            control_is_down |= !serves;
-            continue;
-        }
-        if !serves {
-            shards.down.push(*group);
-        } else if state.is_undecided {
-            shards.undecided.push(*group);
-        } else if is_full {
-            shards.full.push(*group);
-        }
-        shards.restoring += usize::from(state.is_restoring);
-        match &state.membership {
-            Some(membership) => {
-                if let Some(left) =
-                    shards.count_replicas(evidence, state, membership).filter(|_| serves)
-                {
-                    *shards.reduced.entry(left).or_default() += 1;
-                }
-            }
-            None => shards.unknown += 1,
+            control_is_down |= !health.serves;
+        } else {
+            shards.add(*group, state, &health, evidence);
         }
     }
     let unreachable = broken_links(evidence);
@@ -126,13 +84,13 @@ pub fn assess(evidence: &Evidence) -> Health {
              do not move; start the nodes that are down"
         ));
     }
-    let level = match (
-        shards.down.len() + shards.undecided.len() + shards.restoring,
-        problems.is_empty(),
-    ) {
-        (0, true) => HealthLevel::Ok,
-        (0, false) => HealthLevel::Degraded,
-        _ => HealthLevel::Down,
+    let all_serve = shards.down.is_empty() && shards.undecided.is_empty() && shards.restoring == 0;
+    let level = if !all_serve {
+        HealthLevel::Down
+    } else if problems.is_empty() {
+        HealthLevel::Ok
+    } else {
+        HealthLevel::Degraded
     };
     let summary = summary(evidence, &shards, level, can_lose_nodes);
     Health {
@@ -145,8 +103,64 @@ pub fn assess(evidence: &Evidence) -> Health {
     }
 }
 
+/// Judges a group. Its `can_lose_nodes` is at most `losses_max`.
+fn assess_group(evidence: &Evidence, state: &GroupEvidence, losses_max: usize) -> GroupHealth {
+    let has_leader = state.leaderless_for.is_none_or(|time| time < TRANSITION_TIME);
+    let Some(membership) = &state.membership else {
+        return GroupHealth { serves: has_leader, is_full: false, can_lose_nodes: 0 };
+    };
+    let tolerated = |is_usable: &dyn Fn(ReplicaId, NodeId) -> bool| {
+        let is_there = |replica, node| evidence.is_available(node) && is_usable(replica, node);
+        tolerated_losses(membership, losses_max, is_there, |a, b| evidence.is_connected(a, b))
+    };
+    let is_current = |replica| !state.lagging.contains(&replica);
+    let mut losses = tolerated(&|replica, _| is_current(replica));
+    // A new leader reports all others as lagging until it hears them.
+    let is_transition = || state.lagging_for < TRANSITION_TIME && tolerated(&|_, _| true).is_some();
+    let serves = has_leader && (losses.is_some() || is_transition());
+
+    // A slow disk may be one that hangs, and a full one may have no space for the log.
+    let degraded = |node| evidence.nodes.get(&node)?.degraded;
+    let has_space = |node| degraded(node) != Some(DegradedReason::DiskFull);
+    let is_reliable = |node| has_space(node) && degraded(node) != Some(DegradedReason::SlowDisk);
+    let mut is_full = false;
+    if !membership.members().into_values().all(is_reliable) {
+        is_full = losses.is_some() && tolerated(&|_, node| has_space(node)).is_none();
+        losses = tolerated(&|replica, node| is_current(replica) && is_reliable(node));
+    }
+    let can_lose_nodes = if serves && !state.is_undecided { losses.unwrap_or(0) } else { 0 };
+    GroupHealth { serves, is_full, can_lose_nodes }
+}
+
 impl Shards {
-    /// How many replicas of how many are left, if the shard lost some.
+    fn add(
+        &mut self,
+        group: GroupId,
+        state: &GroupEvidence,
+        health: &GroupHealth,
+        evidence: &Evidence,
+    ) {
+        if !health.serves {
+            self.down.push(group);
+        } else if state.is_undecided {
+            self.undecided.push(group);
+        } else if health.is_full {
+            self.full.push(group);
+        }
+        self.restoring += usize::from(state.is_restoring);
+        let Some(membership) = &state.membership else {
+            self.unknown += 1;
+            return;
+        };
+        let left = self.count_replicas(evidence, state, membership);
+        if health.serves
+            && let Some(left) = left
+        {
+            *self.reduced.entry(left).or_default() += 1;
+        }
+    }
+
+    /// Returns the numbers of remaining and of desired replicas, if the shard lost some.
     fn count_replicas(
         &mut self,
         evidence: &Evidence,

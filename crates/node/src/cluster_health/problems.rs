@@ -41,6 +41,14 @@ impl Shards {
                 names(&self.undecided)
             ));
         }
+        problems.extend(self.replica_problem(evidence));
+        problems
+    }
+
+    fn replica_problem(&self, evidence: &Evidence) -> Option<String> {
+        if self.reduced.is_empty() {
+            return None;
+        }
         let reduced =
             self.reduced.iter().map(|((there, desired), count)| match (there < desired, count) {
                 (true, 1) => format!("1 shard has {there} of {desired} replicas"),
@@ -49,22 +57,18 @@ impl Shards {
                 (false, _) => format!("{count} shards are replacing a lost replica"),
             });
         let reduced: Vec<String> = reduced.collect();
-        if !reduced.is_empty() {
-            let nodes = evidence
-                .nodes
-                .values()
-                .filter(|node| node.takes_replicas && node.is_available() && !node.has_full_disk())
-                .count();
-            let next = match nodes >= evidence.replicas_desired {
-                true => "the missing replicas catch up, or are replaced automatically",
-                false if evidence.nodes.values().any(|node| !node.is_available()) => {
-                    "start the nodes that are down, or another one with --join"
-                }
-                false => "start another node with --join",
-            };
-            problems.push(format!("{}: {next}", reduced.join(", ")));
-        }
-        problems
+        let usable = evidence
+            .nodes
+            .values()
+            .filter(|node| node.takes_replicas && node.is_available() && !node.has_full_disk());
+        let next = if usable.count() >= evidence.replicas_desired {
+            "the missing replicas catch up, or are replaced automatically"
+        } else if evidence.nodes.values().any(|node| !node.is_available()) {
+            "start the nodes that are down, or another one with --join"
+        } else {
+            "start another node with --join"
+        };
+        Some(format!("{}: {next}", reduced.join(", ")))
     }
 }
 
@@ -107,41 +111,40 @@ pub(super) fn node_problems(evidence: &Evidence, can_remove: bool) -> Vec<String
                     time_in_words(time)
                 ));
             }
-            None if let Some(
-                damage @ (DegradedReason::DamagedStore | DegradedReason::StuckStore),
-            ) = node.degraded =>
-            {
-                let next = match evidence.nodes.len() {
-                    1 => "restore a backup into a new cluster",
-                    _ => {
-                        "restart it when all shards serve without it, so that it copies its data \
-                         from the other nodes"
-                    }
-                };
-                problems.push(format!("{name} {}: {next}", damage.in_words()));
+            None if let Some(reason) = node.degraded => {
+                let next = advice_for(reason, evidence);
+                problems.push(format!("{name} {}: {next}", reason.in_words()));
             }
-            None => problems.extend(node.degraded.map(|degraded| {
-                format!("{name} {}: other nodes lead its shards if they can", degraded.in_words())
-            })),
+            None => {}
         }
     }
     problems
+}
+
+fn advice_for(reason: DegradedReason, evidence: &Evidence) -> &'static str {
+    let is_damaged = matches!(reason, DegradedReason::DamagedStore | DegradedReason::StuckStore);
+    if !is_damaged {
+        "other nodes lead its shards if they can"
+    } else if evidence.nodes.len() == 1 {
+        "restore a backup into a new cluster"
+    } else {
+        "restart it when all shards serve without it, so that it copies its data from the other \
+         nodes"
+    }
 }
 
 /// Too few nodes are left for the desired replicas. A cluster that still grows has no such problem.
 pub(super) fn size_problem(evidence: &Evidence) -> Option<String> {
     let nodes = evidence.nodes.values().filter(|node| node.takes_replicas).count();
     let missing = evidence.replicas_desired.saturating_sub(nodes);
-    (evidence.has_shrunk && missing > 0).then(|| {
-        let (replicas, more) = (
-            evidence.replicas_desired,
-            if missing == 1 { "one more".to_owned() } else { format!("{missing} more") },
-        );
-        format!(
-            "each shard needs {replicas} nodes, and the cluster has {nodes}: start {more} with \
-             --join"
-        )
-    })
+    if !evidence.has_shrunk || missing == 0 {
+        return None;
+    }
+    let replicas = evidence.replicas_desired;
+    let more = if missing == 1 { "one more".to_owned() } else { format!("{missing} more") };
+    Some(format!(
+        "each shard needs {replicas} nodes, and the cluster has {nodes}: start {more} with --join"
+    ))
 }
 
 /// Members that run, and do not reach each other.

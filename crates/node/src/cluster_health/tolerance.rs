@@ -3,7 +3,7 @@
 use flotilla_types::{Membership, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
-/// Of more nodes with voters only these are counted on. Groups have at most five voters, so a joint
+/// Only this many nodes of a group are considered. Groups have at most five voters, so a joint
 /// configuration has ten.
 const NODES_MAX: usize = 10;
 

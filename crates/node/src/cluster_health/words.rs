@@ -12,7 +12,7 @@ pub(crate) fn names(groups: &[GroupId]) -> String {
     shown.join(", ") + if groups.len() > NAMES_MAX { ", ..." } else { "" }
 }
 
-pub(crate) fn shards_in_words(count: usize) -> String {
+pub(super) fn shards_in_words(count: usize) -> String {
     if count == 1 { "1 shard".to_owned() } else { format!("{count} shards") }
 }
 

@@ -21,8 +21,8 @@ impl Node {
         }
         // Only ticks of a planned sleep count. After a pause, the waiting events come first, and
         // missed ticks are dropped.
-        let missed = (now.saturating_since(self.next_tick).as_nanos() / TICK.as_nanos())
-            .min(self.idle_ticks.into()) as u32;
+        let ticks_late = now.saturating_since(self.next_tick).as_nanos() / TICK.as_nanos();
+        let missed = ticks_late.min(self.idle_ticks.into()) as u32;
         self.next_tick = (self.next_tick + TICK * (missed + 1)).max(now + TICK / 2);
         self.watch_own_health();
         if std::mem::take(&mut self.report_is_due) {
@@ -30,20 +30,7 @@ impl Node {
         }
         self.answer_status_requests();
         self.release_held();
-        let Node { cx, turn, router, shards, .. } = self;
-        shards.tick(missed as usize, cx, turn);
-        self.idle_ticks = if now > self.busy_until { shards.idle_ticks(cx) as u32 } else { 0 };
-        router.tick(&|group| shards.local(group), cx, turn);
-        self.coordinator.tick(
-            &|group| router.route_of(group, &|group| shards.local(group), cx).is_some(),
-            cx,
-            turn,
-        );
-        cx.peers.advance_time(&cx.control, cx.now);
-        if shards.is_heartbeat_tick(cx) {
-            cx.peers.send_clock(&cx.control, &mut turn.effects, cx.now);
-        }
-        self.deliver();
+        self.tick_parts(missed);
         if now >= self.next_reconcile {
             self.next_reconcile = now + RECONCILE_INTERVAL;
             self.reconcile();
@@ -55,6 +42,20 @@ impl Node {
             cluster.plan(&shards.control_group(), cx, turn);
             turn.effects.store.push(StoreJob::Sweep);
         }
+    }
+
+    fn tick_parts(&mut self, missed: u32) {
+        let Node { cx, turn, router, shards, .. } = self;
+        shards.tick(missed as usize, cx, turn);
+        let is_idle = cx.now.instant > self.busy_until;
+        self.idle_ticks = if is_idle { shards.idle_ticks(cx) as u32 } else { 0 };
+        router.tick(shards, cx, turn);
+        self.coordinator.tick(&|group| router.route_of(group, shards, cx).is_some(), cx, turn);
+        cx.peers.advance_time(&cx.control, cx.now);
+        if shards.is_heartbeat_tick(cx) {
+            cx.peers.send_clock(&cx.control, &mut turn.effects, cx.now);
+        }
+        self.deliver();
     }
 
     /// Looks for losses, and moves the groups towards their desired members and leaders.

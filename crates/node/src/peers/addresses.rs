@@ -15,14 +15,10 @@ impl Peers {
             address: self.addresses.get(&node).unwrap_or(&profile.peer).clone(),
             security: profile.security.clone(),
         };
+        let removed = control.nodes.iter().filter(|(_, record)| record.state == NodeState::Removed);
         PeerList {
             linked: others.map(|(node, record)| (node, address(node, &record.profile))).collect(),
-            removed: control
-                .nodes
-                .iter()
-                .filter(|(_, r)| r.state == NodeState::Removed)
-                .map(|(node, _)| *node)
-                .collect(),
+            removed: removed.map(|(node, _)| *node).collect(),
         }
     }
 
@@ -59,7 +55,7 @@ impl Peers {
         }
     }
 
-    /// The addresses that a peer reports count for nodes that are not reached.
+    /// Adopts the addresses that a peer reports, for the nodes that this one does not reach.
     pub(crate) fn handle_addresses(
         &mut self,
         addresses: Vec<(NodeId, String)>,

@@ -18,7 +18,7 @@ use std::time::Duration;
 const STALL_TICKS: u32 = 25;
 /// After this time, the disk may hang. The store may take this long for one job.
 const HANG_TICKS: u32 = 3 * STALL_TICKS;
-/// A process whose timer comes later than this has stood still.
+/// A process whose timer comes later than this was paused.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// A second pause within this time marks the node as degraded.
 const PAUSES_WITHIN: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ const CLOCK_OFF_TIME: Duration = Duration::from_secs(3);
 const DEGRADED_TIME: Duration = Duration::from_secs(10);
 /// How often a degraded node notifies its peers.
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the report of a peer counts.
+/// How long the report of a peer is valid.
 const FRESH_TIME: Duration = Duration::from_secs(3);
 
 /// Signs of this node's health that other parts know.
@@ -54,10 +54,9 @@ pub(crate) struct Signs {
 pub(super) struct LeaderEligibility {
     last_timer: Instant,
     last_pause: Option<Instant>,
-    /// The oldest job of the log, and for how many ticks it has been the oldest.
-    oldest_job: Option<(u64, u32)>,
-    /// The same for the store.
-    oldest_apply: Option<(u64, u32)>,
+
+    oldest_log_job: Option<OldestJob>,
+    oldest_apply: Option<OldestJob>,
     slow: Option<(DegradedReason, Instant)>,
     /// Since when the clock is off.
     clock_off: Option<Instant>,
@@ -68,6 +67,14 @@ pub(super) struct LeaderEligibility {
     next_message: Instant,
     /// Degraded peers, and when they last reported it.
     peers: BTreeMap<NodeId, (DegradedReason, Instant)>,
+}
+
+/// The oldest unfinished job of the log or the store.
+#[derive(Clone, Copy, Debug)]
+struct OldestJob {
+    number: u64,
+    /// For how long it has been the oldest.
+    ticks: u32,
 }
 
 impl Peers {
@@ -98,32 +105,34 @@ impl Peers {
     /// tick.
     pub(crate) fn watch_own_health(&mut self, signs: Signs, effects: &mut Effects, now: Now) {
         let offset_ms = self.clock.offset_ms(now);
-        let (before, is_due) = self.leader_eligibility.watch(signs, offset_ms, now.instant);
-        let reason = self.leader_eligibility.own();
-        match (before, reason) {
-            (_, Some(DegradedReason::ShuttingDown)) => {}
-            (_, Some(reason)) if before != Some(reason) => {
-                let detail = match offset_ms {
-                    Some(offset) if reason == DegradedReason::WrongClock => {
-                        format!(
-                            " ({offset:+} ms from the median of all nodes): check its NTP service"
-                        )
-                    }
-                    _ => String::new(),
-                };
-                let line = format!(
-                    "this node hands its leaderships over to other nodes: it {}{detail}",
-                    reason.in_words()
-                );
-                effects.notices.push(Notice::warning(line));
+        let before = self.leader_eligibility.own();
+        let is_due = self.leader_eligibility.watch(signs, offset_ms, now.instant);
+        let Some(reason) = self.leader_eligibility.own() else {
+            if before.is_some() {
+                effects.notices.push(Notice::info("this node can lead again"));
             }
-            (Some(_), None) => effects.notices.push(Notice::info("this node can lead again")),
-            _ => {}
+            return;
+        };
+        if before != Some(reason) && reason != DegradedReason::ShuttingDown {
+            effects.notices.push(hand_over_notice(reason, offset_ms));
         }
-        if let Some(reason) = reason.filter(|_| is_due) {
+        if is_due {
             self.send_to_all(&PeerMessage::Degraded { reason }, effects);
         }
     }
+}
+
+fn hand_over_notice(reason: DegradedReason, offset_ms: Option<i64>) -> Notice {
+    let detail = match offset_ms {
+        Some(offset) if reason == DegradedReason::WrongClock => {
+            format!(" ({offset:+} ms from the median of all nodes): check its NTP service")
+        }
+        _ => String::new(),
+    };
+    let reason = reason.in_words();
+    Notice::warning(format!(
+        "this node hands its leaderships over to other nodes: it {reason}{detail}"
+    ))
 }
 
 impl LeaderEligibility {
@@ -131,7 +140,7 @@ impl LeaderEligibility {
         LeaderEligibility {
             last_timer: now,
             last_pause: None,
-            oldest_job: None,
+            oldest_log_job: None,
             oldest_apply: None,
             slow: None,
             clock_off: None,
@@ -143,36 +152,28 @@ impl LeaderEligibility {
     }
 
     /// Why a peer should not lead, as it last reported.
-    pub(super) fn peer(&self, peer: NodeId, now: Instant) -> Option<DegradedReason> {
-        self.peers
-            .get(&peer)
-            .filter(|(_, at)| now.saturating_since(*at) <= FRESH_TIME)
-            .map(|(reason, _)| *reason)
+    fn peer(&self, peer: NodeId, now: Instant) -> Option<DegradedReason> {
+        let (reason, at) = *self.peers.get(&peer)?;
+        (now.saturating_since(at) <= FRESH_TIME).then_some(reason)
     }
 
-    pub(super) fn note_peer(&mut self, peer: NodeId, reason: DegradedReason, now: Instant) {
+    fn note_peer(&mut self, peer: NodeId, reason: DegradedReason, now: Instant) {
         self.peers.insert(peer, (reason, now));
     }
 
-    pub(super) fn own(&self) -> Option<DegradedReason> {
+    fn own(&self) -> Option<DegradedReason> {
         self.own
     }
 
     /// Whether the only problem is a disk that is slow, but makes progress.
-    pub(super) fn has_busy_disk(&self) -> bool {
+    fn has_busy_disk(&self) -> bool {
         self.own == Some(DegradedReason::SlowDisk)
-            && !lasts(self.oldest_job, HANG_TICKS)
+            && !lasts(self.oldest_log_job, HANG_TICKS)
             && !lasts(self.oldest_apply, 3 * HANG_TICKS)
     }
 
-    /// Checks the signs. Returns why this node should not lead before, and whether the peers must
-    /// be notified of the present reason.
-    pub(super) fn watch(
-        &mut self,
-        signs: Signs,
-        offset_ms: Option<i64>,
-        now: Instant,
-    ) -> (Option<DegradedReason>, bool) {
+    /// Checks the signs. Returns whether the peers must be notified that this node is degraded.
+    fn watch(&mut self, signs: Signs, offset_ms: Option<i64>, now: Instant) -> bool {
         self.last_timer = self.last_timer + signs.planned_sleep;
         self.oldest_apply = aged(self.oldest_apply, signs.oldest_apply_job);
         self.note(signs.oldest_log_job, now);
@@ -190,18 +191,20 @@ impl LeaderEligibility {
         if is_due {
             self.next_message = now + MESSAGE_INTERVAL;
         }
-        (before, is_due)
+        is_due
     }
 
     fn note(&mut self, oldest: Option<u64>, now: Instant) {
-        if now.saturating_since(std::mem::replace(&mut self.last_timer, now)) >= PAUSE_MIN {
+        let delay = now.saturating_since(self.last_timer);
+        self.last_timer = now;
+        if delay >= PAUSE_MIN {
             let before = self.last_pause.replace(now);
             if before.is_some_and(|before| now.saturating_since(before) <= PAUSES_WITHIN) {
                 self.slow = Some((DegradedReason::StandsStill, now + DEGRADED_TIME));
             }
         }
-        self.oldest_job = aged(self.oldest_job, oldest);
-        if lasts(self.oldest_job, STALL_TICKS) || lasts(self.oldest_apply, HANG_TICKS) {
+        self.oldest_log_job = aged(self.oldest_log_job, oldest);
+        if lasts(self.oldest_log_job, STALL_TICKS) || lasts(self.oldest_apply, HANG_TICKS) {
             self.slow = Some((DegradedReason::SlowDisk, now + DEGRADED_TIME));
         }
         self.slow.take_if(|(_, until)| *until <= now);
@@ -222,13 +225,17 @@ impl LeaderEligibility {
 }
 
 /// The oldest job and its age, one tick later.
-fn aged(before: Option<(u64, u32)>, oldest: Option<u64>) -> Option<(u64, u32)> {
-    oldest
-        .map(|job| (job, before.filter(|(same, _)| *same == job).map_or(0, |(_, ticks)| ticks + 1)))
+fn aged(before: Option<OldestJob>, oldest: Option<u64>) -> Option<OldestJob> {
+    let number = oldest?;
+    let ticks = match before {
+        Some(job) if job.number == number => job.ticks + 1,
+        _ => 0,
+    };
+    Some(OldestJob { number, ticks })
 }
 
-fn lasts(job: Option<(u64, u32)>, ticks_min: u32) -> bool {
-    job.is_some_and(|(_, ticks)| ticks >= ticks_min)
+fn lasts(job: Option<OldestJob>, ticks_min: u32) -> bool {
+    job.is_some_and(|job| job.ticks >= ticks_min)
 }
 
 #[cfg(test)]

@@ -73,9 +73,8 @@ impl Peers {
 
     /// Returns whether the link was up.
     pub(crate) fn handle_link_down(&mut self, peer: NodeId, now: Instant) -> bool {
-        self.links
-            .insert(peer, Link { is_up: false, since: now, clock: None })
-            .is_some_and(|link| link.is_up)
+        let before = self.links.insert(peer, Link { is_up: false, since: now, clock: None });
+        before.is_some_and(|link| link.is_up)
     }
 
     /// Forgets the links of removed nodes, which get no more events, and returns these nodes.

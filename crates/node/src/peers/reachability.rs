@@ -30,7 +30,8 @@ impl Peers {
             is_known: true,
             is_lost: false,
         });
-        (contact.heard, contact.is_known) = (now, true);
+        contact.heard = now;
+        contact.is_known = true;
     }
 
     /// When a member was last heard, if it does not answer now.
@@ -41,6 +42,11 @@ impl Peers {
         let heard = self.members.get(&node).map_or(self.started, |contact| contact.heard);
         let is_silent = now.saturating_since(heard) >= SILENCE_MAX;
         (is_silent || !self.is_linked(node)).then_some(heard)
+    }
+
+    /// For how long a member has not answered; `None` if it answers.
+    pub(crate) fn unreachable_for(&self, node: NodeId, now: Instant) -> Option<Duration> {
+        self.unreachable_since(node, now).map(|since| now.saturating_since(since))
     }
 
     /// This process was paused, so the others only seem silent: their messages wait.
@@ -72,12 +78,10 @@ impl Peers {
                 is_lost: false,
             });
             let silence = now.saturating_since(contact.heard);
+            let grace = if contact.is_known { SILENCE_MAX } else { JOIN_TIME };
             let line = if contact.is_lost && !is_unreachable {
                 "is reachable again".to_owned()
-            } else if !contact.is_lost
-                && is_unreachable
-                && silence >= if contact.is_known { SILENCE_MAX } else { JOIN_TIME }
-            {
+            } else if !contact.is_lost && is_unreachable && silence >= grace {
                 let why = if is_linked { "it sends nothing" } else { "no connection" };
                 format!("has been unreachable for {}: {why}", time_in_words(silence))
             } else {

@@ -66,9 +66,14 @@ impl SlotMap {
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        self.iter().try_fold(0, |at, (_, slots)| {
-            (slots.start == at && !slots.is_empty()).then_some(slots.end)
-        }) == Some(Slots::ALL.end)
+        let mut end = 0;
+        for (_, slots) in self.iter() {
+            if slots.start != end || slots.is_empty() {
+                return false;
+            }
+            end = slots.end;
+        }
+        end == Slots::ALL.end
     }
 }
 

@@ -247,8 +247,9 @@ impl PeerMessage {
             }
             PeerMessage::LeaderCommits(_)
             | PeerMessage::LeaderCommitsSeen { .. }
-            | PeerMessage::Clock { .. } => true,
-            PeerMessage::Report(_) | PeerMessage::ControlEpoch { .. } => true,
+            | PeerMessage::Clock { .. }
+            | PeerMessage::Report(_)
+            | PeerMessage::ControlEpoch { .. } => true,
             _ => false,
         }
     }
@@ -264,24 +265,22 @@ impl PeerMessage {
     pub fn encoded_bytes_about(&self) -> usize {
         /// Everything except keys, values and entries.
         const FIXED: usize = 128;
-        FIXED
-            + match self {
-                PeerMessage::Raft { message, .. } => message.encoded_bytes_max(),
-                PeerMessage::Forward(forward) => forward.request.bytes(),
-                PeerMessage::Reply { reply, .. } => reply.value_bytes(),
-                PeerMessage::SnapshotChunk { bytes, .. }
-                | PeerMessage::Report(bytes)
-                | PeerMessage::ControlCopy(bytes)
-                | PeerMessage::Inventory { inventory: bytes, .. }
-                | PeerMessage::RecoveryOrder(bytes) => bytes.len(),
-                PeerMessage::LeaderCommits(commits) => {
-                    commits.groups.len() * size_of::<LeaderCommit>()
-                }
-                PeerMessage::ScanPart { answer: Ok(part), .. } => {
-                    part.chunk.items.iter().map(ScanItem::bytes).sum()
-                }
-                _ => 0,
+        let variable = match self {
+            PeerMessage::Raft { message, .. } => message.encoded_bytes_max(),
+            PeerMessage::Forward(forward) => forward.request.bytes(),
+            PeerMessage::Reply { reply, .. } => reply.value_bytes(),
+            PeerMessage::SnapshotChunk { bytes, .. }
+            | PeerMessage::Report(bytes)
+            | PeerMessage::ControlCopy(bytes)
+            | PeerMessage::Inventory { inventory: bytes, .. }
+            | PeerMessage::RecoveryOrder(bytes) => bytes.len(),
+            PeerMessage::LeaderCommits(commits) => commits.groups.len() * size_of::<LeaderCommit>(),
+            PeerMessage::ScanPart { answer: Ok(part), .. } => {
+                part.chunk.items.iter().map(ScanItem::bytes).sum()
             }
+            _ => 0,
+        };
+        FIXED + variable
     }
 
     /// The group whose messages must keep their order. Raft refuses an append that overtakes

@@ -177,10 +177,8 @@ impl Page {
         if let PageEnd::Cleaned(rows, _) = &self.end {
             return rows.iter().map(|(key, _)| key.as_bytes().len() + size_of::<KeyHead>()).sum();
         }
-        self.changes
-            .iter()
-            .map(KeyChange::bytes)
-            .chain(self.results.iter().map(|(_, row)| size_of::<RequestId>() + 4 + row.len()))
-            .sum()
+        let changes: usize = self.changes.iter().map(KeyChange::bytes).sum();
+        let results = self.results.iter().map(|(_, row)| size_of::<RequestId>() + 4 + row.len());
+        changes + results.sum::<usize>()
     }
 }

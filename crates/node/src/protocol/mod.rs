@@ -1,4 +1,13 @@
-//! Plain data: messages between clients, operators and nodes, and their encoding. No decisions.
+//! The plain data that several parts of the node share, and its encoding. This module imports no
+//! other part.
+//!
+//! | Modules | Content |
+//! |---|---|
+//! | [`request`], [`scan`], [`watch`], [`transaction`], [`restore`] | requests and replies |
+//! | [`admin`], [`access`] | requests of operators, and rights of users |
+//! | [`message`], [`report`] | messages between nodes |
+//! | [`keyspace`], [`ownership`], [`migration`], [`key_head`] | slots, and how their keys move |
+//! | [`status`], [`health`], [`stats`] | the status document and the metrics |
 
 pub mod access;
 pub mod admin;

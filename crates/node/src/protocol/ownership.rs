@@ -99,7 +99,8 @@ impl Ownership {
             _ => !self.owns(key),
         };
         if counts {
-            (self.foreign, self.last_change) = (self.foreign.plus(growth), position);
+            self.foreign = self.foreign.plus(growth);
+            self.last_change = position;
         }
     }
 

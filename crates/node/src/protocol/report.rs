@@ -132,7 +132,8 @@ impl Median {
     const PERCENT_MIN: u8 = 10;
 
     pub fn of(weights: &BTreeMap<u16, u64>) -> Option<Median> {
-        let (total, mut sum) = (weights.values().sum::<u64>(), 0);
+        let total: u64 = weights.values().sum();
+        let mut sum = 0;
         let (slot, weight) = weights.iter().find(|(_, weight)| {
             sum += **weight;
             2 * sum > total
@@ -147,10 +148,17 @@ impl Median {
     /// The slots that the most even split moves, and the share of the smaller part.
     pub fn split(self, slots: Slots) -> Option<(Slots, u8)> {
         let above = 100u8.saturating_sub(self.percent_below).saturating_sub(self.percent);
-        let (share, start) =
-            (self.percent_below, self.slot).max((above, self.slot.saturating_add(1)));
-        (share >= Median::PERCENT_MIN && slots.start < start && start < slots.end)
-            .then_some((Slots { start, ..slots }, share))
+        // The median slot joins the side with the smaller share.
+        let (share, start) = if self.percent_below > above {
+            (self.percent_below, self.slot)
+        } else {
+            (above, self.slot.saturating_add(1))
+        };
+        let is_inside = slots.start < start && start < slots.end;
+        if share < Median::PERCENT_MIN || !is_inside {
+            return None;
+        }
+        Some((Slots { start, ..slots }, share))
     }
 }
 

@@ -20,6 +20,8 @@ use std::sync::Arc;
 
 /// Requests with more bytes than this are large.
 pub const LARGE_REQUEST_BYTES: usize = 64 << 10;
+/// The estimated size of a request without keys and values.
+const FIXED_BYTES: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -148,8 +150,12 @@ impl Request {
 
     /// Whether it belongs to a restore or a copy, which can wait for space.
     pub(crate) fn copies_rows(&self) -> bool {
-        matches!(self, Request::Step(_, step) if matches!(**step, Step::Restore(RestoreStep::Start { .. } | RestoreStep::Load { .. })))
-            || matches!(self.migration_step(), Some(MigrationStep::Load(page)) if matches!(page.end, PageEnd::Copied(..)))
+        let Request::Step(_, step) = self else { return false };
+        match &**step {
+            Step::Restore(RestoreStep::Start { .. } | RestoreStep::Load { .. }) => true,
+            Step::Migrate(MigrationStep::Load(page)) => matches!(page.end, PageEnd::Copied(..)),
+            _ => false,
+        }
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
@@ -165,10 +171,8 @@ impl Request {
 
     /// Whether it may need more disk space than it frees.
     pub(crate) fn needs_room(&self) -> bool {
-        self.copies_rows()
-            || self.has_mutation(|mutation| {
-                !matches!(mutation.change, Change::Delete | Change::Expire)
-            })
+        let may_grow = |write: &Mutation| !matches!(write.change, Change::Delete | Change::Expire);
+        self.copies_rows() || self.has_mutation(may_grow)
     }
 
     /// Whether its effect depends on the time.
@@ -187,15 +191,15 @@ impl Request {
             Request::Write(mutation) => mutation.data_bytes(),
             Request::Get { key } | Request::GetStale { key } => key.as_bytes().len(),
             Request::Join(_) | Request::ClusterStatus | Request::Admin(_) | Request::Pause(_) => {
-                256
+                FIXED_BYTES
             }
             Request::Step(_, step) => step.bytes(),
             Request::Transaction(_) | Request::ReadShard(..) => {
-                self.transaction().map_or(256, Transaction::memory_bytes)
+                self.transaction().map_or(FIXED_BYTES, Transaction::memory_bytes)
             }
             // The number of concurrent scans limits the memory for results.
             Request::Scan(scan) => {
-                256 + scan.range.start.len() + scan.range.end.as_ref().map_or(0, Bytes::len)
+                FIXED_BYTES + scan.range.start.len() + scan.range.end.as_ref().map_or(0, Bytes::len)
             }
         }
     }

@@ -128,10 +128,9 @@ fn encode_items(items: &[ScanItem], out: &mut BytesMut) {
     for ScanItem { key, version, value, expires_at } in items {
         out.write_bytes(key.as_bytes());
         out.put_u64_le(version.0);
-        out.put_u8(
-            if value.is_some() { ITEM_HAS_VALUE } else { 0 }
-                | if expires_at.is_some() { ITEM_EXPIRES } else { 0 },
-        );
+        let value_flag = if value.is_some() { ITEM_HAS_VALUE } else { 0 };
+        let expiry_flag = if expires_at.is_some() { ITEM_EXPIRES } else { 0 };
+        out.put_u8(value_flag | expiry_flag);
         if let Some(value) = value {
             out.write_bytes(value);
         }
@@ -143,21 +142,20 @@ fn encode_items(items: &[ScanItem], out: &mut BytesMut) {
 
 fn decode_items(reader: &mut Reader) -> Result<Vec<ScanItem>, DecodeError> {
     let count = reader.count(14, "items")?;
-    let item = |reader: &mut Reader| {
-        let (key, version) = (super::request::decode_key(reader)?, Version(reader.u64("version")?));
-        let fields = reader.u8("item fields")?;
-        if fields & !(ITEM_HAS_VALUE | ITEM_EXPIRES) != 0 {
-            return Err(DecodeError::Invalid("item fields", u64::from(fields)));
-        }
-        let value = if fields & ITEM_HAS_VALUE != 0 { Some(reader.bytes("value")?) } else { None };
-        let expires_at = if fields & ITEM_EXPIRES != 0 {
-            Some(Timestamp(reader.u64("deadline")?))
-        } else {
-            None
-        };
-        Ok(ScanItem { key, version, value, expires_at })
-    };
-    (0..count).map(|_| item(reader)).collect()
+    (0..count).map(|_| decode_item(reader)).collect()
+}
+
+fn decode_item(reader: &mut Reader) -> Result<ScanItem, DecodeError> {
+    let key = super::request::decode_key(reader)?;
+    let version = Version(reader.u64("version")?);
+    let fields = reader.u8("item fields")?;
+    if fields & !(ITEM_HAS_VALUE | ITEM_EXPIRES) != 0 {
+        return Err(DecodeError::Invalid("item fields", u64::from(fields)));
+    }
+    let value = if fields & ITEM_HAS_VALUE != 0 { Some(reader.bytes("value")?) } else { None };
+    let expires_at =
+        if fields & ITEM_EXPIRES != 0 { Some(Timestamp(reader.u64("deadline")?)) } else { None };
+    Ok(ScanItem { key, version, value, expires_at })
 }
 
 #[cfg(test)]

@@ -148,42 +148,43 @@ impl Step {
     }
 
     pub fn bytes(&self) -> usize {
-        if let Step::Restore(RestoreStep::Load { changes, .. }) = self {
-            return changes.iter().map(KeyChange::bytes).sum();
+        const ID_BYTES: usize = size_of::<TransactionId>();
+        match self {
+            Step::Restore(RestoreStep::Load { changes, .. }) => {
+                changes.iter().map(KeyChange::bytes).sum()
+            }
+            Step::Migrate(MigrationStep::Load(page)) => page.bytes(),
+            Step::Forget(ids) | Step::Fence(ids) => ids.len() * ID_BYTES,
+            _ => ID_BYTES + self.transaction().map_or(0, Transaction::memory_bytes),
         }
-        if let Step::Migrate(MigrationStep::Load(page)) = self {
-            return page.bytes();
-        }
-        let ids = if let Step::Forget(ids) | Step::Fence(ids) = self { ids.len() } else { 1 };
-        ids * size_of::<TransactionId>() + self.transaction().map_or(0, Transaction::memory_bytes)
     }
 }
 
 impl ShardReply {
     /// The values in the reply to a read.
     pub fn read_values(&mut self) -> Vec<&mut Bytes> {
+        let mut values = Vec::new();
         match self {
             ShardReply::Read { vote: Some(vote), .. } => {
-                let results = vote.then.iter_mut().chain(&mut vote.otherwise);
-                results
-                    .filter_map(|result| {
-                        if let OperationResult::Value { value, .. } = result {
-                            Some(value)
-                        } else {
-                            None
-                        }
-                    })
-                    .collect()
+                for result in vote.then.iter_mut().chain(&mut vote.otherwise) {
+                    if let OperationResult::Value { value, .. } = result {
+                        values.push(value);
+                    }
+                }
             }
-            ShardReply::Listed(page) => page.keys.iter_mut().map(|key| &mut key.value).collect(),
+            ShardReply::Listed(page) => {
+                values.extend(page.keys.iter_mut().map(|key| &mut key.value))
+            }
             ShardReply::Watched(shards) => {
-                let changes = shards.iter_mut().filter_map(|shard| {
-                    if let Watched::Changes { changes, .. } = shard { Some(changes) } else { None }
-                });
-                changes.flatten().map(|(_, change)| &mut change.value).collect()
+                for shard in shards {
+                    if let Watched::Changes { changes, .. } = shard {
+                        values.extend(changes.iter_mut().map(|(_, change)| &mut change.value));
+                    }
+                }
             }
-            _ => Vec::new(),
+            _ => {}
         }
+        values
     }
 }
 

@@ -174,10 +174,8 @@ impl Filter {
 
 impl Watched {
     pub fn bytes(&self) -> usize {
-        16 + if let Watched::Changes { changes, .. } = self {
-            changes.iter().map(|(_, change)| change.bytes()).sum()
-        } else {
-            0
-        }
+        const FIXED: usize = 16;
+        let Watched::Changes { changes, .. } = self else { return FIXED };
+        FIXED + changes.iter().map(|(_, change)| change.bytes()).sum::<usize>()
     }
 }

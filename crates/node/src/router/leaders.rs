@@ -27,18 +27,16 @@ impl Router {
         cx: &Context,
     ) -> Option<NodeId> {
         let is_other = |node: &NodeId| *node != cx.me;
-        if let Some(replica) = local(group).filter(|replica| replica.is_initialized) {
+        if let Some(replica) = local.replica_of(group).filter(|replica| replica.is_initialized) {
             return replica.leader.filter(is_other);
         }
-        hint.or_else(|| {
-            let record = cx.control.groups.get(&group)?;
-            let voters = record.voters.iter().map(|member| member.node);
-            record
-                .preferred_leader
-                .into_iter()
-                .chain(voters)
-                .find(|node| is_other(node) && cx.peers.is_linked(*node))
-        })
+        if hint.is_some() {
+            return hint;
+        }
+        let record = cx.control.groups.get(&group)?;
+        let voters = record.voters.iter().map(|member| member.node);
+        let mut candidates = record.preferred_leader.into_iter().chain(voters);
+        candidates.find(|node| is_other(node) && cx.peers.is_linked(*node))
     }
 
     /// The leader, if this node is connected to it.
@@ -53,7 +51,7 @@ impl Router {
 
     /// The node that would get a request for the group now, if it responds.
     pub(crate) fn route_of(&self, group: GroupId, local: Local, cx: &Context) -> Option<NodeId> {
-        if local(group).is_some_and(|replica| replica.is_leader) {
+        if local.replica_of(group).is_some_and(|replica| replica.is_leader) {
             return Some(cx.me);
         }
         self.linked_leader_of(group, local, cx)
@@ -83,7 +81,7 @@ impl Router {
         local: Local,
         cx: &Context,
     ) -> Option<NodeId> {
-        let replica = local(group)?;
+        let replica = local.replica_of(group)?;
         // A learner never campaigns, so it keeps a leader that it cannot reach.
         let missed_since = match replica.leader {
             Some(leader) => cx.peers.unreachable_since(leader, cx.now.instant)?,
@@ -111,24 +109,22 @@ impl Router {
         leader: Option<NodeId>,
         cx: &Context,
     ) -> Instant {
-        let reachable = leader.filter(|node| *node != from && cx.peers.is_linked(*node));
-        match reachable {
-            Some(_) => _ = self.cut_off.remove(&group),
-            None if leader.is_none() && !self.cut_off.contains_key(&group) => {}
-            None => {
-                _ = self.cut_off.insert(
-                    group,
-                    CutOff { has_relay: false, next_try: cx.now.instant + RELAY_PAUSE },
-                )
-            }
+        if let Some(leader) = leader
+            && leader != from
+            && cx.peers.is_linked(leader)
+        {
+            self.cut_off.remove(&group);
+            self.hints.insert(group, leader);
+            return Instant::ZERO;
         }
-        match reachable.or_else(|| self.next_to_ask(group, from, cx)) {
+        if leader.is_some() || self.cut_off.contains_key(&group) {
+            let next_try = cx.now.instant + RELAY_PAUSE;
+            self.cut_off.insert(group, CutOff { has_relay: false, next_try });
+        }
+        match self.next_to_ask(group, from, cx) {
             Some(node) => self.hints.insert(group, node),
             None => self.hints.remove(&group),
         };
-        match reachable {
-            Some(_) => Instant::ZERO,
-            None => cx.now.instant + NO_LEADER_PAUSE,
-        }
+        cx.now.instant + NO_LEADER_PAUSE
     }
 }

@@ -19,14 +19,17 @@ pub fn merge(chunks: Vec<ScanChunk>, request: &ScanRequest) -> ScanPage {
     let fits = |(place, item): &(usize, &ScanItem)| {
         bytes += item.bytes();
         let is_known = end.as_ref().is_none_or(|end| order(&item.key, end).is_le());
-        is_known
-            && (*place == 0
-                || (*place < request.items_max as usize && bytes <= request.bytes_max as usize))
+        let is_within_limits =
+            *place < request.items_max as usize && bytes <= request.bytes_max as usize;
+        is_known && (*place == 0 || is_within_limits)
     };
     let count = items.iter().enumerate().take_while(fits).count();
     let is_over = count == items.len() && end.is_none();
     items.truncate(count);
-    let rest = items.last().filter(|_| !is_over).map(|last| request.rest_after(&last.key));
+    let rest = match items.last() {
+        Some(last) if !is_over => Some(request.rest_after(&last.key)),
+        _ => None,
+    };
     ScanPage { items, rest }
 }
 
@@ -86,17 +89,22 @@ mod tests {
         ) {
             // Nodes share no keys.
             let mut taken = BTreeSet::new();
-            let nodes: Vec<BTreeSet<u16>> =
-                nodes.into_iter().map(|keys| keys.into_iter().filter(|key| taken.insert(*key)).collect()).collect();
+            let nodes: Vec<BTreeSet<u16>> = nodes
+                .into_iter()
+                .map(|keys| keys.into_iter().filter(|key| taken.insert(*key)).collect())
+                .collect();
             let mut expected: Vec<Key> = taken.iter().map(|name| item(*name).key).collect();
             if reverse {
                 expected.reverse();
             }
             let range = KeyRange::default();
-            let mut request = ScanRequest { range, reverse, keys_only: false, items_max, bytes_max, fill: PageFill::Whole };
+            let fill = PageFill::Whole;
+            let mut request =
+                ScanRequest { range, reverse, keys_only: false, items_max, bytes_max, fill };
             let mut seen = Vec::new();
             loop {
-                let page = merge(nodes.iter().map(|keys| chunk(keys, &request, share)).collect(), &request);
+                let chunks = nodes.iter().map(|keys| chunk(keys, &request, share)).collect();
+                let page = merge(chunks, &request);
                 prop_assert!(page.items.len() <= items_max as usize);
                 let bytes: usize = page.items.iter().map(ScanItem::bytes).sum();
                 prop_assert!(bytes <= bytes_max as usize || page.items.len() == 1);

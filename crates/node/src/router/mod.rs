@@ -14,7 +14,7 @@ mod unanswered;
 use crate::protocol::message::{Forward, PeerMessage};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::turn::effect::{ReplyTo, Waiter};
-use crate::turn::{Context, FollowUp, Local, LocalRequest, Turn};
+use crate::turn::{Context, FollowUp, LocalReplica, LocalRequest, Turn};
 use flotilla_types::{GroupId, Instant, NodeId, Outcome};
 pub use merge::merge;
 use scan::Scans;
@@ -25,6 +25,19 @@ use std::time::Duration;
 /// The time between two relays that did not reach the leader either.
 const RELAY_PAUSE: Duration = Duration::from_millis(250);
 const NOT_LEADER: &str = "another node leads the shard";
+
+/// The replicas on this node.
+pub(crate) trait LocalReplicas {
+    fn replica_of(&self, group: GroupId) -> Option<LocalReplica>;
+}
+
+impl<F: Fn(GroupId) -> Option<LocalReplica>> LocalReplicas for F {
+    fn replica_of(&self, group: GroupId) -> Option<LocalReplica> {
+        self(group)
+    }
+}
+
+type Local<'a> = &'a dyn LocalReplicas;
 
 /// The requests of this node's clients that no replica on this node has accepted, and relayed
 /// requests of other nodes.
@@ -79,17 +92,16 @@ impl Router {
     ) {
         let group = group_of(&request, cx);
         // One lookup for all the steps below.
-        let found = local(group);
-        let (replica, local): (_, Local) = (found.unwrap_or_default(), &|_| found);
+        let found = local.replica_of(group);
+        let local: Local = &|_| found;
+        let replica = found.unwrap_or_default();
         let may_serve = replica.is_leader && !replica.is_transferring;
         if let Request::GetStale { .. } = &request {
             if replica.may_serve_stale {
                 return serve(group, waiter, request, turn);
             }
-            if let Some(node) = self
-                .linked_leader_of(group, local, cx)
-                .or_else(|| self.next_to_ask(group, NodeId(0), cx))
-            {
+            let leader = self.linked_leader_of(group, local, cx);
+            if let Some(node) = leader.or_else(|| self.next_to_ask(group, NodeId(0), cx)) {
                 return self.forward(node, group, waiter, request, local, cx, turn);
             }
         }
@@ -102,10 +114,8 @@ impl Router {
         match self.relay_for(group, Some(&request), local, cx) {
             Some(relay) => {
                 let next_try = cx.now.instant + RELAY_PAUSE;
-                self.cut_off
-                    .entry(group)
-                    .or_insert(CutOff { has_relay: false, next_try })
-                    .next_try = next_try;
+                let has_relay = self.cut_off.get(&group).is_some_and(|known| known.has_relay);
+                self.cut_off.insert(group, CutOff { has_relay, next_try });
                 self.forward(relay, group, waiter, request, local, cx, turn);
             }
             None if cx.control.is_dropped(group) => turn.moved(waiter, request, 0),
@@ -130,14 +140,16 @@ impl Router {
     ) {
         turn.stats.forwarded += 1;
         let id = turn.next_number();
-        let term = local(group).and_then(|replica| replica.voter_term);
+        let term = local.replica_of(group).and_then(|replica| replica.voter_term);
         let expires_in_ms = waiter.expires.saturating_since(cx.now.instant).as_millis() as u32;
         let may_relay =
             !matches!(waiter.to, ReplyTo::Peer { .. }) && self.cut_off.contains_key(&group);
         let forward =
             Forward { id, expires_in_ms, group, term, may_relay, request: request.clone() };
         self.next_expiry = self.next_expiry.min(waiter.expires);
-        self.forwarded.insert(id, Box::new(Forwarded { waiter, node, group, request }));
+        let sent = Box::new(Forwarded { waiter, node, group, request });
+        let replaced = self.forwarded.insert(id, sent);
+        assert!(replaced.is_none(), "each forwarded request has its own id");
         turn.send(node, PeerMessage::Forward(forward));
     }
 
@@ -154,17 +166,13 @@ impl Router {
         let Forward { id, expires_in_ms, group, term, may_relay, request } = forward;
         let expires = cx.now.instant + Duration::from_millis(u64::from(expires_in_ms));
         let waiter = Waiter { to: ReplyTo::Peer { node: from, id }, expires };
-        let replica = local(group).unwrap_or_default();
+        let replica = local.replica_of(group).unwrap_or_default();
         let may_serve = replica.is_leader && !replica.is_transferring && !cx.is_shutting_down;
         if may_serve || (replica.may_serve_stale && matches!(request, Request::GetStale { .. })) {
             turn.stats.served_for_peers += 1;
             let confirmed_by = term.map(|term| (from, term));
-            return turn.follow_ups.push(FollowUp::Serve(LocalRequest {
-                group,
-                waiter,
-                request,
-                confirmed_by,
-            }));
+            let request = LocalRequest { group, waiter, request, confirmed_by };
+            return turn.follow_ups.push(FollowUp::Serve(request));
         }
         match self.linked_leader_of(group, local, cx).filter(|node| may_relay && *node != from) {
             Some(leader) => self.forward(leader, group, waiter, request, local, cx, turn),
@@ -202,7 +210,8 @@ impl Router {
             Reply::Failed(Failure { reason: FailureReason::NotLeader, .. }) => {
                 let not_before = self.note_not_leader(group, from, leader, cx);
                 // The replica here may have found the new leader while the request was on its way.
-                let successor = local(group)
+                let successor = local
+                    .replica_of(group)
                     .filter(|replica| replica.is_initialized)
                     .and_then(|replica| replica.leader);
                 let is_found = successor.is_some_and(|node| {
@@ -229,7 +238,7 @@ impl Router {
                 if let Some(found) = self.cut_off.get_mut(&group) {
                     found.has_relay = true;
                 }
-                if local(group).is_none() {
+                if local.replica_of(group).is_none() {
                     self.hints.insert(group, from);
                 }
                 turn.answer(waiter.to, reply);
@@ -280,17 +289,14 @@ impl Router {
     /// Routes the parked requests whose leader is known now.
     fn retry_parked(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         for (group, parked) in std::mem::take(&mut self.parked) {
-            let leads_here = local(group).is_some_and(|replica| replica.is_leader);
+            let leads_here = local.replica_of(group).is_some_and(|replica| replica.is_leader);
             let is_known = leads_here
                 || cx.control.is_dropped(group)
                 || self.linked_leader_of(group, local, cx).is_some();
             for Parked { waiter, request, not_before } in parked {
                 let has_moved = group_of(&request, cx) != group;
-                if not_before <= cx.now.instant
-                    && (is_known
-                        || has_moved
-                        || self.relay_for(group, Some(&request), local, cx).is_some())
-                {
+                let has_relay = || self.relay_for(group, Some(&request), local, cx).is_some();
+                if not_before <= cx.now.instant && (is_known || has_moved || has_relay()) {
                     self.route(waiter, request, local, cx, turn);
                 } else {
                     self.park(group, waiter, request, not_before);
@@ -322,10 +328,6 @@ fn group_of(request: &Request, cx: &Context) -> GroupId {
 }
 
 fn serve(group: GroupId, waiter: Waiter, request: Request, turn: &mut Turn) {
-    turn.follow_ups.push(FollowUp::Serve(LocalRequest {
-        group,
-        waiter,
-        request,
-        confirmed_by: None,
-    }));
+    let request = LocalRequest { group, waiter, request, confirmed_by: None };
+    turn.follow_ups.push(FollowUp::Serve(request));
 }

@@ -11,12 +11,12 @@
 //! Memory: a node reads [`SCANS_MAX`] pages at once, and keeps up to [`SCANS_KEPT_MAX`]. Each part
 //! has at most the requested bytes, or one item.
 
-use super::{Router, merge};
+use super::{Local, Router, merge};
 use crate::protocol::message::{PeerMessage, ScanForward};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::protocol::scan::{PageFill, ScanChunk, ScanItem, ScanPart, ScanRequest};
 use crate::turn::effect::Waiter;
-use crate::turn::{Context, FollowUp, Local, PartId, ScanPartRequest, Turn};
+use crate::turn::{Context, FollowUp, PartId, ScanPartRequest, Turn};
 use flotilla_types::{GroupId, Instant, NodeId, Slots};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -68,13 +68,62 @@ impl Scans {
         reading < SCANS_MAX && self.running.len() < SCANS_KEPT_MAX
     }
 
+    /// Asks a node, which may be this one, for some shards of a scan.
+    fn ask(
+        &mut self,
+        number: u64,
+        node: NodeId,
+        groups: Vec<GroupId>,
+        cx: &Context,
+        turn: &mut Turn,
+    ) {
+        let part = turn.next_number();
+        let scan = self.running.get_mut(&number).expect("only a running scan asks for parts");
+        scan.open.retain(|group, _| groups.binary_search(group).is_err());
+        scan.parts += 1;
+        let request = scan.share(groups.len());
+        let expires = scan.waiter.expires;
+        self.asked.insert(part, Asked { scan: number, node, groups: groups.clone() });
+        let groups = groups.into_iter().map(|group| (group, scan.slots[&group])).collect();
+        if node == cx.me {
+            let part = ScanPartRequest { id: (node, part), groups, request, expires };
+            turn.follow_ups.push(FollowUp::ServeScan(part));
+        } else {
+            let expires_in_ms = expires.saturating_since(cx.now.instant).as_millis() as u32;
+            let forward = ScanForward { number: part, expires_in_ms, groups, request };
+            turn.stats.forwarded += 1;
+            turn.send(node, PeerMessage::Scan(forward));
+        }
+    }
+
+    fn numbers_of(&self, matches: impl Fn(&Scan) -> bool) -> Vec<u64> {
+        self.running.iter().filter(|(_, scan)| matches(scan)).map(|(number, _)| *number).collect()
+    }
+
+    /// Explains why a scan did not end in time.
+    fn timeout_of(&self, number: u64, cx: &Context) -> Failure {
+        if let Some(scan) = self.running.get(&number)
+            && let Some(group) = scan.open.keys().next()
+        {
+            return Failure::no_leader(*group);
+        }
+        let detail = match self.asked.values().find(|asked| asked.scan == number) {
+            Some(asked) => {
+                let name = cx.control.name_of(asked.node);
+                format!("{name}, which leads some of the shards, did not answer in time")
+            }
+            None => "the scan did not end in time".to_owned(),
+        };
+        Failure::not_applied(FailureReason::Timeout, detail)
+    }
+
     /// A connection broke: its parts are asked for again.
     pub(super) fn handle_link_down(&mut self, node: NodeId) {
         for (_, Asked { scan, groups, .. }) in
             self.asked.extract_if(.., |_, asked| asked.node == node)
         {
             let Some(scan) = self.running.get_mut(&scan) else { continue };
-            scan.parts -= 1;
+            scan.end_part();
             scan.open.extend(groups.into_iter().map(|group| (group, Instant::ZERO)));
         }
     }
@@ -146,12 +195,8 @@ impl Router {
     /// Asks for the open shards whose leaders are known. Answers the scan if none is left.
     fn ask_for_parts(&mut self, number: u64, local: Local, cx: &Context, turn: &mut Turn) {
         let Some(scan) = self.scans.running.get(&number) else { return };
-        let due: Vec<GroupId> = scan
-            .open
-            .iter()
-            .filter(|(_, at)| **at <= cx.now.instant)
-            .map(|(group, _)| *group)
-            .collect();
+        let due = scan.open.iter().filter(|(_, at)| **at <= cx.now.instant);
+        let due: Vec<GroupId> = due.map(|(group, _)| *group).collect();
         // A merge has ended meanwhile.
         if due.iter().any(|group| cx.control.is_dropped(*group))
             && let Some(Scan { waiter, request, .. }) = self.scans.remove(number)
@@ -160,38 +205,16 @@ impl Router {
         }
         let mut by_node: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for group in due {
-            let is_here = local(group).is_some_and(|replica| replica.may_serve_scans);
+            let is_here = local.replica_of(group).is_some_and(|replica| replica.may_serve_scans);
             let node = if is_here { Some(cx.me) } else { self.leader_of(group, local, cx) };
             if let Some(node) = node.filter(|node| cx.is_reachable(*node)) {
                 by_node.entry(node).or_default().push(group);
             }
         }
         for (node, groups) in by_node {
-            let part = turn.next_number();
-            let Some(scan) = self.scans.running.get_mut(&number) else { return };
-            scan.open.retain(|group, _| groups.binary_search(group).is_err());
-            scan.parts += 1;
-            let (request, expires) = (scan.share(groups.len()), scan.waiter.expires);
-            self.scans.asked.insert(part, Asked { scan: number, node, groups: groups.clone() });
-            let groups = groups.into_iter().map(|group| (group, scan.slots[&group])).collect();
-            if node == cx.me {
-                let part = ScanPartRequest { id: (node, part), groups, request, expires };
-                turn.follow_ups.push(FollowUp::ServeScan(part));
-            } else {
-                let expires_in_ms = expires.saturating_since(cx.now.instant).as_millis() as u32;
-                turn.stats.forwarded += 1;
-                turn.send(
-                    node,
-                    PeerMessage::Scan(ScanForward { number: part, expires_in_ms, groups, request }),
-                );
-            }
+            self.scans.ask(number, node, groups, cx, turn);
         }
-        if self
-            .scans
-            .running
-            .get(&number)
-            .is_some_and(|scan| scan.open.is_empty() && scan.parts == 0)
-        {
+        if self.scans.running.get(&number).is_some_and(Scan::is_complete) {
             self.scans.finish(number, |chunks, request| Reply::Page(merge(chunks, request)), turn);
             self.start_waiting_scans(local, cx, turn);
         }
@@ -216,9 +239,9 @@ impl Router {
     ) {
         let (node, number) = id;
         if let Ok(part) = &mut answer {
-            part.refused
-                .iter_mut()
-                .for_each(|(group, leader)| *leader = self.leader_of(*group, local, cx));
+            for (group, leader) in &mut part.refused {
+                *leader = self.leader_of(*group, local, cx);
+            }
         }
         if node == cx.me {
             self.handle_scan_part(id, answer, local, cx, turn);
@@ -255,7 +278,7 @@ impl Router {
             }
         };
         let Some(running) = self.scans.running.get_mut(&scan) else { return };
-        running.parts -= 1;
+        running.end_part();
         if !part.chunk.items.is_empty() {
             running.chunks.push(part.chunk);
         }
@@ -281,14 +304,7 @@ impl Router {
         for node in asked.into_iter().filter(|node| !cx.is_reachable(*node)) {
             self.scans.handle_link_down(node);
         }
-        let waiting: Vec<u64> = self
-            .scans
-            .running
-            .iter()
-            .filter(|(_, scan)| !scan.open.is_empty())
-            .map(|(number, _)| *number)
-            .collect();
-        for number in waiting {
+        for number in self.scans.numbers_of(|scan| !scan.open.is_empty()) {
             self.ask_for_parts(number, local, cx, turn);
         }
         self.start_waiting_scans(local, cx, turn);
@@ -297,44 +313,9 @@ impl Router {
     /// Answers scans whose time ran out.
     pub(super) fn expire_scans(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         let is_over = |waiter: &Waiter| waiter.expires <= cx.now.instant;
-        let late: Vec<u64> = self
-            .scans
-            .running
-            .iter()
-            .filter(|(_, scan)| is_over(&scan.waiter))
-            .map(|(number, _)| *number)
-            .collect();
-        for number in late {
-            let open =
-                self.scans.running.get(&number).and_then(|scan| scan.open.keys().next().copied());
-            let asked = self
-                .scans
-                .asked
-                .values()
-                .find(|asked| asked.scan == number)
-                .map(|asked| asked.node);
-            let (reason, detail) = match (open, asked) {
-                (Some(group), _) => (
-                    FailureReason::NoQuorum,
-                    format!(
-                        "no leader of {group} could be reached in time: a majority of its \
-                         replicas may be down or cut off"
-                    ),
-                ),
-                (None, Some(node)) => {
-                    let name = cx.control.name_of(node);
-                    (
-                        FailureReason::Timeout,
-                        format!("{name}, which leads some of the shards, did not answer in time"),
-                    )
-                }
-                (None, None) => (FailureReason::Timeout, "the scan did not end in time".to_owned()),
-            };
-            self.scans.finish(
-                number,
-                |_, _| Reply::Failed(Failure::not_applied(reason, detail)),
-                turn,
-            );
+        for number in self.scans.numbers_of(|scan| is_over(&scan.waiter)) {
+            let failure = self.scans.timeout_of(number, cx);
+            self.scans.finish(number, |_, _| Reply::Failed(failure), turn);
             self.start_waiting_scans(local, cx, turn);
         }
         self.scans.queue.retain(|(waiter, _)| {
@@ -350,6 +331,15 @@ impl Router {
 }
 
 impl Scan {
+    fn is_complete(&self) -> bool {
+        self.open.is_empty() && self.parts == 0
+    }
+
+    fn end_part(&mut self) {
+        assert!(self.parts > 0, "each part ends once");
+        self.parts -= 1;
+    }
+
     /// The request for a node that leads `count` of the shards.
     fn share(&self, count: usize) -> ScanRequest {
         if self.request.fill != PageFill::Shares {

@@ -107,9 +107,8 @@ fn request_goes_to_leader() {
 
     let mut test = TestRouter::new(Some(LEADER));
     assert!(test.route(1, get(), 0).is_empty());
-    assert!(
-        matches!(test.turn.follow_ups.pop(), Some(FollowUp::Serve(LocalRequest { group, .. })) if group == SHARD.group)
-    );
+    let served = test.turn.follow_ups.pop();
+    assert!(matches!(served, Some(FollowUp::Serve(local)) if local.group == SHARD.group));
 }
 
 #[test]

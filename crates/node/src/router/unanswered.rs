@@ -1,10 +1,10 @@
 //! Requests that get no reply, because a link breaks or their time runs out.
 
-use super::{Forwarded, Local, Router};
-use crate::protocol::request::{Failure, FailureReason, Reply};
-use crate::turn::effect::{ReplyTo, Waiter};
+use super::{Forwarded, Local, Parked, Router};
+use crate::protocol::request::{Failure, FailureReason, Reply, Request};
+use crate::turn::effect::ReplyTo;
 use crate::turn::{Context, Turn};
-use flotilla_types::{Instant, NodeId, PlantedFault};
+use flotilla_types::{Instant, NodeId, planted_bug};
 
 impl Router {
     /// A connection was established, so leaders may be reachable directly.
@@ -14,24 +14,18 @@ impl Router {
 
     /// A connection broke. Requests that were forwarded over it may have arrived.
     pub(crate) fn handle_link_down(&mut self, node: NodeId, cx: &Context, turn: &mut Turn) {
-        let lost: Vec<_> = self
-            .forwarded
-            .extract_if(.., |_, forwarded| forwarded.node == node)
-            .map(|(_, lost)| *lost)
-            .collect();
-        for Forwarded { waiter, group, request, .. } in lost {
-            if request.is_write() && !cx.config.has_fault(PlantedFault::ForwardedWriteSentAgain) {
-                let detail = format!(
-                    "the connection to the shard's leader, {}, was lost before it answered",
-                    cx.control.name_of(node)
-                );
-                turn.answer(
-                    waiter.to,
-                    Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)),
-                );
-            } else {
+        let lost: Vec<_> = self.forwarded.extract_if(.., |_, sent| sent.node == node).collect();
+        for (_, sent) in lost {
+            let Forwarded { waiter, group, request, .. } = *sent;
+            if may_send_again(&request, cx) {
                 self.park_or_refuse(group, waiter, request, Instant::ZERO, turn);
+                continue;
             }
+            let name = cx.control.name_of(node);
+            let detail = format!(
+                "the connection to the shard's leader, {name}, was lost before it answered"
+            );
+            turn.answer(waiter.to, Reply::Failed(Failure::unknown(FailureReason::Timeout, detail)));
         }
         self.hints.retain(|_, hint| *hint != node);
         self.scans.handle_link_down(node);
@@ -46,42 +40,53 @@ impl Router {
 
     /// Answers requests whose time ran out.
     pub(super) fn expire(&mut self, cx: &Context, turn: &mut Turn) {
-        let is_over = |waiter: &Waiter| waiter.expires <= cx.now.instant;
+        self.expire_parked(cx, turn);
+        self.expire_forwarded(cx, turn);
+    }
+
+    fn expire_parked(&mut self, cx: &Context, turn: &mut Turn) {
+        // A prepare does not wait for a leader, because its transaction has locks in other shards.
+        // A watch has other shards too.
+        let is_over = |Parked { waiter, request, .. }: &mut Parked| {
+            waiter.expires <= cx.now.instant || request.prepare().is_some() || request.is_watch()
+        };
         for (group, parked) in &mut self.parked {
-            // A prepare does not wait for a leader, because its transaction has locks in other
-            // shards. A watch has other shards too.
-            for late in parked.extract_if(.., |parked| {
-                is_over(&parked.waiter)
-                    || parked.request.prepare().is_some()
-                    || parked.request.is_watch()
-            }) {
+            for late in parked.extract_if(.., is_over) {
                 turn.answer(late.waiter.to, Reply::Failed(Failure::no_leader(*group)));
             }
         }
         self.parked.retain(|_, parked| !parked.is_empty());
+    }
+
+    fn expire_forwarded(&mut self, cx: &Context, turn: &mut Turn) {
+        let now = cx.now.instant;
         // Looking at thousands of watches in each tick would delay other clients.
-        if cx.now.instant < self.next_expiry
-            && cx.peers.linked().into_iter().all(|node| cx.is_reachable(node))
-        {
+        let all_answer = || cx.peers.linked().into_iter().all(|node| cx.is_reachable(node));
+        if now < self.next_expiry && all_answer() {
             return;
         }
-        // A coordinator or a watch can ask the next leader instead.
-        let is_in_vain = |sent: &Forwarded| {
-            (matches!(sent.waiter.to, ReplyTo::Task { .. }) || sent.request.is_watch())
-                && !cx.is_reachable(sent.node)
+        let is_over = |sent: &Forwarded| {
+            // A coordinator or a watch can ask the next leader instead.
+            let can_switch =
+                matches!(sent.waiter.to, ReplyTo::Task { .. }) || sent.request.is_watch();
+            sent.waiter.expires <= now || (can_switch && !cx.is_reachable(sent.node))
         };
-        for (_, late) in self
-            .forwarded
-            .extract_if(.., |_, forwarded| is_over(&forwarded.waiter) || is_in_vain(forwarded))
-        {
+        for (_, late) in self.forwarded.extract_if(.., |_, sent| is_over(sent)) {
             let detail = "the shard's leader did not answer in time";
-            let failure = match late.request.may_change_something() {
-                true => Failure::unknown(FailureReason::Timeout, detail),
-                false => Failure::not_applied(FailureReason::Timeout, detail),
+            let failure = if late.request.may_change_something() {
+                Failure::unknown(FailureReason::Timeout, detail)
+            } else {
+                Failure::not_applied(FailureReason::Timeout, detail)
             };
             turn.answer(late.waiter.to, Reply::Failed(failure));
         }
-        self.next_expiry =
-            self.forwarded.values().map(|sent| sent.waiter.expires).min().unwrap_or(cx.now.instant);
+        let deadlines = self.forwarded.values().map(|sent| sent.waiter.expires);
+        self.next_expiry = deadlines.min().unwrap_or(now);
     }
+}
+
+/// Whether a request that may have arrived is safe to repeat.
+fn may_send_again(request: &Request, cx: &Context) -> bool {
+    planted_bug!(cx, ForwardedWriteSentAgain, return true);
+    !request.is_write()
 }

@@ -37,11 +37,7 @@ impl Shards {
 
     pub(crate) fn report(&self, cx: &Context) -> Report {
         let others = cx.control.members().map(|(node, _)| node).filter(|node| *node != cx.me);
-        let silence = |node| {
-            cx.peers
-                .unreachable_since(node, cx.now.instant)
-                .map(|since| cx.now.instant.saturating_since(since))
-        };
+        let silence = |node| cx.peers.unreachable_for(node, cx.now.instant);
         let led = self.replicas.iter().filter(|(_, replica)| replica.is_leader());
         Report {
             at: cx.now.instant,

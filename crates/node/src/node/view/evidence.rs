@@ -6,7 +6,7 @@ use crate::cluster_health::{
     Evidence, GroupEvidence, Health, JOIN_TIME, NodeEvidence, TRANSITION_TIME, assess,
 };
 use crate::control::{NodeState, Stage};
-use crate::protocol::report::{Report, ScrubResult};
+use crate::protocol::report::ScrubResult;
 use crate::protocol::status::GroupView;
 use flotilla_types::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,17 +31,12 @@ impl View<'_> {
         let nodes = cx.control.members().map(|(id, record)| {
             let evidence = NodeEvidence {
                 name: record.profile.name.clone(),
-                unreachable_for: cx
-                    .peers
-                    .unreachable_since(id, now)
-                    .map(|since| now.saturating_since(since)),
+                unreachable_for: cx.peers.unreachable_for(id, now),
                 degraded: cx.peers.degraded(id, now),
                 runs_twice: cx.peers.duplicates.contains(id, now),
                 takes_replicas: record.state == NodeState::Active && record.profile.weight > 0,
                 has_replicas: with_replicas.contains(&id),
-                links: report_of(id)
-                    .map(|report: &Report| report.links.clone())
-                    .unwrap_or_default(),
+                links: report_of(id).map(|report| report.links.clone()).unwrap_or_default(),
             };
             (id, evidence)
         });
@@ -53,17 +48,7 @@ impl View<'_> {
                 other.unreachable_for.is_none() && other.links.get(&node) == Some(&None)
             })
         };
-        // A new shard matters once it may open.
-        let mut in_use = cx.control.layout.groups_in_use();
-        for record in cx
-            .control
-            .layout
-            .migrations
-            .iter()
-            .filter(|record| record.stage == Stage::Planned && record.is_split())
-        {
-            in_use.remove(&record.migration.target.group());
-        }
+        let in_use = self.serving_groups();
         let groups = in_use.iter().map(|group| {
             let led = led.get(group);
             let mut evidence = self.group_evidence(*group, led);
@@ -83,6 +68,18 @@ impl View<'_> {
             groups: groups.collect(),
             nodes,
         }
+    }
+
+    /// The groups whose health matters. A new shard matters once it may open.
+    fn serving_groups(&self) -> BTreeSet<GroupId> {
+        let layout = &self.cx.control.layout;
+        let mut groups = layout.groups_in_use();
+        for record in &layout.migrations {
+            if record.stage == Stage::Planned && record.is_split() {
+                groups.remove(&record.migration.target.group());
+            }
+        }
+        groups
     }
 
     fn nodes_with_replicas(&self, led: &BTreeMap<GroupId, Led<'_>>) -> BTreeSet<NodeId> {
@@ -106,22 +103,21 @@ impl View<'_> {
                 && self.shards.control_group().leads
                 && now.saturating_since(self.cx.started) >= JOIN_TIME;
             let leaderless_for =
-                is_lost.then_some(TRANSITION_TIME).or(must_know.then_some(JOIN_TIME));
+                if is_lost { Some(TRANSITION_TIME) } else { must_know.then_some(JOIN_TIME) };
             return GroupEvidence { leaderless_for, ..GroupEvidence::default() };
         };
         // The report of a new leader has not arrived yet.
         let has_new_leader =
             replica.is_some_and(|replica| replica.term > report.term && replica.leader.is_some());
+        let lost = if has_new_leader { None } else { *lost };
+        let last_scrub = report.scrub.last.map(|last| last.result);
         GroupEvidence {
             membership: Some(report.membership.clone()),
             lagging: report.lagging.iter().copied().collect(),
             lagging_for: self.cluster.reports().lagging_for(group, now),
-            leaderless_for: lost.filter(|_| !has_new_leader).map(|at| now.saturating_since(at)),
+            leaderless_for: lost.map(|at| now.saturating_since(at)),
             is_restoring: report.is_restoring,
-            is_undecided: report
-                .scrub
-                .last
-                .is_some_and(|last| last.result == ScrubResult::Undecided),
+            is_undecided: last_scrub == Some(ScrubResult::Undecided),
         }
     }
 }

@@ -8,10 +8,10 @@ use crate::cluster_health::JOIN_TIME;
 use crate::protocol::access::{Rights, TokenHash};
 use crate::protocol::request::Failure;
 use crate::protocol::status::Location;
-use crate::router::Router;
+use crate::router::{LocalReplicas, Router};
 use crate::shards::Shards;
 use crate::state_machine::REPLICA_MARGIN_BITS;
-use crate::turn::Context;
+use crate::turn::{Context, LocalReplica};
 use flotilla_types::{GroupId, Key, NodeId, Timestamp};
 
 /// The cluster and this node, as of the last event of the node.
@@ -21,6 +21,12 @@ pub struct View<'a> {
     pub(crate) shards: &'a Shards,
     pub(crate) cluster: &'a Cluster,
     pub(crate) router: &'a Router,
+}
+
+impl LocalReplicas for Shards {
+    fn replica_of(&self, group: GroupId) -> Option<LocalReplica> {
+        self.local(group)
+    }
 }
 
 impl View<'_> {
@@ -36,10 +42,8 @@ impl View<'_> {
 
     /// The name and the rights of the user with this token.
     pub fn user_of(&self, token: TokenHash) -> Option<(String, Rights)> {
-        self.cx
-            .control
-            .user_of(token, self.cx.token_time(Some(token)))
-            .map(|(name, user)| (name.to_owned(), user.rights.clone()))
+        let (name, user) = self.cx.control.user_of(token, self.cx.token_time(Some(token)))?;
+        Some((name.to_owned(), user.rights.clone()))
     }
 
     /// Whether a join token is still valid; `None` if the cluster does not list it.
@@ -95,23 +99,14 @@ impl View<'_> {
     /// The fewest voters that a group has here, or should have.
     pub fn voters_min(&self) -> usize {
         let desired = self.cx.control.groups.values().map(|record| record.voters.len());
-        self.shards
-            .views()
-            .map(|view| view.membership.voters.len())
-            .filter(|count| *count > 0)
-            .chain(desired)
-            .min()
-            .unwrap_or(0)
+        let actual = self.shards.views().map(|view| view.membership.voters.len());
+        actual.filter(|count| *count > 0).chain(desired).min().unwrap_or(0)
     }
 
     /// The leader of a group, as far as this node knows.
     pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         let leads = self.shards.local(group).is_some_and(|replica| replica.is_leader);
-        if leads {
-            Some(self.cx.me)
-        } else {
-            self.router.leader_of(group, &|group| self.shards.local(group), self.cx)
-        }
+        if leads { Some(self.cx.me) } else { self.router.leader_of(group, self.shards, self.cx) }
     }
 
     /// Whether this node can serve requests. At first it must know the leaders of all groups, and
@@ -119,12 +114,13 @@ impl View<'_> {
     /// Later it stays ready as long as it knows any, so that a partial outage does not spread to
     /// the shards that still serve.
     pub fn is_ready(&self) -> bool {
+        if self.cx.is_shutting_down || !self.shards.has_caught_up(self.cx) {
+            return false;
+        }
         let mut groups = self.cx.control.groups.keys();
         let has_settled = self.cx.now.instant.saturating_since(self.cx.started) >= JOIN_TIME;
         let knows = |group: &GroupId| self.leader_of(*group).is_some();
-        !self.cx.is_shutting_down
-            && self.shards.has_caught_up(self.cx)
-            && if has_settled { groups.any(knows) } else { groups.all(knows) }
+        if has_settled { groups.any(knows) } else { groups.all(knows) }
     }
 
     /// The shard of a key, and the nodes that have it.

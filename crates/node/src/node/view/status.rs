@@ -12,86 +12,112 @@ use crate::protocol::status::{
     UpgradeStatus,
 };
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, Role, ShardId, Slots};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The shards of one node.
+#[derive(Clone, Copy, Default)]
+struct ShardCounts {
+    replicas: u64,
+    leaders: u64,
+}
 
 impl View<'_> {
     /// The cluster as this node sees it. Only the leader of the control group gets reports of all
     /// nodes.
     pub fn cluster_status(&self) -> ClusterStatus {
         let control = &self.cx.control;
+        let layout = &control.layout;
         let evidence = self.evidence();
-        let mut observed = self.cluster.reports().observed(self.cx);
-        // The replicas here replace missing reports.
-        for (group, known) in self.shards.known_groups(self.cx) {
-            if observed.groups.get(&group).is_none_or(|reported| reported.term < known.term) {
-                observed.groups.insert(group, known);
-            }
-        }
-        let name = |node: NodeId| control.name_of(node);
-        let shards: Vec<GroupId> =
-            control.layout.slots.iter().map(|(shard, _)| shard.group()).collect();
-        let (resharding, rules) = (Resharding::new(control, &observed), self.cx.config.shard_rules);
-        let hot_slots = resharding.hot_slots(rules.unwrap_or_default()).into_iter();
-        let mut nodes: Vec<NodeStatus> = control
-            .members()
-            .map(|(id, record)| self.node_status(id, record, &shards, &observed, &evidence))
-            .collect();
-        nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let control_voters: Vec<NodeId> = match observed.groups.get(&GroupId::CONTROL) {
-            Some(report) => report.membership.voters.values().copied().collect(),
-            None => {
-                control.groups[&GroupId::CONTROL].voters.iter().map(|member| member.node).collect()
-            }
+        let observed = self.observed();
+        let resharding = Resharding::new(control, &observed);
+        let rules = self.cx.config.shard_rules;
+        let shards_planned = if rules.is_some() && control.rebalancing == Rebalancing::On {
+            resharding.shards_planned()
+        } else {
+            layout.planned_slots().shard_count()
         };
+        let mut hot_slots = Vec::new();
+        for (shard, rule, median) in resharding.hot_slots(rules.unwrap_or_default()) {
+            let by = rule.as_str().into();
+            hot_slots.push(HotSlot { slot: median.slot, shard, by, percent: median.percent });
+        }
+        let migration_status = |record| MigrationStatus::of(record, control, &observed);
+        let shard_status = |(shard, slots)| self.shard_status(shard, slots, &observed);
+        let moves = moves(control, &observed);
         ClusterStatus {
             cluster_id: control.cluster,
             replicas_desired: control.replicas_desired,
-            shards_total: control.layout.slots.shard_count(),
-            shards_planned: if rules.is_some() && control.rebalancing == Rebalancing::On {
-                resharding.shards_planned()
-            } else {
-                control.layout.planned_slots().shard_count()
-            },
-            migrations: control
-                .layout
-                .migrations
-                .iter()
-                .map(|record| MigrationStatus::of(record, control, &observed))
-                .collect(),
-            hot_slots: hot_slots
-                .map(|(shard, rule, median)| HotSlot {
-                    slot: median.slot,
-                    shard,
-                    by: rule.as_str().into(),
-                    percent: median.percent,
-                })
-                .collect(),
+            shards_total: layout.slots.shard_count(),
+            shards_planned,
+            migrations: layout.migrations.iter().map(migration_status).collect(),
+            hot_slots,
             upgrade: UpgradeStatus::of(control, self.cx.time()),
             last_backup_ms: Some(control.last_backup.0).filter(|ms| *ms > 0),
             rotating_ca: control.authorities.len() > 1,
-            control: ControlStatus {
-                leader: self.reported_leader(GroupId::CONTROL, &observed).map(name),
-                voters: control_voters.into_iter().map(name).collect(),
-            },
-            nodes,
-            shards: control
-                .layout
-                .slots
-                .iter()
-                .filter_map(|(shard, slots)| self.shard_status(shard, slots, &observed))
-                .collect(),
-            moves: moves(control, &observed)
-                .into_iter()
-                .map(|moving| self.move_status(&moving, &observed))
-                .collect(),
+            control: self.control_status(&observed),
+            nodes: self.nodes_by_name(&observed, &evidence),
+            shards: layout.slots.iter().filter_map(shard_status).collect(),
+            moves: moves.iter().map(|moving| self.move_status(moving, &observed)).collect(),
             rebalancing: RebalancingStatus {
                 paused: control.rebalancing == Rebalancing::Paused,
                 bytes_per_second: control.move_bytes_per_second,
                 throttled: (1..MOVE_BYTES_PER_SECOND).contains(&control.move_bytes_per_second),
             },
-            seen_by: name(self.cx.me),
+            seen_by: self.name_of(self.cx.me),
             authoritative: self.shards.control_group().leads,
             health: assess(&evidence),
         }
+    }
+
+    /// The reports of all nodes. The replicas here replace missing ones.
+    fn observed(&self) -> Observed {
+        let mut observed = self.cluster.reports().observed(self.cx);
+        for (group, known) in self.shards.known_groups(self.cx) {
+            if observed.groups.get(&group).is_none_or(|reported| reported.term < known.term) {
+                observed.groups.insert(group, known);
+            }
+        }
+        observed
+    }
+
+    fn control_status(&self, observed: &Observed) -> ControlStatus {
+        let name = |node| self.name_of(node);
+        let desired = &self.cx.control.groups[&GroupId::CONTROL].voters;
+        let voters = match observed.groups.get(&GroupId::CONTROL) {
+            Some(report) => report.membership.voters.values().copied().map(name).collect(),
+            None => desired.iter().map(|member| name(member.node)).collect(),
+        };
+        ControlStatus { leader: self.reported_leader(GroupId::CONTROL, observed).map(name), voters }
+    }
+
+    fn nodes_by_name(&self, observed: &Observed, evidence: &Evidence) -> Vec<NodeStatus> {
+        let counts = self.count_shards(observed);
+        let mut nodes = Vec::new();
+        for (id, record) in self.cx.control.members() {
+            let counts = counts.get(&id).copied().unwrap_or_default();
+            nodes.push(self.node_status(id, record, counts, evidence));
+        }
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        nodes
+    }
+
+    fn count_shards(&self, observed: &Observed) -> BTreeMap<NodeId, ShardCounts> {
+        let control = &self.cx.control;
+        let mut counts: BTreeMap<NodeId, ShardCounts> = BTreeMap::new();
+        for (shard, _) in control.layout.slots.iter() {
+            let group = shard.group();
+            let nodes: BTreeSet<NodeId> = match observed.groups.get(&group) {
+                Some(report) => report.membership.members().into_values().collect(),
+                None => control.groups[&group].desired().map(|member| member.node).collect(),
+            };
+            for node in nodes {
+                counts.entry(node).or_default().replicas += 1;
+            }
+            if let Some(leader) = self.reported_leader(group, observed) {
+                counts.entry(leader).or_default().leaders += 1;
+            }
+        }
+        counts
     }
 
     /// The leader of a group by the latest report, if it is reachable.
@@ -108,26 +134,23 @@ impl View<'_> {
         &self,
         id: NodeId,
         record: &NodeRecord,
-        shards: &[GroupId],
-        observed: &Observed,
+        counts: ShardCounts,
         evidence: &Evidence,
     ) -> NodeStatus {
         let cx = self.cx;
-        let has_replica = |group: &&GroupId| match observed.groups.get(group) {
-            Some(report) => report.membership.replica_on(id).is_some(),
-            None => cx.control.groups[group].desired().any(|member| member.node == id),
-        };
+        let is_reachable = cx.is_reachable(id);
         let known = evidence.nodes.get(&id);
         let state = match record.state {
             NodeState::Removed => "removed",
             NodeState::Active => known.map_or("joining", |node| node.state()),
-            _ if cx.is_reachable(id) => "draining",
+            _ if is_reachable => "draining",
             _ => known.map_or("down", |node| node.state()),
         };
         let down_for =
             known.and_then(|node| node.unreachable_for).filter(|time| *time >= SUSPECT_TIME);
         let last = self.cluster.reports().last(id).map(|(_, report)| report);
-        let degraded = known.and_then(|node| node.degraded).filter(|_| cx.is_reachable(id));
+        let degraded = if is_reachable { known.and_then(|node| node.degraded) } else { None };
+        let reported_bytes = last.map_or(0, |report| report.bytes);
         NodeStatus {
             name: record.profile.name.clone(),
             id,
@@ -139,19 +162,10 @@ impl View<'_> {
             state: state.into(),
             down_for_ms: down_for.map(|time| time.as_millis() as u64),
             degraded: degraded.map(|reason| reason.as_str().into()),
-            replicas: shards.iter().filter(has_replica).count() as u64,
-            leaders: shards
-                .iter()
-                .filter(|group| self.reported_leader(**group, observed) == Some(id))
-                .count() as u64,
-            bytes: if id == cx.me {
-                self.shards.bytes()
-            } else {
-                last.map_or(0, |report| report.bytes)
-            },
-            figures: last
-                .filter(|_| id == cx.me || cx.is_reachable(id))
-                .map(|report| report.figures.clone()),
+            replicas: counts.replicas,
+            leaders: counts.leaders,
+            bytes: if id == cx.me { self.shards.bytes() } else { reported_bytes },
+            figures: if is_reachable { last.map(|report| report.figures.clone()) } else { None },
         }
     }
 
@@ -159,35 +173,32 @@ impl View<'_> {
         let control = &self.cx.control;
         let group = id.group();
         let report = observed.groups.get(&group);
-        let (bytes, load) = report.map_or((0, None), |report| (report.bytes, report.load));
+        let voter_on = |node| ReplicaStatus {
+            node: control.name_of(node),
+            role: "voter".into(),
+            damaged: false,
+        };
         let mut replicas: Vec<ReplicaStatus> = match report {
             Some(report) => replicas_of(&report.membership, &|node| control.name_of(node)),
-            None => control
-                .groups
-                .get(&group)?
-                .desired()
-                .map(|member| ReplicaStatus {
-                    node: control.name_of(member.node),
-                    role: "voter".into(),
-                    damaged: false,
-                })
-                .collect(),
+            None => {
+                control.groups.get(&group)?.desired().map(|member| voter_on(member.node)).collect()
+            }
         };
         for key in observed.damaged.iter().filter(|key| key.group == group) {
             let node = report
                 .and_then(|report| report.membership.node_of(key.replica))
                 .map(|node| control.name_of(node));
-            replicas
-                .iter_mut()
-                .for_each(|replica| replica.damaged |= node.as_ref() == Some(&replica.node));
+            for replica in &mut replicas {
+                replica.damaged |= node.as_ref() == Some(&replica.node);
+            }
         }
         let leader = self.reported_leader(group, observed).map(|node| control.name_of(node));
         let term = report.map_or(0, |report| report.term.0);
         Some(ShardStatus {
             id,
             slots: slots.bounds(),
-            bytes,
-            load,
+            bytes: report.map_or(0, |report| report.bytes),
+            load: report.and_then(|report| report.load),
             leader,
             term,
             replicas,
