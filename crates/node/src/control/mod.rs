@@ -40,5 +40,5 @@ pub use row::RowKey;
 pub use state::{
     Applied, ControlState, MOVE_BYTES_PER_SECOND, NodeRecord, NodeState, Rebalancing, Removal,
 };
-pub use upgrade::{Upgrade, UpgradeStatus};
+pub use upgrade::Upgrade;
 pub use user::{JoinToken, User};

@@ -10,9 +10,9 @@
 use super::command::{ControlAnswer, ControlCommand, Refusal};
 use super::row::RowKey;
 use super::state::{ControlState, NodeRecord};
+use crate::protocol::status::UpgradeStatus;
 use borsh::{BorshDeserialize, BorshSerialize};
 use flotilla_types::Timestamp;
-use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 const EARLIER_RELEASE_TIME: Duration = Duration::from_secs(86_400);
@@ -28,16 +28,6 @@ pub struct Upgrade {
 
 impl Upgrade {
     pub const HELD: Timestamp = Timestamp(u64::MAX);
-}
-
-/// An upgrade that has not ended: the cluster still uses the formats of the earlier release.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct UpgradeStatus {
-    /// Until when nodes can return to the earlier release, in milliseconds since 1970. Null: until
-    /// an operator ends the upgrade, or as long as a node runs that release.
-    pub earlier_release_until_ms: Option<u64>,
-    /// Nodes that run the earlier release, or are down.
-    pub waits_for: Vec<String>,
 }
 
 impl UpgradeStatus {

@@ -15,7 +15,7 @@ mod links;
 mod messages;
 mod requests;
 mod timer;
-pub(crate) mod view;
+mod view;
 
 use crate::boot::Identity;
 use crate::boot::check::StartError;
@@ -28,7 +28,7 @@ use crate::protocol::keyspace::SlotMap;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Figures;
 use crate::protocol::stats::NodeStats;
-use crate::protocol::status::{GroupView, View};
+use crate::protocol::status::GroupView;
 use crate::router::Router;
 use crate::shards::Shards;
 use crate::store_worker::StoredStates;
@@ -40,6 +40,7 @@ use flotilla_types::{GroupId, Instant, NodeId, ReplicaKey, Rng, Term, Timestamp}
 use requests::HeldRequest;
 use std::sync::Arc;
 use std::time::Duration;
+pub use view::View;
 
 /// One Raft tick.
 pub const TICK: Duration = Duration::from_millis(30);

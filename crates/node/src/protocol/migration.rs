@@ -8,7 +8,7 @@
 //! After a recovery, or if it is damaged, the target may `Abort`. The migration then gets a new
 //! number, and both shards `Undo` their steps.
 
-pub use super::key_head::KeyHead;
+use super::key_head::KeyHead;
 use super::restore::RestoreState;
 use super::watch::{KeyChange, Listed, Position};
 use borsh::{BorshDeserialize, BorshSerialize};

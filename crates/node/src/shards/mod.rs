@@ -55,7 +55,6 @@ use replication::disk::Disk;
 use replication::fast_followers::FastFollowers;
 use replication::log_queue::LogQueue;
 use replication::write_batch::WriteBatch;
-pub use report::GroupView;
 use requests::cursors::Cursors;
 use requests::reads::Reads;
 use requests::scan::ScanParts;

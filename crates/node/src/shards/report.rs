@@ -4,7 +4,7 @@ use super::Shards;
 use super::replica::Replica;
 use crate::peers::SILENCE_MAX;
 use crate::protocol::report::{Figures, GroupReport, Report, ScrubReport};
-pub use crate::protocol::status::GroupView;
+use crate::protocol::status::GroupView;
 use crate::turn::Context;
 use flotilla_types::{GroupId, ReplicaId, ReplicaKey, Term};
 use std::collections::BTreeMap;

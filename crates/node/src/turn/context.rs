@@ -81,9 +81,6 @@ pub(crate) struct LocalReplica {
     pub(crate) leaderless_since: Option<Instant>,
 }
 
-/// Finds the replica of a group on this node.
-pub(crate) type Local<'a> = &'a dyn Fn(GroupId) -> Option<LocalReplica>;
-
 /// What this node knows of the control group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ControlGroup<'a> {

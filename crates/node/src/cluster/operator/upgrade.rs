@@ -1,8 +1,9 @@
 //! Decides on requests to finish or hold an upgrade.
 
 use super::review::{Decision, Refused, Review, json, refusal};
-use crate::control::{ControlCommand, Upgrade, UpgradeStatus};
+use crate::control::{ControlCommand, Upgrade};
 use crate::protocol::admin::AdminStatus;
+use crate::protocol::status::UpgradeStatus;
 use serde_json::json;
 
 impl Review<'_> {

@@ -4,8 +4,6 @@
 mod group_view;
 mod json;
 
-pub use crate::control::UpgradeStatus;
-pub use crate::node::view::View;
 pub use crate::protocol::admin::MigrationStatus;
 use crate::protocol::health::Health;
 pub use crate::protocol::report::Figures;
@@ -55,6 +53,16 @@ pub struct ClusterStatus {
     /// Whether that node leads the control group. Otherwise, its view may be old.
     pub authoritative: bool,
     pub health: Health,
+}
+
+/// An upgrade that has not ended: the cluster still uses the formats of the earlier release.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UpgradeStatus {
+    /// Until when nodes can return to the earlier release, in milliseconds since 1970. Null: until
+    /// an operator ends the upgrade, or as long as a node runs that release.
+    pub earlier_release_until_ms: Option<u64>,
+    /// Nodes that run the earlier release, or are down.
+    pub waits_for: Vec<String>,
 }
 
 /// Whether and how fast replicas move.

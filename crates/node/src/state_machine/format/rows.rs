@@ -5,7 +5,7 @@
 //! depend on how entries are combined into jobs.
 
 use super::state::ReplicaState;
-pub(crate) use crate::protocol::migration::KeyHead;
+pub(crate) use crate::protocol::key_head::KeyHead;
 use crate::state_machine::apply::changes::Recorder;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_storage::store::layout::{
