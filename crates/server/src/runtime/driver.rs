@@ -130,7 +130,10 @@ impl<S: StateStore> Driver<S> {
     /// Connects one more thread with the loop.
     pub(crate) fn add_relay(&mut self) -> Relay {
         let thread = ThreadNumber::of_relay(self.outboxes.len());
-        let (relay, outbox) = Relay::new(thread, Arc::clone(&self.shared));
+        let reader = self.readers.reader();
+        let read = Box::new(move |job| reader.run(job));
+        let (relay, outbox) = Relay::new(thread, Arc::clone(&self.shared), read);
+        self.runtime.relay_reads.borrow_mut().push(relay.counts());
         self.outboxes.push(outbox);
         relay
     }
@@ -275,6 +278,11 @@ impl<S: StateStore> Driver<S> {
 
     fn read(&mut self, job: ReadJob) {
         let to = job.to;
+        if let ReplyTo::Local(ticket) = to
+            && let Some(relay) = ThreadNumber::relay_of(ticket)
+        {
+            return self.outboxes[relay].push(Delivery::Read(ticket, job));
+        }
         let Some((reply, damage)) = self.readers.run(job) else {
             return self.runtime.count(|stats| stats.reads_handed_over += 1);
         };

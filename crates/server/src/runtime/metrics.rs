@@ -19,7 +19,7 @@ type LinkCount = (&'static str, &'static str, fn(&LinkStats) -> u64);
 
 pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition) {
     let node = runtime.handle.with_node(|node| *node.stats());
-    let driver = runtime.stats.get();
+    let driver = runtime.stats();
     exposition.sample(&Sample {
         name: "flotilla_build_info",
         help: "Always 1. The labels contain the version and the highest supported format.",

@@ -38,8 +38,9 @@ use flotilla_storage::store::StateStore;
 use flotilla_types::Rng;
 use handle::NodeHandle;
 use mailbox::{Inbox, Mailbox};
+use relay::ReadCounts;
 use shared_node::SharedNode;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -54,6 +55,7 @@ pub(crate) struct Runtime {
     links: Links,
     is_stopped: Cell<bool>,
     stats: Cell<DriverStats>,
+    relay_reads: RefCell<Vec<Arc<ReadCounts>>>,
     log: Arc<LogNumbers>,
     store: Arc<StoreNumbers>,
     disk_space: Cell<Option<Space>>,
@@ -116,6 +118,7 @@ impl Runtime {
             links,
             is_stopped: Cell::new(false),
             stats: Cell::default(),
+            relay_reads: RefCell::default(),
             log: log.numbers(),
             store: store.numbers(),
             disk_space: Cell::new(None),
@@ -144,6 +147,16 @@ impl Runtime {
     pub(crate) fn stop(&self) {
         self.is_stopped.set(true);
         self.inbox.wake();
+    }
+
+    /// With the gets of all connection threads.
+    fn stats(&self) -> DriverStats {
+        let mut stats = self.stats.get();
+        for counts in self.relay_reads.borrow().iter() {
+            stats.reads_inline += counts.inline.get();
+            stats.reads_handed_over += counts.handed_over.get();
+        }
+        stats
     }
 
     fn count(&self, change: impl FnOnce(&mut DriverStats)) {

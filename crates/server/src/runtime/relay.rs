@@ -1,14 +1,17 @@
 //! Carries requests from a connection thread to the loop, and their replies back.
 //!
 //! Both travel in batches. The relay runs after all ready connections of its thread, and the loop
-//! wakes each thread at most once per turn.
+//! wakes each thread at most once per turn. For a get, the loop only confirms that the read may
+//! run. The relay then reads the key, unless that would wait for the disk.
 
 use super::Shared;
 use super::handle::NodeHandle;
 use super::mailbox::{Inbox, Mailbox, Report};
 use super::tickets::ThreadNumber;
+use crate::metrics::Counter;
 use flotilla_node::protocol::request::Reply;
-use flotilla_node::turn::event::Ticket;
+use flotilla_node::turn::effect::ReadJob;
+use flotilla_node::turn::event::{Event, StoreEvent, Ticket};
 use flotilla_types::Instant;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -17,8 +20,19 @@ use std::sync::Arc;
 /// From the loop to a connection thread.
 pub(super) enum Delivery {
     Reply(Ticket, Reply),
+    Read(Ticket, ReadJob),
     /// Requests with an earlier deadline will get no reply from the node.
     FailOverdue(Instant),
+}
+
+/// Answers a get and reports any damage, or passes the get to a reader thread.
+pub(super) type Read = Box<dyn Fn(ReadJob) -> Option<(Reply, Option<StoreEvent>)> + Send>;
+
+/// The gets of one connection thread.
+#[derive(Default)]
+pub(super) struct ReadCounts {
+    pub(super) inline: Counter,
+    pub(super) handed_over: Counter,
 }
 
 /// The loop's end.
@@ -33,6 +47,8 @@ pub(crate) struct Relay {
     thread: ThreadNumber,
     shared: Arc<Shared>,
     inbox: Inbox,
+    read: Read,
+    counts: Arc<ReadCounts>,
     mailbox: Arc<Mailbox<Delivery>>,
 }
 
@@ -49,22 +65,32 @@ impl Outbox {
 }
 
 impl Relay {
-    pub(super) fn new(thread: ThreadNumber, shared: Arc<Shared>) -> (Relay, Outbox) {
+    pub(super) fn new(thread: ThreadNumber, shared: Arc<Shared>, read: Read) -> (Relay, Outbox) {
         let inbox = Inbox::default();
         let mailbox = Arc::new(Mailbox::new(&inbox));
         let outbox = Outbox { batch: Vec::new(), mailbox: Arc::clone(&mailbox) };
-        (Relay { thread, shared, inbox, mailbox }, outbox)
+        (Relay { thread, shared, inbox, read, counts: Arc::default(), mailbox }, outbox)
+    }
+
+    pub(super) fn counts(&self) -> Arc<ReadCounts> {
+        Arc::clone(&self.counts)
     }
 
     /// Returns the handle for the calling thread, and the task that serves it and never ends.
     pub(crate) fn attach(self) -> (NodeHandle, impl Future<Output = ()>) {
         let inbox = Rc::new(self.inbox);
         let handle = NodeHandle::new(self.shared, Rc::clone(&inbox), self.thread);
-        (handle.clone(), run(handle, inbox, self.mailbox))
+        (handle.clone(), run(handle, inbox, self.mailbox, self.read, self.counts))
     }
 }
 
-async fn run(handle: NodeHandle, inbox: Rc<Inbox>, mailbox: Arc<Mailbox<Delivery>>) {
+async fn run(
+    handle: NodeHandle,
+    inbox: Rc<Inbox>,
+    mailbox: Arc<Mailbox<Delivery>>,
+    read: Read,
+    counts: Arc<ReadCounts>,
+) {
     let mut events = VecDeque::new();
     let mut deliveries = Vec::new();
     loop {
@@ -77,6 +103,17 @@ async fn run(handle: NodeHandle, inbox: Rc<Inbox>, mailbox: Arc<Mailbox<Delivery
         for delivery in deliveries.drain(..) {
             match delivery {
                 Delivery::Reply(ticket, reply) => handle.tickets().reply(ticket, reply),
+                Delivery::Read(ticket, job) => {
+                    let Some((reply, damage)) = read(job) else {
+                        counts.handed_over.increment();
+                        continue;
+                    };
+                    if let Some(damage) = damage {
+                        inbox.push(Event::Store(damage));
+                    }
+                    counts.inline.increment();
+                    handle.tickets().reply(ticket, reply);
+                }
                 Delivery::FailOverdue(moment) => handle.tickets().fail_overdue(moment),
             }
         }
