@@ -5,6 +5,7 @@ use super::HttpServer;
 use super::connections::{ConnectionState, Registration, Verdict};
 use super::handler::handle;
 use super::plain_requests::serve_plain_requests;
+use super::read_buffer::{BUFFER_BYTES_MAX, HEAD_BYTES_MAX};
 use super::response::raw_problem;
 use super::stream::HttpStream;
 use crate::listener::node::Backend;
@@ -21,11 +22,6 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-/// Enough for the longest key, percent-encoded, and many headers.
-const HEAD_BYTES_MAX: usize = 80 << 10;
-/// hyper's buffer has space for a whole head. It grows only to the size of one read, which
-/// [`HttpStream`] limits, because an idle connection keeps its buffer.
-const BUFFER_BYTES_MAX: usize = 96 << 10;
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether a connection serves more than one request.
@@ -60,7 +56,7 @@ pub(super) async fn serve_connection<B: Backend>(
         .await;
     }
     state.client_key.set(socket.client_key());
-    let mut stream = HttpStream::new(socket, server.connections.clone(), state.clone());
+    let mut stream = HttpStream::new(socket, &server, state.clone());
     let Some(Some(received)) =
         until_closed(&state, serve_plain_requests(&server, &state, &mut stream)).await
     else {

@@ -16,6 +16,7 @@ mod handler;
 mod host;
 mod metrics;
 mod plain_requests;
+mod read_buffer;
 mod recent_stats;
 mod request;
 mod request_body;

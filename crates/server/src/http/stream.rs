@@ -13,7 +13,9 @@
     reason = "hyper's read buffer is uninitialized: filling it without a copy needs unsafe code"
 )]
 
+use super::HttpServer;
 use super::connections::{ConnectionState, Connections, Phase, Verdict};
+use super::read_buffer::ReadBuffer;
 use super::response::raw_problem;
 use crate::tls::Socket;
 use bytes::{Bytes, BytesMut};
@@ -30,16 +32,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 /// the connection, and the client loses the response.
 const LINGER_MS: u64 = 2_000;
 
-/// Bytes per read. hyper's buffer grows to about this size, and each connection keeps it. Larger
-/// reads save few calls.
-const READ_BYTES_MAX: usize = 32 << 10;
-
 pub(super) struct HttpStream {
     socket: Socket,
     connections: Rc<Connections>,
     state: Rc<ConnectionState>,
     /// Bytes that hyper reads before those of the socket.
     received: Bytes,
+    buffer: ReadBuffer,
+    /// The bytes of an incomplete request head.
+    head_bytes: usize,
     framing: Framing,
     /// Our response in place of hyper's, and the number of written bytes.
     replacement: Option<(Vec<u8>, usize)>,
@@ -66,17 +67,19 @@ enum Framing {
 }
 
 impl HttpStream {
-    pub(super) fn new(
+    pub(super) fn new<B>(
         socket: Socket,
-        connections: Rc<Connections>,
+        server: &HttpServer<B>,
         state: Rc<ConnectionState>,
     ) -> HttpStream {
         let framing = Framing::Start;
         HttpStream {
             socket,
-            connections,
+            connections: Rc::clone(&server.connections),
             state,
             received: Bytes::new(),
+            buffer: ReadBuffer::new(server.unread.buffers.clone()),
+            head_bytes: 0,
             framing,
             replacement: None,
             write_is_shut: false,
@@ -98,6 +101,7 @@ impl HttpStream {
     /// Returns received bytes, so that hyper reads them.
     pub(super) fn put_back(&mut self, received: Bytes) {
         self.received = received;
+        self.head_bytes = 0;
     }
 
     /// Writes bytes without hyper.
@@ -122,13 +126,36 @@ impl HttpStream {
         self.state.progress_ms.set(self.connections.now_ms.get());
     }
 
-    fn note_received(&self, count: usize) {
-        if count > 0 {
-            self.note_progress();
-            if self.state.phase.get() == Phase::Head && self.state.head_began_ms.get().is_none() {
-                self.state.head_began_ms.set(Some(self.connections.now_ms.get()));
-            }
+    fn note_received(&mut self, count: usize) {
+        if count == 0 {
+            return;
         }
+        self.note_progress();
+        if self.state.phase.get() != Phase::Head {
+            return;
+        }
+        if self.state.head_began_ms.get().is_none() {
+            self.state.head_began_ms.set(Some(self.connections.now_ms.get()));
+            self.head_bytes = 0;
+        }
+        self.head_bytes += count;
+    }
+
+    /// The reason to stop reading an incomplete request head, if there is one.
+    fn head_problem(&mut self) -> Option<Problem> {
+        if self.state.phase.get() != Phase::Head {
+            return None;
+        }
+        if self.state.verdict.get() == Some(Verdict::HeadStalled) {
+            let detail = "the request head did not arrive in time";
+            return Some(Problem::new(ErrorCode::RequestStalled, detail));
+        }
+        let is_incomplete = self.state.head_began_ms.get().is_some();
+        if is_incomplete && !self.buffer.may_extend_head(self.head_bytes) {
+            let detail = "this node has no memory for such a long request head: try again later";
+            return Some(Problem::new(ErrorCode::Overloaded, detail));
+        }
+        None
     }
 
     fn note_written(&mut self, bytes: &[u8]) {
@@ -192,33 +219,29 @@ impl Read for HttpStream {
         cx: &mut Context<'_>,
         mut cursor: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.state.verdict.get() == Some(Verdict::HeadStalled)
-            && self.state.phase.get() == Phase::Head
-        {
+        if let Some(problem) = self.head_problem() {
             if self.is_between_responses() {
-                let problem = Problem::new(
-                    ErrorCode::RequestStalled,
-                    "the request head did not arrive in time",
-                );
-                // Do not wait for such a slow client to read it.
+                // Do not wait for the client to read it.
                 let _ = Pin::new(&mut self.socket).poll_write(cx, &raw_problem(&problem));
             }
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if !self.received.is_empty() {
-            let count = self.received.len().min(cursor.remaining());
+            let count =
+                self.received.len().min(cursor.remaining()).min(self.buffer.read_bytes_max());
             cursor.put_slice(&self.received.split_to(count));
             self.note_received(count);
             return Poll::Ready(Ok(()));
         }
         // SAFETY: `ReadBuf` only writes initialized bytes into the slice.
         let space = unsafe { cursor.as_mut() };
-        let space_bytes = space.len().min(READ_BYTES_MAX);
+        let space_bytes = space.len().min(self.buffer.read_bytes_max());
         let mut buffer = ReadBuf::uninit(&mut space[..space_bytes]);
         ready!(Pin::new(&mut self.socket).poll_read(cx, &mut buffer))?;
         let count = buffer.filled().len();
         // SAFETY: `ReadBuf` has filled the first `count` bytes.
         unsafe { cursor.advance(count) };
+        self.buffer.note_read(count);
         self.note_received(count);
         Poll::Ready(Ok(()))
     }

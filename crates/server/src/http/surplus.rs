@@ -42,7 +42,7 @@ async fn answer<B: Backend>(
             let registration = server.connections.register(from, None);
             let state = &registration.state;
             state.client_key.set(socket.client_key());
-            let mut stream = HttpStream::new(socket, server.connections.clone(), state.clone());
+            let mut stream = HttpStream::new(socket, &server, state.clone());
             stream.put_back(received.freeze());
             serve_with_hyper(&server, state, stream, Reuse::Never).await;
         }

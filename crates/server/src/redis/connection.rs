@@ -2,6 +2,7 @@
 
 use super::RedisServer;
 use super::activity::{Activity, Wait};
+use super::input::Input;
 use super::pipeline::Pipeline;
 use super::session::{Addresses, Session};
 use super::stream::{Stream, StreamError};
@@ -15,9 +16,6 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::coop::consume_budget;
 
-/// The input buffer grows while reads fill it.
-const INPUT_BYTES_MIN: usize = 2 << 10;
-const INPUT_BYTES_MAX: usize = 64 << 10;
 /// Memory for incomplete commands, queued ones and watched keys that does not count towards the
 /// limits of the node.
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
@@ -97,7 +95,7 @@ async fn close(mut socket: Socket, last: &[u8]) -> io::Result<()> {
 
 impl Connection<'_> {
     async fn serve_commands(&mut self) -> Result<(), StreamError> {
-        let mut input = Vec::with_capacity(INPUT_BYTES_MIN);
+        let mut input = Input::new(&self.server.options.unread.buffers);
         while !self.session.has_ended {
             let is_idle =
                 !self.reader.is_in_array() && self.reader.bytes() == 0 && self.permit.is_none();
@@ -105,15 +103,10 @@ impl Connection<'_> {
             if self.stream.read(&mut input, wait).await? == 0 {
                 break;
             }
-            self.accept_commands(&input).await?;
+            self.accept_commands(input.bytes()).await?;
             self.count_held_bytes();
             self.pipeline.run(self.session.protocol, &mut self.stream).await?;
             self.stream.make_room().await?;
-            let desired = (4 * input.len()).clamp(INPUT_BYTES_MIN, INPUT_BYTES_MAX);
-            if input.len() == input.capacity() || input.capacity() > 4 * desired {
-                input = Vec::with_capacity(desired);
-            }
-            input.clear();
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `connection`, `stream` | reads commands and writes replies |
+//! | `connection`, `stream`, `input` | reads commands and writes replies |
 //! | `activity` | finds stalled connections |
 //! | `replies`, `backlog` | unsent replies; commands that wait until the client reads them |
 //! | `session`, `access` | the state of a connection; users and rights |
@@ -19,6 +19,7 @@ mod activity;
 mod backlog;
 mod connection;
 mod info;
+mod input;
 mod keyspace;
 mod multi;
 mod pipeline;
@@ -97,6 +98,14 @@ impl RedisShared {
             shared: self,
         };
         queue.serve(Rc::new(server)).await;
+    }
+}
+
+impl RedisServer {
+    /// The memory for replies that one connection may plan with. Several such connections still
+    /// leave space for the large replies of others.
+    fn reply_share(&self) -> usize {
+        self.unread.bytes_max() / 16
     }
 }
 

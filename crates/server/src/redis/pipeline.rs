@@ -7,6 +7,7 @@
 use super::RedisServer;
 use super::requests::{DISK_FULL, result_of};
 use super::stream::{Stream, StreamError};
+use crate::runtime::unread_replies::SMALL_BYTES_MAX;
 use flotilla_api::redis::{Call, Plan, Protocol, Shape, Value};
 use flotilla_node::protocol::keyspace::SlotMap;
 use flotilla_node::{RETURNED_BYTES_MAX, Request};
@@ -20,11 +21,13 @@ const OPERATIONS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
 /// Operations that may each copy a value of 8 MiB. A transaction allows no more.
 const REWRITES_MAX: usize = 32;
-/// The number of parallel reads follows the size of recent values, so that their replies need about
-/// [`READ_BYTES`].
+/// The number of parallel reads follows the size of recent values, so that their replies need at
+/// most about [`READ_BYTES`].
 const READS_FIRST: usize = 4;
 const READS_MAX: usize = 64;
 const READ_BYTES: usize = 8 << 20;
+/// Between two runs, a connection keeps the memory for this many commands.
+const KEPT_COMMANDS_MAX: usize = 16;
 
 pub(super) struct Pipeline<'a> {
     server: &'a RedisServer,
@@ -34,6 +37,8 @@ pub(super) struct Pipeline<'a> {
     slots: Arc<SlotMap>,
     size: Size,
     reads_max: usize,
+    /// The average size of a result in the last run with reads.
+    value_bytes: usize,
     /// Of the results in the current run.
     result_bytes: usize,
 }
@@ -85,6 +90,7 @@ impl<'a> Pipeline<'a> {
             slots: server.node.slots(),
             size: Size::default(),
             reads_max: READS_FIRST,
+            value_bytes: 0,
             result_bytes: 0,
         }
     }
@@ -116,8 +122,14 @@ impl<'a> Pipeline<'a> {
         operations >= OPERATIONS_MAX
             || bytes >= BYTES_MAX
             || reads >= self.reads_max
+            || !self.server.options.unread.buffers.has_space(self.uncounted_bytes(reads + 1))
             || rewrites >= REWRITES_MAX
             || (gets_max + 1) * self.server.options.value_bytes_max > Transaction::RESULT_BYTES_MAX
+    }
+
+    /// The expected memory of results that are too small to count as unread replies.
+    fn uncounted_bytes(&self, reads: usize) -> usize {
+        reads * self.value_bytes.min(SMALL_BYTES_MAX)
     }
 
     /// Runs the commands, and appends their replies.
@@ -132,6 +144,9 @@ impl<'a> Pipeline<'a> {
         let began = Instant::now();
         let size = std::mem::take(&mut self.size);
         self.result_bytes = 0;
+        let expected_bytes = self.uncounted_bytes(size.reads);
+        let buffers = &self.server.options.unread.buffers;
+        let _space = (expected_bytes > SMALL_BYTES_MAX).then(|| buffers.charge(expected_bytes));
         if self.commands.len() == 1
             && let Some((_, Plan { operations, shape })) = self.commands.pop()
         {
@@ -144,6 +159,7 @@ impl<'a> Pipeline<'a> {
                 stream.make_room().await?;
             }
         }
+        self.commands.shrink_to(KEPT_COMMANDS_MAX);
         self.adjust_reads_max(size.reads);
         self.server.metrics.durations.record(began.elapsed());
         Ok(())
@@ -195,7 +211,8 @@ impl<'a> Pipeline<'a> {
         if reads == 0 || self.result_bytes == 0 {
             return;
         }
-        let fitting = READ_BYTES * reads / (self.result_bytes + 1);
+        self.value_bytes = self.result_bytes.div_ceil(reads);
+        let fitting = READ_BYTES.min(self.server.reply_share()) / self.value_bytes;
         // A few small values say little about the next ones, so the number grows in steps.
         let grown = self.reads_max.max(4 * reads).min(READS_MAX);
         self.reads_max = fitting.clamp(1, grown);

@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 
 /// Replies are joined into pieces of at least this size, which count towards the shared limit.
 const PIECE_BYTES: usize = 16 << 10;
+/// The memory that a connection keeps when all its replies are sent.
+const KEPT_BYTES_MAX: usize = 4 << 10;
 
 pub(super) struct Replies<'a> {
     pieces: VecDeque<Bytes>,
@@ -56,6 +58,8 @@ impl<'a> Replies<'a> {
             piece.advance(sent);
             self.piece_bytes -= sent;
             self.pieces.pop_front_if(|piece| piece.is_empty());
+        } else if sent == self.tail.len() && self.tail.capacity() > KEPT_BYTES_MAX {
+            self.tail = Vec::new();
         } else {
             self.tail.drain(..sent);
         }

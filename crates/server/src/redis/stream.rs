@@ -7,14 +7,15 @@
 use super::RedisServer;
 use super::activity::{Activity, Wait};
 use super::backlog::Backlog;
+use super::input::Input;
 use super::replies::Replies;
 use crate::tls::Socket;
 use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::io::AsyncWrite;
 
 /// The limit of unsent replies grows with the backlog. So a pipeline needs little memory if either
 /// its commands or its replies are small.
@@ -62,16 +63,16 @@ impl<'a> Stream<'a> {
     }
 
     /// Sends replies until there is more input. Returns 0 at its end, or if the server shuts down.
-    pub(super) async fn read(&mut self, input: &mut Vec<u8>, wait: Wait) -> io::Result<usize> {
+    pub(super) async fn read(&mut self, input: &mut Input<'_>, wait: Wait) -> io::Result<usize> {
         poll_fn(|cx| {
             let is_flushed = self.poll_flush(cx)?.is_ready();
             let read = if self.server.is_draining.get() {
                 Poll::Ready(Ok(0))
             } else if let Some(chunk) = self.backlog.pop() {
-                *input = chunk;
-                Poll::Ready(Ok(input.len()))
+                input.set(chunk);
+                Poll::Ready(Ok(input.bytes().len()))
             } else {
-                pin!(self.socket.read_buf(input)).poll(cx)
+                input.poll_read(&mut self.socket, cx)
             };
             self.note(if is_flushed { wait } else { Wait::ClientToRead }, read)
         })
@@ -131,7 +132,8 @@ impl<'a> Stream<'a> {
         } else if self.backlog.is_full() {
             UNSENT_BYTES_MAX
         } else {
-            self.backlog.bytes().clamp(UNSENT_BYTES_MIN, UNSENT_BYTES_MAX)
+            let unsent_min = UNSENT_BYTES_MIN.min(self.server.reply_share());
+            self.backlog.bytes().clamp(unsent_min, UNSENT_BYTES_MAX)
         };
         self.replies.counted_bytes() > unsent_max
     }

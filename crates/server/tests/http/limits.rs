@@ -3,6 +3,7 @@
 use super::client::{with_limits, with_server};
 use flotilla_server::listener::ListenerOptions;
 use flotilla_server::runtime::admission::AdmissionLimits;
+use flotilla_server::runtime::unread_replies::UnreadReplies;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -219,17 +220,15 @@ fn kernel_buffers_little_of_an_unread_response() {
         let mut blocked = server.connect().await;
         blocked.send(b"GET /v1/kv/big HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
         let mut client = server.connect().await;
-        let mut unsent_max = 0;
+
         for _ in 0..500 {
             assert_eq!(
                 client.request("GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.status,
                 200
             );
-            unsent_max = unsent_max.max(
-                unsent(server.address.port(), blocked.0.local_addr().unwrap().port()).unwrap(),
-            );
         }
-        assert!((1..1 << 20).contains(&unsent_max), "{unsent_max} bytes");
+        let bytes = unsent(server.address.port(), blocked.0.local_addr().unwrap().port()).unwrap();
+        assert!((1..1 << 20).contains(&bytes), "{bytes} bytes");
     });
 }
 
@@ -307,5 +306,23 @@ fn liveness_and_metrics_are_served_over_the_connection_limit() {
             assert_eq!(response.status, status, "{start}");
             assert!(client.is_closed().await, "a second request is not served");
         }
+    });
+}
+
+#[test]
+fn long_head_needs_memory_for_its_buffer() {
+    let options =
+        ListenerOptions { unread: UnreadReplies::new(100 << 10), ..ListenerOptions::default() };
+    with_server(options, async |server| {
+        let start = "GET /livez HTTP/1.1\r\nHost: localhost\r\nX: ";
+        let head = |bytes: usize| start.to_owned() + &"x".repeat(bytes - start.len());
+        let mut first = server.connect().await;
+        assert_eq!(first.request(&(head(40_000) + "\r\n\r\n")).await.status, 200);
+        let mut second = server.connect().await;
+        assert_eq!(second.request(&(head(13_000) + "\r\n\r\n")).await.status, 200);
+        let large = server.request("PUT", "/v1/kv/a", &[], &"v".repeat(1 << 20)).await;
+        assert_eq!(large.status, 201, "a body needs no large buffer");
+        let refused = second.request(&head(16 << 10)).await;
+        assert_eq!(refused.problem(), (503, "overloaded".to_owned(), Some("not-applied")));
     });
 }
