@@ -12,4 +12,5 @@ mod server;
 mod servers;
 mod sharding;
 mod stolen_disk;
+mod threads;
 mod transactions;

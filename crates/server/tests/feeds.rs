@@ -26,7 +26,7 @@ impl Events {
     }
 
     /// Each line is the start of an event and its data. Progress is skipped.
-    async fn expect(&mut self, lines: &str) {
+    pub(crate) async fn expect(&mut self, lines: &str) {
         for line in lines.lines() {
             let event =
                 tokio::time::timeout(Duration::from_secs(30), self.next()).await.expect(line);

@@ -43,7 +43,7 @@ impl Client {
     }
 
     /// Each line is `command -> start of the reply`.
-    async fn expect(&mut self, script: &str) {
+    pub(crate) async fn expect(&mut self, script: &str) {
         for (command, start) in
             script.lines().map(|line| line.split_once(" -> ").expect("an arrow"))
         {

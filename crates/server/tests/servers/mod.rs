@@ -14,6 +14,11 @@ pub(crate) struct Server {
     ended: JoinHandle<Result<(), ServerError>>,
 }
 
+/// The tests use one thread for connections, unless `FLOTILLA_THREADS` is set.
+fn threads() -> usize {
+    std::env::var("FLOTILLA_THREADS").map_or(1, |text| text.parse().expect("a number of threads"))
+}
+
 pub(crate) fn config(data_dir: &Path, change: impl FnOnce(&mut Settings)) -> ServerConfig {
     let address = || Some("127.0.0.1:0".to_owned());
     let mut settings = Settings {
@@ -21,6 +26,7 @@ pub(crate) fn config(data_dir: &Path, change: impl FnOnce(&mut Settings)) -> Ser
         http_addr: address(),
         peer_addr: address(),
         shards: Some(4),
+        threads: Some(threads()),
         ..Settings::default()
     };
     change(&mut settings);
