@@ -1,7 +1,7 @@
 //! The file of a backup: numbered blocks with checksums (docs/formats.md, "Backups").
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_node::protocol::watch::{KeyChange, Position};
 use flotilla_types::{SLOT_COUNT, Timestamp, Version};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -71,23 +71,29 @@ pub struct BlockReader {
     end: Option<End>,
 }
 
-fn frame(magic: [u8; 8], body: &[u8]) -> Vec<u8> {
-    [
-        &magic[..],
-        &(body.len() as u32).to_le_bytes(),
-        &xxh3_64_with_seed(body, u64::from_le_bytes(magic)).to_le_bytes(),
-        body,
-    ]
-    .concat()
+/// Fills the space before the body.
+fn write_header(magic: [u8; 8], block: &mut [u8]) {
+    let (mut header, body) = block.split_at_mut(HEADER_BYTES);
+    header.put_slice(&magic);
+    header.put_u32_le(body.len() as u32);
+    header.put_u64_le(xxh3_64_with_seed(body, u64::from_le_bytes(magic)));
 }
 
 pub fn error_block(reason: &str) -> Vec<u8> {
-    frame(ERROR_MAGIC, reason.as_bytes())
+    let mut bytes = [&[0; HEADER_BYTES], reason.as_bytes()].concat();
+    write_header(ERROR_MAGIC, &mut bytes);
+    bytes
 }
 
 impl Block {
+    /// Allocates once, because a block can contain the largest value.
     pub fn encode(&self) -> Vec<u8> {
-        frame(MAGIC, &borsh::to_vec(self).expect("lengths are below 4 GiB"))
+        let length = borsh::object_length(self).expect("lengths are below 4 GiB");
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + length);
+        bytes.put_bytes(0, HEADER_BYTES);
+        self.serialize(&mut bytes).expect("a buffer in memory accepts all bytes");
+        write_header(MAGIC, &mut bytes);
+        bytes
     }
 
     fn is_plausible(&self) -> bool {

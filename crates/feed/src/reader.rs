@@ -6,6 +6,10 @@
 //!
 //! When slots leave a shard, its history says where they went. The reader follows them there, with
 //! the same position.
+//!
+//! A reader keeps one page of the list, and the replies to its requests for changes. These requests
+//! share the size of a few pages. Each reply can exceed its size by one value, so the server counts
+//! large values for all readers together. A refused reply is requested again.
 
 use crate::bookmark::{self, Place};
 use crate::{Gateway, Pending};
@@ -30,6 +34,9 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two requests for a shard that has failed, or that had no more changes and must not wait.
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
+
+/// With more requests in flight, each asks for less than a page.
+const PAGES_MAX: usize = 4;
 
 /// Invariants: each place has a contact with the same index, and is in at most one call.
 pub(crate) struct Reader {
@@ -413,8 +420,10 @@ impl Reader {
                 may_list = false;
             }
         }
+        let requests = (self.calls.len() + batches.len()).max(PAGES_MAX);
+        let bytes_max = (PAGES_MAX * self.page_bytes as usize).div_ceil(requests) as u32;
         for (batch, shards) in batches {
-            self.request_changes(batch, shards);
+            self.request_changes(batch, shards, bytes_max);
         }
         let retry_at =
             self.contacts.iter().map(|contact| contact.not_before).filter(|at| *at > now).min();
@@ -438,7 +447,8 @@ impl Reader {
         self.call(CallKind::List, route, vec![at], ShardRead::List(request));
     }
 
-    fn request_changes(&mut self, Batch { route, waits, .. }: Batch, mut shards: Vec<usize>) {
+    fn request_changes(&mut self, batch: Batch, mut shards: Vec<usize>, bytes_max: u32) {
+        let Batch { route, waits, .. } = batch;
         let mut wait = Duration::ZERO;
         if waits {
             wait = (4 * (self.node.now() - self.since)).clamp(PAUSE, WAIT_MAX);
@@ -455,7 +465,7 @@ impl Reader {
         let request = WatchRequest {
             filter: self.filter.clone(),
             positions: positions.collect(),
-            bytes_max: self.page_bytes,
+            bytes_max,
             wait_ms: wait.as_millis() as u32,
         };
         let kind = if waits { CallKind::Wait } else { CallKind::Poll };

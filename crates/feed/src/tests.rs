@@ -1,4 +1,5 @@
-//! Readers that resume after the nodes were rolled back. The simulation tests all other faults.
+//! Readers that resume after the nodes were rolled back, and readers of many nodes. The simulation
+//! tests all other faults.
 
 use crate::reader::Reader;
 use crate::{Backup, Gateway, Pending, Place, Sequel, Watch, WatchEvent};
@@ -9,7 +10,7 @@ use flotilla_node::protocol::transaction::{ShardRead, ShardReply};
 use flotilla_node::protocol::watch::{Filter, Listed, Mark, Position};
 use flotilla_types::{ClusterId, GroupId, Instant, NodeId, ShardId, Slots, Timestamp};
 use std::cell::Cell;
-use std::future::ready;
+use std::future::{pending, ready};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -130,4 +131,64 @@ fn list_begins_again_although_the_shard_has_split() {
     let (node, id) = roll_back(Slots { start: 0, end: 8192 });
     let mut watch = Watch::with_list(node, Filter::default(), Some(&id));
     assert!((0..3).any(|_| run(watch.next()) == WatchEvent::Reset));
+}
+
+/// Each shard has its own leader, which never answers.
+struct Silent {
+    shards: u32,
+    requested_bytes: Cell<u32>,
+}
+
+impl Gateway for Silent {
+    fn send(&self, request: Request, _timeout: Duration) -> Pending<Reply> {
+        if let Request::ReadShard(_, read) = request
+            && let ShardRead::Watch(watch) = &*read
+        {
+            self.requested_bytes.update(|bytes| bytes + watch.bytes_max);
+        }
+        Box::pin(pending())
+    }
+
+    fn sleep_until(&self, _instant: Instant) -> Pending<()> {
+        Box::pin(ready(()))
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO
+    }
+
+    fn time(&self) -> Timestamp {
+        Timestamp(1)
+    }
+
+    fn route_of(&self, group: GroupId) -> Option<NodeId> {
+        Some(NodeId(group.0.into()))
+    }
+
+    fn cluster(&self) -> ClusterId {
+        ClusterId(1)
+    }
+
+    fn slots(&self) -> Arc<SlotMap> {
+        Arc::new(SlotMap::even(self.shards))
+    }
+
+    fn is_dropped(&self, _shard: ShardId) -> bool {
+        false
+    }
+}
+
+#[test]
+fn requests_to_many_leaders_share_a_few_pages() {
+    let requested_bytes = |shards| {
+        let node = Rc::new(Silent { shards, requested_bytes: Cell::new(0) });
+        let mut reader = Reader::new(Rc::<Silent>::clone(&node), Filter::default(), 1000);
+        for place in &mut reader.places {
+            place.listed = Listed::All;
+        }
+        let fetch = std::pin::pin!(reader.fetch(false, Instant::ZERO));
+        assert!(fetch.poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        node.requested_bytes.get()
+    };
+    assert_eq!([3, 10, 1000].map(requested_bytes), [3000, 4000, 4000]);
 }
