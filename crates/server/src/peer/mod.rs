@@ -52,6 +52,7 @@ pub use options::LinkOptions;
 pub use reach::{answer_while_joining, runs_at};
 pub use remote::LinkStats;
 pub use socket::bind;
+pub(crate) use unsent::LINK_IS_FULL;
 
 use crate::tls::{Acceptor, TlsError};
 use flotilla_node::protocol::message::{Channel, PeerMessage};

@@ -7,6 +7,10 @@ use flotilla_node::protocol::transaction::ShardReply;
 use flotilla_node::turn::event::Event;
 use flotilla_types::NodeId;
 
+/// The detail of a read whose reply did not fit. The node of the client can repeat such a read.
+pub(crate) const LINK_IS_FULL: &str =
+    "a link between two nodes has too many unread bytes of replies: try again shortly";
+
 /// Reports an unsent message to the node, as an answer of the peer if possible.
 ///
 /// A request fails as not applied. So the message must never have been in a connection's frames.
@@ -66,6 +70,5 @@ pub(super) fn without_data(message: &PeerMessage) -> Option<PeerMessage> {
 }
 
 fn link_is_full() -> Failure {
-    let detail = "a link between two nodes has too many unread bytes of replies: try again shortly";
-    Failure::not_applied(FailureReason::Overloaded, detail)
+    Failure::not_applied(FailureReason::Overloaded, LINK_IS_FULL)
 }
