@@ -39,7 +39,7 @@ pub mod turn;
 
 pub use boot::check::StartError;
 pub use config::NodeConfig;
-pub use coordinator::RETURNED_BYTES_MAX;
+pub use coordinator::returned_bytes_max;
 pub use memory::{MemoryBudget, MemorySettings};
 pub use node::Node;
 pub use protocol::message::PeerMessage;

@@ -1,6 +1,7 @@
 //! The transaction of a client: split into a part for each shard, with the results merged again.
 
-use super::space::Reservation;
+use super::space::{Reservation, result_bytes_max};
+use crate::memory::MemoryBudget;
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::protocol::transaction::{Part, ShardReply};
 use crate::turn::effect::Waiter;
@@ -55,9 +56,12 @@ fn value_bytes(results: &[OperationResult]) -> usize {
     results.iter().map(length).sum()
 }
 
-fn too_large() -> Failure {
-    let limit = ByteSize(Transaction::RESULT_BYTES_MAX as u64);
-    let detail = format!("the values in the results exceed {limit}: read fewer at once");
+fn too_large(limit: usize) -> Failure {
+    let size = ByteSize(limit as u64);
+    let mut detail = format!("the values in the results exceed {size}: read fewer at once");
+    if limit < Transaction::RESULT_BYTES_MAX {
+        detail += ", or raise the node's --memory-bytes";
+    }
     Failure::not_applied(FailureReason::TooLarge, detail)
 }
 
@@ -176,27 +180,40 @@ impl Client {
         self.needs.iter().flatten().fold(0, |sum, need| sum.saturating_add(*need))
     }
 
+    /// A small budget never makes a single value unreadable.
+    fn result_limit(&self, memory: &MemoryBudget) -> usize {
+        let operations = self.parts.iter().flat_map(|part| part.transaction.operations());
+        let gets = operations.filter(|operation| operation.is_get()).count();
+        if gets > 1 { result_bytes_max(memory) } else { Transaction::RESULT_BYTES_MAX }
+    }
+
     /// Divides the limit again after a part was refused because it has `refused_bytes` of values.
     /// Each part gets what it needs, and a margin from the rest, so that few tries are enough.
-    pub(super) fn grow(&mut self, refused_bytes: usize) -> Result<(), Failure> {
+    pub(super) fn grow(
+        &mut self,
+        refused_bytes: usize,
+        memory: &MemoryBudget,
+    ) -> Result<(), Failure> {
         if let [only] = &mut self.needs[..] {
             *only = Some(refused_bytes);
         }
-        let limit = Transaction::RESULT_BYTES_MAX;
-        let spare = limit.checked_sub(self.known_bytes()).ok_or_else(too_large)?;
+        let limit = self.result_limit(memory);
+        let spare = limit.checked_sub(self.known_bytes()).ok_or_else(|| too_large(limit))?;
         let reading_parts = self.parts.iter().filter(|part| readers(part) > 0).count();
         let margin_max = spare / reading_parts.max(1);
         let mut has_more = false;
         for (part, need) in self.parts.iter_mut().zip(&self.needs) {
             // Both branches of a part must fit into one message.
-            let Some(part_max) = limit.checked_div(readers(part)) else { continue };
+            let Some(part_max) = Transaction::RESULT_BYTES_MAX.checked_div(readers(part)) else {
+                continue;
+            };
             let margin = need.unwrap_or(refused_bytes.saturating_mul(2)).max(FIRST_BYTES_MIN);
             let space = (need.unwrap_or(0) + margin.min(margin_max)).min(part_max);
             has_more |= space >= refused_bytes && space > part.value_bytes_max as usize;
             part.value_bytes_max = space as u32;
         }
         if !has_more {
-            return Err(too_large());
+            return Err(too_large(limit));
         }
         self.space = space_of(&self.parts);
         self.has_grown = true;

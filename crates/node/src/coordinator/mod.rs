@@ -25,8 +25,8 @@ use client::Client;
 use flotilla_types::{GroupId, Instant, Transaction, planted_bug};
 use key_queue::{KeyQueue, Place};
 use read::{Progress, Read};
-pub use space::RETURNED_BYTES_MAX;
 use space::Space;
+pub use space::returned_bytes_max;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -187,7 +187,7 @@ impl Coordinator {
             client.is_contended = true;
             self.resume(client.regroup(cx), place, cx, turn);
         }
-        while let Some(client) = self.space.pop() {
+        while let Some(client) = self.space.pop(&cx.config.memory) {
             self.start(client, cx, turn);
         }
     }
@@ -343,7 +343,7 @@ impl Coordinator {
             }
             None => {}
             Some(Reply::Shard(ShardReply::NeedsSpace(bytes))) => {
-                if let Err(failure) = client.grow(bytes as usize) {
+                if let Err(failure) = client.grow(bytes as usize, &cx.config.memory) {
                     client.fail(failure, turn);
                     return None;
                 }

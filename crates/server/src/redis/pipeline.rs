@@ -10,7 +10,7 @@ use super::stream::{Stream, StreamError};
 use crate::runtime::unread_replies::SMALL_BYTES_MAX;
 use flotilla_api::redis::{Call, Plan, Protocol, Shape, Value};
 use flotilla_node::protocol::keyspace::SlotMap;
-use flotilla_node::{RETURNED_BYTES_MAX, Request};
+use flotilla_node::{Request, returned_bytes_max};
 use flotilla_types::{Change, Key, Operation, OperationResult, ShardId, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -175,7 +175,8 @@ impl<'a> Pipeline<'a> {
     /// Runs as many of the commands as can run at the same time.
     async fn run_together(&mut self, size: &Size, protocol: Protocol, stream: &mut Stream<'_>) {
         let server = self.server;
-        let gets_max = RETURNED_BYTES_MAX / server.options.value_bytes_max;
+        let gets_max =
+            returned_bytes_max(server.unread.bytes_max()) / server.options.value_bytes_max;
         let (requests, places) = combine(&mut self.commands, size, gets_max);
         let send = |operations| server.request(request_of(operations));
         let replies: Vec<_> = requests.into_iter().map(send).collect();
