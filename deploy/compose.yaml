@@ -2,6 +2,8 @@
 # Connections have no TLS and need no credentials. The ports are published on loopback only.
 x-node: &node
   image: flotilla:0.3.0-dev
+  # A node sizes its caches and queues by this limit.
+  mem_limit: 1g
   command: [serve, --insecure, --join, "http://n1:7070"]
 
 services:

@@ -61,7 +61,8 @@ spec:
           livenessProbe: {httpGet: {path: /livez, port: http, scheme: HTTPS}, periodSeconds: 10, failureThreshold: 6}
           readinessProbe: {httpGet: {path: /readyz, port: http, scheme: HTTPS}, periodSeconds: 2}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-          resources: {requests: {cpu: 500m, memory: 1Gi}}
+          # A node sizes its caches and queues by the limit.
+          resources: {requests: {cpu: 500m, memory: 1Gi}, limits: {memory: 1Gi}}
           volumeMounts:
             - {name: data, mountPath: /var/lib/flotilla}
             - {name: run, mountPath: /run/flotilla}
