@@ -14,6 +14,9 @@ use flotilla::output::warn;
 use flotilla_api::http::parse_duration;
 use flotilla_api::printable;
 use flotilla_client::Client;
+use flotilla_node::memory::BUDGET_BYTES_MIN;
+use flotilla_server::config::default_memory_bytes;
+use flotilla_types::ByteSize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -75,8 +78,9 @@ impl DemoArgs {
         let dir = temporary
             .as_ref()
             .map_or_else(|| self.dir.clone().unwrap_or_default(), |dir| dir.path().to_path_buf());
+        let memory = memory_per_node(self.nodes);
         let mut demo = tokio::select! {
-            demo = Demo::start(usize::from(self.nodes), &dir) => demo?,
+            demo = Demo::start(usize::from(self.nodes), &dir, memory) => demo?,
             () = &mut stop => return Ok(ExitCode::SUCCESS),
         };
         if self.chaos {
@@ -113,6 +117,16 @@ impl DemoArgs {
     }
 }
 
+/// The nodes share the memory of this process's machine or container.
+fn memory_per_node(nodes: u16) -> ByteSize {
+    default_memory_bytes(nodes.into()).unwrap_or_else(|_| {
+        warn(format!(
+            "the memory limit is too low for {nodes} nodes under load: allow 160MiB each"
+        ));
+        ByteSize(BUDGET_BYTES_MIN as u64)
+    })
+}
+
 /// Creates the directory of `--dir`, or checks that it belongs to a demo.
 fn prepare_directory(dir: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -130,7 +144,7 @@ fn prepare_directory(dir: &Path) -> anyhow::Result<()> {
 }
 
 impl Demo {
-    async fn start(count: usize, dir: &Path) -> anyhow::Result<Demo> {
+    async fn start(count: usize, dir: &Path, memory: ByteSize) -> anyhow::Result<Demo> {
         let (first, is_restart) = match saved_addresses(dir, count)? {
             Some(addresses) => (addresses, true),
             None => (choose_addresses(count, true)?, false),
@@ -144,14 +158,20 @@ impl Demo {
                 ports.join(", ")
             ));
         }
-        match Demo::start_at(&first, dir).await {
+        match Demo::start_at(&first, dir, memory).await {
             // Another process may have taken a port in the meantime.
-            Err(_) if !is_restart => Demo::start_at(&choose_addresses(count, false)?, dir).await,
+            Err(_) if !is_restart => {
+                Demo::start_at(&choose_addresses(count, false)?, dir, memory).await
+            }
             result => result,
         }
     }
 
-    async fn start_at(addresses: &[(SocketAddr, SocketAddr)], dir: &Path) -> anyhow::Result<Demo> {
+    async fn start_at(
+        addresses: &[(SocketAddr, SocketAddr)],
+        dir: &Path,
+        memory: ByteSize,
+    ) -> anyhow::Result<Demo> {
         std::fs::write(addresses_file(dir), serde_json::to_vec(addresses)?)
             .context("cannot save the addresses")?;
         let binary = std::env::current_exe().context("cannot find this program")?;
@@ -164,6 +184,7 @@ impl Demo {
             let join = if index == 0 { Vec::new() } else { vec![addresses[0].0] };
             let spec = NodeSpec {
                 resp: Some(redis[index]),
+                flags: vec!["--memory-bytes".into(), memory.to_string().into()],
                 ..NodeSpec::new(&format!("n{}", index + 1), dir, *http, *peer, join)
             };
             let process = spec.start(&binary)?;
