@@ -5,18 +5,23 @@ use super::response::problem_of;
 use crate::runtime::admission::{Admission, Permit};
 use bytes::{Bytes, BytesMut};
 use flotilla_api::{ErrorCode, Problem};
+use flotilla_node::protocol::request::LARGE_REQUEST_BYTES;
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Incoming};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Instant;
 
 /// Bodies up to this size are copied out of the read buffer, so that a stored value does not keep
 /// the buffer alive. For larger bodies, the copy would cost more than the rest of the buffer.
 const COPIED_BYTES_MAX: usize = 64 << 10;
-/// Memory that a `Content-Length` alone can allocate.
-const TRUSTED_LENGTH_MAX: usize = 1 << 20;
+/// The buffer of a body grows by this factor, up to its `Content-Length`. The length alone
+/// allocates nothing, because it costs the client nothing.
+const GROWTH: usize = 4;
+/// An operation with its task and its result, without key and value.
+const OPERATION_BYTES: usize = 1 << 10;
 
 pub(super) struct RequestBody {
     /// From hyper, or already complete.
@@ -48,10 +53,12 @@ impl RequestBody {
         matches!(self.incoming, Either::Right(_))
     }
 
-    /// Reads the whole body. An empty one has no permit.
+    /// Reads the whole body. An empty one has no permit. A large one waits for memory, but not
+    /// beyond `wait_until`.
     pub(super) async fn read(
         &mut self,
         bytes_max: usize,
+        wait_until: Instant,
         admission: &Arc<Admission>,
         connection: &ConnectionState,
     ) -> Result<(Bytes, Option<Permit>), Problem> {
@@ -63,9 +70,8 @@ impl RequestBody {
             return Err(too_large(bytes_max));
         }
         // Clients with `Expect: 100-continue` have not sent the body yet.
-        announced
-            .map_or(Ok(()), |announced| admission.check_length(announced))
-            .map_err(problem_of)?;
+        let length = announced.unwrap_or(0) as usize;
+        admission.check_length(length).map_err(problem_of)?;
         connection.phase.set(Phase::Body);
         let mut received = Received::default();
         let mut permit: Option<Permit> = None;
@@ -77,7 +83,16 @@ impl RequestBody {
                 Some(permit) => permit,
                 None => permit.insert(admission.admit().map_err(problem_of)?),
             };
-            permit.grow(data.len()).map_err(problem_of)?;
+            if length > LARGE_REQUEST_BYTES {
+                permit.set_large();
+            }
+            if !permit.try_grow(data.len()) {
+                // The wait is not a stall of the client.
+                connection.phase.set(Phase::Node);
+                let time_max = wait_until.saturating_duration_since(Instant::now());
+                permit.grow_within(data.len(), time_max).await.map_err(problem_of)?;
+                connection.phase.set(Phase::Body);
+            }
             received.push(data, announced);
             if self.incoming.is_end_stream() {
                 break;
@@ -136,12 +151,10 @@ impl Received {
             return;
         }
         if self.joined.capacity() - self.joined.len() < data.len() {
-            // Double the space, but at once up to an announced length that is trusted, and never
-            // beyond it.
-            let announced = announced.and_then(|announced| usize::try_from(announced).ok());
-            let capacity = announced.map_or(2 * length, |announced| {
-                announced.min((2 * length).max(TRUSTED_LENGTH_MAX))
-            });
+            let capacity = match announced {
+                Some(announced) => (announced as usize).min(GROWTH * (length + data.len())),
+                None => 2 * length,
+            };
             let mut larger = BytesMut::with_capacity(capacity.max(length + data.len()));
             larger.extend_from_slice(&self.joined);
             self.joined = larger;
@@ -157,6 +170,26 @@ impl Received {
             (true, _) => self.first,
         }
     }
+}
+
+/// Parses a list of operations, and adds their memory to `permit`: short operations need many times
+/// the size of their JSON. `parse` also returns their number.
+pub(super) async fn parse_operations<T>(
+    permit: &mut Permit,
+    wait_until: Instant,
+    parse: impl Fn() -> Result<(T, usize), Problem>,
+) -> Result<T, Problem> {
+    let (parsed, count) = parse()?;
+    let bytes = count * OPERATION_BYTES;
+    if permit.try_grow(bytes) {
+        return Ok(parsed);
+    }
+    // A request that waits keeps only its JSON.
+    drop(parsed);
+    permit.set_large();
+    let time_max = wait_until.saturating_duration_since(Instant::now());
+    permit.grow_within(bytes, time_max).await.map_err(problem_of)?;
+    parse().map(|(parsed, _)| parsed)
 }
 
 fn too_large(bytes_max: usize) -> Problem {

@@ -2,10 +2,27 @@
 //!
 //! A request counts from the first byte of its body until the node replies, even if the client
 //! disconnects before.
+//!
+//! Large requests get half of the bytes, so that they do not block small ones. When that half is
+//! used, they wait, and the node stops reading their sockets. But partly received requests could
+//! then wait for each other, and the largest ones may never fit. So the first waiters get an
+//! *overdraft*: they may grow to any size.
+//!
+//! A check and its addition are not one atomic step. Each thread can therefore exceed a limit by
+//! one piece of a body.
 
 use flotilla_node::protocol::request::{Failure, FailureReason, LARGE_REQUEST_BYTES};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// With two, one slow client does not stop all other large requests.
+const OVERDRAFTS: usize = 2;
+/// The buffers of a request that waits.
+const WAITER_BYTES: usize = 32 << 10;
+/// How often a waiter checks for space while others have the overdrafts.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug)]
 pub struct AdmissionLimits {
@@ -18,7 +35,10 @@ pub struct AdmissionLimits {
 pub struct Admission {
     limits: AdmissionLimits,
     requests: AtomicUsize,
-    bytes: AtomicUsize,
+    small_bytes: AtomicUsize,
+    large_bytes: AtomicUsize,
+    overdrafts: Arc<Semaphore>,
+    waiters: Semaphore,
     refused: AtomicU64,
     /// Each place has a reference.
     places: Arc<()>,
@@ -35,6 +55,8 @@ pub struct Place {
 pub struct Permit {
     admission: Arc<Admission>,
     bytes: usize,
+    is_large: bool,
+    overdraft: Option<OwnedSemaphorePermit>,
 }
 
 impl Admission {
@@ -42,7 +64,10 @@ impl Admission {
         Arc::new(Admission {
             limits,
             requests: AtomicUsize::new(0),
-            bytes: AtomicUsize::new(0),
+            small_bytes: AtomicUsize::new(0),
+            large_bytes: AtomicUsize::new(0),
+            overdrafts: Arc::new(Semaphore::new(OVERDRAFTS)),
+            waiters: Semaphore::new(limits.bytes_max / WAITER_BYTES),
             refused: AtomicU64::new(0),
             places: Arc::default(),
         })
@@ -51,8 +76,7 @@ impl Admission {
     /// Counts a connection, unless there are `connections_max` already.
     pub fn connect(&self, connections_max: usize) -> Option<Place> {
         let place = Place { _counted: Arc::clone(&self.places) };
-        let connections = Arc::strong_count(&self.places) - 1;
-        (connections <= connections_max).then_some(place)
+        (self.connections() <= connections_max).then_some(place)
     }
 
     /// Counts a request with its whole body.
@@ -64,26 +88,14 @@ impl Admission {
         permit.grow(bytes).map(|()| permit)
     }
 
-    /// Counts bytes that a client keeps for as long as it likes. They leave half of the space to
-    /// requests.
-    ///
-    /// # Errors
-    /// If they do not fit.
-    pub fn hold(self: &Arc<Self>, bytes: usize) -> Result<Permit, Failure> {
-        if self.bytes.load(Relaxed) > self.limits.bytes_max / 2 {
-            Err(self.refusal())
-        } else {
-            self.admit_bytes(bytes)
-        }
-    }
-
     /// Counts a request without a body.
     ///
     /// # Errors
     /// If there are too many requests.
     pub fn admit(self: &Arc<Self>) -> Result<Permit, Failure> {
         let other_requests = self.requests.fetch_add(1, Relaxed);
-        let permit = Permit { admission: Arc::clone(self), bytes: 0 };
+        let permit =
+            Permit { admission: Arc::clone(self), bytes: 0, is_large: false, overdraft: None };
         if other_requests >= self.limits.requests_max {
             drop(permit);
             return Err(self.refusal());
@@ -95,9 +107,15 @@ impl Admission {
     /// because it costs the client nothing.
     ///
     /// # Errors
-    /// If there is no space for the body now.
-    pub fn check_length(&self, bytes: u64) -> Result<(), Failure> {
-        self.check(usize::try_from(bytes).unwrap_or(usize::MAX), self.bytes.load(Relaxed))
+    /// If the body is small and there is no space for it now. A large one waits for space.
+    pub fn check_length(&self, bytes: usize) -> Result<(), Failure> {
+        let may_fit = bytes > LARGE_REQUEST_BYTES || self.fits_small(bytes);
+        if may_fit { Ok(()) } else { Err(self.refusal()) }
+    }
+
+    /// The number of open connections.
+    pub fn connections(&self) -> usize {
+        Arc::strong_count(&self.places) - 1
     }
 
     /// The number of requests in flight.
@@ -107,7 +125,7 @@ impl Admission {
 
     /// The bytes of their bodies.
     pub fn bytes(&self) -> usize {
-        self.bytes.load(Relaxed)
+        self.small_bytes.load(Relaxed) + self.large_bytes.load(Relaxed)
     }
 
     /// The number of refused requests.
@@ -115,13 +133,33 @@ impl Admission {
         self.refused.load(Relaxed)
     }
 
-    /// Large requests may use only the first half of the space, so that they do not block small
-    /// ones.
-    fn check(&self, request_bytes: usize, other_bytes: usize) -> Result<(), Failure> {
-        let bytes_max = self.limits.bytes_max;
-        let is_blocking = request_bytes > LARGE_REQUEST_BYTES && other_bytes > bytes_max / 2;
-        let has_space = other_bytes.saturating_add(request_bytes) <= bytes_max && !is_blocking;
-        if has_space { Ok(()) } else { Err(self.refusal()) }
+    fn fits_small(&self, bytes: usize) -> bool {
+        // Overdrafts take nothing from small requests.
+        let large_bytes = self.large_bytes.load(Relaxed).min(self.limits.bytes_max / 2);
+        self.small_bytes.load(Relaxed) + large_bytes + bytes <= self.limits.bytes_max
+    }
+
+    fn fits_large(&self, bytes: usize) -> bool {
+        self.large_bytes.load(Relaxed) + bytes <= self.limits.bytes_max / 2
+    }
+
+    /// Waits for space or an overdraft, whichever comes first.
+    async fn wait(
+        &self,
+        bytes: usize,
+        time_max: Duration,
+    ) -> Result<Option<OwnedSemaphorePermit>, Failure> {
+        let _waiter = self.waiters.try_acquire().map_err(|_| self.refusal())?;
+        let space = async {
+            while !self.fits_large(bytes) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            overdraft = Arc::clone(&self.overdrafts).acquire_owned() => Ok(overdraft.ok()),
+            () = space => Ok(None),
+            () = tokio::time::sleep(time_max) => Err(self.refusal()),
+        }
     }
 
     fn refusal(&self) -> Failure {
@@ -142,11 +180,52 @@ impl Permit {
     /// # Errors
     /// If there is no space for them.
     pub fn grow(&mut self, bytes: usize) -> Result<(), Failure> {
-        self.admission
-            .check(self.bytes + bytes, self.admission.bytes.load(Relaxed) - self.bytes)?;
-        self.bytes += bytes;
-        self.admission.bytes.fetch_add(bytes, Relaxed);
+        if self.try_grow(bytes) { Ok(()) } else { Err(self.admission.refusal()) }
+    }
+
+    /// Like [`Permit::grow`], but a large request waits for space.
+    ///
+    /// # Errors
+    /// If there is none within `time_max`, or too many requests wait.
+    pub async fn grow_within(&mut self, bytes: usize, time_max: Duration) -> Result<(), Failure> {
+        if self.try_grow(bytes) {
+            return Ok(());
+        }
+        if !self.is_large {
+            return Err(self.admission.refusal());
+        }
+        self.overdraft = Box::pin(self.admission.wait(bytes, time_max)).await?;
+        self.add(bytes);
         Ok(())
+    }
+
+    /// Like [`Permit::grow`], but a failure is not counted as a refusal.
+    pub fn try_grow(&mut self, bytes: usize) -> bool {
+        if self.bytes + bytes > LARGE_REQUEST_BYTES {
+            self.set_large();
+        }
+        let fits = if self.is_large {
+            self.admission.fits_large(bytes) || self.try_overdraft()
+        } else {
+            self.admission.fits_small(bytes)
+        };
+        if fits {
+            self.add(bytes);
+        }
+        fits
+    }
+
+    /// For a request that will become large, or whose client may keep it open for long.
+    pub fn set_large(&mut self) {
+        if !self.is_large {
+            self.is_large = true;
+            self.admission.large_bytes.fetch_add(self.bytes, Relaxed);
+            self.admission.small_bytes.fetch_sub(self.bytes, Relaxed);
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Counts a part of this request as a separate one, which takes over some of the bytes.
@@ -155,9 +234,26 @@ impl Permit {
     /// If there are too many requests.
     pub fn split(&mut self, bytes: usize) -> Result<Permit, Failure> {
         let mut part = self.admission.admit()?;
+        part.is_large = self.is_large;
         part.bytes = bytes.min(self.bytes);
         self.bytes -= part.bytes;
         Ok(part)
+    }
+
+    fn try_overdraft(&mut self) -> bool {
+        if self.overdraft.is_none() {
+            self.overdraft = Arc::clone(&self.admission.overdrafts).try_acquire_owned().ok();
+        }
+        self.overdraft.is_some()
+    }
+
+    fn add(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.counter().fetch_add(bytes, Relaxed);
+    }
+
+    fn counter(&self) -> &AtomicUsize {
+        if self.is_large { &self.admission.large_bytes } else { &self.admission.small_bytes }
     }
 }
 
@@ -165,7 +261,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         self.admission.requests.fetch_sub(1, Relaxed);
         if self.bytes > 0 {
-            self.admission.bytes.fetch_sub(self.bytes, Relaxed);
+            self.counter().fetch_sub(self.bytes, Relaxed);
         }
     }
 }
@@ -198,16 +294,49 @@ mod tests {
         assert_eq!(counts(&admission), (0, 0, 3));
     }
 
+    const MIB: usize = 1 << 20;
+    const WAIT: Duration = Duration::from_secs(5);
+
+    fn overdrawn(bytes_max: usize) -> (Arc<Admission>, [Permit; OVERDRAFTS]) {
+        let admission = Admission::new(AdmissionLimits { requests_max: 9, bytes_max });
+        let permits =
+            std::array::from_fn(|_| admission.admit_bytes(8 * MIB).expect("an overdraft"));
+        (admission, permits)
+    }
+
     #[test]
-    fn large_requests_leave_half_of_the_bytes() {
-        let admission = Admission::new(AdmissionLimits { requests_max: 9, bytes_max: 1 << 20 });
-        let mut first = admission.admit().expect("space");
-        first.grow(600 << 10).expect("space");
-        let mut second = admission.admit().expect("space");
-        assert!(
-            second.grow(LARGE_REQUEST_BYTES + 1).is_err()
-                && second.grow(LARGE_REQUEST_BYTES).is_ok()
-        );
-        assert!(first.grow(100 << 10).is_ok(), "the other requests use less than half");
+    fn largest_requests_fit_and_leave_space_for_small_ones() {
+        let (admission, permits) = overdrawn(MIB);
+        assert!(admission.admit_bytes(LARGE_REQUEST_BYTES + 1).is_err());
+        assert!(admission.admit_bytes(LARGE_REQUEST_BYTES).is_ok());
+        drop(permits);
+        assert_eq!(counts(&admission), (0, 0, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_request_waits_and_is_not_overtaken() {
+        let (admission, [first, _second]) = overdrawn(MIB);
+        let mut waiter = admission.admit().expect("space");
+        assert!(waiter.grow_within(MIB, WAIT).await.is_err());
+        let finish_first = async {
+            tokio::time::sleep(WAIT / 2).await;
+            drop(first);
+            assert!(admission.admit_bytes(MIB).is_err());
+        };
+        let (grown, ()) = tokio::join!(waiter.grow_within(MIB, WAIT), finish_first);
+        assert_eq!(grown, Ok(()));
+        assert_eq!(admission.bytes(), 9 * MIB);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiters_are_limited() {
+        let (admission, _permits) = overdrawn(WAITER_BYTES);
+        let began = tokio::time::Instant::now();
+        let refused_after = async || {
+            let mut permit = admission.admit().expect("space");
+            permit.grow_within(MIB, WAIT).await.expect_err("no space");
+            began.elapsed()
+        };
+        assert_eq!(tokio::join!(refused_after(), refused_after()), (WAIT, Duration::ZERO));
     }
 }

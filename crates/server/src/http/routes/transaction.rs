@@ -4,7 +4,7 @@ use super::batch::{absent, lost};
 use super::{refusal_problem, unexpected};
 use crate::http::access::forbidden;
 use crate::http::request::HttpRequest;
-use crate::http::request_body::RequestBody;
+use crate::http::request_body::{RequestBody, parse_operations};
 use crate::http::response::Response;
 use crate::listener::node::Backend;
 use crate::runtime::unread_replies::too_many_unread;
@@ -30,10 +30,15 @@ pub(super) async fn transaction<B: Backend>(
         ));
     }
     let value_bytes_max = request.server.options.value_bytes_max;
-    let mut transaction = parse_transaction(
-        &request.read_body(body, Transaction::data_bytes_max(value_bytes_max)).await?,
-        value_bytes_max,
-    )?;
+    let json = request.read_body(body, Transaction::data_bytes_max(value_bytes_max)).await?;
+    let mut permit = request.permit()?;
+    let parse = || {
+        let transaction = parse_transaction(&json, value_bytes_max)?;
+        let count = transaction.checks.len() + transaction.operations().count();
+        Ok((transaction, count))
+    };
+    let mut transaction = parse_operations(&mut permit, request.memory_deadline(), parse).await?;
+    drop(json);
     if !request.caller.as_ref().is_some_and(|caller| caller.rights.allows_transaction(&transaction))
     {
         return Err(forbidden());
@@ -52,7 +57,8 @@ pub(super) async fn transaction<B: Backend>(
     let deletes = [false, true]
         .map(|succeeded| transaction.branch(succeeded).iter().map(is_delete).collect::<Vec<_>>());
 
-    let reply = request.submit(Request::Transaction(Box::new(transaction)))?.await;
+    let transaction = Request::Transaction(Box::new(transaction));
+    let reply = request.server.backend.request(transaction, permit, request.time_left()?).await;
     let TransactionResult { succeeded, results } = match reply {
         Reply::Transaction(result) => result,
         Reply::Written(MutationResult::Refused(refusal)) => return Err(refusal_problem(refusal)),

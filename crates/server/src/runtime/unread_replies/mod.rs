@@ -10,6 +10,16 @@ pub(crate) use budget::{Budget, Reservation, SMALL_BYTES_MAX};
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply};
 use flotilla_node::protocol::transaction::ShardReply;
 use flotilla_node::{Event, ReplyTo, StoreEvent};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
+
+const TOO_MANY_UNREAD: &str =
+    "clients of this node have too many unread bytes of replies: try again shortly";
+/// Reads that are repeated at the same time.
+const RETRIES_MAX: usize = 2;
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Clones share the counts.
 #[derive(Clone, Debug)]
@@ -30,6 +40,7 @@ pub struct UnreadReplies {
     pub(crate) redis_backlogs: Budget,
     /// The buffers of connections beyond their minimum.
     pub(crate) buffers: Budget,
+    retries: Arc<Semaphore>,
 }
 
 impl UnreadReplies {
@@ -44,7 +55,29 @@ impl UnreadReplies {
             redis_replies: Budget::new(bytes_max),
             redis_backlogs: Budget::new(bytes_max),
             buffers: Budget::new(bytes_max),
+            retries: Arc::new(Semaphore::new(RETRIES_MAX)),
         }
+    }
+
+    /// Repeats a read that lacked space until its reply fits, or until `deadline`. Such reads take
+    /// turns, because each attempt may read a large value only to drop it.
+    pub(crate) async fn retry<T>(
+        &self,
+        deadline: Instant,
+        read: impl AsyncFn() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let deadline = deadline.into();
+        let turn = tokio::time::timeout_at(deadline, self.retries.acquire()).await;
+        let _turn = turn.map_err(|_| too_many_unread())?;
+        let mut pause = PAUSE_MIN;
+        while tokio::time::Instant::now() < deadline {
+            match read().await {
+                Err(failure) if lacks_space(&failure) => tokio::time::sleep(pause).await,
+                result => return result,
+            }
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+        Err(too_many_unread())
     }
 
     /// Counts a reply that another thread has read. The loop counts those to local clients.
@@ -91,10 +124,12 @@ impl UnreadReplies {
 }
 
 pub(crate) fn too_many_unread() -> Failure {
-    Failure::not_applied(
-        FailureReason::Overloaded,
-        "clients of this node have too many unread bytes of replies: try again shortly",
-    )
+    Failure::not_applied(FailureReason::Overloaded, TOO_MANY_UNREAD)
+}
+
+/// Whether a node has refused a read with [`too_many_unread`].
+pub(crate) fn lacks_space(failure: &Failure) -> bool {
+    failure.detail == TOO_MANY_UNREAD
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ mod gets;
 use super::{condition_problem, refusal_problem};
 use crate::http::access::{Caller, forbidden};
 use crate::http::request::HttpRequest;
-use crate::http::request_body::RequestBody;
+use crate::http::request_body::{RequestBody, parse_operations};
 use crate::http::response::{Response, problem_of};
 use crate::listener::node::Backend;
 use crate::runtime::admission::Permit;
@@ -73,11 +73,17 @@ pub(super) async fn batch<B: Backend>(
     let value_bytes_max = request.server.options.value_bytes_max;
     // Large enough for a value of the maximum size in base64.
     let json = request.read_body(body, 2 * value_bytes_max).await?;
-    let ops = parse_batch(&json, value_bytes_max)?;
+    let mut permit = request.permit()?;
+    let parse = || {
+        let ops = parse_batch(&json, value_bytes_max)?;
+        let count = ops.len();
+        Ok((ops, count))
+    };
+    let ops = parse_operations(&mut permit, request.memory_deadline(), parse).await?;
     drop(json);
     let deadline = Instant::now() + request.time_left()?;
     let budget = &request.server.unread.responses;
-    let permit = RefCell::new(request.permit()?);
+    let permit = RefCell::new(permit);
     let caller = request.caller.clone().expect("the route is not public");
     let batch = Batch {
         backend: request.server.backend.clone(),
