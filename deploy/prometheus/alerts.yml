@@ -235,9 +235,9 @@ groups:
             one shard gets most of the writes (docs/operations.md, "Slow writes").
 
       - alert: FlotillaLinkFull
-        # 33554432 is half of the default link-bytes-max. Messages to a node that is down are always dropped.
+        # Messages to a node that is down are always dropped.
         expr: >-
-          flotilla_link_queue_bytes > 33554432
+          flotilla_link_queue_bytes > ignoring (peer, part) group_left () flotilla_memory_share_bytes{part="link_queues"} / 4
           or (rate(flotilla_link_messages_dropped_total[2m]) > 0 and flotilla_link_up == 1)
         for: 3m
         labels:
@@ -298,16 +298,15 @@ groups:
             restart (docs/operations.md, "TLS").
 
       - alert: FlotillaMemoryHigh
-        # 2 GiB. The default limits add up to 3 GiB; raise this threshold together with them.
-        expr: process_resident_memory_bytes{job="flotilla"} > 2147483648
+        expr: flotilla_memory_heap_bytes > 1.25 * flotilla_memory_budget_bytes
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory'
           description: >-
-            That is near the sum of the node's limits. Grafana shows memory by part. Lower the limits, or raise this alert's
-            threshold if the machine has enough memory (docs/operations.md, "Memory").
+            That is well above its budget. The dashboard shows memory by part. Remove settings such as store-cache-bytes,
+            or raise memory-bytes (docs/operations.md, "Memory").
 
       - alert: FlotillaFilesNearBound
         expr: process_open_fds{job="flotilla"} > 0.9 * process_max_fds{job="flotilla"}

@@ -10,7 +10,9 @@ tests:
     input_series:
       - { series: 'up{job="flotilla", instance="a"}', values: 1+0x480 }
       - { series: 'process_start_time_seconds{job="flotilla", instance="a"}', values: 100+0x200 4000+0x280 }
-      - { series: 'process_resident_memory_bytes{job="flotilla", instance="a"}', values: 300000000+0x480 }
+      - { series: 'flotilla_memory_heap_bytes{job="flotilla", instance="a"}', values: 300000000+0x480 }
+      - { series: 'flotilla_memory_budget_bytes{job="flotilla", instance="a"}', values: 2000000000+0x480 }
+      - { series: 'flotilla_memory_share_bytes{job="flotilla", instance="a", part="link_queues"}', values: 64000000+0x480 }
       - { series: 'process_open_fds{job="flotilla", instance="a"}', values: 300+0x480 }
       - { series: 'process_max_fds{job="flotilla", instance="a"}', values: 1024+0x480 }
       - { series: 'flotilla_replicas{job="flotilla", instance="a"}', values: 65+0x480 }
@@ -77,7 +79,9 @@ tests:
     input_series:
       - { series: 'up{job="flotilla", instance="a"}', values: 1+0x480 }
       - { series: 'process_start_time_seconds{job="flotilla", instance="a"}', values: 100+60x480 }
-      - { series: 'process_resident_memory_bytes{job="flotilla", instance="a"}', values: 3000000000+0x480 }
+      - { series: 'flotilla_memory_heap_bytes{job="flotilla", instance="a"}', values: 3000000000+0x480 }
+      - { series: 'flotilla_memory_budget_bytes{job="flotilla", instance="a"}', values: 2000000000+0x480 }
+      - { series: 'flotilla_memory_share_bytes{job="flotilla", instance="a", part="link_queues"}', values: 64000000+0x480 }
       - { series: 'process_open_fds{job="flotilla", instance="a"}', values: 1000+0x480 }
       - { series: 'process_max_fds{job="flotilla", instance="a"}', values: 1024+0x480 }
       - { series: 'flotilla_replicas{job="flotilla", instance="a"}', values: 65+0x480 }

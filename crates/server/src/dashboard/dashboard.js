@@ -129,6 +129,7 @@ async function pollCluster() {
     state.failures = 0;
     state.cluster.nodes.forEach(addTraffic);
     showCluster();
+    await loadMemory();
   } catch (failure) {
     state.failures += 1;
     if (failure.status !== 401) showFailure(failure);
@@ -142,6 +143,15 @@ async function loadOwnTraffic() {
   const { node, samples } = await requestJson("v1/stats");
   state.traffic.set(node, samples);
   state.here = node;
+}
+
+async function loadMemory() {
+  const text = await (await request("metrics")).text();
+  const lines = [...text.matchAll(/^flotilla_memory_(\w+)(?:\{part="(\w+)"\})? (\d+)$/gm)];
+  const valueOf = (name, part) => Number(lines.find((line) => line[1] === name && line[2] === part)?.[3] ?? 0);
+  const parts = lines.filter(([, name]) => name === "share_bytes")
+    .map(([, , part, share]) => ({ part, share: Number(share), used: valueOf("bytes", part) }));
+  draw("memory", { heap: valueOf("heap_bytes"), budget: valueOf("budget_bytes"), limit: valueOf("limit_bytes"), parts }, drawMemory);
 }
 
 function addTraffic({ name, figures }) {
@@ -275,6 +285,14 @@ function totalRow(nodes) {
     cell(worst(all("p99_us"), Math.max, formatLatency)), cell(formatBytes(sum(all("memory_bytes")))),
     cell(worst(all("disk_free_bytes"), Math.min, formatBytes)), cell(formatBytes(sum(nodes.map((node) => node.bytes)))),
     cell(sum(nodes.map((node) => node.replicas))), cell(sum(nodes.map((node) => node.leaders))), make("td"), make("td"));
+}
+
+function drawMemory({ heap, budget, limit, parts }) {
+  const summary = `It uses ${formatBytes(heap)} of its budget of ${formatBytes(budget)}. Its machine or container has ${formatBytes(limit)}.`;
+  const bar = ({ part, used, share }) => make("label", null, part.replaceAll("_", " "),
+    make("span", { class: "muted" }, `${formatBytes(used)} of ${formatBytes(share)}`),
+    make("progress", { value: used, max: share }));
+  return [make("p", null, summary), make("div", { class: "memory" }, ...parts.map(bar))];
 }
 
 function nodeLink(node) {

@@ -42,8 +42,13 @@ pub(crate) fn write(exposition: &mut Exposition, since: SystemTime) {
         let help = "Memory that programs can still use on the machine and in the node's cgroup.";
         exposition.sample(&Sample::gauge("flotilla_memory_available_bytes", help, bytes));
     }
+    if let Some(bytes) = memory.limit_bytes() {
+        let help = "Limit of the node's cgroup, or the memory of the machine.";
+        exposition.sample(&Sample::gauge("flotilla_memory_limit_bytes", help, bytes));
+    }
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return };
     let sizes = [
+        ("RssAnon:", "flotilla_memory_heap_bytes", "Resident memory without the program's file."),
         ("VmSize:", "process_virtual_memory_bytes", "Virtual memory size."),
         ("VmRSS:", "process_resident_memory_bytes", "Resident memory size."),
         (

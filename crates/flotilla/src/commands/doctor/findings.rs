@@ -16,7 +16,11 @@ const AHEAD_SECONDS_MAX: f64 = 2.0;
 const SYNC_SECONDS_MAX: f64 = 0.1;
 /// On a small file system, a fifth of it must be free.
 const DISK_FREE_MIN: f64 = (4_u64 << 30) as f64;
+/// With a low limit, an eighth of it must be available.
 const MEMORY_AVAILABLE_MIN: f64 = (256 << 20) as f64;
+/// Large values can exceed the budget for a moment. The alert `FlotillaMemoryHigh` has the same
+/// factor.
+const BUDGET_FACTOR_MAX: f64 = 1.25;
 /// A node needs about 2,000 for its own files. The others are for client connections.
 const FILES_MIN: f64 = 4096.0;
 /// The alert `FlotillaCertificateExpires` has the same limit. Nodes renew their own certificates
@@ -373,18 +377,62 @@ fn open_files(facts: &Facts) -> Judgement {
 }
 
 fn memory(facts: &Facts) -> Judgement {
-    let nodes = facts.metrics(["flotilla_memory_available_bytes"]);
-    let problem = |(name, [bytes]): &(&str, [f64; 1])| {
-        let text = format!("the machine of {name} has {} available", HumanBytes(*bytes as u64));
-        let fix = "stop other programs there, or restart the node with a smaller \
-                   --store-cache-bytes"
-            .to_owned();
-        (*bytes < MEMORY_AVAILABLE_MIN).then_some((text, fix))
+    let problems =
+        facts.responses().filter_map(|(name, node)| memory_problem(name, node)).collect();
+    let Some(available) = least(&facts.metrics(["flotilla_memory_available_bytes"])) else {
+        return (problems, None);
     };
-    (
-        nodes.iter().filter_map(problem).collect(),
-        least(&nodes).map(|bytes| format!("at least {} available", HumanBytes(bytes as u64))),
-    )
+    let available = format!("at least {} available", HumanBytes(available as u64));
+    let uses = facts.responses().filter_map(|(name, node)| memory_use(name, node));
+    let healthy = match uses.max_by(|a, b| a.of_budget.total_cmp(&b.of_budget)) {
+        Some(highest) => format!("{available}; {}", highest.text),
+        None => available,
+    };
+    (problems, Some(healthy))
+}
+
+fn memory_problem(name: &str, node: &NodeFacts) -> Option<(String, String)> {
+    if let Some(used) = memory_use(name, node)
+        && used.of_budget > BUDGET_FACTOR_MAX
+    {
+        let fix = "remove settings such as --store-cache-bytes, or raise --memory-bytes";
+        return Some((used.text, fix.to_owned()));
+    }
+    let available = *node.metrics.get("flotilla_memory_available_bytes")?;
+    let limit = node.metrics.get("flotilla_memory_limit_bytes").unwrap_or(&f64::INFINITY);
+    if available >= MEMORY_AVAILABLE_MIN.min(limit / 8.0) {
+        return None;
+    }
+    let available = HumanBytes(available as u64);
+    let text = format!("the machine or container of {name} has {available} available");
+    let fix = "stop other programs there, or restart the node with a smaller --memory-bytes";
+    Some((text, fix.to_owned()))
+}
+
+struct MemoryUse {
+    of_budget: f64,
+    text: String,
+}
+
+/// `None` for a release without a budget.
+fn memory_use(name: &str, node: &NodeFacts) -> Option<MemoryUse> {
+    let heap = *node.metrics.get("flotilla_memory_heap_bytes")?;
+    let budget = *node.metrics.get("flotilla_memory_budget_bytes")?;
+    let part_of = |(series, bytes): (&String, &f64)| {
+        let part = series.strip_prefix("flotilla_memory_bytes{part=\"")?.strip_suffix("\"}")?;
+        Some((*bytes as u64, part.replace('_', " ")))
+    };
+    let mut parts: Vec<_> = node.metrics.iter().filter_map(part_of).collect();
+    parts.sort_unstable();
+    let describe = |(bytes, part): &(u64, String)| format!("{part} {}", HumanBytes(*bytes));
+    let largest: Vec<String> = parts.iter().rev().take(3).map(describe).collect();
+    let text = format!(
+        "{name} uses {} of its budget of {} ({})",
+        HumanBytes(heap as u64),
+        HumanBytes(budget as u64),
+        largest.join(", ")
+    );
+    Some(MemoryUse { of_budget: heap / budget, text })
 }
 
 fn versions(facts: &Facts) -> Judgement {

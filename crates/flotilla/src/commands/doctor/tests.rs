@@ -255,8 +255,8 @@ fn each_problem_is_found_with_its_fix_and_nothing_else() {
         (
             |facts| facts.set("n1", "flotilla_memory_available_bytes", GIB / 8.0),
             &[(
-                "the machine of n1 has 128.00 MiB available",
-                "stop other programs there, or restart the node with a smaller --store-cache-bytes",
+                "the machine or container of n1 has 128.00 MiB available",
+                "stop other programs there, or restart the node with a smaller --memory-bytes",
             )],
         ),
         (
@@ -316,4 +316,28 @@ fn time_ahead_of_the_wall_clock_is_reported_on_a_single_node() {
         let problem = findings.iter().find(|finding| finding.fix.is_some()).expect("a problem");
         assert!(problem.check == "clocks" && problem.text.contains(expected), "{problem:?}");
     }
+}
+
+#[test]
+fn container_is_judged_by_its_limit_and_budget() {
+    let memory_with = |heap_mib: f64| {
+        let mut facts = healthy();
+        let sizes = [
+            ("limit_bytes", 256.0),
+            ("budget_bytes", 150.0),
+            ("heap_bytes", heap_mib),
+            ("available_bytes", 256.0 - heap_mib),
+            ("bytes{part=\"caches\"}", 20.0),
+            ("bytes{part=\"recent_rows\"}", 30.0),
+        ];
+        for (name, mib) in sizes {
+            facts.set("n1", &format!("flotilla_memory_{name}"), mib * GIB / 1024.0);
+        }
+        findings(&facts).into_iter().find(|finding| finding.check == "memory").expect("a finding")
+    };
+    assert_eq!(memory_with(150.0).fix, None);
+    assert_eq!(
+        memory_with(200.0).text,
+        "n1 uses 200.00 MiB of its budget of 150.00 MiB (recent rows 30.00 MiB, caches 20.00 MiB)"
+    );
 }
