@@ -15,6 +15,7 @@ use flotilla_server::host::{output, signals};
 use flotilla_server::startup::first_access::FirstAccess;
 use flotilla_server::startup::{Started, serve_blocking};
 use flotilla_server::{ConfigError, LogFormat, ServerError, Settings, is_loopback};
+use flotilla_types::ByteSize;
 use logging::log_to_stderr;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -101,6 +102,7 @@ fn announce(started: &Started) {
     if let Some(address) = &started.advertised_resp {
         lines.push(format!("Redis clients reach it at {address}"));
     }
+    lines.push(format!("its memory budget is {}", ByteSize(started.memory_bytes as u64)));
     if let Some(FirstAccess { admin, .. }) = &started.first_access {
         lines.push(format!("admin token, shown only once: {}", admin.as_str()));
     }

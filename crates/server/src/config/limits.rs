@@ -13,7 +13,7 @@ const SCRUB_BYTES_CEILING: u64 = 1 << 40;
 const COUNT_DEFAULT: usize = 16_384;
 const COUNT_MAX: usize = 1 << 20;
 /// The memory of a connection with small requests.
-const CONNECTION_BYTES: usize = 8 << 10;
+pub(crate) const CONNECTION_BYTES: usize = 8 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {

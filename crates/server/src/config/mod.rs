@@ -10,6 +10,7 @@ mod memory;
 mod settings;
 
 pub use addresses::Aliases;
+pub(crate) use limits::CONNECTION_BYTES;
 pub use limits::Limits;
 pub use memory::default_memory_bytes;
 pub use settings::{Api, LogFormat, Settings};

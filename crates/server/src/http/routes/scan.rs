@@ -10,7 +10,7 @@ use crate::http::request::HttpRequest;
 use crate::http::response::{Response, problem_of};
 use crate::http::response_body::{Next, Step, StepFuture};
 use crate::listener::node::Backend;
-use crate::runtime::unread_replies::too_many_unread;
+use crate::runtime::unread_replies::{Reservation, lacks_space, too_many_unread};
 use flotilla_api::Problem;
 use flotilla_api::http::{
     LIMIT_DEFAULT, LIMIT_MAX, NDJSON_CONTENT_TYPE, Pieces, ScanParameters, SharedItem,
@@ -18,9 +18,10 @@ use flotilla_api::http::{
 };
 use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
 use flotilla_node::protocol::scan::{PageFill, ScanItem, ScanPage, ScanRequest};
+use flotilla_types::KeyRange;
 use hyper::StatusCode;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Approximate size of a page. A larger item gets its own page.
 pub(super) const PAGE_BYTES_MAX: u32 = 1 << 20;
@@ -52,12 +53,44 @@ async fn page<B: Backend>(
         bytes_max: PAGE_BYTES_MAX,
         fill: if parameters.skips_damaged { PageFill::Readable } else { PageFill::Whole },
     };
-    let ScanPage { items, rest } = fetch_page(server, request, timeout).await?;
-    let cursor = rest.map(|rest| parameters.cursor(rest));
-    let pieces = scan_response(items.iter().map(item_of), cursor.as_deref());
-    let space =
-        server.unread.responses.reserve(pieces.memory_bytes()).ok_or_else(too_many_unread)?;
-    Ok(Response::json_pieces(pieces, space))
+    let encode = |page: &ScanPage| {
+        let cursor = page.rest.clone().map(|rest| parameters.cursor(rest));
+        scan_response(page.items.iter().map(item_of), cursor.as_deref())
+    };
+    let page = fetch_encoded(server, request, timeout, encode).await?;
+    Ok(Response::json_pieces(page.pieces, page.space))
+}
+
+/// A page whose memory is reserved.
+struct EncodedPage {
+    pieces: Pieces,
+    space: Reservation,
+    items: usize,
+    rest: Option<KeyRange>,
+}
+
+/// A page that does not fit is dropped and read again, so a scan that waits needs no memory.
+async fn fetch_encoded<B: Backend>(
+    server: &HttpServer<B>,
+    request: ScanRequest,
+    timeout: Duration,
+    encode: impl Fn(&ScanPage) -> Pieces,
+) -> Result<EncodedPage, Failure> {
+    let began = Instant::now();
+    let fetch = async || {
+        let time_left = timeout.saturating_sub(began.elapsed());
+        let page = fetch_page(server, request.clone(), time_left).await?;
+        let pieces = encode(&page);
+        let space = server.unread.responses.reserve(pieces.memory_bytes());
+        let space = space.ok_or_else(too_many_unread)?;
+        Ok(EncodedPage { pieces, space, items: page.items.len(), rest: page.rest })
+    };
+    match fetch().await {
+        Err(failure) if lacks_space(&failure) => {
+            Box::pin(server.unread.retry(began + timeout / 2, fetch)).await
+        }
+        result => result,
+    }
 }
 
 /// Waits for the first page, so that an error before it has its own status.
@@ -84,7 +117,7 @@ async fn stream<B: Backend>(
         left: parameters.limit.map_or(u64::MAX, u64::from),
     };
     let page = lines.fetch().await?;
-    let first: StepFuture = Box::pin(std::future::ready(lines.step(page)?));
+    let first: StepFuture = Box::pin(std::future::ready(lines.step(page)));
     Ok(Response {
         content_type: Some(NDJSON_CONTENT_TYPE),
         stream: Some(first),
@@ -95,6 +128,17 @@ async fn stream<B: Backend>(
 
 fn item_of(ScanItem { key, version, value, expires_at }: &ScanItem) -> SharedItem<'_> {
     SharedItem { key, version: *version, value: value.as_ref(), expires_at: *expires_at }
+}
+
+fn encode_lines(page: &ScanPage) -> Pieces {
+    let mut pieces = Pieces::default();
+    let bytes: usize = page.items.iter().map(|item| item.bytes() + 32).sum();
+    pieces.text().reserve(bytes.min(2 * PAGE_BYTES_MAX as usize));
+    for item in &page.items {
+        item_of(item).write(&mut pieces);
+        pieces.text().push(b'\n');
+    }
+    pieces
 }
 
 /// The rest of a stream.
@@ -109,25 +153,16 @@ struct Lines<B> {
 }
 
 impl<B: Backend> Lines<B> {
-    async fn fetch(&self) -> Result<ScanPage, Failure> {
+    async fn fetch(&self) -> Result<EncodedPage, Failure> {
         let items_max = self.left.min(u64::from(self.request.items_max)) as u32;
-        fetch_page(&self.server, ScanRequest { items_max, ..self.request.clone() }, self.timeout)
-            .await
+        let request = ScanRequest { items_max, ..self.request.clone() };
+        fetch_encoded(&self.server, request, self.timeout, encode_lines).await
     }
 
-    /// Formats a page and prepares the next step.
-    fn step(mut self, page: ScanPage) -> Result<Step, Failure> {
-        let mut pieces = Pieces::default();
-        let bytes: usize = page.items.iter().map(|item| item.bytes() + 32).sum();
-        pieces.text().reserve(bytes.min(2 * PAGE_BYTES_MAX as usize));
-        for item in &page.items {
-            item_of(item).write(&mut pieces);
-            pieces.text().push(b'\n');
-        }
-        let budget = &self.server.unread.responses;
-        let space = budget.reserve(pieces.memory_bytes()).ok_or_else(too_many_unread)?;
-        self.server.metrics.count_bytes_out(pieces.encoded_bytes());
-        self.left -= page.items.len() as u64;
+    /// Sends a page and prepares the next step.
+    fn step(mut self, page: EncodedPage) -> Step {
+        self.server.metrics.count_bytes_out(page.pieces.encoded_bytes());
+        self.left -= page.items as u64;
         let next = match page.rest {
             Some(rest) if self.left > 0 => {
                 self.request.range = rest;
@@ -135,7 +170,7 @@ impl<B: Backend> Lines<B> {
             }
             _ => Next::End,
         };
-        Ok(Step::of_pieces(pieces, space, next))
+        Step::of_pieces(page.pieces, page.space, next)
     }
 
     async fn next(self) -> Step {
@@ -146,14 +181,12 @@ impl<B: Backend> Lines<B> {
         {
             return Step { bytes: error_line(&forbidden()).into(), next: Next::Abort };
         }
-        let step = match self.fetch().await {
+        match self.fetch().await {
             Ok(page) => self.step(page),
-            Err(failure) => Err(failure),
-        };
-        step.unwrap_or_else(|failure| Step {
-            bytes: error_line(&problem_of(failure)).into(),
-            next: Next::Abort,
-        })
+            Err(failure) => {
+                Step { bytes: error_line(&problem_of(failure)).into(), next: Next::Abort }
+            }
+        }
     }
 }
 

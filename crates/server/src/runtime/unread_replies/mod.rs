@@ -59,6 +59,20 @@ impl UnreadReplies {
         }
     }
 
+    /// The bytes of all kinds of replies.
+    pub(crate) fn bytes(&self) -> usize {
+        let budgets = [
+            &self.reads,
+            &self.watches,
+            &self.responses,
+            &self.events,
+            &self.blocks,
+            &self.redis_replies,
+            &self.redis_backlogs,
+        ];
+        budgets.into_iter().map(Budget::used).sum()
+    }
+
     /// Repeats a read that lacked space until its reply fits, or until `deadline`. Such reads take
     /// turns, because each attempt may read a large value only to drop it.
     pub(crate) async fn retry<T>(

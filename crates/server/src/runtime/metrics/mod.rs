@@ -3,6 +3,8 @@
 //! The number of time series does not grow with load: the label `peer` has one value per member.
 //! There are no metrics per shard, which would be too many series. `/v1/cluster` shows shards.
 
+mod memory;
+
 use crate::metrics::{Exposition, MetricKind, MetricValue, Sample, process};
 use crate::peer::LinkStats;
 use crate::runtime::Runtime;
@@ -64,7 +66,7 @@ pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition)
     write_scrubs(exposition, &node);
     write_links(exposition, runtime);
     write_loop(exposition, &driver);
-    write_memory(exposition, &node, runtime);
+    memory::write(exposition, &node, runtime);
     write_disk(exposition, runtime);
     process::write(exposition, runtime.since);
 }
@@ -517,33 +519,6 @@ fn write_loop(exposition: &mut Exposition, driver: &DriverStats) {
             driver.turn_time_max.as_secs_f64(),
         ),
     ]);
-}
-
-fn write_memory(exposition: &mut Exposition, node: &NodeStats, runtime: &Runtime) {
-    let links: usize = runtime.links().views().iter().map(|view| view.pending_bytes).sum();
-    let parts = [
-        ("requests", runtime.handle.admission().bytes() as u64),
-        ("entries", node.entry_bytes),
-        ("apply_queue", node.unapplied_bytes),
-        ("snapshots", node.snapshot_bytes),
-        ("scans", node.scan_bytes),
-        ("link_queues", links as u64),
-    ];
-    for (part, bytes) in parts {
-        exposition.sample(&Sample {
-            name: "flotilla_memory_bytes",
-            help: "Memory used by a part of the node. Parts may share memory.",
-            kind: MetricKind::Gauge,
-            labels: &[("part", part)],
-            value: MetricValue::Count(bytes),
-        });
-    }
-    let help = "Limit of the store's cache.";
-    exposition.sample(&Sample::gauge(
-        "flotilla_store_cache_max_bytes",
-        help,
-        runtime.memory.cache_bytes as u64,
-    ));
 }
 
 fn write_disk(exposition: &mut Exposition, runtime: &Runtime) {

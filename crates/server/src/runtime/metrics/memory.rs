@@ -1,0 +1,59 @@
+//! The memory of each part of a node, beside its share of the budget.
+
+use crate::config::CONNECTION_BYTES;
+use crate::metrics::{Exposition, Sample};
+use crate::runtime::Runtime;
+use flotilla_node::NodeStats;
+
+struct Part {
+    name: &'static str,
+    used: u64,
+    /// `None` if it is covered by the share of another part.
+    share: Option<usize>,
+}
+
+pub(super) fn write(exposition: &mut Exposition, node: &NodeStats, runtime: &Runtime) {
+    let parts = parts(node, runtime);
+    for part in &parts {
+        let help = "Memory used by a part of the node. Parts may share memory.";
+        let sample = Sample::gauge("flotilla_memory_bytes", help, part.used);
+        exposition.sample(&Sample { labels: &[("part", part.name)], ..sample });
+    }
+    for part in &parts {
+        let Some(share) = part.share else { continue };
+        let help = "Share of a part in the memory budget.";
+        let sample = Sample::gauge("flotilla_memory_share_bytes", help, share as u64);
+        exposition.sample(&Sample { labels: &[("part", part.name)], ..sample });
+    }
+    exposition.samples([
+        Sample::gauge(
+            "flotilla_memory_budget_bytes",
+            "Memory that the node divides among its parts.",
+            runtime.memory.total_bytes as u64,
+        ),
+        Sample::gauge(
+            "flotilla_store_cache_max_bytes",
+            "Limit of the store's cache.",
+            runtime.memory.cache_bytes as u64,
+        ),
+    ]);
+}
+
+fn parts(node: &NodeStats, runtime: &Runtime) -> Vec<Part> {
+    let budget = &runtime.memory;
+    let admission = runtime.handle.admission();
+    let links: usize = runtime.links().views().iter().map(|view| view.pending_bytes).sum();
+    let connections = admission.connections() * CONNECTION_BYTES + runtime.unread.buffers.used();
+    let part = |name, used, share| Part { name, used, share };
+    vec![
+        part("entries", node.entry_bytes, Some(budget.entry_bytes())),
+        part("history", node.history_bytes, Some(budget.history_bytes)),
+        part("requests", admission.bytes() as u64, Some(budget.request_bytes)),
+        part("replies", runtime.unread.bytes() as u64, Some(budget.reply_bytes)),
+        part("link_queues", links as u64, Some(budget.link_bytes)),
+        part("connections", connections as u64, Some(budget.connection_bytes)),
+        part("apply_queue", node.unapplied_bytes, None),
+        part("snapshots", node.snapshot_bytes, None),
+        part("scans", node.scan_bytes, None),
+    ]
+}
