@@ -130,7 +130,12 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
         bytes_max: usize,
     ) -> Result<Bytes, Problem> {
         let has_arrived = body.has_arrived();
-        let read = pin!(body.read(bytes_max, &self.server.admission, self.connection));
+        let read = pin!(body.read(
+            bytes_max,
+            self.memory_deadline(),
+            &self.server.admission,
+            self.connection
+        ));
         let read = match has_arrived {
             true => read.await,
             false => tokio::time::timeout(self.time_left()?, read)
@@ -149,6 +154,11 @@ impl<'a, B: Backend> HttpRequest<'a, B> {
             .backend
             .gateway()
             .ok_or_else(|| Problem::new(ErrorCode::NotReady, "the node has not started yet"))
+    }
+
+    /// The end of a wait for memory. It leaves the node time to execute the request.
+    pub(super) fn memory_deadline(&self) -> Instant {
+        self.began + self.timeout / 2
     }
 
     /// The end of a request that has no default timeout.

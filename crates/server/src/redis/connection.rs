@@ -4,12 +4,14 @@ use super::RedisServer;
 use super::activity::{Activity, Wait};
 use super::input::Input;
 use super::pipeline::Pipeline;
+use super::requests::MEMORY_WAIT_MAX;
 use super::session::{Addresses, Session};
 use super::stream::{Stream, StreamError};
 use crate::listener::clients::Client;
 use crate::runtime::admission::Permit;
 use crate::tls::Socket;
 use flotilla_api::redis::{Call, Limits, Reader, Value};
+use flotilla_node::Failure;
 use std::io;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -104,8 +106,8 @@ impl Connection<'_> {
                 break;
             }
             self.accept_commands(input.bytes()).await?;
-            self.count_held_bytes();
             self.pipeline.run(self.session.protocol, &mut self.stream).await?;
+            self.count_held_bytes().await;
             self.stream.make_room().await?;
         }
         Ok(())
@@ -124,12 +126,6 @@ impl Connection<'_> {
             let alone = self.pipeline.add(self.session.accept(frame, limits));
             if alone.is_none() && !self.pipeline.is_full() {
                 continue;
-            }
-            // Complete commands count as requests instead.
-            if matches!(alone, Some(Call::Exec))
-                || self.session.multi.bytes() <= UNCOUNTED_BYTES_MAX
-            {
-                self.permit = None;
             }
             self.pipeline.run(self.session.protocol, &mut self.stream).await?;
             if let Some(call) = alone {
@@ -150,26 +146,40 @@ impl Connection<'_> {
     }
 
     /// Counts the incomplete command and the open transaction, or drops them if they do not fit.
-    fn count_held_bytes(&mut self) {
+    async fn count_held_bytes(&mut self) {
         let bytes_max = self.server.data_bytes_max();
         if self.reader.bytes() > bytes_max {
             let error = format!("the command is too large: the limit is {bytes_max} bytes");
             self.reader.discard(Value::error(error));
         }
-        self.permit = None;
         let held = self.reader.bytes() + self.session.multi.bytes();
         if held <= UNCOUNTED_BYTES_MAX {
-            return;
-        }
-        match self.server.node.admission().hold(held) {
-            Ok(permit) => self.permit = Some(permit),
-            Err(failure) => {
-                let error = self.server.failure_reply(failure);
-                self.session.multi.abandon(error.clone());
-                if self.reader.bytes() > UNCOUNTED_BYTES_MAX {
-                    self.reader.discard(error);
-                }
+            self.permit = None;
+        } else if let Err(failure) = self.hold(held).await {
+            let error = self.server.failure_reply(failure);
+            self.session.multi.abandon(error.clone());
+            if self.reader.bytes() > UNCOUNTED_BYTES_MAX {
+                self.reader.discard(error);
             }
         }
+    }
+
+    /// Lets the permit cover `bytes`. It waits for memory only within a long command: between
+    /// commands, the client expects its replies.
+    async fn hold(&mut self, bytes: usize) -> Result<(), Failure> {
+        let mut permit = match self.permit.take() {
+            Some(permit) if permit.bytes() <= bytes => permit,
+            // A command has ended, so the connection goes to the end of the queue.
+            _ => self.server.node.admission().admit()?,
+        };
+        permit.set_large();
+        let added = bytes - permit.bytes();
+        if self.reader.bytes() > UNCOUNTED_BYTES_MAX {
+            permit.grow_within(added, MEMORY_WAIT_MAX).await?;
+        } else {
+            permit.grow(added)?;
+        }
+        self.permit = Some(permit);
+        Ok(())
     }
 }

@@ -166,7 +166,7 @@ impl<'a> Pipeline<'a> {
     }
 
     async fn run_one(&mut self, operations: Vec<Operation>, shape: Shape) -> Value {
-        match self.server.request(request_of(operations)).await.and_then(result_of) {
+        match self.server.request_alone(request_of(operations)).await.and_then(result_of) {
             Ok(result) => self.reply(shape, &result.results),
             Err(error) => error,
         }

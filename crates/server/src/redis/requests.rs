@@ -1,12 +1,17 @@
 //! Passes requests to the node, and turns its failures into the errors of Redis.
 
 use super::{RedisServer, pipeline};
-use crate::runtime::unread_replies::too_many_unread;
+use crate::runtime::unread_replies::{lacks_space, too_many_unread};
 use flotilla_api::http::TIMEOUT_DEFAULT;
 use flotilla_api::redis::Value;
-use flotilla_node::protocol::request::{Failure, FailureReason, Reply, Request};
+use flotilla_node::protocol::request::{
+    Failure, FailureReason, LARGE_REQUEST_BYTES, Reply, Request,
+};
 use flotilla_types::{Operation, OperationResult, Outcome, Transaction, TransactionResult};
+use std::time::{Duration, Instant};
 
+/// How long a command waits for memory.
+pub(super) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// While memory for replies is short, commands with larger ones are refused.
 const CROWDED_REPLY_BYTES_MAX: usize = 16 << 10;
 /// The error code of Redis for a disk that it cannot write to.
@@ -22,6 +27,24 @@ impl RedisServer {
     /// Passes a request to the node at once, not when the future is polled, unless it is
     /// [`Submission::Held`]. A failure becomes an error reply.
     pub(super) fn request(&self, request: Request) -> impl Future<Output = Result<Reply, Value>> {
+        let reply = self.send(request);
+        async move { reply.await.map_err(|failure| self.failure_reply(failure)) }
+    }
+
+    /// Like [`RedisServer::request`], but a get waits until there is memory for its value. One of
+    /// several requests must not wait, because the replies of the others may hold that memory.
+    pub(super) async fn request_alone(&self, request: Request) -> Result<Reply, Value> {
+        let Request::Get { key } = request else { return self.request(request).await };
+        let get = async || self.send(Request::Get { key: key.clone() }).await;
+        let mut reply = get().await;
+        if reply.as_ref().is_err_and(lacks_space) {
+            let deadline = Instant::now() + MEMORY_WAIT_MAX;
+            reply = Box::pin(self.options.unread.retry(deadline, get)).await;
+        }
+        reply.map_err(|failure| self.failure_reply(failure))
+    }
+
+    fn send(&self, request: Request) -> impl Future<Output = Result<Reply, Failure>> {
         let is_read = !request.may_change_something();
         let submission = match request {
             Request::Transaction(transaction)
@@ -38,14 +61,14 @@ impl RedisServer {
                     .await
                     .and_then(|()| self.submit(Request::Transaction(transaction))),
             };
-            match reply.map_err(|failure| self.failure_reply(failure))?.await {
-                Reply::Failed(failure) => Err(self.failure_reply(failure)),
+            match reply?.await {
+                Reply::Failed(failure) => Err(failure),
                 reply
                     if is_read
                         && self.unread.is_crowded()
                         && reply.value_bytes() > CROWDED_REPLY_BYTES_MAX =>
                 {
-                    Err(self.failure_reply(too_many_unread()))
+                    Err(too_many_unread())
                 }
                 reply => Ok(reply),
             }
@@ -53,7 +76,10 @@ impl RedisServer {
     }
 
     fn submit(&self, request: Request) -> Result<impl Future<Output = Reply> + use<>, Failure> {
-        let permit = self.node.admission().admit_bytes(request.bytes())?;
+        // A large command was counted while it arrived, and its connection still has the permit.
+        let bytes = request.bytes();
+        let uncounted = if bytes > LARGE_REQUEST_BYTES { 0 } else { bytes };
+        let permit = self.node.admission().admit_bytes(uncounted)?;
         Ok(self.node.request(request, Some(permit), TIMEOUT_DEFAULT))
     }
 

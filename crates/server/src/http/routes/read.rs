@@ -4,6 +4,7 @@ use super::{condition_problem, unexpected};
 use crate::http::request::HttpRequest;
 use crate::http::response::Response;
 use crate::listener::node::Backend;
+use crate::runtime::unread_replies::lacks_space;
 use flotilla_api::http::{Consistency, decode_key};
 use flotilla_api::{ErrorCode, Problem};
 use flotilla_node::protocol::request::{Reply, Request};
@@ -14,13 +15,31 @@ pub(super) async fn get<B: Backend>(
     request: &HttpRequest<'_, B>,
     key: &str,
 ) -> Result<Response, Problem> {
-    let key = decode_key(key)?;
+    let read = parse(request, key)?;
     let condition = request.condition()?;
-    let read = match request.query.consistency()? {
+    let mut reply = request.submit(read)?.await;
+    if matches!(&reply, Reply::Failed(failure) if lacks_space(failure)) {
+        reply = Box::pin(retry(request, parse(request, key)?)).await;
+    }
+    Ok(response(reply, &condition))
+}
+
+fn parse<B: Backend>(request: &HttpRequest<'_, B>, key: &str) -> Result<Request, Problem> {
+    let key = decode_key(key)?;
+    Ok(match request.query.consistency()? {
         Consistency::Linearizable => Request::Get { key },
         Consistency::Stale => Request::GetStale { key },
+    })
+}
+
+/// Repeats a read until there is memory for its value.
+async fn retry<B: Backend>(request: &HttpRequest<'_, B>, read: Request) -> Reply {
+    let server = request.server;
+    let attempt = async || match server.request(read.clone(), request.timeout / 2).await {
+        Reply::Failed(failure) => Err(failure),
+        reply => Ok(reply),
     };
-    Ok(response(request.submit(read)?.await, &condition))
+    server.unread.retry(request.memory_deadline(), attempt).await.unwrap_or_else(Reply::Failed)
 }
 
 /// The response to a read, if `condition` allows it.

@@ -42,14 +42,15 @@ pub(super) fn write(exposition: &mut Exposition, node: &NodeStats, runtime: &Run
 fn parts(node: &NodeStats, runtime: &Runtime) -> Vec<Part> {
     let budget = &runtime.memory;
     let admission = runtime.handle.admission();
+    let unread = &runtime.handle.shared().unread;
     let links: usize = runtime.links().views().iter().map(|view| view.pending_bytes).sum();
-    let connections = admission.connections() * CONNECTION_BYTES + runtime.unread.buffers.used();
+    let connections = admission.connections() * CONNECTION_BYTES + unread.buffers.used();
     let part = |name, used, share| Part { name, used, share };
     vec![
         part("entries", node.entry_bytes, Some(budget.entry_bytes())),
         part("history", node.history_bytes, Some(budget.history_bytes)),
         part("requests", admission.bytes() as u64, Some(budget.request_bytes)),
-        part("replies", runtime.unread.bytes() as u64, Some(budget.reply_bytes)),
+        part("replies", unread.bytes() as u64, Some(budget.reply_bytes)),
         part("link_queues", links as u64, Some(budget.link_bytes)),
         part("connections", connections as u64, Some(budget.connection_bytes)),
         part("apply_queue", node.unapplied_bytes, None),
