@@ -2,7 +2,7 @@
 //! a node.
 #![allow(unsafe_code, reason = "std has no function for the limits of a process")]
 
-/// Reserved for the node's own files and links. With a small limit, a quarter of it is reserved.
+/// Reserved for links, and files other than tables. With a small limit, an eighth of it is reserved.
 const OWN_FILES: u64 = 2048;
 
 /// Raises the soft limit to the hard limit, if this is allowed.
@@ -37,7 +37,8 @@ pub(crate) fn files_max() -> Option<u64> {
 }
 
 fn connections_of(files: u64) -> u64 {
-    files - OWN_FILES.min(files / 4)
+    let tables = files / 4;
+    files - tables - OWN_FILES.min(files / 8)
 }
 
 fn current() -> Option<libc::rlimit> {
@@ -55,7 +56,7 @@ mod tests {
     fn connections_leave_files_for_node() {
         assert_eq!(
             (connections_of(1024), connections_of(20_000), connections_of(0)),
-            (768, 17_952, 0)
+            (640, 12_952, 0)
         );
         assert!(for_connections(1 << 20) <= 1 << 20 && for_connections(1) == 1);
     }
