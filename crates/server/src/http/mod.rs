@@ -173,7 +173,7 @@ impl<B: Backend> Service for HttpServer<B> {
 
     fn sweep(&self, _tasks: &mut Tasks) {
         let now_ms = self.shared.since.elapsed().as_millis() as u64;
-        let is_crowded = self.unread.watches.is_crowded() || self.unread.events.is_crowded();
+        let is_crowded = self.unread.are_feeds_crowded();
         self.connections.sweep(now_ms, is_crowded, &self.options);
         self.date.replace(current_date());
         if let Some(audit) = &self.options.audit {

@@ -44,6 +44,10 @@ impl Budget {
         self.used() > self.bytes_max / 2
     }
 
+    pub(crate) fn is_full(&self) -> bool {
+        self.used() >= self.bytes_max
+    }
+
     pub(crate) fn has_space(&self, bytes: usize) -> bool {
         self.fits(bytes, self.used())
     }

@@ -28,6 +28,9 @@ pub struct UnreadReplies {
     pub(crate) reads: Budget,
     /// Watches repeat their requests, so slow ones use all the space that they can get.
     pub(crate) watches: Budget,
+    /// Listed keys. A feed keeps them until the earlier changes arrive, so they must not take the
+    /// space of these.
+    pages: Budget,
     /// HTTP responses to scans, batches and transactions.
     pub(crate) responses: Budget,
     /// Encoded events of watches.
@@ -49,6 +52,7 @@ impl UnreadReplies {
         UnreadReplies {
             reads: Budget::new(bytes_max),
             watches: Budget::new(bytes_max / 2),
+            pages: Budget::new(bytes_max / 2),
             responses: Budget::new(bytes_max),
             events: Budget::new(bytes_max / 2),
             blocks: Budget::new(bytes_max / 2),
@@ -64,6 +68,7 @@ impl UnreadReplies {
         let budgets = [
             &self.reads,
             &self.watches,
+            &self.pages,
             &self.responses,
             &self.events,
             &self.blocks,
@@ -71,6 +76,11 @@ impl UnreadReplies {
             &self.redis_backlogs,
         ];
         budgets.into_iter().map(Budget::used).sum()
+    }
+
+    /// Whether watches that are not read must be closed early.
+    pub(crate) fn are_feeds_crowded(&self) -> bool {
+        self.watches.is_crowded() || self.pages.is_crowded() || self.events.is_crowded()
     }
 
     /// Repeats a read that lacked space until its reply fits, or until `deadline`. Such reads take
@@ -120,11 +130,14 @@ impl UnreadReplies {
                 reply => Reply::Stale { lag_ms, reply: Box::new(reply) },
             },
             Reply::Shard(mut reply) => {
-                let is_read = matches!(reply, ShardReply::Read { .. });
-                let budget = if is_read { &self.reads } else { &self.watches };
+                let budget = match reply {
+                    ShardReply::Read { .. } => &self.reads,
+                    ShardReply::Listed(_) => &self.pages,
+                    _ => &self.watches,
+                };
                 let mut values = reply.read_values();
                 values.retain(|value| value.len() > SMALL_BYTES_MAX);
-                if !budget.has_space(values.iter().map(|value| value.len()).sum()) {
+                if !values.is_empty() && budget.is_full() {
                     return Reply::Failed(too_many_unread());
                 }
                 for value in values {
@@ -176,8 +189,8 @@ mod tests {
         };
         let unread = UnreadReplies::new(100_000);
         assert_eq!(unread.add_reply(page(4)), page(4));
-        let replies = [page(1), page(1), value(100_000)].map(|reply| unread.add_reply(reply));
-        assert_eq!(replies, [page(1), Reply::Failed(too_many_unread()), value(100_000)]);
+        let replies = [page(2), page(1), value(100_000)].map(|reply| unread.add_reply(reply));
+        assert_eq!(replies, [page(2), Reply::Failed(too_many_unread()), value(100_000)]);
     }
 
     #[test]
