@@ -12,10 +12,10 @@
 //! | `peers` | connections, addresses, clocks and health of the other nodes |
 //! | [`control`], [`placement`] | the control group's state machine, and the placement of replicas |
 //! | [`state_machine`], [`store_worker`] | the effect of committed entries on the keys; runs on the apply thread |
-//! | [`protocol`] | requests, replies, reports and messages |
-//! | [`event`], [`effect`] | what a node handles, and what it requests |
-//! | [`cluster_health`], [`status`], [`stats`] | what a node shows of the cluster and of itself |
-//! | [`boot`], [`check`] | start-up, and whether log and store match |
+//! | [`protocol`] | requests, replies, reports, messages and the status |
+//! | [`cluster_health`] | how many nodes the cluster can lose, and what is wrong |
+//! | [`config`], [`memory`] | the limits of one process, and the division of its memory |
+//! | [`boot`] | start-up, and whether log and store match |
 
 pub mod boot;
 pub mod cluster;

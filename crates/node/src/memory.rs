@@ -41,7 +41,7 @@ pub struct MemoryBudget {
     pub unapplied_bytes: usize,
     /// Entries that the log has not synced.
     pub unsynced_bytes: usize,
-    /// Requests that wait in the shards: for a proposal, a lock or the end of a transaction.
+    /// Requests of other nodes that wait in the shards, and prepared transactions.
     pub waiting_bytes: usize,
     /// Recent changes, for watches, backups and migrations.
     pub history_bytes: usize,
@@ -85,7 +85,7 @@ impl MemorySettings {
             retained_bytes: share(10, 256),
             unapplied_bytes: self.unapplied_bytes.unwrap_or(share(40, 64)),
             unsynced_bytes: share(40, 64),
-            waiting_bytes: share(40, 64),
+            waiting_bytes: share(20, 64),
             history_bytes: self.history_bytes.unwrap_or(history_bytes),
             idempotency_bytes: share(32, 512),
             request_bytes,
@@ -97,7 +97,7 @@ impl MemorySettings {
         // For the program, merges and the allocator.
         let reserve = total_bytes / 10;
         let remainder = (total_bytes - reserve).saturating_sub(budget.assigned_bytes());
-        budget.cache_bytes = self.cache_bytes.unwrap_or(remainder.max(total_bytes / 16));
+        budget.cache_bytes = self.cache_bytes.unwrap_or(remainder.max(total_bytes / 20));
         budget
     }
 }
@@ -178,7 +178,7 @@ mod tests {
         let usual = MemorySettings::new(160 * MIB);
         let budget =
             MemorySettings { request_bytes: huge, unapplied_bytes: huge, ..usual }.divide();
-        assert_eq!(budget.cache_bytes, 10 * MIB);
+        assert_eq!(budget.cache_bytes, 8 * MIB);
         assert_eq!(budget.assigned_bytes(), usize::MAX);
     }
 }

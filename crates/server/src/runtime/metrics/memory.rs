@@ -43,12 +43,15 @@ fn parts(node: &NodeStats, runtime: &Runtime) -> Vec<Part> {
     let budget = &runtime.memory;
     let admission = runtime.handle.admission();
     let unread = &runtime.handle.shared().unread;
-    let links: usize = runtime.links().views().iter().map(|view| view.pending_bytes).sum();
+    let queued: usize = runtime.links().views().iter().map(|view| view.pending_bytes).sum();
+    let links = queued + runtime.links().receive_bytes();
     let connections = admission.connections() * CONNECTION_BYTES + unread.buffers.used();
     let part = |name, used, share| Part { name, used, share };
     vec![
         part("entries", node.entry_bytes, Some(budget.entry_bytes())),
         part("history", node.history_bytes, Some(budget.history_bytes)),
+        part("idempotency", node.idempotency_bytes, Some(budget.idempotency_bytes)),
+        part("waiting", node.waiting_bytes, Some(budget.waiting_bytes)),
         part("requests", admission.bytes() as u64, Some(budget.request_bytes)),
         part("replies", unread.bytes() as u64, Some(budget.reply_bytes)),
         part("link_queues", links as u64, Some(budget.link_bytes)),

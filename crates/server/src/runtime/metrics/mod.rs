@@ -202,7 +202,7 @@ fn write_requests(
         ),
         Sample::counter(
             "flotilla_reads_inline_total",
-            "Reads of one key done by the node's loop.",
+            "Reads of one key that needed no reader thread.",
             driver.reads_inline,
         ),
         Sample::counter(
@@ -276,7 +276,7 @@ fn write_raft(exposition: &mut Exposition, node: &NodeStats, unapplied_bytes_max
         ),
         Sample::gauge(
             "flotilla_unapplied_max_bytes",
-            "Limit of flotilla_unapplied_bytes, above which writes are refused.",
+            "Limit of flotilla_unapplied_bytes, above which writes wait.",
             unapplied_bytes_max,
         ),
         Sample::counter(

@@ -54,7 +54,8 @@ impl Budget {
 
     /// `None` if there is no space.
     pub(crate) fn reserve(&self, bytes: usize) -> Option<Reservation> {
-        self.has_space(bytes).then(|| self.charge(bytes))
+        let mut reservation = Reservation { budget: self.clone(), bytes: 0 };
+        reservation.resize(bytes).then_some(reservation)
     }
 
     /// Counts bytes that cannot be refused any more, even beyond the limit.
@@ -76,9 +77,14 @@ impl Reservation {
 
     /// Returns false, and changes nothing, if there is no space for the new size.
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
-        let fits = bytes <= self.bytes || self.budget.fits(bytes, self.budget.used() - self.bytes);
+        let resized = |used: usize| {
+            let other_bytes = used - self.bytes;
+            let fits = bytes <= self.bytes || self.budget.fits(bytes, other_bytes);
+            fits.then_some(other_bytes + bytes)
+        };
+        let fits = self.budget.used.fetch_update(Relaxed, Relaxed, resized).is_ok();
         if fits {
-            *self = self.budget.charge(bytes);
+            self.bytes = bytes;
         }
         fits
     }
