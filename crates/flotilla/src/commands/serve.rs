@@ -3,6 +3,7 @@
 //! Flags override `FLOTILLA_*` variables, which override the file of `--config`. The server checks
 //! all settings.
 
+mod allocator;
 mod logging;
 
 use super::CommandError;
@@ -11,6 +12,7 @@ use clap::ArgMatches;
 use flotilla::local_cluster::free_addresses;
 use flotilla_api::printable;
 use flotilla_node::boot::StartKind;
+use flotilla_server::config::default_memory_bytes;
 use flotilla_server::host::{output, signals};
 use flotilla_server::startup::first_access::FirstAccess;
 use flotilla_server::startup::{Started, serve_blocking};
@@ -40,6 +42,9 @@ pub(super) fn run(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, Co
 fn serve(settings: Settings, flags: &ArgMatches) -> Result<ExitCode, CommandError> {
     hide_join_token()?;
     let settings = settings.load(flags).map_err(|error| usage(&error))?;
+    if let Some(budget) = settings.memory_bytes.or_else(|| default_memory_bytes(1).ok()) {
+        allocator::adapt_to(budget);
+    }
     let format = settings.log_format.unwrap_or_default();
     log_to_stderr(settings.log_level.as_deref().unwrap_or("warn"), format)?;
     for name in unknown_variables() {
