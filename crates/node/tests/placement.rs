@@ -157,7 +157,10 @@ fn placement_scales_to_1000_nodes_and_16384_shards() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(300)
+    })]
 
     #[test]
     fn nodes_are_within_one_of_their_naive_ideal(
@@ -171,14 +174,16 @@ proptest! {
             present = assign(&nodes, present, replicas);
             check(&nodes, &present, replicas);
             for (node, ideal) in naive_ideals(&nodes, groups as usize, replicas) {
-                prop_assert!((load(&present, node) as f64 - ideal).abs() < 1.0 + 1e-6, "{node} {ideal} {present:?}");
+                let distance = (load(&present, node) as f64 - ideal).abs();
+                prop_assert!(distance < 1.0 + 1e-6, "{node} {ideal} {present:?}");
             }
         }
     }
 
     #[test]
     fn guarantees_hold_for_any_zones_and_start(
-        description in prop::collection::vec((0..4usize, 0..4u32), 1..10), seed: u64, groups in 1..60u32, replicas in 1..6usize,
+        description in prop::collection::vec((0..4usize, 0..4u32), 1..10),
+        seed: u64, groups in 1..60u32, replicas in 1..6usize,
     ) {
         let nodes = nodes(&description);
         let mut rng = Rng::new(seed);
@@ -188,7 +193,8 @@ proptest! {
         }
         let placed = assign(&nodes, chaos.clone(), replicas);
         check(&nodes, &placed, replicas);
-        prop_assert_eq!(&assign(&nodes, placed.clone(), replicas), &placed, "a balanced placement does not change");
+        let again = assign(&nodes, placed.clone(), replicas);
+        prop_assert_eq!(&again, &placed, "a balanced placement does not change");
         // Equal nodes of one zone differ by at most one.
         for (a, left) in &nodes {
             for (b, right) in &nodes {
@@ -198,25 +204,34 @@ proptest! {
     }
 
     #[test]
-    fn equal_nodes_lead_equally_with_few_changes(count in 1..8usize, groups in 1..80u32, seed: u64) {
+    fn equal_nodes_lead_equally_with_few_changes(
+        count in 1..8usize, groups in 1..80u32, seed: u64,
+    ) {
         let placed = assign(&even(count), empty(groups), 3);
         let mut rng = Rng::new(seed);
-        let electorates: BTreeMap<GroupId, Electorate> =
-            placed.iter().map(|(g, n)| (*g, Electorate { voters: n.clone(), present: rng.pick(n).copied() })).collect();
+        let mut electorates = BTreeMap::new();
+        for (group, voters) in &placed {
+            let present = rng.pick(voters).copied();
+            electorates.insert(*group, Electorate { voters: voters.clone(), present });
+        }
         let weights = even(count).keys().map(|n| (*n, 100)).collect();
         let leaders = assign_leaders(&weights, &electorates);
         prop_assert_eq!(leaders.len(), groups as usize);
         prop_assert!(leaders.iter().all(|(g, n)| placed[g].contains(n)));
         let led = |node: NodeId| leaders.values().filter(|n| **n == node).count();
         let counts: Vec<usize> = weights.keys().map(|n| led(*n)).collect();
-        prop_assert!(counts.iter().max().expect("nodes") - counts.iter().min().expect("nodes") <= 1, "{counts:?}");
+        let fewest = counts.iter().min().expect("nodes");
+        prop_assert!(counts.iter().all(|count| count - fewest <= 1), "{counts:?}");
         // At least the leaders that a node has too many or lacks must move. Each chain may move one
         // more.
-        let before = |node: NodeId| electorates.values().filter(|e| e.present == Some(node)).count();
-        let above: usize = weights.keys().map(|n| before(*n).saturating_sub((groups as usize).div_ceil(count))).sum();
-        let below: usize = weights.keys().map(|n| (groups as usize / count).saturating_sub(before(*n))).sum();
+        let before = |node| electorates.values().filter(|e| e.present == Some(node)).count();
+        let least = groups as usize / count;
+        let most = (groups as usize).div_ceil(count);
+        let above: usize = weights.keys().map(|n| before(*n).saturating_sub(most)).sum();
+        let below: usize = weights.keys().map(|n| least.saturating_sub(before(*n))).sum();
         let changed = leaders.iter().filter(|(g, n)| electorates[g].present != Some(**n)).count();
-        prop_assert!(changed <= 2 * above.max(below) + count, "{changed} changed, {above} were above, {below} below");
+        let limit = 2 * above.max(below) + count;
+        prop_assert!(changed <= limit, "{changed} changed, {above} were above, {below} below");
     }
 }
 

@@ -20,6 +20,7 @@ use flotilla_types::{
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 const SHARDS: u32 = 3;
@@ -121,17 +122,22 @@ fn ask(range: KeyRange, bounds: (u32, u32), reverse: bool) -> ScanRequest {
     }
 }
 
+fn bytes_of(alphabet: &'static [u8], length: Range<usize>) -> impl Strategy<Value = Vec<u8>> {
+    prop::collection::vec(prop::sample::select(alphabet), length)
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
     fn pages_match_sorted_map(
-        keys in prop::collection::btree_map(prop::collection::vec(prop::sample::select(vec![0u8, b'a', b'b', 0xFE, 0xFF]), 1..5), 0..SIZES.len(), 0..60),
-        start in prop::collection::vec(prop::sample::select(vec![0u8, b'a', 0xFF]), 0..4),
-        end in prop::option::of(prop::collection::vec(prop::sample::select(vec![0u8, b'b', 0xFF]), 0..4)),
+        keys in prop::collection::btree_map(bytes_of(b"\0ab\xFE\xFF", 1..5), 0..SIZES.len(), 0..60),
+        start in bytes_of(b"\0a\xFF", 0..4),
+        end in prop::option::of(bytes_of(b"\0b\xFF", 0..4)),
         items_max in 1u32..40, bytes_max in 1u32..100_000, reverse: bool,
     ) {
         let applier = fill(SimulatedStore::new(), &keys);
-        for range in [KeyRange { start: start.clone().into(), end: end.map(Bytes::from) }, KeyRange::of_prefix(&start)] {
+        let bounded = KeyRange { start: start.clone().into(), end: end.map(Bytes::from) };
+        for range in [bounded, KeyRange::of_prefix(&start)] {
             let ask = ask(range, (items_max, bytes_max), reverse);
             prop_assert_eq!(pages(applier.store(), ask.clone()), expected(&keys, &ask));
         }
