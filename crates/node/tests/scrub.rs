@@ -75,7 +75,7 @@ fn read<S: StateStore>(
     bytes_max: u64,
 ) -> (ScrubStep, u64) {
     for steps in 1.. {
-        match applier.scrub(replica, LogIndex(20), bytes_max).unwrap() {
+        match applier.scrub_step(replica, LogIndex(20), bytes_max)().unwrap() {
             ScrubStep::More { bytes } => assert!(bytes >= bytes_max),
             ScrubStep::Done { hash, .. } => return (ScrubStep::Done { bytes: 0, hash }, steps),
             other => return (other, steps),
@@ -201,9 +201,9 @@ fn views_are_limited_and_end_with_their_rows() {
     assert!(matches!(read(&mut applier, all[3], 1 << 20).0, ScrubStep::Done { .. }));
     // A new mark replaces the old view.
     apply(&mut applier, vec![(all[4], vec![entry(41, Bytes::from_static(MARK))])]);
-    assert_eq!(applier.scrub(all[4], LogIndex(20), 1 << 20).unwrap(), ScrubStep::Gone);
+    assert_eq!(applier.scrub_step(all[4], LogIndex(20), 1 << 20)().unwrap(), ScrubStep::Gone);
     assert!(matches!(
-        applier.scrub(all[4], LogIndex(41), 1 << 20).unwrap(),
+        applier.scrub_step(all[4], LogIndex(41), 1 << 20)().unwrap(),
         ScrubStep::Done { .. }
     ));
 }

@@ -21,6 +21,8 @@ pub(crate) use apply::effort::COSTLY_BYTES;
 pub use apply::effort::Effort;
 pub use apply::expiry::ExpiredKeys;
 pub use apply::idempotency::{IdempotencyUsage, RECORDS_MAX, RETENTION_MS};
+pub use apply::lookahead::Lookahead;
+pub use apply::row_reader::Prefetcher;
 pub use apply::{Applier, ApplyError, GroupApplied, GroupApply, StateMachineFaults, StopReason};
 pub use format::entry::{ENTRY_BYTES_MAX, ENTRY_KEYS_MAX, Item, MutationBatch, Mutations};
 pub use format::snapshot::{ChunkError, SnapshotReader};

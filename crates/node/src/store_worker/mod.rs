@@ -4,21 +4,26 @@
 mod backlog;
 mod checkpoint;
 mod reads;
+#[cfg(test)]
+mod tests;
+mod view_reads;
 
 pub use checkpoint::Checkpoint;
-pub use reads::{run_range, run_read};
+pub use reads::{ReadAttempt, run_range, run_read};
+pub use view_reads::ViewRead;
 
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::state_machine::{
-    Applier, ApplyError, InstallError, PageStart, ReplicaState, SharedView, SnapshotReader,
+    Applier, ApplyError, InstallError, PageStart, Prefetcher, ReplicaState, SharedView,
     StateMachineFaults,
 };
 use crate::turn::effect::StoreJob;
-use crate::turn::event::{SnapshotRead, StoreEvent};
+use crate::turn::event::StoreEvent;
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{PlantedFault, ReplicaKey};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use view_reads::SharedSnapshot;
 
 /// Rows that one sweep job deletes.
 const SWEEP_ROWS: usize = 1000;
@@ -31,7 +36,7 @@ pub type StoredStates = BTreeMap<ReplicaKey, Result<ReplicaState, String>>;
 pub struct StoreWorker<S: StateStore> {
     applier: Applier<S>,
     /// Views of snapshots being sent.
-    sending: BTreeMap<u64, SnapshotReader<S::View>>,
+    sending: BTreeMap<u64, SharedSnapshot<S::View>>,
     faults: StateMachineFaults,
     /// Damage that the last job found.
     damage: Option<StoreEvent>,
@@ -62,6 +67,29 @@ impl<S: StateStore> StoreWorker<S> {
     /// Returns the damage that the last job found without failing.
     pub fn take_damage(&mut self) -> Option<StoreEvent> {
         self.damage.take()
+    }
+
+    /// From now on, jobs read keys that are not in memory through `prefetcher`.
+    pub fn set_prefetcher(&mut self, prefetcher: impl Prefetcher + 'static) {
+        self.applier.set_prefetcher(Box::new(prefetcher));
+    }
+
+    /// Announces the next jobs to the prefetcher. Their entries stay in memory until the next call.
+    pub fn look_ahead<'a>(&mut self, jobs: impl IntoIterator<Item = &'a StoreJob>) {
+        self.applier.clear_lookahead();
+        for job in jobs {
+            match job {
+                StoreJob::Apply(runs) => {
+                    for run in runs {
+                        self.applier.expect_entries(run);
+                    }
+                }
+                StoreJob::ReadPart { replica, read, .. } => {
+                    self.applier.expect_read(*replica, read)
+                }
+                _ => {}
+            }
+        }
     }
 
     /// Runs a job, and returns its result.
@@ -105,11 +133,11 @@ impl<S: StateStore> StoreWorker<S> {
                 self.applier.destroy(replica)?;
                 None
             }
-            StoreJob::ReadSnapshot { transfer, replica, first, bytes_max } => {
-                Some(StoreEvent::SnapshotChunk {
-                    transfer,
-                    chunk: self.read_snapshot(transfer, replica, first, bytes_max)?.map(Box::new),
-                })
+            StoreJob::ReadSnapshot { transfer, replica, first: true, bytes_max } => {
+                Some(self.open_snapshot(transfer, replica, bytes_max)?)
+            }
+            StoreJob::ReadSnapshot { transfer, replica, first: false, bytes_max } => {
+                Some(self.continue_snapshot(transfer, replica, bytes_max))
             }
             StoreJob::CloseSnapshot { transfer } => {
                 self.sending.remove(&transfer);
@@ -133,8 +161,7 @@ impl<S: StateStore> StoreWorker<S> {
                 None
             }
             StoreJob::Scrub { replica, index, bytes_max } => {
-                let step = self.applier.scrub(replica, index, bytes_max)?;
-                Some(StoreEvent::Scrubbed { replica, index, step })
+                Some(self.continue_scrub(replica, index, bytes_max))
             }
             StoreJob::CloseScrub { replica } => {
                 self.applier.close_scrub(replica);
@@ -186,41 +213,6 @@ impl<S: StateStore> StoreWorker<S> {
             Some(read) => read,
             None => Ok(Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED))),
         }
-    }
-
-    fn read_snapshot(
-        &mut self,
-        transfer: u64,
-        replica: ReplicaKey,
-        first: bool,
-        bytes_max: usize,
-    ) -> Result<Option<SnapshotRead>, ApplyError> {
-        if first {
-            let Some(reader) = SnapshotReader::open(self.applier.store().view()?, replica)? else {
-                return Ok(None);
-            };
-            self.sending.insert(transfer, reader.with_faults(self.faults));
-        }
-        let Some(reader) = self.sending.get_mut(&transfer) else { return Ok(None) };
-        let chunk = match reader.next_chunk(bytes_max) {
-            Ok(chunk) => chunk,
-            // Other replicas must not get damaged rows.
-            Err(StoreError::Damaged(detail)) => {
-                self.damage = Some(StoreEvent::Damaged { replica, detail });
-                None
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let Some(bytes) = chunk else {
-            self.sending.remove(&transfer);
-            return Ok(None);
-        };
-        Ok(Some(SnapshotRead {
-            group: replica.group,
-            state: reader.state().clone(),
-            bytes,
-            last: reader.is_finished(),
-        }))
     }
 }
 

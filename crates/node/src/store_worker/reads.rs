@@ -3,16 +3,22 @@
 use super::{REPLACED, describe};
 use crate::protocol::request::{Failure, FailureReason, Reply};
 use crate::state_machine::read::key;
+use crate::state_machine::read::key::Found;
 use crate::state_machine::run_scan;
 use crate::turn::effect::{RangeJob, ReadJob};
 use crate::turn::event::{Event, StoreEvent};
 use flotilla_storage::store::{StateStore, StoreError};
+use flotilla_types::Instant;
 
-/// Runs a scan or reads a page. Returns the events for the node.
+/// Reads many rows of a view. Returns the events for the node.
 pub fn run_range(job: RangeJob) -> Vec<Event> {
     let (to, replica, result) = match job {
         RangeJob::Scan(job) => {
             return vec![Event::Scanned { part: job.part, scanned: run_scan(&job) }];
+        }
+        RangeJob::View(read) => {
+            let (event, damage) = read.run();
+            return [event].into_iter().chain(damage).map(Event::Store).collect();
         }
         RangeJob::Page(to, read) => (to, read.replica, read.run()),
     };
@@ -27,37 +33,83 @@ pub fn run_range(job: RangeJob) -> Vec<Event> {
     events
 }
 
-/// Reads a key, on any thread. The event reports damaged rows.
-pub fn run_read<S: StateStore>(store: &S, job: &ReadJob) -> (Reply, Option<StoreEvent>) {
-    let mut damage = None;
-    let reply = read_reply(store, job, &mut damage);
-    (reply, damage)
+/// The result of an attempt to run a get.
+#[derive(Debug)]
+pub enum ReadAttempt {
+    /// The event reports damaged rows.
+    Done(Reply, Option<StoreEvent>),
+    /// The value was not read, because it has this many bytes.
+    TooLong(usize),
 }
 
-fn read_reply<S: StateStore>(store: &S, job: &ReadJob, damage: &mut Option<StoreEvent>) -> Reply {
-    let found = key::get_at(store, job.filing, &job.key, job.clock);
-    // The rows may have been deleted meanwhile, after a snapshot or a move.
-    if !matches!(found, Ok(Some(_)))
-        && matches!(key::is_current(store, job.replica, job.filing.generation, &job.key), Ok(false))
-    {
-        return Reply::Failed(Failure::not_applied(FailureReason::NoQuorum, REPLACED));
+/// Reads a key, on any thread. The event reports damaged rows.
+pub fn run_read<S: StateStore>(store: &S, job: &ReadJob) -> (Reply, Option<StoreEvent>) {
+    match job.read(store, usize::MAX) {
+        ReadAttempt::Done(reply, damage) => (reply, damage),
+        ReadAttempt::TooLong(_) => unreachable!("there is no limit"),
     }
-    let reply = match found {
-        Ok(Some((head, value))) => {
-            Reply::Value { version: head.version, value, expires_at: head.deadline }
+}
+
+impl ReadJob {
+    /// Reads the key, unless its value is stored in chunks and exceeds `bytes_max`.
+    pub fn read<S: StateStore>(&self, store: &S, bytes_max: usize) -> ReadAttempt {
+        let found = key::find(store, self.filing, &self.key, self.clock, bytes_max);
+        // The rows may have been deleted meanwhile, after a snapshot or a move.
+        let may_lack_rows = matches!(found, Ok(Found::Absent) | Err(_));
+        if may_lack_rows
+            && let Ok(false) =
+                key::is_current(store, self.replica, self.filing.generation, &self.key)
+        {
+            let failure = Failure::not_applied(FailureReason::NoQuorum, REPLACED);
+            return ReadAttempt::Done(Reply::Failed(failure), None);
         }
-        Ok(None) => Reply::Absent,
-        Err(error) => {
-            let detail = format!("reading {} from {}: {}", job.key, job.replica, describe(&error));
-            if let StoreError::Damaged(_) = error {
-                *damage =
-                    Some(StoreEvent::Damaged { replica: job.replica, detail: detail.clone() });
+        match found {
+            Ok(found) => self.answer(found),
+            Err(error) => self.fail(&error),
+        }
+    }
+
+    /// Like [`ReadJob::read`], but never waits for the disk. `None` if memory cannot answer.
+    pub fn read_cached<S: StateStore>(&self, store: &S, bytes_max: usize) -> Option<ReadAttempt> {
+        let found = key::find_cached(store, self.filing, &self.key, self.clock, bytes_max)?;
+        if matches!(found, Found::Absent)
+            && !key::is_current_cached(store, self.replica, self.filing.generation, &self.key)
+        {
+            return None;
+        }
+        Some(self.answer(found))
+    }
+
+    /// The reply to a get whose deadline has passed. Reading it would only delay others.
+    pub fn refusal_at(&self, now: Instant) -> Option<Reply> {
+        if now < self.expires {
+            return None;
+        }
+        let detail = "too many reads wait for the disk: try again shortly";
+        Some(Reply::Failed(Failure::not_applied(FailureReason::Overloaded, detail)))
+    }
+
+    fn answer(&self, found: Found) -> ReadAttempt {
+        let mut reply = match found {
+            Found::Value(head, value) => {
+                Reply::Value { version: head.version, value, expires_at: head.deadline }
             }
-            return Reply::Failed(Failure::not_applied(FailureReason::Damaged, detail));
+            Found::Absent => Reply::Absent,
+            Found::TooLong(bytes) => return ReadAttempt::TooLong(bytes),
+        };
+        if let Some(lag_ms) = self.lag_ms {
+            reply = Reply::Stale { lag_ms, reply: Box::new(reply) };
         }
-    };
-    match job.lag_ms {
-        Some(lag_ms) => Reply::Stale { lag_ms, reply: Box::new(reply) },
-        None => reply,
+        ReadAttempt::Done(reply, None)
+    }
+
+    fn fail(&self, error: &StoreError) -> ReadAttempt {
+        let detail = format!("reading {} from {}: {}", self.key, self.replica, describe(error));
+        let failure = Failure::not_applied(FailureReason::Damaged, detail.clone());
+        let damage = match error {
+            StoreError::Damaged(_) => Some(StoreEvent::Damaged { replica: self.replica, detail }),
+            _ => None,
+        };
+        ReadAttempt::Done(Reply::Failed(failure), damage)
     }
 }

@@ -4,20 +4,43 @@
 use crate::checkers::Violation;
 use crate::coverage::Capability;
 use crate::machine::network::HostNumber;
-use crate::scenario::Family;
-use crate::scenario::Scenario;
+use crate::scenario::{Family, Scenario};
 use crate::verdict;
 use crate::world::{SimEvent, World};
-use flotilla_node::state_machine::ReplicaState;
+use bytes::Bytes;
+use flotilla_node::state_machine::{Lookahead, Prefetcher, ReplicaState};
+use flotilla_node::store_worker::ReadAttempt;
 use flotilla_node::turn::effect::RangeJob;
 use flotilla_node::{
     Event, PeerMessage, ReadJob, ReplyTo, StoreEvent, StoreJob, run_range, run_read,
 };
 use flotilla_storage::log::LogRecord;
 use flotilla_storage::store::simulated::InjectedFault;
-use flotilla_storage::store::{StateStore, layout};
-use flotilla_types::{EntryKind, PlantedFault, ReplicaKey};
+use flotilla_storage::store::{StateStore, StoreError, layout};
+use flotilla_types::{EntryKind, PlantedFault, ReplicaKey, Rng};
 use std::time::Duration;
+
+/// The prefetcher sees this many waiting jobs.
+const LOOKAHEAD_JOBS: usize = 3;
+/// A get that memory cannot answer waits up to this long, sometimes repeatedly.
+const COLD_READ_MICROS_MAX: u64 = 3_000;
+
+/// Reads some of the announced rows, and drops the others.
+struct RandomPrefetcher<S> {
+    store: S,
+    rng: Rng,
+}
+
+impl<S: StateStore> Prefetcher for RandomPrefetcher<S> {
+    fn get(&mut self, row: &[u8], lookahead: &mut Lookahead) -> Result<Option<Bytes>, StoreError> {
+        for later in lookahead.take(self.rng.below(8) as usize) {
+            if self.rng.chance(1, 2) {
+                let _ = self.store.get(&later);
+            }
+        }
+        self.store.get(row)
+    }
+}
 
 impl World {
     /// A slow disk must not make the log queue grow without limit. An append or a leader's entry
@@ -174,6 +197,12 @@ impl World {
             self.finish_checkpoint(number);
         }
         let Some(running) = self.hosts[number].running() else { return };
+        running.worker.set_prefetcher(RandomPrefetcher {
+            store: store.clone(),
+            rng: self.rng.machines.fork(),
+        });
+        let waiting = running.store_queue.iter().take(LOOKAHEAD_JOBS);
+        running.worker.look_ahead(running.store_busy.iter().chain(waiting));
         // The ratio of the server. Most scenarios have small limits, which interrupt many jobs.
         let effort_bytes_max = self.scenario.node.persist_bytes as u64 / 2;
         for event in running.finish_store_job(effort_bytes_max) {
@@ -310,7 +339,24 @@ impl World {
             let incarnation = host.incarnation;
             return self.queue.push(at, SimEvent::Read(number, incarnation, job));
         }
-        let (reply, damage) = run_read(&host.store, &job);
+        let (reply, damage) = match job.read_cached(&host.store, usize::MAX) {
+            Some(ReadAttempt::Done(reply, damage)) => (reply, damage),
+            // Later gets and writes overtake it.
+            _ if self.rng.machines.chance(1, 2) => {
+                let slowdown = if host.slow_store.0 > self.now {
+                    host.slow_store.1.min(100) as u32
+                } else {
+                    1
+                };
+                let wait = Duration::from_micros(self.rng.machines.below(COLD_READ_MICROS_MAX));
+                let event = SimEvent::Read(number, host.incarnation, job);
+                return self.schedule(wait * slowdown, event);
+            }
+            _ => match job.refusal_at(host.clock.now(self.now).instant) {
+                Some(refusal) => (refusal, None),
+                None => run_read(&host.store, &job),
+            },
+        };
         if let Some(damage) = damage {
             self.deliver(number, Event::Store(damage));
         }

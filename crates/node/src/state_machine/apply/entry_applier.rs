@@ -3,6 +3,7 @@
 use super::effort::Effort;
 use super::idempotency::{Recorded, fingerprint};
 use super::overlay::Overlay;
+use super::row_reader::RowReader;
 use super::{Applier, EntryError, LoadedReplica, StateMachineFaults, StopReason, converted};
 use crate::control::{ControlAnswer, ControlChange, ControlCommand};
 use crate::protocol::migration::Departure;
@@ -29,7 +30,7 @@ pub(crate) struct EntryApplier<'a, S> {
     pub(crate) effort: Effort,
     pub(crate) transactions: Vec<TransactionChange>,
     pub(super) departures: Vec<Departure>,
-    pub(super) row_key: &'a mut Vec<u8>,
+    pub(super) reader: &'a mut RowReader,
     pub(crate) faults: StateMachineFaults,
 }
 
@@ -45,7 +46,7 @@ impl<S: StateStore> Applier<S> {
             effort: Effort::default(),
             transactions: Vec::new(),
             departures: Vec::new(),
-            row_key: &mut self.row_key,
+            reader: &mut self.reader,
             faults: self.faults,
         })
     }

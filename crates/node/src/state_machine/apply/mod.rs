@@ -22,9 +22,11 @@ mod group;
 pub(super) mod idempotency;
 mod job;
 mod loaded_replica;
+pub(super) mod lookahead;
 mod migration;
 pub(super) mod overlay;
 mod restore;
+pub(super) mod row_reader;
 pub(super) mod write;
 
 pub(crate) use group::Limits;
@@ -35,12 +37,13 @@ use super::format::rows::RowWriter;
 use super::format::snapshot::Incoming;
 use super::format::state::ReplicaState;
 use super::maintenance::load::{Found, read_states};
-use super::maintenance::scrub::Scrub;
+use super::maintenance::scrub::SharedScrub;
 use crate::protocol::request::Reply;
 use crate::protocol::transaction::ShardRead;
 use bytes::Bytes;
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{LogIndex, PlantedFault, ReplicaKey, Timestamp, planted_bug};
+use row_reader::RowReader;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A larger batch is written before the next entry. Small entries can rewrite large values.
@@ -81,12 +84,12 @@ pub struct Applier<S: StateStore> {
     /// Dead generations with an unreadable row.
     pub(super) unsweepable: BTreeSet<(ReplicaKey, u32)>,
     /// Views for scrubs in progress.
-    pub(super) scrubs: BTreeMap<ReplicaKey, Scrub<S::View>>,
+    pub(super) scrubs: BTreeMap<ReplicaKey, SharedScrub<S::View>>,
     pub(super) failed: bool,
     damaged: Vec<(ReplicaKey, String)>,
     pub(super) writer: RowWriter,
     written_bytes: u64,
-    row_key: Vec<u8>,
+    reader: RowReader,
     pub(super) faults: StateMachineFaults,
 }
 
@@ -135,7 +138,7 @@ impl<S: StateStore> Applier<S> {
             damaged,
             writer: RowWriter::default(),
             written_bytes: 0,
-            row_key: Vec::new(),
+            reader: RowReader::default(),
             faults,
         };
         Ok((applier, replicas))

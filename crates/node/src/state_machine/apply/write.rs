@@ -11,7 +11,7 @@ use crate::protocol::watch::{KeyChange, Position};
 use crate::state_machine::format::rows::KeyHead;
 use crate::state_machine::read::key::read_chunks;
 use crate::state_machine::transaction::draft::rewritten_bytes;
-use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
+use flotilla_storage::store::layout::{self, Filing};
 use flotilla_storage::store::{StateStore, StoreError};
 use flotilla_types::{Change, Key, Mutation, MutationResult, Timestamp, Version, planted_bug};
 
@@ -136,13 +136,7 @@ impl<S: StateStore> EntryApplier<'_, S> {
         if let Some(overlaid) = self.overlay.get(key) {
             return Ok(overlaid.clone());
         }
-        self.row_key.clear();
-        self.row_key.extend_from_slice(&self.loaded.prefix);
-        self.row_key.push(RowKind::Key as u8);
-        self.row_key.extend_from_slice(key.as_bytes());
-        let Some(row) = self.store.get(self.row_key)? else { return Ok(None) };
-        let (head, value) = KeyHead::decode(&self.row_key[GENERATION_PREFIX_BYTES..], row)?;
-        Ok(Some(Stored { head, value }))
+        self.reader.read_key(self.store, &self.loaded.prefix, key)
     }
 
     /// Reads the chunks of a value, unless it is complete.

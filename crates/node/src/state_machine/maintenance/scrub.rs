@@ -8,7 +8,7 @@
 //! An open view delays compactions, so their number is limited, and a new view of a replica
 //! replaces its old one. Views do not survive a restart. Then the leader appends a new mark.
 
-use crate::state_machine::apply::{Applier, ApplyError};
+use crate::state_machine::apply::Applier;
 use crate::state_machine::format::state::ReplicaState;
 use bytes::Bytes;
 use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, RowKind};
@@ -16,6 +16,7 @@ use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{LogIndex, ReplicaKey, Term};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The data of a scrub mark. The first byte is not a format of mutations or control commands.
@@ -55,6 +56,9 @@ pub enum ScrubStep {
     Incomplete(String),
 }
 
+/// A scrub whose steps can run on any thread, one at a time. It is `None` after its last step.
+pub(crate) type SharedScrub<V> = Arc<Mutex<Option<Scrub<V>>>>;
+
 #[derive(Debug)]
 pub(crate) struct Scrub<V> {
     index: LogIndex,
@@ -78,12 +82,14 @@ pub(crate) fn is_mark(data: &[u8]) -> bool {
 
 /// Opens a view of a replica that has just applied a mark, unless too many are open.
 pub(crate) fn open<V: StoreView>(
-    scrubs: &mut BTreeMap<ReplicaKey, Scrub<V>>,
+    scrubs: &mut BTreeMap<ReplicaKey, SharedScrub<V>>,
     mut view: V,
     replica: ReplicaKey,
     state: &ReplicaState,
 ) -> ScrubMark {
     scrubs.remove(&replica);
+    // A locked scrub is in a step. The apply thread must not wait for it.
+    scrubs.retain(|_, scrub| !scrub.try_lock().is_ok_and(|scrub| scrub.is_none()));
     let is_open = scrubs.len() < VIEWS_MAX;
     let (index, term) = state.applied;
     if is_open {
@@ -96,10 +102,8 @@ pub(crate) fn open<V: StoreView>(
         let prefix = layout::data_prefix(under, generation);
         let from = prefix.to_vec();
         view.keep_only(&prefix);
-        scrubs.insert(
-            replica,
-            Scrub { index, view, prefix, from, hash, keys: 0, keys_counted: state.keys },
-        );
+        let scrub = Scrub { index, view, prefix, from, hash, keys: 0, keys_counted: state.keys };
+        scrubs.insert(replica, Arc::new(Mutex::new(Some(scrub))));
     }
     ScrubMark { index, term, is_open }
 }
@@ -139,29 +143,31 @@ impl<V: StoreView> Scrub<V> {
 }
 
 impl<S: StateStore> Applier<S> {
-    /// Hashes about `bytes_max` bytes, at least one row, of the view at `index`.
-    pub fn scrub(
-        &mut self,
+    /// Returns a step for any thread. It hashes about `bytes_max` bytes, at least one row, of the
+    /// view at `index`.
+    pub fn scrub_step(
+        &self,
         replica: ReplicaKey,
         index: LogIndex,
         bytes_max: u64,
-    ) -> Result<ScrubStep, ApplyError> {
-        self.check()?;
-        let Some(scrub) = self.scrubs.get_mut(&replica).filter(|scrub| scrub.index == index) else {
-            return Ok(ScrubStep::Gone);
-        };
-        let step = match scrub.step(replica, bytes_max) {
-            Ok(step) => step,
-            Err(StoreError::Damaged(detail)) => ScrubStep::Damaged(detail),
-            Err(error) => {
-                self.failed = true;
-                return Err(error.into());
+    ) -> impl FnOnce() -> Result<ScrubStep, StoreError> + Send + use<S> {
+        // A step that waits for a thread does not keep a closed view alive.
+        let shared = self.scrubs.get(&replica).map(Arc::downgrade).unwrap_or_default();
+        move || {
+            let Some(shared) = shared.upgrade() else { return Ok(ScrubStep::Gone) };
+            let mut open = shared.lock().expect("a panic in a step ends the process");
+            let Some(scrub) = open.as_mut().filter(|scrub| scrub.index == index) else {
+                return Ok(ScrubStep::Gone);
+            };
+            let step = match scrub.step(replica, bytes_max) {
+                Err(StoreError::Damaged(detail)) => ScrubStep::Damaged(detail),
+                step => step?,
+            };
+            if !matches!(step, ScrubStep::More { .. }) {
+                *open = None;
             }
-        };
-        if !matches!(step, ScrubStep::More { .. }) {
-            self.scrubs.remove(&replica);
+            Ok(step)
         }
-        Ok(step)
     }
 
     pub fn close_scrub(&mut self, replica: ReplicaKey) {

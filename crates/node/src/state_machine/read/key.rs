@@ -15,6 +15,14 @@ use flotilla_storage::store::layout::{self, Filing, GENERATION_PREFIX_BYTES, Row
 use flotilla_storage::store::{StateStore, StoreError, StoreView};
 use flotilla_types::{Key, ReplicaKey, Timestamp, Version};
 
+/// The state of a key.
+pub(crate) enum Found {
+    Absent,
+    Value(KeyHead, Bytes),
+    /// The value was not read, because it has this many bytes.
+    TooLong(usize),
+}
+
 /// `None` if the key does not exist at the stored clock of the shard.
 pub fn get<S: StateStore>(
     store: &S,
@@ -34,19 +42,51 @@ pub fn get_at<S: StateStore>(
     key: &Key,
     clock: Timestamp,
 ) -> Result<Option<(KeyHead, Bytes)>, StoreError> {
+    Ok(match find(store, filing, key, clock, usize::MAX)? {
+        Found::Value(head, value) => Some((head, value)),
+        Found::Absent => None,
+        Found::TooLong(_) => unreachable!("there is no limit"),
+    })
+}
+
+/// Like [`get_at`], but reads at most `chunk_bytes_max` bytes of chunks.
+pub(crate) fn find<S: StateStore>(
+    store: &S,
+    filing: Filing,
+    key: &Key,
+    clock: Timestamp,
+    chunk_bytes_max: usize,
+) -> Result<Found, StoreError> {
     let row_key = layout::key_row(filing.under, filing.generation, key.as_bytes());
-    let unexpired =
-        |row| decode(&row_key, row).map(|found| found.filter(|(head, _)| !head.is_expired(clock)));
-    let found = unexpired(store.get(&row_key)?)?;
-    if found.as_ref().is_none_or(|(head, _)| head.chunks == 0) {
-        return Ok(found);
+    match decode(&row_key, store.get(&row_key)?, clock, chunk_bytes_max)? {
+        Found::Value(head, _) if head.chunks > 0 => {}
+        found => return Ok(found),
     }
     let view = store.view()?;
-    match unexpired(view.get(&row_key)?)? {
-        Some((head, _)) if head.chunks > 0 => {
-            Ok(Some((head, read_chunks(&view, filing, key, head)?)))
+    match decode(&row_key, view.get(&row_key)?, clock, chunk_bytes_max)? {
+        Found::Value(head, _) if head.chunks > 0 => {
+            Ok(Found::Value(head, read_chunks(&view, filing, key, head)?))
         }
         found => Ok(found),
+    }
+}
+
+/// Like [`find`], but never reads a table. `None` if a row is damaged or not in memory.
+pub(crate) fn find_cached<S: StateStore>(
+    store: &S,
+    filing: Filing,
+    key: &Key,
+    clock: Timestamp,
+    chunk_bytes_max: usize,
+) -> Option<Found> {
+    let row_key = layout::key_row(filing.under, filing.generation, key.as_bytes());
+    match decode(&row_key, store.get_cached(&row_key)?, clock, chunk_bytes_max).ok()? {
+        Found::Value(head, _) if head.chunks > 0 => {
+            // No view is needed: after a concurrent write, the versions of the chunks do not match.
+            let get = |row_key: &[u8]| Ok(store.get_cached(row_key).flatten());
+            Some(Found::Value(head, join_chunks(get, filing, key, head).ok()?))
+        }
+        found => Some(found),
     }
 }
 
@@ -59,6 +99,17 @@ pub fn is_current<S: StateStore>(
 ) -> Result<bool, StoreError> {
     Ok(state_of(|key| store.get(key), replica, generation)?
         .is_some_and(|state| state.ownership.keeps(key)))
+}
+
+/// Like [`is_current`], but also false if the state is damaged or not in memory.
+pub(crate) fn is_current_cached<S: StateStore>(
+    store: &S,
+    replica: ReplicaKey,
+    generation: u32,
+    key: &Key,
+) -> bool {
+    let state = state_of(|key| Ok(store.get_cached(key).flatten()), replica, generation);
+    matches!(state, Ok(Some(state)) if state.ownership.keeps(key))
 }
 
 /// The shard's clock if the generation is current in this view. Then the view contains all of its
@@ -82,12 +133,36 @@ fn state_of(
     Ok((state.generation == generation).then_some(state))
 }
 
-fn decode(row_key: &[u8], row: Option<Bytes>) -> Result<Option<(KeyHead, Bytes)>, StoreError> {
-    row.map(|row| KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], row)).transpose()
+/// Decodes a key row. A value in chunks is still empty.
+fn decode(
+    row_key: &[u8],
+    row: Option<Bytes>,
+    clock: Timestamp,
+    chunk_bytes_max: usize,
+) -> Result<Found, StoreError> {
+    let Some(row) = row else { return Ok(Found::Absent) };
+    let (head, inline) = KeyHead::decode(&row_key[GENERATION_PREFIX_BYTES..], row)?;
+    if head.is_expired(clock) {
+        return Ok(Found::Absent);
+    }
+    let bytes = head.value_bytes as usize;
+    if head.chunks > 0 && bytes > chunk_bytes_max {
+        return Ok(Found::TooLong(bytes));
+    }
+    Ok(Found::Value(head, inline))
 }
 
 pub(crate) fn read_chunks(
     view: &dyn StoreView,
+    filing: Filing,
+    key: &Key,
+    head: KeyHead,
+) -> Result<Bytes, StoreError> {
+    join_chunks(|row_key| view.get(row_key), filing, key, head)
+}
+
+fn join_chunks(
+    get: impl Fn(&[u8]) -> Result<Option<Bytes>, StoreError>,
     Filing { under, generation }: Filing,
     key: &Key,
     head: KeyHead,
@@ -97,8 +172,7 @@ pub(crate) fn read_chunks(
     let mut value = BytesMut::with_capacity(head.value_bytes as usize);
     for number in 0..head.chunks {
         let row_key = layout::data_row(under, generation, RowKind::Chunk, &chunk_rest(key, number));
-        let row = view
-            .get(&row_key)?
+        let row = get(&row_key)?
             .ok_or_else(|| damaged(format!("lacks chunk {number} of {}", head.chunks)))?;
         let body = layout::verify(&row_key[GENERATION_PREFIX_BYTES..], &row)?;
         let Some((version, piece)) = body.split_first_chunk::<8>() else {

@@ -129,7 +129,12 @@ impl<S: StateStore> EntryApplier<'_, S> {
         // All replicas must refuse the same parts.
         let needs_results =
             needs_answers || part.transaction.request_id.is_some() || part.transaction.has_gets();
-        let vote = if needs_results { self.vote(part, start, holds)? } else { Ok(Vote::default()) };
+        let vote = if needs_results {
+            self.vote(part, start, holds)?
+        } else {
+            self.warm_up(part);
+            Ok(Vote::default())
+        };
         let vote = match vote {
             Ok(vote) => vote,
             Err(refusal) => return Ok(Reply::Shard(refusal)),
@@ -143,6 +148,14 @@ impl<S: StateStore> EntryApplier<'_, S> {
         let prepared = OpenTransaction::Prepared { prepare: Box::new(prepare), start, holds };
         self.set_transaction(id, Some(prepared));
         Ok(Reply::Shard(ShardReply::Prepared(vote)))
+    }
+
+    /// Reads the rows for the commit, whose entry has no keys that could be prefetched.
+    fn warm_up(&mut self, part: &Part) {
+        for key in part.transaction.keys() {
+            // The commit reports an error if it needs the row.
+            let _ = self.find(key);
+        }
     }
 
     /// A forgotten transaction looks like an aborted one, so late decisions may contradict earlier

@@ -7,23 +7,41 @@
 mod background;
 mod files;
 mod log;
+mod pace;
+mod pool;
+mod prefetch;
 mod read;
 mod store;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use files::FilesThread;
 pub(crate) use log::{LogNumbers, LogThread};
-pub(crate) use read::{Reader, Readers};
+pub(crate) use read::{ReadPools, Reader, Readers};
 pub(crate) use store::{StoreNumbers, StoreThread};
 
 use crate::host::clock::Clock;
+use crate::host::data_dir::StoreFailure;
 use crate::runtime::job_queue::JobQueue;
 use crate::runtime::mailbox::{Mailbox, Report};
+use crate::runtime::unread_replies::UnreadReplies;
+use flotilla_node::MemoryBudget;
 use flotilla_types::Instant;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+/// The settings and handles that all threads of the store share.
+#[derive(Clone)]
+pub(crate) struct StoreContext {
+    pub(crate) budget: MemoryBudget,
+    pub(crate) failure: StoreFailure,
+    pub(crate) unread: UnreadReplies,
+    pub(crate) clock: Clock,
+    pub(crate) mailbox: Arc<Mailbox>,
+}
 
 /// The start of a thread's current job.
 #[derive(Clone, Debug, Default)]
@@ -117,13 +135,14 @@ pub(crate) fn spawn(
     mailbox: Arc<Mailbox>,
     body: impl FnOnce(&Mailbox) + Send + 'static,
 ) -> JoinHandle<()> {
-    let guarded = move || {
-        if catch_unwind(AssertUnwindSafe(|| body(&mailbox))).is_err() {
-            mailbox.post(Report::Fatal(format!("the {name} thread panicked: this is a bug")));
-        }
-    };
     std::thread::Builder::new()
         .name(name.to_owned())
-        .spawn(guarded)
+        .spawn(move || report_panic(name, &mailbox, body))
         .expect("threads can be started while the process starts")
+}
+
+fn report_panic(name: &str, mailbox: &Mailbox, body: impl FnOnce(&Mailbox)) {
+    if catch_unwind(AssertUnwindSafe(|| body(mailbox))).is_err() {
+        mailbox.post(Report::Fatal(format!("the {name} thread panicked: this is a bug")));
+    }
 }

@@ -1,177 +1,260 @@
-//! Runs reads and scans.
+//! Runs gets and scans (docs/decisions/0038-many-reads-at-once.md).
 //!
-//! Fast reads run on the loop's thread. If the disk makes them slow, they go to reader threads, so
-//! that heartbeats do not wait. Scans have separate threads, so that they do not delay reads.
+//! | Read | Thread |
+//! |---|---|
+//! | a get that memory can answer | the caller's |
+//! | another get, while tables are in the page cache | the caller's |
+//! | another get, and a prefetch | `read` |
+//! | a get of a large value | `read-large`, once the reply has space |
+//! | a scan, a page, a step of a snapshot or a scrub | `scan` |
 
-use super::spawn;
-use crate::runtime::job_queue::JobQueue;
+use super::StoreContext;
+use super::pace::Pace;
+use super::pool::{Lane, Pool};
+use crate::host::clock::Clock;
+use crate::host::data_dir::StoreFailure;
 use crate::runtime::mailbox::{Mailbox, Report};
-use crate::runtime::unread_replies::UnreadReplies;
-use flotilla_node::protocol::request::Reply;
-use flotilla_node::turn::effect::{RangeJob, ReadJob};
-use flotilla_node::turn::event::StoreEvent;
-use flotilla_node::{Event, run_range, run_read};
+use crate::runtime::unread_replies::{Reservation, UnreadReplies, too_many_unread};
+use flotilla_node::store_worker::ReadAttempt;
+use flotilla_node::turn::effect::RangeJob;
+use flotilla_node::{Event, MemoryBudget, ReadJob, Reply, ReplyTo, StoreEvent, run_range};
 use flotilla_storage::store::StateStore;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use flotilla_types::Instant;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
-/// If the average read takes longer, reads go to the threads.
-const SLOW: Duration = Duration::from_micros(200);
-/// If the average read takes less, reads return to the loop.
-const FAST: Duration = Duration::from_micros(100);
-const THREADS: usize = 2;
-const SCAN_THREADS: usize = 2;
+/// Only a few threads read longer values, because each thread's heap keeps freed memory.
+const SMALL_VALUE_BYTES_MAX: usize = 128 << 10;
+/// Large gets wait for space only if another one got some within this time. Otherwise clients have
+/// stopped reading their replies.
+const SPACE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Wait between attempts to reserve space for a reply.
+const SPACE_PAUSE: Duration = Duration::from_millis(1);
 
+/// A reply, and the damage that its read found.
+type Answer = (Reply, Option<StoreEvent>);
+
+/// Owns the threads that read.
 pub(crate) struct Readers<S> {
     reader: Reader<S>,
-    scans: JobQueue<RangeJob>,
-    threads: Vec<JoinHandle<()>>,
+    failure: StoreFailure,
 }
 
-/// Starts gets on any thread.
+/// Starts gets, on any thread.
 #[derive(Clone)]
-pub(crate) struct Reader<S> {
+pub(crate) struct Reader<S>(Arc<Shared<S>>);
+
+struct Shared<S> {
     store: S,
+    pools: Arc<ReadPools>,
     unread: UnreadReplies,
-    jobs: JobQueue<ReadJob>,
-    pace: Arc<Mutex<Pace>>,
+    clock: Clock,
+    pace: Pace,
+    /// When a large get last reserved space, in nanoseconds.
+    reserved_at: AtomicU64,
 }
 
-/// Decides where reads run.
-#[derive(Debug, Default)]
-struct Pace {
-    average: Duration,
-    use_threads: bool,
+/// The threads that read, and their metrics.
+pub(crate) struct ReadPools {
+    pub(super) small: Arc<Pool>,
+    large: Arc<Pool>,
+    scans: Arc<Pool>,
+    pub(super) prefetched_rows: AtomicU64,
+    expired_reads: AtomicU64,
+}
+
+impl ReadPools {
+    fn start(budget: &MemoryBudget, mailbox: &Arc<Mailbox>) -> ReadPools {
+        // Each thread has a stack, a heap and the result of one read.
+        let one_per_mib = |mib: usize| budget.total_bytes / (mib << 20);
+        ReadPools {
+            small: Pool::start("read", one_per_mib(4).clamp(2, 64), mailbox),
+            large: Pool::start("read-large", one_per_mib(128).clamp(2, 16), mailbox),
+            scans: Pool::start("scan", one_per_mib(256).clamp(2, 8), mailbox),
+            prefetched_rows: AtomicU64::new(0),
+            expired_reads: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn threads(&self) -> u64 {
+        self.all().iter().map(|pool| pool.threads() as u64).sum()
+    }
+
+    pub(crate) fn prefetched_rows(&self) -> u64 {
+        self.prefetched_rows.load(Relaxed)
+    }
+
+    pub(crate) fn expired_reads(&self) -> u64 {
+        self.expired_reads.load(Relaxed)
+    }
+
+    /// A pool precedes those to which it passes tasks.
+    fn all(&self) -> [&Pool; 3] {
+        [&self.small, &self.large, &self.scans]
+    }
 }
 
 impl<S: StateStore> Readers<S> {
-    pub(crate) fn start(store: S, mailbox: &Arc<Mailbox>, unread: UnreadReplies) -> Readers<S> {
-        let jobs = JobQueue::<ReadJob>::default();
-        let scans = JobQueue::<RangeJob>::default();
-        let reader = Reader { store, unread: unread.clone(), jobs, pace: Arc::default() };
-        let mut threads = Vec::new();
-        for _ in 0..THREADS {
-            let reader = reader.clone();
-            threads.push(spawn("read", Arc::clone(mailbox), move |mailbox| {
-                while let Some(job) = reader.jobs.take_one() {
-                    let start = Instant::now();
-                    let (reply, damage) = reader.read(&job);
-                    if let Some(damage) = damage {
-                        mailbox.post(Report::Event(Event::Store(damage)));
-                    }
-                    mailbox.post(Report::Read { to: job.to, reply, took: start.elapsed() });
-                }
-            }));
-        }
-        threads.extend((0..SCAN_THREADS).map(|_| {
-            let scans = scans.clone();
-            let unread = unread.clone();
-            spawn("scan", Arc::clone(mailbox), move |mailbox| {
-                while let Some(job) = scans.take_one() {
-                    for event in run_range(job) {
-                        mailbox.post(Report::Event(unread.add_event(event)));
-                    }
-                }
-            })
-        }));
-        Readers { reader, scans, threads }
+    pub(crate) fn start(store: S, context: &StoreContext) -> Readers<S> {
+        let shared = Shared {
+            store,
+            pools: Arc::new(ReadPools::start(&context.budget, &context.mailbox)),
+            unread: context.unread.clone(),
+            clock: context.clock,
+            pace: Pace::default(),
+            reserved_at: AtomicU64::new(0),
+        };
+        Readers { reader: Reader(Arc::new(shared)), failure: context.failure.clone() }
     }
 
     pub(crate) fn reader(&self) -> Reader<S> {
         self.reader.clone()
     }
 
+    pub(crate) fn store(&self) -> &S {
+        &self.reader.0.store
+    }
+
+    pub(crate) fn pools(&self) -> Arc<ReadPools> {
+        Arc::clone(&self.reader.0.pools)
+    }
+
     /// See [`Reader::run`].
-    pub(crate) fn run(&self, job: ReadJob) -> Option<(Reply, Option<StoreEvent>)> {
+    pub(crate) fn run(&self, job: ReadJob) -> Option<Answer> {
         self.reader.run(job)
     }
 
-    /// Records the duration of a read on a thread.
-    pub(crate) fn note(&self, took: Duration) {
-        self.reader.pace().note(took);
-    }
-
-    /// Passes scans to their threads. The results go to the mailbox.
-    pub(crate) fn run_scans(&self, scans: Vec<RangeJob>) {
-        if !scans.is_empty() {
-            self.scans.push_all(scans);
+    /// Passes reads of many rows to their threads. The results go to the mailbox.
+    pub(crate) fn run_scans(&self, jobs: Vec<RangeJob>) {
+        for job in jobs {
+            let lane = match job {
+                RangeJob::Scan(_) | RangeJob::Page(..) => Lane::Requests,
+                RangeJob::View(_) => Lane::Store,
+            };
+            let shared = Arc::clone(&self.reader.0);
+            let failure = self.failure.clone();
+            self.reader.0.pools.scans.push(lane, move |mailbox| {
+                for event in run_range(job) {
+                    if let Event::Store(StoreEvent::Failed { disk_full: false, detail }) = &event {
+                        failure.note(detail);
+                    }
+                    mailbox.post(Report::Event(shared.unread.add_event(event)));
+                }
+            });
         }
-    }
-
-    pub(crate) fn store(&self) -> &S {
-        &self.reader.store
     }
 
     /// Returns the store after the last read.
     pub(crate) fn finish(&mut self) -> &S {
-        self.reader.jobs.close();
-        self.scans.close();
-        for thread in self.threads.drain(..) {
-            // The thread has already reported a panic.
-            let _ = thread.join();
+        for pool in self.reader.0.pools.all() {
+            pool.finish();
         }
-        &self.reader.store
+        self.store()
     }
 }
 
 impl<S> Drop for Readers<S> {
     fn drop(&mut self) {
-        self.reader.jobs.close();
-        self.scans.close();
+        for pool in self.reader.0.pools.all() {
+            pool.close();
+        }
     }
 }
 
 impl<S: StateStore> Reader<S> {
-    /// Runs a read and returns its reply, with the damage that it found. On a thread, both go to
-    /// the mailbox instead.
-    pub(crate) fn run(&self, job: ReadJob) -> Option<(Reply, Option<StoreEvent>)> {
-        if self.pace().use_threads {
-            self.jobs.push_all([job]);
-            return None;
+    /// Runs a get if that takes little time. Otherwise it returns `None`, and another thread posts
+    /// the answer to the mailbox.
+    pub(crate) fn run(&self, job: ReadJob) -> Option<Answer> {
+        let shared = &self.0;
+        if let Some(attempt) = job.read_cached(&shared.store, SMALL_VALUE_BYTES_MAX) {
+            return shared.complete(job, attempt);
         }
-        Some(self.read(&job))
-    }
-
-    fn read(&self, job: &ReadJob) -> (Reply, Option<StoreEvent>) {
-        let start = Instant::now();
-        let (reply, damage) = run_read(&self.store, job);
-        self.pace().note(start.elapsed());
-        (self.unread.add_reply(reply), damage)
-    }
-
-    fn pace(&self) -> MutexGuard<'_, Pace> {
-        self.pace.lock().unwrap_or_else(PoisonError::into_inner)
+        if !shared.pace.is_slow() {
+            return shared.read_tables(job);
+        }
+        let shared = Arc::clone(shared);
+        self.0.pools.small.push(Lane::Requests, move |mailbox| {
+            let to = job.to;
+            if let Some(answer) = shared.read_tables(job) {
+                post(to, answer, mailbox);
+            }
+        });
+        None
     }
 }
 
-impl Pace {
-    fn note(&mut self, took: Duration) {
-        self.average = (self.average * 7 + took) / 8;
-        self.use_threads = if self.use_threads { self.average > FAST } else { self.average > SLOW };
+impl<S: StateStore> Shared<S> {
+    fn read_tables(self: &Arc<Self>, job: ReadJob) -> Option<Answer> {
+        let began = self.clock.instant();
+        if let Some(refusal) = self.refusal_at(&job, began) {
+            return Some(refusal);
+        }
+        let attempt = job.read(&self.store, SMALL_VALUE_BYTES_MAX);
+        self.pace.note(self.clock.instant().saturating_since(began));
+        self.complete(job, attempt)
+    }
+
+    /// Returns the answer, or passes the get to the threads for large values.
+    fn complete(self: &Arc<Self>, job: ReadJob, attempt: ReadAttempt) -> Option<Answer> {
+        match attempt {
+            ReadAttempt::Done(reply, damage) => Some((self.unread.add_reply(reply), damage)),
+            ReadAttempt::TooLong(bytes) => {
+                let shared = Arc::clone(self);
+                self.pools.large.push(Lane::Requests, move |mailbox| {
+                    post(job.to, shared.read_large(&job, bytes), mailbox);
+                });
+                None
+            }
+        }
+    }
+
+    /// Reads a value only after it has reserved the memory.
+    fn read_large(&self, job: &ReadJob, mut bytes: usize) -> Answer {
+        loop {
+            let now = self.clock.instant();
+            if let Some(refusal) = self.refusal_at(job, now) {
+                return refusal;
+            }
+            let Some(space) = self.unread.reads.reserve(bytes) else {
+                let reserved_at = Instant::from_nanos(self.reserved_at.load(Relaxed));
+                if now.saturating_since(reserved_at) > SPACE_TIMEOUT {
+                    return (Reply::Failed(too_many_unread()), None);
+                }
+                std::thread::sleep(SPACE_PAUSE);
+                continue;
+            };
+            self.reserved_at.store(now.as_nanos(), Relaxed);
+            match job.read(&self.store, bytes) {
+                ReadAttempt::Done(mut reply, damage) => {
+                    attach(space, &mut reply);
+                    return (reply, damage);
+                }
+                // A write has made the value longer.
+                ReadAttempt::TooLong(longer) => bytes = longer,
+            }
+        }
+    }
+
+    fn refusal_at(&self, job: &ReadJob, now: Instant) -> Option<Answer> {
+        let refusal = job.refusal_at(now)?;
+        self.pools.expired_reads.fetch_add(1, Relaxed);
+        Some((refusal, None))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slow_reads_use_threads_until_they_are_fast() {
-        let mut pace = Pace::default();
-        for _ in 0..100 {
-            pace.note(Duration::from_micros(20));
-        }
-        assert!(!pace.use_threads);
-        pace.note(Duration::from_millis(5));
-        assert!(pace.use_threads, "one very slow read is enough");
-        for _ in 0..3 {
-            pace.note(Duration::from_micros(20));
-        }
-        assert!(pace.use_threads);
-        for _ in 0..30 {
-            pace.note(Duration::from_micros(20));
-        }
-        assert!(!pace.use_threads);
+/// Keeps the reservation until the value in the reply is dropped.
+fn attach(space: Reservation, reply: &mut Reply) {
+    match reply {
+        Reply::Value { value, .. } => *value = space.attach(std::mem::take(value)),
+        Reply::Stale { reply, .. } => attach(space, reply),
+        _ => {}
     }
+}
+
+fn post(to: ReplyTo, (reply, damage): Answer, mailbox: &Mailbox) {
+    if let Some(damage) = damage {
+        mailbox.post(Report::Event(Event::Store(damage)));
+    }
+    mailbox.post(Report::Read { to, reply });
 }

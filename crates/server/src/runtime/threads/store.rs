@@ -2,13 +2,12 @@
 //! they share one batch. Checkpoints and merges of tables have a thread each.
 
 use super::background::Background;
-use super::{Watch, Worker};
+use super::prefetch::PoolPrefetcher;
+use super::{Readers, StoreContext, Watch, Worker};
 use crate::host::clock::Clock;
-use crate::host::data_dir::StoreFailure;
 use crate::metrics::{Counter, Histogram};
 use crate::runtime::job_queue::{JobQueue, Waited};
 use crate::runtime::mailbox::Mailbox;
-use crate::runtime::unread_replies::UnreadReplies;
 use flotilla_node::store_worker::StoreWorker;
 use flotilla_node::turn::effect::StoreJob;
 use flotilla_node::turn::event::StoreEvent;
@@ -20,8 +19,6 @@ use std::time::Duration;
 
 /// Runs of entries in a merged job. The first results wait for the last ones.
 const MERGED_RUNS_MAX: usize = 256;
-/// An apply job ends after this much work, so that its duration shows whether the disk hangs.
-const EFFORT_BYTES_MAX: u64 = 32 << 20;
 /// A job that takes longer counts as a stall of the storage engine.
 const STALL_TIME: Duration = Duration::from_millis(100);
 /// For the metric of the store's size.
@@ -40,12 +37,14 @@ pub(crate) type StoreThread = Worker<StoreJob, StoreNumbers>;
 
 impl StoreThread {
     pub(crate) fn start<S: StateStore>(
-        worker: StoreWorker<S>,
-        failure: StoreFailure,
-        unread: UnreadReplies,
-        clock: Clock,
-        mailbox: Arc<Mailbox>,
+        mut worker: StoreWorker<S>,
+        readers: &Readers<S>,
+        context: StoreContext,
     ) -> StoreThread {
+        let StoreContext { budget, failure, unread, clock, mailbox } = context;
+        let store = worker.store().clone();
+        worker.set_prefetcher(PoolPrefetcher::new(store, readers.pools(), budget.cache_bytes));
+        let effort_bytes_max = budget.checkpoint_bytes as u64 / 2;
         let numbers = StoreNumbers::default();
         numbers.disk_bytes.set(worker.store().disk_bytes());
         let background = Arc::new(Background::new(worker.store().clone(), failure, unread));
@@ -55,6 +54,7 @@ impl StoreThread {
             let apply = ApplyThread {
                 worker,
                 jobs: VecDeque::new(),
+                effort_bytes_max,
                 published: Instant::ZERO,
                 background: &background,
                 watch,
@@ -77,6 +77,9 @@ struct ApplyThread<'a, S: StateStore> {
     worker: StoreWorker<S>,
     /// Jobs that were taken from the queue and have not run yet.
     jobs: VecDeque<StoreJob>,
+    /// An apply job ends after this much work. That limits the memory of its rows and changes, and
+    /// its duration shows whether the disk hangs.
+    effort_bytes_max: u64,
     /// When the size of the store was last published.
     published: Instant,
     background: &'a Background<S>,
@@ -88,8 +91,8 @@ struct ApplyThread<'a, S: StateStore> {
 
 impl<S: StateStore> ApplyThread<'_, S> {
     fn run(mut self, queue: &JobQueue<StoreJob>) {
-        while queue.take_all(&mut self.jobs, None) != Waited::Closed {
-            while let Some(job) = self.next_job() {
+        while self.take_jobs(queue, None) != Waited::Closed {
+            while let Some(job) = self.jobs.pop_front() {
                 let is_persist = matches!(job, StoreJob::Persist);
                 if is_persist || self.worker.store().is_persist_due() {
                     self.background.begin_checkpoint(&self.worker);
@@ -97,39 +100,31 @@ impl<S: StateStore> ApplyThread<'_, S> {
                 if is_persist {
                     continue;
                 }
-                let has_backlog = self.run_job(job) > EFFORT_BYTES_MAX;
+                let has_backlog = self.run_job(job) > self.effort_bytes_max;
                 // New jobs may pass a backlog. A stop does not wait for it: the log has its
                 // entries.
-                if has_backlog
-                    && queue.take_all(&mut self.jobs, Some(Duration::ZERO)) == Waited::Closed
-                {
+                if has_backlog && self.take_jobs(queue, Some(Duration::ZERO)) == Waited::Closed {
                     return;
                 }
             }
+            // Releases the entries of the finished jobs.
+            self.worker.look_ahead([]);
         }
     }
 
-    /// Consecutive apply jobs become one.
-    fn next_job(&mut self) -> Option<StoreJob> {
-        let mut job = self.jobs.pop_front()?;
-        if let StoreJob::Apply(runs) = &mut job {
-            while runs.len() < MERGED_RUNS_MAX
-                && let Some(StoreJob::Apply(more)) = self.jobs.front_mut()
-            {
-                for run in more.drain(..) {
-                    StoreJob::add_run(runs, run);
-                }
-                self.jobs.pop_front();
-            }
-        }
-        Some(job)
+    /// Adds the waiting jobs to its own, and announces them to the prefetcher.
+    fn take_jobs(&mut self, queue: &JobQueue<StoreJob>, timeout: Option<Duration>) -> Waited {
+        let waited = queue.take_all(&mut self.jobs, timeout);
+        merge_apply_jobs(&mut self.jobs);
+        self.worker.look_ahead(&self.jobs);
+        waited
     }
 
     /// Runs a job and posts its result. Returns its effort in bytes.
     fn run_job(&mut self, job: StoreJob) -> u64 {
         let adds_tables = matches!(job, StoreJob::FinishInstall { .. } | StoreJob::Recover(_));
         let began = self.watch.begin(&self.clock);
-        let event = self.worker.run_some(job, EFFORT_BYTES_MAX, &mut self.jobs);
+        let event = self.worker.run_some(job, self.effort_bytes_max, &mut self.jobs);
         self.watch.end();
         if adds_tables {
             self.background.request_merge();
@@ -154,4 +149,19 @@ impl<S: StateStore> ApplyThread<'_, S> {
         }
         effort_bytes
     }
+}
+
+/// Consecutive apply jobs become one.
+fn merge_apply_jobs(jobs: &mut VecDeque<StoreJob>) {
+    let mut list = Vec::from(std::mem::take(jobs));
+    list.dedup_by(|later, earlier| match (earlier, later) {
+        (StoreJob::Apply(runs), StoreJob::Apply(more)) if runs.len() < MERGED_RUNS_MAX => {
+            for run in more.drain(..) {
+                StoreJob::add_run(runs, run);
+            }
+            true
+        }
+        _ => false,
+    });
+    *jobs = list.into();
 }

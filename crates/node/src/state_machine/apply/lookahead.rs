@@ -1,0 +1,96 @@
+//! Lists the rows that waiting jobs will read, so that they can be prefetched.
+//!
+//! The list is only a hint. It may lack rows or have extra ones, and no result depends on it.
+//! Entries are decoded only when the list is read, so it costs almost nothing on a warm node.
+
+use super::converted;
+use crate::protocol::migration::MigrationStep;
+use crate::protocol::restore::RestoreStep;
+use crate::protocol::transaction::{Prepare, ShardRead, Step};
+use crate::protocol::watch::KeyChange;
+use crate::state_machine::format::entry::{Item, Mutations};
+use bytes::Bytes;
+use flotilla_storage::store::layout::{self, Filing};
+use flotilla_types::Key;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Yields the store keys of rows, in the order of their jobs. It omits the chunks of long values.
+#[derive(Debug, Default)]
+pub struct Lookahead {
+    sources: VecDeque<(Filing, Source)>,
+    /// The remaining keys of the last decoded source.
+    keys: VecDeque<(Filing, Key)>,
+}
+
+#[derive(Debug)]
+enum Source {
+    Entry(Bytes),
+    Read(Arc<ShardRead>),
+}
+
+impl Lookahead {
+    pub(super) fn clear(&mut self) {
+        self.sources.clear();
+        self.keys.clear();
+    }
+
+    pub(super) fn add_entry(&mut self, filing: Filing, data: &Bytes) {
+        self.sources.push_back((filing, Source::Entry(converted::content(data))));
+    }
+
+    pub(super) fn add_read(&mut self, filing: Filing, read: &Arc<ShardRead>) {
+        self.sources.push_back((filing, Source::Read(Arc::clone(read))));
+    }
+}
+
+impl Iterator for Lookahead {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        while self.keys.is_empty() {
+            let (filing, source) = self.sources.pop_front()?;
+            let keys = match source {
+                Source::Entry(data) => keys_of_entry(data),
+                Source::Read(read) => keys_of_read(&read),
+            };
+            self.keys.extend(keys.into_iter().map(|key| (filing, key)));
+        }
+        let (Filing { under, generation }, key) = self.keys.pop_front()?;
+        Some(layout::key_row(under, generation, key.as_bytes()))
+    }
+}
+
+fn keys_of_read(read: &ShardRead) -> Vec<Key> {
+    match read {
+        ShardRead::Part { part, .. } => part.transaction.keys().cloned().collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Ignores errors. The applier reports them when it reaches the entry.
+fn keys_of_entry(data: Bytes) -> Vec<Key> {
+    let mut keys = Vec::new();
+    let Ok(mut mutations) = Mutations::decode(data) else { return keys };
+    while let Ok(Some(item)) = mutations.next_item() {
+        match item {
+            Item::Mutation(mutation) => keys.push(mutation.key),
+            Item::Step(step) => keys.extend(keys_of_step(*step)),
+        }
+    }
+    keys
+}
+
+fn keys_of_step(step: Step) -> Vec<Key> {
+    let keys_of = |changes: Vec<KeyChange>| changes.into_iter().map(|change| change.key).collect();
+    match step {
+        Step::Run(part) | Step::Prepare(Prepare { part, .. }) => {
+            part.transaction.keys().cloned().collect()
+        }
+        Step::Restore(RestoreStep::Load { changes, .. }) => keys_of(changes),
+        Step::Migrate(MigrationStep::Load(page)) => keys_of(page.changes),
+        // The prepare has already read the rows of a commit.
+        Step::Resolve(..) => Vec::new(),
+        Step::Forget(_) | Step::Fence(_) | Step::Restore(_) | Step::Migrate(_) => Vec::new(),
+    }
+}
