@@ -205,6 +205,7 @@ impl Shards {
                 self.is_sweep_due = true;
                 self.checkpoints.note_swept();
             }
+            StoreEvent::ViewReady(read) => turn.effects.scans.push(RangeJob::View(read)),
             StoreEvent::PageViewed { to, read } => {
                 turn.effects.scans.push(RangeJob::Page(to, read))
             }

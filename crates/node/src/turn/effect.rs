@@ -38,6 +38,7 @@ pub struct Effects {
 pub enum RangeJob {
     Scan(ScanJob),
     Page(ReplyTo, Box<PageRead>),
+    View(crate::store_worker::ViewRead),
 }
 
 /// The nodes to connect to.

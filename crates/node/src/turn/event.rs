@@ -106,6 +106,8 @@ pub enum StoreEvent {
     Viewed { part: u64, shards: Vec<(ReplicaKey, Filing)>, view: SharedView },
     /// The result of a [`crate::StoreJob::ReadPage`] whose rows are not read yet.
     PageViewed { to: ReplyTo, read: Box<crate::state_machine::PageRead> },
+    /// The next step of a snapshot or a scrub, whose rows are not read yet.
+    ViewReady(crate::store_worker::ViewRead),
     /// The reply to a [`crate::StoreJob::ReadPart`] or a [`crate::StoreJob::ReadPage`].
     PartRead { to: ReplyTo, reply: Reply },
     /// A read, a scan or an outgoing snapshot found damaged rows.

@@ -212,10 +212,7 @@ impl<S: StateStore> Driver<S> {
                     count += 1;
                     node.handle(event, now);
                 }
-                Report::Read { to, reply, took } => {
-                    self.readers.note(took);
-                    self.deliver(to, reply);
-                }
+                Report::Read { to, reply } => self.deliver(to, reply),
                 Report::Fatal(reason) => return Err(reason),
             }
         }

@@ -13,7 +13,6 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
-use std::time::Duration;
 
 /// A message from another thread.
 #[derive(Debug)]
@@ -23,7 +22,6 @@ pub(crate) enum Report {
     Read {
         to: ReplyTo,
         reply: Reply,
-        took: Duration,
     },
     /// The process must end, with this reason.
     Fatal(String),

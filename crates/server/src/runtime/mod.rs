@@ -44,7 +44,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::SystemTime;
-use threads::{LogNumbers, LogThread, Readers, StoreNumbers, StoreThread};
+use threads::{LogNumbers, LogThread, ReadPools, Readers, StoreContext, StoreNumbers, StoreThread};
 use tickets::ThreadNumber;
 use unread_replies::UnreadReplies;
 
@@ -58,6 +58,7 @@ pub(crate) struct Runtime {
     relay_reads: RefCell<Vec<Arc<ReadCounts>>>,
     log: Arc<LogNumbers>,
     store: Arc<StoreNumbers>,
+    read_pools: Arc<ReadPools>,
     disk_space: Cell<Option<Space>>,
     certificate: Certificate,
     /// The start of the node.
@@ -100,15 +101,16 @@ impl Runtime {
         let inbox = Rc::new(Inbox::default());
         let mailbox = Arc::new(Mailbox::new(&inbox));
         let links = Links::new(parts.link_options, mailbox.event_sink(), parts.rng)?;
-        let readers = Readers::start(parts.store.store().clone(), &mailbox, unread.clone());
-        let log = LogThread::start(parts.log, clock, Arc::clone(&mailbox));
-        let store = StoreThread::start(
-            parts.store,
-            data_dir.store_failure(),
-            unread.clone(),
+        let context = StoreContext {
+            budget: memory,
+            failure: data_dir.store_failure(),
+            unread: unread.clone(),
             clock,
-            Arc::clone(&mailbox),
-        );
+            mailbox: Arc::clone(&mailbox),
+        };
+        let readers = Readers::start(parts.store.store().clone(), &context);
+        let log = LogThread::start(parts.log, clock, Arc::clone(&mailbox));
+        let store = StoreThread::start(parts.store, &readers, context);
         let (loop_thread, calls) = Spawner::with_queue();
         let node = SharedNode::new(parts.node);
         let shared = Arc::new(Shared { node, mailbox, loop_thread, clock, admission, unread });
@@ -121,6 +123,7 @@ impl Runtime {
             relay_reads: RefCell::default(),
             log: log.numbers(),
             store: store.numbers(),
+            read_pools: readers.pools(),
             disk_space: Cell::new(None),
             certificate: parts.certificate,
             since: SystemTime::now(),

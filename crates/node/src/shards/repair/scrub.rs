@@ -2,7 +2,7 @@
 //! They find rows that were lost or changed without a write.
 //!
 //! The leader proposes a mark. Each replica opens a view of its rows at the mark's log index,
-//! hashes them in small steps on the apply thread, and sends the hash to the leader. All scrubs of
+//! hashes them in small steps on a scan thread, and sends the hash to the leader. All scrubs of
 //! a node together read at most `NodeConfig::scrub_bytes_per_second`. The leader compares the
 //! hashes as in `divergence`. It does not wait for replicas that are cut off or cannot take part.
 //!
@@ -23,7 +23,7 @@ use flotilla_types::{GroupId, Instant, LogIndex, ReplicaId, ReplicaKey, Term};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The bytes of one step. Entries that are applied later wait for it.
+/// The bytes of one step. Scans may wait for it.
 const STEP_BYTES_MAX: u64 = 256 << 10;
 /// A scrub ends if its mark was not applied within this time.
 const MARK_TIME_MAX: Duration = Duration::from_secs(10);
