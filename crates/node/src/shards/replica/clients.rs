@@ -1,11 +1,12 @@
 //! The clients that wait for one replica: for a proposal, for a commit, or for a read.
 
+use super::touched_keys::{KeyBit, TouchedKeys};
 use crate::protocol::request::{Failure, FailureReason, Reply, Request};
 use crate::shards::requests::rewrites::{Cost, Rewrites};
 use crate::state_machine::MutationBatch;
 use crate::turn::Turn;
 use crate::turn::effect::Waiter;
-use flotilla_types::{GroupId, Instant, KeyRange, LogIndex, Slots, Term};
+use flotilla_types::{GroupId, Instant, Key, KeyRange, LogIndex, Slots, Term};
 use std::collections::VecDeque;
 
 /// The refusal of a request whose leadership check did not end in time.
@@ -69,6 +70,7 @@ struct Proposed {
     term: Term,
     bytes: usize,
     cost: Cost,
+    keys: TouchedKeys,
     waiters: Vec<Option<Waiter>>,
 }
 
@@ -129,13 +131,15 @@ impl Clients {
         let previous = self.proposed.back().map(|proposed| (proposed.term, proposed.index));
         assert!(previous < Some((term, index)), "entry {index} of {term} is out of order");
         let mut cost = Cost::default();
+        let mut keys = TouchedKeys::default();
         let mut waiters = Vec::with_capacity(count);
         for pending in self.pending.drain(..count) {
             self.pending_bytes -= pending.request.bytes();
             cost.include(pending.cost);
+            keys.add(&pending.request);
             waiters.push(Some(pending.waiter));
         }
-        self.proposed.push_back(Proposed { index, term, bytes, cost, waiters });
+        self.proposed.push_back(Proposed { index, term, bytes, cost, keys, waiters });
     }
 
     pub(crate) fn has_proposed(&self) -> bool {
@@ -228,6 +232,22 @@ impl Clients {
     /// Puts reads back whose leadership check failed. They come before later ones.
     pub(crate) fn return_reads(&mut self, reads: Vec<Waiting>) {
         self.reads.splice(..0, reads);
+    }
+
+    /// The last entry up to `commit` that may affect a get of the key. Only the writes that clients
+    /// have proposed in the current term are known not to.
+    pub(crate) fn index_needed_by(&self, key: &Key, commit: LogIndex, term: Term) -> LogIndex {
+        let bit = KeyBit::of(key);
+        let end =
+            self.proposed.partition_point(|entry| (entry.term, entry.index) <= (term, commit));
+        let mut needed = commit;
+        for entry in self.proposed.range(..end).rev() {
+            if entry.term != term || entry.index != needed || entry.keys.may_contain(bit) {
+                break;
+            }
+            needed.0 -= 1;
+        }
+        needed
     }
 
     /// The read can run once `index` is applied.

@@ -5,6 +5,7 @@ pub(crate) mod clients;
 pub(crate) mod leader;
 pub(crate) mod load;
 pub(crate) mod table;
+mod touched_keys;
 
 use super::migration::ownership::Hold;
 use super::migration::slot_stats::SlotStats;
@@ -20,6 +21,7 @@ use super::watch::history::History;
 use crate::control::HeldReplica;
 use crate::protocol::migration::Phase;
 use crate::protocol::ownership::Ownership;
+use crate::protocol::request::Request;
 use crate::protocol::restore::{RestoreState, ShardState};
 use crate::protocol::watch::Position;
 use crate::state_machine::ReplicaState;
@@ -238,15 +240,20 @@ impl Replica {
         }
     }
 
-    /// Runs a confirmed read as soon as `index` is applied.
+    /// Runs a confirmed read as soon as all entries up to `index` that may affect it are applied.
     pub(crate) fn read_at(
         &mut self,
-        index: LogIndex,
+        mut index: LogIndex,
         read: Waiting,
         scans: &mut ScanParts,
         cx: &Context,
         turn: &mut Turn,
     ) {
+        if self.applied < index
+            && let Waiting::Request(_, Request::Get { key }) = &read
+        {
+            index = self.clients.index_needed_by(key, index, self.group.term());
+        }
         if self.applied < index {
             return self.clients.add_confirmed_read(index, read);
         }

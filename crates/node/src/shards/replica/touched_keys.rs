@@ -1,0 +1,87 @@
+//! The keys that a proposed entry may change. A get of another key need not wait for the entry.
+
+use crate::protocol::request::Request;
+use crate::protocol::transaction::Step;
+use flotilla_types::Key;
+use xxhash_rust::xxh3::xxh3_64;
+
+const WORDS: usize = 16;
+
+/// One bit for each hash of a key. A collision only makes a get wait.
+#[derive(Debug, Default)]
+pub(super) struct TouchedKeys([u64; WORDS]);
+
+/// The position of a key in [`TouchedKeys`].
+#[derive(Clone, Copy)]
+pub(super) struct KeyBit {
+    word: usize,
+    mask: u64,
+}
+
+impl KeyBit {
+    pub(super) fn of(key: &Key) -> KeyBit {
+        let hash = xxh3_64(key.as_bytes());
+        KeyBit { word: (hash / 64) as usize % WORDS, mask: 1 << (hash % 64) }
+    }
+}
+
+impl TouchedKeys {
+    pub(super) fn add(&mut self, write: &Request) {
+        if let Request::Step(_, step) = write
+            && affects_all_keys(step)
+        {
+            self.0 = [u64::MAX; WORDS];
+        }
+        for bit in write.keys().map(KeyBit::of) {
+            self.0[bit.word] |= bit.mask;
+        }
+    }
+
+    pub(super) fn may_contain(&self, bit: KeyBit) -> bool {
+        self.0[bit.word] & bit.mask != 0
+    }
+}
+
+fn affects_all_keys(step: &Step) -> bool {
+    match step {
+        Step::Restore(_) | Step::Migrate(_) => true,
+        // A get of a key that it writes waits for the lock.
+        Step::Resolve(..) => false,
+        Step::Run(_) | Step::Prepare(_) | Step::Forget(_) | Step::Fence(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::SHARD;
+    use crate::protocol::migration::MigrationStep;
+    use crate::shards::replica::clients::Clients;
+    use crate::turn::effect::{ReplyTo, Waiter};
+    use crate::turn::event::Ticket;
+    use flotilla_types::{Instant, LogIndex, Mutation, Term};
+
+    #[test]
+    fn get_waits_for_its_key_for_migrations_and_for_unknown_entries() {
+        let key = |name: &'static str| Key::new(name).expect("it is short");
+        let put = |name| Request::Write(Mutation::put(key(name), "value"));
+        let migrate = Step::Migrate(MigrationStep::Clean { number: 1 });
+        let migrate = Request::Step(SHARD.group, migrate.into());
+        let waiter = Waiter { to: ReplyTo::Local(Ticket(1)), expires: Instant::ZERO };
+        let mut clients = Clients::default();
+        for (index, write) in
+            [(5, put("a")), (6, put("b")), (7, migrate), (8, put("b")), (10, put("b"))]
+        {
+            clients.add_write(waiter, write);
+            clients.note_proposed(1, LogIndex(index), Term(2), 0);
+        }
+        let needed = |name, commit, term| {
+            clients.index_needed_by(&key(name), LogIndex(commit), Term(term)).0
+        };
+        assert_eq!(["a", "b", "c"].map(|name| needed(name, 6, 2)), [5, 6, 4]);
+        assert_eq!(needed("b", 5, 2), 4, "its write is not committed");
+        assert_eq!(needed("c", 8, 2), 7, "the key may move");
+        assert_eq!(needed("c", 10, 2), 9, "no client has proposed that entry");
+        assert_eq!(needed("c", 6, 3), 6, "another leader may have replaced the entries");
+    }
+}
