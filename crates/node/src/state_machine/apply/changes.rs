@@ -4,12 +4,14 @@
 use super::evaluate::Stored;
 use super::write::Write;
 use crate::protocol::watch::{ChangeKind, KeyChange, Position};
+use crate::state_machine::format::entry::ENTRY_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes};
 use flotilla_types::{Key, Timestamp, Version};
 
 /// A longer run ends after its current change.
 const RUN_BYTES: usize = 32 << 10;
-/// Small entries can rewrite large values. Further changes of such a job are not recorded.
+/// The range of the limit for the changes of one job.
+const JOB_BYTES_MIN: usize = 2 * ENTRY_BYTES_MAX;
 const JOB_BYTES_MAX: usize = 256 << 20;
 const KINDS: [ChangeKind; 5] = [
     ChangeKind::Create,
@@ -42,10 +44,18 @@ pub(crate) struct Recorder {
     open: Vec<u8>,
     last: Position,
     pub(crate) has_gap: bool,
-    pub(crate) job_bytes: usize,
+    /// The bytes that the current job may still record.
+    space: usize,
 }
 
 impl Recorder {
+    /// One small entry can rewrite many large values. If a job exceeds its limit by far, its
+    /// further changes are not recorded.
+    pub(super) fn begin_job(&mut self, effort_bytes_max: u64) {
+        self.space =
+            (effort_bytes_max as usize).saturating_mul(8).clamp(JOB_BYTES_MIN, JOB_BYTES_MAX);
+    }
+
     pub(super) fn note_write(&mut self, write: &Write, position: Position) {
         let key = write.key.as_bytes();
         let expired = write.before.filter(|head| head.is_expired(write.clock));
@@ -82,7 +92,7 @@ impl Recorder {
     }
 
     fn push(&mut self, change: &RecordedChange) {
-        self.has_gap |= self.job_bytes > JOB_BYTES_MAX;
+        self.has_gap |= self.space == 0;
         if self.has_gap {
             return;
         }
@@ -101,7 +111,7 @@ impl Recorder {
     }
 
     fn end_run(&mut self) {
-        self.job_bytes += self.open.len();
+        self.space = self.space.saturating_sub(self.open.len());
         let bytes = if self.open.len() > 2 * RUN_BYTES {
             std::mem::take(&mut self.open).into_boxed_slice().into()
         } else {

@@ -22,6 +22,8 @@ use std::ops::ControlFlow;
 const FOUND_MAX: usize = crate::state_machine::format::entry::ENTRY_KEYS_MAX;
 /// One call finds no more keys after this many bytes in keys and values.
 const FOUND_BYTES_MAX: usize = 4 << 20;
+/// The same for keys alone. They stay in memory until they are deleted.
+const FOUND_KEY_BYTES_MAX: usize = 256 << 10;
 const DEADLINE_BYTES: usize = 8;
 
 /// A position in the index.
@@ -182,14 +184,19 @@ impl LoadedReplica {
         let found = &mut self.expiry.found;
         let locked = found.len();
         let mut bytes = 0;
+        let mut key_bytes = 0;
         let mut unread = None;
         store.view()?.try_scan(&from, &end, &mut |key, value| {
             let (place, value_bytes) = read_row(&key[GENERATION_PREFIX_BYTES..], value)?;
-            if place.0 > clock || found.len() >= locked + FOUND_MAX || bytes >= FOUND_BYTES_MAX {
+            let is_full = found.len() >= locked + FOUND_MAX
+                || bytes >= FOUND_BYTES_MAX
+                || key_bytes >= FOUND_KEY_BYTES_MAX;
+            if place.0 > clock || is_full {
                 unread = Some(place);
                 return Ok(ControlFlow::Break(()));
             }
             bytes += place.1.as_bytes().len() + value_bytes;
+            key_bytes += place.1.as_bytes().len();
             if self.state.ownership.owns(&place.1) {
                 found.insert(place);
             }

@@ -184,7 +184,7 @@ impl<S: StateStore> Applier<S> {
     ) -> Result<Vec<GroupApplied>, ApplyError> {
         let mut results = Vec::with_capacity(groups.len());
         self.written_bytes = 0;
-        self.writer.changes.job_bytes = 0;
+        self.writer.changes.begin_job(effort_bytes);
         let mut limits = Limits { batch_bytes: BATCH_BYTES_MAX, effort_bytes };
         while let Some(mut group) = groups.pop_front() {
             let result = self.apply_group(&mut group, limits)?;

@@ -14,6 +14,8 @@ pub const ENTRY_KEYS_MAX: usize = 1000;
 /// The most bytes in one entry. A single mutation may be longer.
 pub const ENTRY_BYTES_MAX: usize = 16 << 20;
 
+/// The buffer of a longer entry is not kept for the next one.
+const REUSED_BYTES_MAX: usize = 256 << 10;
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 9;
 /// Begins a step. No mutation begins with it.
@@ -76,7 +78,13 @@ impl MutationBatch {
         self.bytes[1..HEADER_BYTES].copy_from_slice(&clock.0.to_le_bytes());
         self.count = 0;
         self.rewrites = false;
-        self.bytes.split().freeze()
+        // An entry stays in memory for long, so it gets an allocation of exactly its size.
+        if self.bytes.len() > REUSED_BYTES_MAX {
+            return Vec::from(std::mem::take(&mut self.bytes)).into_boxed_slice().into();
+        }
+        let data = Bytes::copy_from_slice(&self.bytes);
+        self.bytes.clear();
+        data
     }
 
     fn begin(&mut self, bytes: usize) {
