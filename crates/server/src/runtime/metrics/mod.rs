@@ -10,7 +10,7 @@ use crate::peer::LinkStats;
 use crate::runtime::Runtime;
 use crate::runtime::admission::Admission;
 use crate::runtime::driver::DriverStats;
-use crate::runtime::threads::{LogNumbers, StoreNumbers};
+use crate::runtime::threads::{LogNumbers, ReadPools, StoreNumbers};
 use flotilla_node::NodeStats;
 use flotilla_node::control::Rule;
 use flotilla_node::protocol::request::Formats;
@@ -63,6 +63,7 @@ pub(crate) fn write_node_metrics(runtime: &Runtime, exposition: &mut Exposition)
     write_raft(exposition, &node, runtime.memory.unapplied_bytes as u64);
     write_log(exposition, &node, &runtime.log);
     write_store(exposition, &node, &runtime.store);
+    write_read_pools(exposition, &runtime.read_pools);
     write_scrubs(exposition, &node);
     write_links(exposition, runtime);
     write_loop(exposition, &driver);
@@ -349,6 +350,26 @@ fn write_log(exposition: &mut Exposition, node: &NodeStats, log: &LogNumbers) {
             "flotilla_log_live_bytes",
             "Approximate size of the entries in the Raft log that are still needed.",
             log.live_bytes.get(),
+        ),
+    ]);
+}
+
+fn write_read_pools(exposition: &mut Exposition, pools: &ReadPools) {
+    exposition.samples([
+        Sample::gauge(
+            "flotilla_read_threads",
+            "Threads for gets, prefetches and scans.",
+            pools.threads(),
+        ),
+        Sample::counter(
+            "flotilla_reads_expired_total",
+            "Gets whose deadline passed while they waited for a reader thread.",
+            pools.expired_reads(),
+        ),
+        Sample::counter(
+            "flotilla_store_prefetched_rows_total",
+            "Rows read ahead for the apply thread.",
+            pools.prefetched_rows(),
         ),
     ]);
 }
