@@ -19,7 +19,7 @@ mod reports;
 mod tests;
 
 use crate::control::{
-    ControlAnswer, Inventory, Observed, PlanLimits, Resharder, plan, replace_damaged,
+    ControlAnswer, Inventory, Observed, PlanCache, PlanLimits, Resharder, replace_damaged,
 };
 use crate::peers::SILENCE_MAX;
 use crate::protocol::message::PeerMessage;
@@ -45,6 +45,7 @@ pub(crate) struct Cluster {
     joins: Joins,
     operator_requests: OperatorRequests,
     surveys: Surveys,
+    plan_cache: PlanCache,
     resharder: Resharder,
     /// Requests for the status, and when they arrived.
     status_requests: Vec<(Instant, Waiter)>,
@@ -58,6 +59,7 @@ impl Cluster {
             joins: Joins::default(),
             operator_requests: OperatorRequests::default(),
             surveys: Surveys::default(),
+            plan_cache: PlanCache::default(),
             resharder: Resharder::default(),
             status_requests: Vec::new(),
         }
@@ -111,6 +113,7 @@ impl Cluster {
     /// Proposes the next changes, on the control group's leader.
     pub(crate) fn plan(&mut self, control: &ControlGroup, cx: &Context, turn: &mut Turn) {
         if !control.leads {
+            self.plan_cache = PlanCache::default();
             self.resharder = Resharder::default();
         }
         // A new leader first needs reports.
@@ -120,7 +123,7 @@ impl Cluster {
         let observed = self.reports.observed(cx);
         let mut commands = replace_damaged(&cx.control, &observed);
         if commands.is_empty() {
-            commands = plan(&cx.control, &observed, &plan_limits(&observed, cx));
+            commands = self.plan_cache.plan(&cx.control, &observed, &plan_limits(&observed, cx));
         }
         let rules = cx.config.shard_rules;
         commands.extend(self.resharder.plan(&cx.control, &observed, rules, cx.now.instant));
@@ -256,16 +259,15 @@ impl Cluster {
 }
 
 fn plan_limits(observed: &Observed, cx: &Context) -> PlanLimits {
-    let replace_after = cx.config.replace_after;
-    let splits_first = cx.config.shard_rules.is_some();
-    match observed.groups.values().all(|report| report.bytes <= SMALL_GROUP_BYTES) {
-        true => PlanLimits {
-            motions_max: 128,
-            motions_per_node_max: 128,
-            commands_max: 256,
-            replace_after,
-            splits_first,
-        },
-        false => PlanLimits { replace_after, splits_first, ..PlanLimits::default() },
+    let mut limits = PlanLimits {
+        replace_after: cx.config.replace_after,
+        splits_first: cx.config.shard_rules.is_some(),
+        ..PlanLimits::default()
+    };
+    if observed.groups.values().all(|report| report.bytes <= SMALL_GROUP_BYTES) {
+        limits.motions_max = 128;
+        limits.motions_per_node_max = 128;
+        limits.commands_max = 256;
     }
+    limits.for_nodes(cx.control.members().count())
 }

@@ -31,7 +31,7 @@ pub use inventory::{HeldReplica, Inventory};
 pub use layout::{Layout, MigrationPlan, MigrationRecord, Rule, Stage, Target};
 pub use moves::{Move, Phase, moves};
 pub use observed::{NodeHealth, Observed};
-pub use planner::{Change, PlanLimits, plan, preview};
+pub use planner::{Change, PlanCache, PlanLimits, plan, preview};
 pub use reconcile::{Step, next_step};
 pub use recovery::{RecoveredGroup, Recovery};
 pub use replacement::replace_damaged;

@@ -73,7 +73,7 @@ pub struct NodeRecord {
 
 impl NodeRecord {
     /// The node as placement sees it.
-    pub(super) fn weight(&self) -> NodeWeight {
+    pub fn weight(&self) -> NodeWeight {
         NodeWeight { zone: self.profile.zone.clone(), weight: self.profile.weight }
     }
 }

@@ -35,7 +35,7 @@ pub fn assign_leaders(
     }
     for (group, voters) in open {
         let eligible = voters.iter().copied().filter(|node| leading.weights.contains_key(node));
-        if let Some(least) = eligible.reduce(|a, b| if leading.is_less(b, a) { b } else { a }) {
+        if let Some(least) = leading.least_loaded(eligible) {
             leading.give(group, least);
         }
     }
@@ -97,6 +97,19 @@ pub fn exchange_for_load(
         .map(|(_, exchange)| exchange)
 }
 
+/// A number of groups on a node, relative to the node's weight.
+#[derive(Clone, Copy)]
+struct Load {
+    groups: u64,
+    weight: u64,
+}
+
+impl Load {
+    fn is_below(self, other: Load) -> bool {
+        self.groups * other.weight < other.groups * self.weight
+    }
+}
+
 struct Leading<'a> {
     weights: BTreeMap<NodeId, u64>,
     groups: &'a BTreeMap<GroupId, Electorate>,
@@ -108,38 +121,50 @@ impl Leading<'_> {
         self.led.get_mut(&node).expect("only eligible nodes lead").insert(group);
     }
 
-    fn load(&self, node: NodeId) -> u64 {
-        self.led[&node].len() as u64
+    fn load(&self, node: NodeId) -> Load {
+        Load { groups: self.led[&node].len() as u64, weight: self.weights[&node] }
     }
 
-    /// Whether `a` would have less load than `b` if each got one more group.
-    fn is_less(&self, a: NodeId, b: NodeId) -> bool {
-        (self.load(a) + 1) * self.weights[&b] < (self.load(b) + 1) * self.weights[&a]
+    /// The load with one more group.
+    fn next_load(&self, node: NodeId) -> Load {
+        let load = self.load(node);
+        Load { groups: load.groups + 1, ..load }
     }
 
-    /// Whether moving one group balances the two nodes better.
-    fn is_gain(&self, from: NodeId, to: NodeId) -> bool {
-        (self.load(to) + 1) * self.weights[&from] < self.load(from) * self.weights[&to]
+    fn least_loaded(&self, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+        nodes.reduce(|a, b| if self.next_load(b).is_below(self.next_load(a)) { b } else { a })
     }
 
     /// Balances each node as far as possible; false if nothing improved.
     fn sweep(&mut self) -> bool {
         let mut improved = false;
+        // A failed search visits all nodes that chains can reach. None of them needs a search of
+        // its own, unless its load is above the lowest load that one of them could get.
+        let mut floors: BTreeMap<NodeId, Load> = BTreeMap::new();
         for from in self.weights.keys().copied().collect::<Vec<_>>() {
-            while self.gains_anywhere(from) && self.pass_on_from(from) {
-                improved = true;
+            while floors.get(&from).is_none_or(|floor| floor.is_below(self.load(from))) {
+                let mut came_by = BTreeMap::new();
+                if let Some(end) = self.find_chain(from, &mut came_by) {
+                    self.pass_along(end, &came_by);
+                    improved = true;
+                } else {
+                    let visited = came_by.keys().copied().chain([from]);
+                    let least = self.least_loaded(visited.clone()).expect("it includes `from`");
+                    let floor = self.next_load(least);
+                    floors.extend(visited.map(|node| (node, floor)));
+                }
             }
         }
         improved
     }
 
-    /// Cheaper than the search in `pass_on_from`.
-    fn gains_anywhere(&self, from: NodeId) -> bool {
-        self.weights.keys().any(|to| self.is_gain(from, *to))
-    }
-
-    fn pass_on_from(&mut self, from: NodeId) -> bool {
-        let mut came_by: BTreeMap<NodeId, (NodeId, GroupId)> = BTreeMap::new();
+    /// The nearest node that would still have less load than `from` with one more group.
+    fn find_chain(
+        &self,
+        from: NodeId,
+        came_by: &mut BTreeMap<NodeId, (NodeId, GroupId)>,
+    ) -> Option<NodeId> {
+        let load = self.load(from);
         let mut queue = VecDeque::from([from]);
         while let Some(node) = queue.pop_front() {
             for group in &self.led[&node] {
@@ -148,15 +173,14 @@ impl Leading<'_> {
                         continue;
                     }
                     came_by.insert(*to, (node, *group));
-                    if self.is_gain(from, *to) {
-                        self.pass_along(*to, &came_by);
-                        return true;
+                    if self.next_load(*to).is_below(load) {
+                        return Some(*to);
                     }
                     queue.push_back(*to);
                 }
             }
         }
-        false
+        None
     }
 
     fn pass_along(&mut self, end: NodeId, came_by: &BTreeMap<NodeId, (NodeId, GroupId)>) {

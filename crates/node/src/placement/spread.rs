@@ -14,6 +14,7 @@
 use super::ring::Ring;
 use super::targets::{Zones, targets};
 use flotilla_types::{GroupId, NodeId};
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +68,11 @@ struct Spread {
     members: Vec<Vec<usize>>,
     /// The groups of each node.
     held: Vec<BTreeSet<usize>>,
-    ring: Ring,
+    /// The nodes below their target.
+    below: BTreeSet<usize>,
+    weights: Vec<u32>,
+    /// Built on first use: a balanced placement does not need it.
+    ring: OnceCell<Ring>,
 }
 
 impl Spread {
@@ -98,8 +103,9 @@ impl Spread {
         let weights: Vec<u32> = nodes.values().map(|n| n.weight).collect();
         let load: Vec<usize> = held.iter().map(BTreeSet::len).collect();
         let target = targets(&zones, &zone_of, &weights, &load, present.len(), replicas);
-        let ring = Ring::new(nodes.iter().map(|(id, n)| (*id, n.weight)));
+
         Spread {
+            below: (0..ids.len()).filter(|node| load[*node] < target[*node]).collect(),
             ids,
             zone_of,
             zones,
@@ -109,7 +115,8 @@ impl Spread {
             present: members.clone(),
             members,
             held,
-            ring,
+            weights,
+            ring: OnceCell::new(),
         }
     }
 
@@ -124,6 +131,12 @@ impl Spread {
             .zip(&self.members)
             .map(|(group, members)| (*group, nodes_of(members)))
             .collect()
+    }
+
+    /// The nodes on the ring, from the point of a group.
+    fn walk(&self, group: usize) -> impl Iterator<Item = usize> {
+        let nodes = self.ids.iter().copied().zip(self.weights.iter().copied());
+        self.ring.get_or_init(|| Ring::new(nodes)).walk(self.groups[group])
     }
 
     fn in_zone(&self, group: usize, zone: usize) -> usize {
@@ -169,11 +182,17 @@ impl Spread {
     fn drop_from(&mut self, group: usize, node: usize) {
         self.members[group].retain(|n| *n != node);
         self.held[node].remove(&group);
+        if self.surplus(node) < 0 {
+            self.below.insert(node);
+        }
     }
 
     fn put_on(&mut self, group: usize, node: usize) {
         self.members[group].push(node);
         self.held[node].insert(group);
+        if self.surplus(node) == 0 {
+            self.below.remove(&node);
+        }
     }
 
     fn fill_gaps(&mut self) {
@@ -194,16 +213,10 @@ impl Spread {
             let limit = if only_owed { self.zones.min(zone) } else { self.zones.max(zone) };
             !self.members[group].contains(&node) && self.in_zone(group, zone) < limit
         };
-        let mut fallback = None;
-        for node in self.ring.walk(self.groups[group]) {
-            if (fallback.is_none() || self.surplus(node) < 0) && may_take(node) {
-                if self.surplus(node) < 0 {
-                    return node;
-                }
-                fallback = Some(node);
-            }
-        }
-        fallback.expect("the zone limits allow enough replicas, and each zone has enough nodes")
+        let has_room = self.below.iter().any(|node| may_take(*node));
+        let mut walk = self.walk(group);
+        let found = walk.find(|node| (!has_room || self.surplus(*node) < 0) && may_take(*node));
+        found.expect("the zone limits allow enough replicas, and each zone has enough nodes")
     }
 
     fn may_move(&self, group: usize, from: usize, to: usize) -> bool {
@@ -243,14 +256,13 @@ impl Spread {
 
     /// Moves one group to a node below its target. Prefers nodes that are next on the ring.
     fn hand_over(&mut self, from: usize, which: Movable) -> bool {
-        let below: Vec<usize> = (0..self.ids.len()).filter(|n| self.surplus(*n) < 0).collect();
         // On average the walk finds such a node within this many steps. Otherwise the list is as
         // good.
-        let steps_max = 8 * self.ids.len() / below.len().max(1) + 8;
+        let steps_max = 8 * self.ids.len() / self.below.len().max(1) + 8;
         let found = self.movable(from, which).find_map(|group| {
-            let walk = self.ring.walk(self.groups[group]).take(steps_max);
+            let walk = self.walk(group).take(steps_max);
             let to = walk
-                .chain(below.iter().copied())
+                .chain(self.below.iter().copied())
                 .find(|to| self.surplus(*to) < 0 && self.may_move(group, from, *to))?;
             Some((group, to))
         });
@@ -265,24 +277,26 @@ impl Spread {
     fn hand_along_chain(&mut self, from: usize, which: Movable) -> bool {
         let mut came_by: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
         let mut queue = VecDeque::from([from]);
-        let end = 'search: loop {
+        let mut unvisited: Option<Vec<usize>> = None;
+        let end = loop {
             let Some(node) = queue.pop_front() else { return false };
             let movable: Vec<usize> = self.movable(node, which).collect();
             if movable.is_empty() {
                 continue;
             }
-            for to in 0..self.ids.len() {
-                if to == from || came_by.contains_key(&to) {
-                    continue;
-                }
-                if let Some(group) = movable.iter().copied().find(|g| self.may_move(*g, node, to)) {
-                    came_by.insert(to, (node, group));
-                    if self.surplus(to) < 0 {
-                        break 'search to;
-                    }
-                    queue.push_back(to);
-                }
+            let group_for = |to| movable.iter().copied().find(|g| self.may_move(*g, node, to));
+            if let Some((to, group)) = self.below.iter().find_map(|to| Some((*to, group_for(*to)?)))
+            {
+                came_by.insert(to, (node, group));
+                break to;
             }
+            let others = || (0..self.ids.len()).filter(|other| *other != from).collect();
+            unvisited.get_or_insert_with(others).retain(|to| {
+                let Some(group) = group_for(*to) else { return true };
+                came_by.insert(*to, (node, group));
+                queue.push_back(*to);
+                false
+            });
         };
         // Start at the end of the chain. In a shortest chain, no step prevents a later one:
         // otherwise the group could have moved directly.

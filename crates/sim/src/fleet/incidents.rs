@@ -24,6 +24,10 @@ pub enum Incident {
     Replaced(u64),
     /// All nodes of a zone are down, but not long enough to be replaced.
     ZoneDown,
+    /// A node never returns. The time of the incident begins when its replicas are replaced.
+    NodeLost,
+    /// The same for all nodes of a zone.
+    ZoneLost,
     /// More than half of the nodes are down for a long time.
     MajorityDown,
     /// Nodes join, leave and fail for some minutes, without time to converge in between.
@@ -31,7 +35,7 @@ pub enum Incident {
 }
 
 impl Incident {
-    /// In the order in which they occur.
+    /// The incidents of [`run`], in order.
     pub const ALL: [Incident; 11] = [
         Incident::Growth,
         Incident::Join(1),
@@ -54,6 +58,8 @@ impl Incident {
             Incident::Crashes(count) => format!("{count} crash"),
             Incident::Replaced(count) => format!("{count} replaced"),
             Incident::ZoneDown => "zone down".to_owned(),
+            Incident::NodeLost => "node lost".to_owned(),
+            Incident::ZoneLost => "zone lost".to_owned(),
             Incident::MajorityDown => "majority down".to_owned(),
             Incident::Mixed => "mixed".to_owned(),
         }
@@ -92,31 +98,35 @@ pub struct IncidentResult {
 ///
 /// # Panics
 /// If a change of a shard's members breaks a rule (see [`super`]).
-pub fn run(
-    seed: u64,
-    size: FleetSize,
-    mut done: impl FnMut(&IncidentResult),
-) -> Result<(), String> {
-    let mut fleet = Fleet::new(seed, size.shards, size.zones);
-    let mut moved = 0;
-    let mut moved_min = 0;
-    for incident in Incident::ALL {
-        let result = fleet.run_incident(incident, size)?;
-        done(&result);
-        if let Some(least) = result.moved_min {
-            moved = moved + result.moved;
-            moved_min = moved_min + least;
-        }
-    }
-    // The minimum ignores zones. A small fleet with uneven zones can need more moves.
-    if moved > moved_min + moved_min / 10 {
-        return Err(format!("{moved} replicas were moved, {moved_min} were necessary"));
-    }
-    Ok(())
+pub fn run(seed: u64, size: FleetSize, done: impl FnMut(&IncidentResult)) -> Result<(), String> {
+    Fleet::new(seed, size.shards, size.zones).run_incidents(&Incident::ALL, size, done)
 }
 
 impl Fleet {
-    fn run_incident(
+    pub(super) fn run_incidents(
+        &mut self,
+        incidents: &[Incident],
+        size: FleetSize,
+        mut done: impl FnMut(&IncidentResult),
+    ) -> Result<(), String> {
+        let mut moved = 0;
+        let mut moved_min = 0;
+        for incident in incidents {
+            let result = self.run_incident(*incident, size)?;
+            done(&result);
+            if let Some(least) = result.moved_min {
+                moved = moved + result.moved;
+                moved_min = moved_min + least;
+            }
+        }
+        // The minimum ignores zones. A small fleet with uneven zones can need more moves.
+        if moved > moved_min + moved_min / 10 {
+            return Err(format!("{moved} replicas were moved, {moved_min} were necessary"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn run_incident(
         &mut self,
         incident: Incident,
         size: FleetSize,
@@ -133,7 +143,7 @@ impl Fleet {
             },
             _ => PlanLimits { replace_after, ..PlanLimits::default() },
         };
-        let began = self.now;
+        let mut began = self.now;
         let moved = self.replicas_created;
         let plans = self.plans;
         let mut moved_min = 0;
@@ -174,27 +184,24 @@ impl Fleet {
             Incident::Replaced(count) => {
                 // No group may lose its majority.
                 let nodes = self.pick_nodes_apart(count);
-                for node in &nodes {
-                    moved_min += self.loads()[node].0 as u64;
-                    self.set_up(*node, false);
-                }
-                let wait =
-                    replace_after.map_or(0, |time| time.as_millis() / STEP.as_millis()) as u64;
-                self.steps(wait + 10);
+                moved_min = self.stop_until_replaced(&nodes);
+                self.steps(10);
                 self.converge()?;
                 self.start_all();
                 // Their replicas are on other nodes now. So they get new ones, as new nodes do.
                 moved_min += self.share(self.holders().len() as u64 + count) * count;
             }
+            Incident::NodeLost | Incident::ZoneLost => {
+                let mut lost = self.pick_nodes(1);
+                if incident == Incident::ZoneLost {
+                    lost = self.zone_of(lost[0]);
+                }
+                moved_min = self.stop_until_replaced(&lost);
+                began = self.now;
+            }
             Incident::ZoneDown => {
-                let zone = self.state.nodes[&self.holders()[0]].profile.zone.clone();
-                let inside: Vec<NodeId> = self
-                    .holders()
-                    .into_iter()
-                    .filter(|node| self.state.nodes[node].profile.zone == zone)
-                    .collect();
-                for node in &inside {
-                    self.set_up(*node, false);
+                for node in self.zone_of(self.holders()[0]) {
+                    self.set_up(node, false);
                 }
                 self.steps(60);
                 self.start_all();
@@ -248,6 +255,23 @@ impl Fleet {
         self.start_all();
     }
 
+    /// Stops nodes, and waits until their repair begins. Returns the number of their replicas.
+    fn stop_until_replaced(&mut self, nodes: &[NodeId]) -> u64 {
+        let loads = self.loads();
+        for node in nodes {
+            self.set_up(*node, false);
+        }
+        let wait = self.limits.replace_after.unwrap_or_default();
+        self.steps((wait.as_millis() / STEP.as_millis()) as u64);
+        nodes.iter().map(|node| loads[node].0 as u64).sum()
+    }
+
+    /// The nodes with replicas in the zone of this node.
+    pub(super) fn zone_of(&self, node: NodeId) -> Vec<NodeId> {
+        let zone = |node: &NodeId| &self.state.nodes[node].profile.zone;
+        self.holders().into_iter().filter(|other| zone(other) == zone(&node)).collect()
+    }
+
     fn steps(&mut self, count: u64) {
         for _ in 0..count {
             self.step();
@@ -296,7 +320,7 @@ impl Fleet {
         }
     }
 
-    fn converge(&mut self) -> Result<(), String> {
+    pub(super) fn converge(&mut self) -> Result<(), String> {
         let began = self.now;
         let mut stable = 0;
         while stable < STABLE_STEPS {

@@ -1,22 +1,26 @@
 //! A model of a cluster with many nodes and shards, which would be too slow with whole nodes.
 //!
-//! It runs the real control state, the planner ([`plan`]) and the membership steps of the leaders
+//! It runs the real control state, the planner and the membership steps of the leaders
 //! ([`next_step`]). The shards and the reports of the nodes are modelled in steps of half a second:
 //! leaders die during changes, snapshots restart, and reports are late or lost.
 //!
 //! In [`incidents`], nodes join, leave and fail. After each incident, the fleet must converge with
 //! few moves. After each change of a shard's members, a majority of the voters must be up and have
 //! the data, unless failures prevent it, and the shard must tolerate as many failures as before. In
-//! [`resharding`], the real [`Resharder`] also splits and merges shards.
+//! [`resharding`], the real [`Resharder`] also splits and merges shards. In [`scale`], a large
+//! fleet doubles and loses a zone.
 
 pub mod incidents;
 mod migrations;
 pub mod resharding;
+pub mod scale;
 mod shard;
+#[cfg(test)]
+mod tests;
 
 use flotilla_node::control::{
     ControlAnswer, ControlCommand, ControlState, GroupRecord, NodeHealth, NodeState, Observed,
-    PlanLimits, Resharder, ShardRules, Step, next_step, plan,
+    PlanCache, PlanLimits, Resharder, ShardRules, Step, next_step,
 };
 use flotilla_node::protocol::report::GroupReport;
 use flotilla_node::protocol::request::NodeProfile;
@@ -84,6 +88,7 @@ pub struct Fleet {
     /// Of the control state in the last steps, the latest first.
     epochs: [u64; LAG_STEPS_MAX as usize + 1],
     rules: Option<ShardRules>,
+    plan_cache: PlanCache,
     resharder: Resharder,
     bytes: Weights,
     load: Weights,
@@ -124,6 +129,7 @@ impl Fleet {
             changed_at: 0,
             epochs: Default::default(),
             rules: None,
+            plan_cache: PlanCache::default(),
             resharder: Resharder::default(),
             bytes: Weights::even(u64::from(shards) * (64 << 20)),
             load: Weights::even(0),
@@ -192,22 +198,23 @@ impl Fleet {
         &known.expect("each group has a record").1
     }
 
+    fn health(&self, node: NodeId) -> NodeHealth {
+        let report = self.machines.get(&node).and_then(|machine| machine.report.as_ref());
+        let last = report.map_or(0, |(at, _)| *at);
+        if last > 0 && self.now - last < REPORT_STEPS_MAX {
+            return NodeHealth::Up;
+        }
+        NodeHealth::Down { for_time: STEP * (self.now - last.max(self.watching_since)) as u32 }
+    }
+
     fn observed(&self) -> Observed {
         let mut observed = Observed { epoch_min: self.state.epoch, ..Observed::default() };
         for node in self.state.nodes.keys() {
-            let last = self
-                .machines
-                .get(node)
-                .and_then(|machine| machine.report.as_ref())
-                .map_or(0, |(at, _)| *at);
-            let for_time = STEP * (self.now - last.max(self.watching_since)) as u32;
-            let is_up = last > 0 && self.now - last < REPORT_STEPS_MAX;
-            if is_up {
+            let health = self.health(*node);
+            if health == NodeHealth::Up {
                 observed.epoch_min = observed.epoch_min.min(self.machines[node].epoch);
             }
-            observed
-                .nodes
-                .insert(*node, if is_up { NodeHealth::Up } else { NodeHealth::Down { for_time } });
+            observed.nodes.insert(*node, health);
         }
         for (_, groups) in self.machines.values().filter_map(|machine| machine.report.as_ref()) {
             for (group, report) in
@@ -232,6 +239,7 @@ impl Fleet {
         // Without a leader or a majority, the control group declares no node dead.
         if self.shards[&GroupId::CONTROL].leader_node().is_none() {
             self.watching_since = self.now;
+            self.plan_cache = PlanCache::default();
             self.resharder = Resharder::default();
             return;
         }
@@ -239,7 +247,8 @@ impl Fleet {
             self.watching_since = self.now;
         }
         self.plans += 1;
-        let mut commands = plan(&self.state, &observed, &self.limits);
+        let limits = self.limits.for_nodes(members);
+        let mut commands = self.plan_cache.plan(&self.state, &observed, &limits);
         commands.extend(self.resharder.plan(&self.state, &observed, self.rules, self.clock));
         for command in commands {
             self.apply(&command);
@@ -389,8 +398,7 @@ impl Fleet {
     /// The nodes that should have replicas.
     fn holders(&self) -> Vec<NodeId> {
         let limit = self.limits.replace_after.unwrap_or(Duration::MAX);
-        let observed = self.observed();
-        let is_replaced = |node: &NodeId| match observed.nodes[node] {
+        let is_replaced = |node: &NodeId| match self.health(*node) {
             NodeHealth::Down { for_time } => for_time >= limit,
             NodeHealth::Up => false,
         };
@@ -404,9 +412,9 @@ impl Fleet {
         if !leaving.is_empty() {
             problems.push(format!("{leaving:?} are not removed yet"));
         }
-        let holders = self.holders();
-        let zone = |node: NodeId| self.state.nodes[&node].profile.zone.clone();
-        let zones: BTreeSet<String> = holders.iter().map(|node| zone(*node)).collect();
+        let holders = BTreeSet::from_iter(self.holders());
+        let zone = |node: NodeId| self.state.nodes[&node].profile.zone.as_str();
+        let zones: BTreeSet<&str> = holders.iter().map(|node| zone(*node)).collect();
         for (group, record) in &self.state.groups {
             let replicas = if *group == GroupId::CONTROL {
                 control_replicas(holders.len())
@@ -414,7 +422,7 @@ impl Fleet {
                 holders.len().min(3)
             };
             let nodes: BTreeSet<NodeId> = record.desired().map(|member| member.node).collect();
-            let spread: BTreeSet<String> = nodes.iter().map(|node| zone(*node)).collect();
+            let spread: BTreeSet<&str> = nodes.iter().map(|node| zone(*node)).collect();
             let shard = &self.shards[group];
             if nodes.len() != replicas || spread.len() < replicas.min(zones.len()) {
                 problems.push(format!("{group} should be on {nodes:?} in zones {spread:?}"));

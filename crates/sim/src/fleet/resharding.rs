@@ -185,7 +185,8 @@ impl Fleet {
         fleet.limits.splits_first = true;
         fleet.bytes = Weights::even(3 * GIB);
         fleet.grow(nodes - 1);
-        (fleet.copied_bytes, fleet.state.layout.ended) = Default::default();
+        fleet.copied_bytes = 0;
+        fleet.state.layout.ended = Default::default();
         fleet
     }
 
@@ -205,7 +206,7 @@ impl Fleet {
         }
     }
 
-    fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.now >= self.changed_at + IDLE_AFTER_STEPS
             && self.state.layout.migrations.is_empty()
             && self.problems().is_empty()
@@ -234,9 +235,9 @@ impl Fleet {
     /// A million keys with the exponent 0.99, in random slots.
     fn set_zipf_load(&mut self) {
         let mut weights = vec![0.0; SLOT_COUNT as usize];
-        (1..=1_000_000).for_each(|rank| {
-            weights[self.rng.below(SLOT_COUNT.into()) as usize] += f64::from(rank).powf(-0.99)
-        });
+        for rank in 1..=1_000_000 {
+            weights[self.rng.below(SLOT_COUNT.into()) as usize] += f64::from(rank).powf(-0.99);
+        }
         self.load = Weights::new(LOAD, |slot| weights[slot]);
     }
 
@@ -265,7 +266,9 @@ impl Fleet {
     /// The highest sum of a node, relative to the mean.
     fn peak(&self, amounts: impl Iterator<Item = (NodeId, u64)>) -> f64 {
         let mut sums = BTreeMap::<NodeId, u64>::new();
-        amounts.for_each(|(node, amount)| *sums.entry(node).or_default() += amount);
+        for (node, amount) in amounts {
+            *sums.entry(node).or_default() += amount;
+        }
         (sums.values().max().unwrap_or(&0) * self.state.members().count() as u64) as f64
             / sums.values().sum::<u64>() as f64
     }

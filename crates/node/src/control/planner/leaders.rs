@@ -3,12 +3,16 @@
 use super::{LOAD_MIN, Planner};
 use crate::control::command::ControlCommand;
 use crate::control::group::GroupRecord;
-use crate::placement::{Electorate, assign_leaders, exchange_for_load};
+use crate::placement::{Electorate, LeaderCache, assign_leaders, exchange_for_load};
 use flotilla_types::{GroupId, Member, NodeId, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Planner<'_> {
-    pub(super) fn move_leaders(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
+    pub(super) fn move_leaders(
+        &self,
+        untouched: &BTreeSet<GroupId>,
+        cache: &mut LeaderCache,
+    ) -> Vec<ControlCommand> {
         // A node that is down cannot lead. If it were preferred, its groups would have arbitrary
         // leaders.
         let may_lead = |node: NodeId| self.is_active(node) && self.observed.is_up(node);
@@ -37,7 +41,7 @@ impl Planner<'_> {
             .filter(open)
             .map(|(group, record)| (*group, self.electorate(*group, record)))
             .partition(|(g, _)| *g == GroupId::CONTROL || !in_use.contains(g));
-        let mut leaders = assign_leaders(&nodes, &shards);
+        let mut leaders = cache.assign(&nodes, &shards);
         if leaders.iter().all(|(group, node)| shards[group].present == Some(*node))
             && let Some(exchange) =
                 self.loads(&shards).and_then(|loads| exchange_for_load(&nodes, &shards, &loads))

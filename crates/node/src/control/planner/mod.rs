@@ -1,7 +1,7 @@
 //! Chooses the commands that the control leader proposes, twice per second.
 //!
-//! The planner is a pure function of the control state and the latest reports. A new leader
-//! continues where the old one stopped.
+//! The planner needs only the control state and the latest reports, so a new leader continues
+//! where the old one stopped. A [`PlanCache`] saves computing the same placement again.
 //!
 //! 1. Confirm the removal of replicas that are no longer in the Raft configuration of their group.
 //! 2. Change the desired members of groups that differ from `placement::assign`, a few at a time. A
@@ -30,6 +30,7 @@ use super::group::GroupRecord;
 use super::observed::{NodeHealth, Observed};
 use super::reconcile::is_settled;
 use super::state::{ControlState, Removal};
+use crate::placement::{LeaderCache, ReplicaCache};
 use crate::protocol::report::GroupReport;
 use flotilla_types::{GroupId, Membership, NodeId, ReplicaId, ReplicaKey};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,12 +39,15 @@ use std::time::Duration;
 /// Leaders are not moved for their load if all shards together have fewer reads per second.
 pub(super) const LOAD_MIN: u64 = 1_000;
 
+/// The limit for the commands of one plan in a cluster of any size.
+pub(crate) const PLAN_COMMANDS_MAX: usize = 512;
+
 /// Limits of one plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlanLimits {
     /// Groups in motion.
     pub motions_max: usize,
-    /// Groups in motion that add or remove a replica on the same node.
+    /// Groups in motion that add or remove a replica on the same node, if that node is up.
     pub motions_per_node_max: usize,
     pub commands_max: usize,
     /// Replicas on a node that is down for this long are replaced; `None`: never.
@@ -65,20 +69,52 @@ impl Default for PlanLimits {
     }
 }
 
-/// The commands to propose now.
-pub fn plan(state: &ControlState, observed: &Observed, limits: &PlanLimits) -> Vec<ControlCommand> {
-    let planner = Planner::new(state, observed, limits);
-    let mut commands = planner.confirm_left();
-    let confirmed: BTreeSet<GroupId> = commands.iter().filter_map(ControlCommand::group).collect();
-    let placed = planner.move_replicas(&confirmed);
-    let is_balanced = placed.is_empty() && planner.motions.total == 0;
-    commands.extend(placed);
-    commands.extend(planner.remove_emptied());
-    if is_balanced {
-        commands.extend(planner.move_leaders(&confirmed));
+impl PlanLimits {
+    /// Raises the limits for a large cluster, so that repairs and growth get faster with its size.
+    #[must_use]
+    pub fn for_nodes(self, nodes: usize) -> PlanLimits {
+        PlanLimits {
+            motions_max: self.motions_max.max(nodes.div_ceil(2)),
+            commands_max: self.commands_max.max(nodes.min(PLAN_COMMANDS_MAX)),
+            ..self
+        }
     }
-    commands.truncate(limits.commands_max);
-    commands
+}
+
+/// The commands that a new control leader proposes.
+pub fn plan(state: &ControlState, observed: &Observed, limits: &PlanLimits) -> Vec<ControlCommand> {
+    PlanCache::default().plan(state, observed, limits)
+}
+
+/// The assignments of the shards in the last plan.
+#[derive(Debug, Default)]
+pub struct PlanCache {
+    replicas: ReplicaCache,
+    leaders: LeaderCache,
+}
+
+impl PlanCache {
+    /// The commands to propose now.
+    pub fn plan(
+        &mut self,
+        state: &ControlState,
+        observed: &Observed,
+        limits: &PlanLimits,
+    ) -> Vec<ControlCommand> {
+        let planner = Planner::new(state, observed, limits);
+        let mut commands = planner.confirm_left();
+        let confirmed: BTreeSet<GroupId> =
+            commands.iter().filter_map(ControlCommand::group).collect();
+        let placed = planner.move_replicas(&confirmed, &mut self.replicas);
+        let is_balanced = placed.is_empty() && planner.motions.total == 0;
+        commands.extend(placed);
+        commands.extend(planner.remove_emptied());
+        if is_balanced {
+            commands.extend(planner.move_leaders(&confirmed, &mut self.leaders));
+        }
+        commands.truncate(limits.commands_max);
+        commands
+    }
 }
 
 /// A planned change of the nodes that have a group's replicas.
@@ -107,7 +143,7 @@ pub fn preview(state: &ControlState, observed: &Observed, limits: &PlanLimits) -
         let weakens = planner.weakens(record, voters.len());
         (!gains.is_empty() || !loses.is_empty()).then_some(Change { group, gains, loses, weakens })
     };
-    planner.desired().into_iter().filter_map(change).collect()
+    planner.desired(&mut ReplicaCache::default()).into_iter().filter_map(change).collect()
 }
 
 struct Planner<'a> {

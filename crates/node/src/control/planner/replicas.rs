@@ -6,7 +6,7 @@ use crate::control::group::GroupRecord;
 use crate::control::layout::Rule;
 use crate::control::resharding::Resharding;
 use crate::control::state::{NodeState, Rebalancing};
-use crate::placement::{NodeWeight, assign};
+use crate::placement::{NodeWeight, ReplicaCache, assign};
 use flotilla_types::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,13 +18,17 @@ struct Candidate {
 }
 
 impl Planner<'_> {
-    pub(super) fn move_replicas(&self, untouched: &BTreeSet<GroupId>) -> Vec<ControlCommand> {
+    pub(super) fn move_replicas(
+        &self,
+        untouched: &BTreeSet<GroupId>,
+        cache: &mut ReplicaCache,
+    ) -> Vec<ControlCommand> {
         if self.motions.total >= self.limits.motions_max {
             return Vec::new();
         }
         let mut motions = self.motions.clone();
         let mut commands = Vec::new();
-        for Candidate { group, voters, learners } in self.candidates(untouched) {
+        for Candidate { group, voters, learners } in self.candidates(untouched, cache) {
             if motions.total >= self.limits.motions_max
                 || commands.len() >= self.limits.commands_max
             {
@@ -32,7 +36,10 @@ impl Planner<'_> {
             }
             let record = &self.state.groups[&group];
             let affected = affected(record, &voters, &learners);
-            let is_busy = |node: &NodeId| motions.on(*node) >= self.limits.motions_per_node_max;
+            // A dead node does no work, so it does not limit the repair of its replicas.
+            let is_busy = |node: &NodeId| {
+                self.observed.is_up(*node) && motions.on(*node) >= self.limits.motions_per_node_max
+            };
             if affected.iter().any(is_busy) || !self.may_start(group, record, &voters, &learners) {
                 continue;
             }
@@ -50,10 +57,14 @@ impl Planner<'_> {
     }
 
     /// The groups that should change and can do so, the most urgent first.
-    fn candidates(&self, untouched: &BTreeSet<GroupId>) -> Vec<Candidate> {
+    fn candidates(
+        &self,
+        untouched: &BTreeSet<GroupId>,
+        cache: &mut ReplicaCache,
+    ) -> Vec<Candidate> {
         let mut urgent = Vec::new();
         let mut for_balance = Vec::new();
-        for (group, nodes) in self.desired() {
+        for (group, nodes) in self.desired(cache) {
             let record = &self.state.groups[&group];
             let (voters, learners) = choose_roles(record, &nodes);
             if same_nodes(record, &voters, &learners) || untouched.contains(&group) {
@@ -82,6 +93,9 @@ impl Planner<'_> {
     }
 
     fn awaits_splits(&self) -> bool {
+        if !self.limits.splits_first {
+            return false;
+        }
         let view = Resharding::new(self.state, self.observed);
         let can_split = |(shard, slots)| {
             self.state.layout.migration_of(shard).is_some()
@@ -89,11 +103,11 @@ impl Planner<'_> {
         };
         let is_splitting =
             self.state.layout.migrations.iter().any(|record| record.rule == Rule::Nodes);
-        self.limits.splits_first && (is_splitting || view.wide_shards().into_iter().any(can_split))
+        is_splitting || view.wide_shards().into_iter().any(can_split)
     }
 
     /// The nodes that should have the replicas of each group.
-    pub(super) fn desired(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
+    pub(super) fn desired(&self, cache: &mut ReplicaCache) -> BTreeMap<GroupId, Vec<NodeId>> {
         let has_replicas = |node: NodeId| {
             self.state.groups.values().any(|record| record.desired_on(node).is_some())
         };
@@ -103,25 +117,21 @@ impl Planner<'_> {
             self.is_active(node) && (self.observed.is_up(node) || has_replicas(node))
         };
         let members = self.state.members().filter(|(node, _)| takes_part(*node));
-        let nodes: BTreeMap<NodeId, NodeWeight> = members
-            .map(|(node, r)| {
-                (node, NodeWeight { zone: r.profile.zone.clone(), weight: r.profile.weight })
-            })
-            .collect();
+        let nodes: BTreeMap<NodeId, NodeWeight> =
+            members.map(|(node, record)| (node, record.weight())).collect();
         let usable = nodes.values().filter(|n| n.weight > 0).count();
-        let present = |group: &GroupId| {
-            (*group, self.state.groups[group].desired().map(|m| m.node).collect::<Vec<_>>())
+        let present = |(group, record): (&GroupId, &GroupRecord)| {
+            let mut nodes: Vec<NodeId> = record.desired().map(|member| member.node).collect();
+            nodes.sort_unstable();
+            (*group, nodes)
         };
+        let mut groups = self.state.groups.iter().map(present);
+        let control = groups.next().expect("the control group is the first group");
         // Shards without slots must not take the place of others.
         let in_use = self.state.layout.groups_in_use();
-        let (shards, unused): (Vec<_>, Vec<_>) = self
-            .state
-            .groups
-            .keys()
-            .filter(|g| **g != GroupId::CONTROL)
-            .map(present)
-            .partition(|(group, _)| in_use.contains(group));
-        let mut desired = assign(&nodes, shards, self.state.replicas_desired as usize);
+        let (shards, unused): (Vec<_>, Vec<_>) =
+            groups.partition(|(group, _)| in_use.contains(group));
+        let mut desired = cache.assign(&nodes, shards, self.state.replicas_desired as usize);
         if !unused.is_empty() {
             desired.extend(assign(&nodes, unused, self.state.replicas_desired as usize));
         }
@@ -133,7 +143,7 @@ impl Planner<'_> {
             3..=4 => 3,
             _ => 5,
         };
-        desired.extend(assign(&nodes, [present(&GroupId::CONTROL)], replicas));
+        desired.extend(assign(&nodes, [control], replicas));
         desired.retain(|_, nodes| !nodes.is_empty());
         desired
     }
