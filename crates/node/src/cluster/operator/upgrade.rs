@@ -14,10 +14,7 @@ impl Review<'_> {
         let Some(upgrade) = control.upgrade else {
             return match status {
                 Some(UpgradeStatus { waits_for, .. }) if !waits_for.is_empty() => {
-                    Err(refusal(format!(
-                        "{} still runs an earlier release: upgrade it first",
-                        waits_for.join(", ")
-                    )))
+                    Err(upgrade_first(&waits_for))
                 }
                 Some(_) => {
                     Err(refusal("the cluster does not know the time yet: try again shortly"))
@@ -38,13 +35,11 @@ impl Review<'_> {
             let state = if is_held { AdminStatus::Done } else { AdminStatus::InProgress };
             return Ok(Decision::Answer(json(state, &status)));
         }
-        if let Some(old) = control.blocks_upgrade(now).next()
-            && !is_held
+        if !is_held
+            && let Some(UpgradeStatus { waits_for, .. }) = &status
+            && !waits_for.is_empty()
         {
-            return Err(refusal(format!(
-                "{} still runs an earlier release: upgrade it first",
-                old.profile.name
-            )));
+            return Err(upgrade_first(waits_for));
         }
         let at = if is_held { Upgrade::HELD } else { now };
         let command = ControlCommand::SetUpgrade {
@@ -52,5 +47,36 @@ impl Review<'_> {
             upgrade: Some(Upgrade { at, ..upgrade }),
         };
         Ok(Decision::Propose(command, Vec::new()))
+    }
+}
+
+fn upgrade_first(names: &[String]) -> Refused {
+    refusal(match names {
+        [name] => format!("{name} still runs an earlier release: upgrade it first"),
+        _ => format!("{} still run an earlier release: upgrade them first", names.join(", ")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::Reports;
+    use crate::fixtures::{add_nodes, context};
+    use flotilla_types::NodeId;
+
+    #[test]
+    fn refusal_names_all_nodes_with_the_earlier_release() {
+        let mut cx = context();
+        add_nodes(&mut cx.control, 2..=3);
+        cx.control.format_level = 1;
+        let reports = Reports::new(cx.now.instant);
+        for (node, line) in [
+            (2, "n2 still runs an earlier release: upgrade it first"),
+            (3, "n2, n3 still run an earlier release: upgrade them first"),
+        ] {
+            cx.control.nodes.get_mut(&NodeId(node)).expect("it was added").profile.formats.max = 1;
+            let refused = Review::new(&reports, &cx).decide_upgrade(false).err();
+            assert_eq!(refused.expect("it is refused").body, line);
+        }
     }
 }
