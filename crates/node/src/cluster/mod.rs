@@ -5,6 +5,7 @@
 //! | `reports` | the latest reports of all nodes |
 //! | `control_copy` | whether this node's copy of the control state is the latest |
 //! | `join`, `operator` | requests of new nodes and of operators |
+//! | `status_requests` | requests that wait for new reports |
 //! | [`recovery`] | groups that lost their quorum permanently |
 //!
 //! Nothing here must survive a restart. The control state and the Raft configurations are enough
@@ -15,13 +16,13 @@ mod join;
 mod operator;
 pub mod recovery;
 mod reports;
+mod status_requests;
 #[cfg(test)]
 mod tests;
 
 use crate::control::{
     ControlAnswer, Inventory, Observed, PlanCache, PlanLimits, Resharder, replace_damaged,
 };
-use crate::peers::SILENCE_MAX;
 use crate::protocol::message::PeerMessage;
 use crate::protocol::report::Report;
 use crate::protocol::request::{FailureReason, Request};
@@ -34,6 +35,7 @@ use join::Joins;
 use operator::OperatorRequests;
 use recovery::{RecoverRequest, Surveys};
 pub(crate) use reports::{Led, Reports};
+use status_requests::StatusRequests;
 
 /// If no group has more bytes, groups need not move a few at a time.
 const SMALL_GROUP_BYTES: u64 = 1 << 20;
@@ -47,8 +49,7 @@ pub(crate) struct Cluster {
     surveys: Surveys,
     plan_cache: PlanCache,
     resharder: Resharder,
-    /// Requests for the status, and when they arrived.
-    status_requests: Vec<(Instant, Waiter)>,
+    status_requests: StatusRequests,
 }
 
 impl Cluster {
@@ -61,7 +62,7 @@ impl Cluster {
             surveys: Surveys::default(),
             plan_cache: PlanCache::default(),
             resharder: Resharder::default(),
-            status_requests: Vec::new(),
+            status_requests: StatusRequests::default(),
         }
     }
 
@@ -70,6 +71,7 @@ impl Cluster {
         self.reports.watch(cx);
         self.control_copy.check_claims(control, cx, turn);
         self.joins.expire(cx, turn);
+        self.status_requests.ask_if_due(cx, turn);
         self.operator_requests.expire(control, &self.reports, cx, turn);
         self.conclude_surveys(control, cx, turn);
     }
@@ -160,7 +162,7 @@ impl Cluster {
             Request::Admin(request) => {
                 self.operator_requests.add(waiter, request, control, &self.reports, cx, turn)
             }
-            Request::ClusterStatus => self.add_status_request(waiter, cx, turn),
+            Request::ClusterStatus => self.status_requests.add(waiter, cx, turn),
             other => unreachable!("the control group does not serve {other:?}"),
         }
     }
@@ -194,35 +196,9 @@ impl Cluster {
         self.operator_requests.handle_answer(at, answer, control, &self.reports, cx, turn);
     }
 
-    /// The status must show what nodes report after the request, so all of them are asked.
-    fn add_status_request(&mut self, waiter: Waiter, cx: &Context, turn: &mut Turn) {
-        self.status_requests.push((cx.now.instant, waiter));
-        for (node, _) in
-            cx.control.members().filter(|(node, _)| *node != cx.me && cx.is_reachable(*node))
-        {
-            turn.send(node, PeerMessage::ReportAsk);
-        }
-    }
-
-    /// Returns the requests for the status since which every node has reported or is known not to
-    /// answer.
+    /// Returns the requests for the status that can be answered now.
     pub(crate) fn take_status_requests(&mut self, cx: &Context) -> Vec<Waiter> {
-        if self.status_requests.is_empty() {
-            return Vec::new();
-        }
-        let others = cx
-            .control
-            .members()
-            .map(|(node, _)| node)
-            .filter(|node| *node != cx.me && cx.is_reachable(*node));
-        let reported =
-            others.map(|node| self.reports.last(node).map_or(Instant::ZERO, |(at, _)| at)).min();
-        let is_due = |(asked, waiter): &mut (Instant, Waiter)| {
-            let is_late = cx.now.instant.saturating_since(*asked) >= SILENCE_MAX
-                || waiter.expires <= cx.now.instant;
-            is_late || reported.is_none_or(|at| at >= *asked)
-        };
-        self.status_requests.extract_if(.., is_due).map(|(_, waiter)| waiter).collect()
+        self.status_requests.take_due(&self.reports, cx)
     }
 
     /// An operator requests a recovery, or its plan. `own` is the inventory of this node.

@@ -4,10 +4,12 @@ use super::*;
 use crate::control::{ControlCommand, ControlState, NodeState};
 use crate::fixtures::{add_nodes, at, context, members, report_of};
 use crate::protocol::admin::{AdminAction, AdminRequest, RemovalMode};
+use crate::protocol::report::GroupReport;
 use crate::turn::effect::{Effects, ReplyTo};
 use crate::turn::event::Ticket;
-use flotilla_types::Membership;
+use flotilla_types::{GroupId, Membership};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 struct TestCluster {
     cx: Context,
@@ -79,6 +81,23 @@ impl TestCluster {
     /// The control state after a recovery on another node.
     fn recovered(&self) -> ControlState {
         ControlState { epoch: self.cx.control.epoch + (1 << 20), ..self.cx.control.clone() }
+    }
+
+    /// A node reports that it leads these groups.
+    fn hear(&mut self, node: u64, led: BTreeMap<GroupId, GroupReport>) {
+        let report = Report {
+            at: self.cx.now.instant,
+            epoch: self.cx.control.epoch,
+            replicas: 0,
+            bytes: 0,
+            keys: 0,
+            shutting_down: false,
+            damaged: Vec::new(),
+            links: BTreeMap::new(),
+            groups: led,
+            figures: crate::protocol::report::Figures::default(),
+        };
+        self.cluster.reports.add(NodeId(node), report, self.cx.now.instant);
     }
 
     fn watch(&mut self, control: &ControlGroup) -> Effects {
@@ -226,24 +245,12 @@ fn removals_are_decided_one_at_a_time() {
     let hear_all = |test: &mut TestCluster| {
         let groups = test.cx.control.groups.iter().map(|(group, record)| {
             let report = report_of(NodeId(1), Term(1), Membership::of_voters(members()));
-            (*group, crate::protocol::report::GroupReport { record_epoch: record.epoch, ..report })
+            (*group, GroupReport { record_epoch: record.epoch, ..report })
         });
         let groups: BTreeMap<_, _> = groups.collect();
         for node in 1..=4 {
             let led = if node == 1 { groups.clone() } else { BTreeMap::new() };
-            let report = Report {
-                at: test.cx.now.instant,
-                epoch: test.cx.control.epoch,
-                replicas: 0,
-                bytes: 0,
-                keys: 0,
-                shutting_down: false,
-                damaged: Vec::new(),
-                links: BTreeMap::new(),
-                groups: led,
-                figures: crate::protocol::report::Figures::default(),
-            };
-            test.cluster.reports.add(NodeId(node), report, test.cx.now.instant);
+            test.hear(node, led);
         }
     };
     let proposals = |test: &mut TestCluster| {
@@ -275,4 +282,29 @@ fn removals_are_decided_one_at_a_time() {
     assert!(matches!(replies[..], [(Ticket(1), _)]), "{replies:?}");
     assert!(proposals(&mut test).is_empty(), "the first may still be committed");
     assert!(test.cx.control.nodes.values().all(|record| record.state == NodeState::Active));
+}
+
+#[test]
+fn status_requests_share_a_round_but_use_no_earlier_report() {
+    let mut test = TestCluster::new();
+    for node in 2..=4 {
+        test.cx.peers.handle_link_up(NodeId(node), at(1).instant);
+    }
+    let mut rounds = Vec::new();
+    for ms in (0..=600).step_by(100) {
+        test.cx.now.instant = at(1).instant + Duration::from_millis(ms);
+        let waiter = Waiter { to: ReplyTo::Local(Ticket(ms)), expires: at(9).instant };
+        let TestCluster { cluster, cx, turn } = &mut test;
+        if ms < 500 {
+            cluster.handle_request(waiter, Request::ClusterStatus, &LEADER, cx, turn);
+        }
+        let asks = test.watch(&LEADER).messages;
+        for (node, message) in &asks {
+            assert!(matches!(message, PeerMessage::ReportAsk));
+            assert!(test.cluster.take_status_requests(&test.cx).is_empty(), "{node} may be dead");
+            test.hear(node.0, BTreeMap::new());
+        }
+        rounds.push((asks.len(), test.cluster.take_status_requests(&test.cx).len()));
+    }
+    assert_eq!(rounds, [(3, 1), (0, 0), (0, 0), (0, 0), (0, 0), (3, 4), (0, 0)]);
 }
