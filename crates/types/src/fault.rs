@@ -106,6 +106,8 @@ crate::listed_enum! {
         WatchSkipsToTarget,
         /// A new shard has a single voter when it takes over the slots.
         OpenWithFewerVoters,
+        /// A node ignores a gap in the changes of the control state.
+        ControlChangeSkipped,
         /// The store of one replica loses a row. Not a bug of the node, which must repair it.
         RowLost,
         /// A row of one replica and its checksum change. The node must repair this too.

@@ -134,6 +134,13 @@ pub enum PeerMessage {
     Finish(TransactionId, Vec<GroupId>),
     /// See [`Request::Pause`].
     Pause(u32),
+    /// The epoch of the sender and the last changes that led to it, encoded. From format level 2.
+    ControlChanges(Bytes),
+    /// Asks for the changes after this epoch, or for a full copy if the receiver no longer has
+    /// them.
+    ControlFetch {
+        epoch: u64,
+    },
 }
 
 /// A client's request, forwarded to the leader of its shard. If the receiver does not lead the
@@ -272,6 +279,7 @@ impl PeerMessage {
             PeerMessage::SnapshotChunk { bytes, .. }
             | PeerMessage::Report(bytes)
             | PeerMessage::ControlCopy(bytes)
+            | PeerMessage::ControlChanges(bytes)
             | PeerMessage::Inventory { inventory: bytes, .. }
             | PeerMessage::RecoveryOrder(bytes) => bytes.len(),
             PeerMessage::LeaderCommits(commits) => commits.groups.len() * size_of::<LeaderCommit>(),
@@ -378,6 +386,8 @@ impl PeerMessage {
             PeerMessage::RecoveryOrder(order) => out.write_value(&(27u8, order)),
             PeerMessage::Finish(id, participants) => out.write_value(&(28u8, id, participants)),
             PeerMessage::Pause(ms) => out.write_value(&(29u8, ms)),
+            PeerMessage::ControlChanges(changes) => out.write_value(&(30u8, changes)),
+            PeerMessage::ControlFetch { epoch } => out.write_value(&(31u8, epoch)),
         }
     }
 
@@ -475,6 +485,8 @@ impl PeerMessage {
             27 => PeerMessage::RecoveryOrder(r.bytes("recovery order")?),
             28 => PeerMessage::Finish(r.value("transaction")?, r.value("participants")?),
             29 => PeerMessage::Pause(r.value("time")?),
+            30 => PeerMessage::ControlChanges(r.bytes("control changes")?),
+            31 => PeerMessage::ControlFetch { epoch: r.u64("epoch")? },
             other => return Err(DecodeError::Invalid("message kind", u64::from(other))),
         })
     }
