@@ -7,12 +7,12 @@
 //! 17).
 
 use super::recovery::plan::EPOCH_MARGIN;
-use crate::control::{ControlState, PlacementStatus};
+use crate::control::{ControlChanges, ControlState};
 use crate::protocol::message::PeerMessage;
 use crate::turn::effect::Notice;
 use crate::turn::{Context, ControlGroup, FollowUp, Turn};
 use bytes::Bytes;
-use flotilla_types::{GroupId, Instant, NodeId, ReplicaId, ReplicaKey};
+use flotilla_types::{Instant, NodeId};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -117,7 +117,7 @@ impl ControlCopy {
     ) -> Option<ControlState> {
         match ControlState::decode(bytes) {
             Ok(copy) if copy.cluster == cx.control.cluster => {
-                if is_after_recovery(copy.epoch, cx) && !self.trusts_removal(from, control, cx) {
+                if !self.trusts_epoch(from, copy.epoch, control, cx) {
                     return None;
                 }
                 self.claims.retain(|_, claim| claim.is_refuted);
@@ -129,6 +129,35 @@ impl ControlCopy {
             ))),
         }
         None
+    }
+
+    /// Returns the changes that another node has sent, if this node may follow them.
+    pub(crate) fn handle_changes(
+        &mut self,
+        from: NodeId,
+        bytes: Bytes,
+        control: &ControlGroup,
+        cx: &Context,
+        turn: &mut Turn,
+    ) -> Option<ControlChanges> {
+        match ControlChanges::decode(bytes) {
+            Ok(changes) => self.trusts_epoch(from, changes.epoch, control, cx).then_some(changes),
+            Err(error) => {
+                let line = format!("cannot read changes of the control state: {error}");
+                turn.notify(Notice::warning(line).of_peer(cx.control.name_of(from)));
+                None
+            }
+        }
+    }
+
+    fn trusts_epoch(
+        &mut self,
+        from: NodeId,
+        epoch: u64,
+        control: &ControlGroup,
+        cx: &Context,
+    ) -> bool {
+        !is_after_recovery(epoch, cx) || self.trusts_removal(from, control, cx)
     }
 
     /// Whether to follow a node that reports a recovery without this node or without its control
@@ -178,23 +207,4 @@ impl ControlCopy {
 /// margin is enough.
 fn is_after_recovery(epoch: u64, cx: &Context) -> bool {
     epoch >= cx.control.epoch + EPOCH_MARGIN / 2
-}
-
-/// Answers a node whose control state may be older, or whose replica may have been removed.
-pub(crate) fn handle_ask(
-    from: NodeId,
-    epoch: u64,
-    orphan: Option<(GroupId, ReplicaId)>,
-    cx: &Context,
-    turn: &mut Turn,
-) {
-    // The copy goes first, because the other node checks a removal against its own copy.
-    if epoch < cx.control.epoch {
-        turn.send(from, PeerMessage::ControlCopy(cx.control.encode()));
-    }
-    if let Some((group, replica)) = orphan
-        && cx.control.placement_status(ReplicaKey { group, replica }) == PlacementStatus::Removed
-    {
-        turn.send(from, PeerMessage::Gone { group, replica });
-    }
 }

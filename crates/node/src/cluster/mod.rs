@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `reports` | the latest reports of all nodes |
 //! | `control_copy` | whether this node's copy of the control state is the latest |
+//! | `control_sender`, `control_receiver` | how nodes update these copies |
 //! | `join`, `operator` | requests of new nodes and of operators |
 //! | `status_requests` | requests that wait for new reports |
 //! | [`recovery`] | groups that lost their quorum permanently |
@@ -11,7 +12,9 @@
 //! Nothing here must survive a restart. The control state and the Raft configurations are enough
 //! for a new leader to continue.
 
-pub(crate) mod control_copy;
+mod control_copy;
+mod control_receiver;
+pub(crate) mod control_sender;
 mod join;
 mod operator;
 pub mod recovery;
@@ -30,6 +33,8 @@ use crate::turn::effect::{Notice, Waiter};
 use crate::turn::{Context, ControlGroup, FollowUp, Proposer, Turn};
 use bytes::Bytes;
 use control_copy::ControlCopy;
+use control_receiver::ControlReceiver;
+use control_sender::ControlSender;
 use flotilla_types::{Instant, LogIndex, NodeId, Term};
 use join::Joins;
 use operator::OperatorRequests;
@@ -44,6 +49,8 @@ const SMALL_GROUP_BYTES: u64 = 1 << 20;
 pub(crate) struct Cluster {
     reports: Reports,
     pub(crate) control_copy: ControlCopy,
+    pub(crate) control_sender: ControlSender,
+    pub(crate) control_receiver: ControlReceiver,
     joins: Joins,
     operator_requests: OperatorRequests,
     surveys: Surveys,
@@ -57,6 +64,8 @@ impl Cluster {
         Cluster {
             reports: Reports::new(now),
             control_copy: ControlCopy::new(),
+            control_sender: ControlSender::default(),
+            control_receiver: ControlReceiver::default(),
             joins: Joins::default(),
             operator_requests: OperatorRequests::default(),
             surveys: Surveys::default(),
@@ -70,6 +79,7 @@ impl Cluster {
     pub(crate) fn watch(&mut self, control: &ControlGroup, cx: &Context, turn: &mut Turn) {
         self.reports.watch(cx);
         self.control_copy.check_claims(control, cx, turn);
+        self.control_receiver.fetch_if_due(cx, turn);
         self.joins.expire(cx, turn);
         self.status_requests.ask_if_due(cx, turn);
         self.operator_requests.expire(control, &self.reports, cx, turn);
@@ -99,7 +109,7 @@ impl Cluster {
         };
         // Followers answer too: a node that was away may not know any present voter.
         if report.epoch < cx.control.epoch && !control.has_replica_on(from) {
-            turn.send(from, PeerMessage::ControlCopy(cx.control.encode()));
+            turn.send(from, self.control_sender.announcement(&cx.control));
         }
         if control.is_current {
             turn.send(

@@ -36,6 +36,12 @@ impl ControlChanges {
     pub fn decode(bytes: Bytes) -> Result<ControlChanges, DecodeError> {
         decode_with_format(FORMAT, "control changes", bytes)
     }
+
+    /// For the planted bug `ControlChangeSkipped`.
+    pub(crate) fn plant_skipped_gap(&self, control: &mut ControlState) {
+        let start = self.changes.first().map_or(self.epoch, |first| first.epoch_before);
+        control.epoch = control.epoch.max(start);
+    }
 }
 
 impl ControlState {
@@ -49,10 +55,37 @@ impl ControlState {
         Some(ControlChange { epoch_before: self.epoch - 1, command, hash })
     }
 
-    /// Applies a change, and returns whether the result is the same as in the control group. If
-    /// not, the caller must discard this state.
+    /// The state after the changes. `None`: a hash does not match.
+    pub fn after(&self, changes: &[ControlChange]) -> Option<ControlState> {
+        let mut next = self.clone();
+        let matches = changes.iter().all(|change| next.replay(change));
+        matches.then_some(next)
+    }
+
+    /// Applies changes of single groups in place, and returns true. If a hash does not match, it
+    /// undoes all of them.
     #[must_use]
-    pub fn replay(&mut self, change: &ControlChange) -> bool {
+    pub(crate) fn replay_on_groups(&mut self, changes: &[ControlChange]) -> bool {
+        let ControlState { epoch, next_replica, .. } = *self;
+        let save = |change: &ControlChange| {
+            let group = change.command.group().expect("the caller has checked the commands");
+            Some((group, self.groups.get(&group)?.clone()))
+        };
+        let records: Vec<_> = changes.iter().filter_map(save).collect();
+        let matches = changes.iter().all(|change| self.replay(change));
+        if !matches {
+            self.epoch = epoch;
+            self.next_replica = next_replica;
+            self.groups.extend(records);
+        }
+        matches
+    }
+
+    /// Applies a change, and returns whether the result is the same as in the control group.
+    fn replay(&mut self, change: &ControlChange) -> bool {
+        if change.epoch_before != self.epoch {
+            return false;
+        }
         let rows = self.apply(&change.command).rows;
         !rows.is_empty() && self.hash_rows(&change.command, &rows) == change.hash
     }

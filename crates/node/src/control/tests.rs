@@ -85,6 +85,29 @@ fn node_stays_if_its_removal_was_undone() {
     assert_ne!(state.nodes[&NodeId(2)].state, NodeState::Removed);
 }
 
+/// Other releases compute the same hashes.
+#[test]
+fn changes_keep_their_encoding() {
+    let mut state = new_cluster();
+    let commands = [
+        ControlCommand::DrainNode { node: NodeId(1) },
+        ControlCommand::ReseedReplica { group: GroupId(1), replica: ReplicaId(2) },
+    ];
+    let changes = commands.map(|command| {
+        let rows = state.apply(&command).rows;
+        state.change_of(command, &rows).expect("it changes a row")
+    });
+    let message = ControlChanges { epoch: state.epoch, changes: changes.into() };
+    let bytes = message.encode();
+    let expected = [
+        "01 0300000000000000 02000000",
+        "0100000000000000 01 0100000000000000 7409d7123fcc5394",
+        "0200000000000000 07 01000000 0200000000000000 ba821c5952617fba",
+    ];
+    assert_eq!(format!("{bytes:x}"), expected.concat().replace(' ', ""));
+    assert_eq!(ControlChanges::decode(bytes), Ok(message));
+}
+
 #[test]
 fn repeated_join_succeeds_and_taken_name_is_refused() {
     let mut state = new_cluster();
@@ -499,7 +522,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     /// Checks for all commands: the changed rows are complete, replica ids are unique, and removed
-    /// replicas never return.
+    /// replicas never return. Each change can be replayed on a copy.
     #[test]
     fn commands_keep_invariants(mut commands in prop::collection::vec(some_command(), 0..60)) {
         let mut state = new_cluster();
@@ -514,7 +537,16 @@ proptest! {
                 *expected_epoch = state.groups.get(group).map_or(0, |g| g.epoch);
             }
             prop_assert_eq!(ControlCommand::decode(command.encode()), Ok(command.clone()));
+            let mut copy = state.clone();
             let applied = state.apply(command);
+            if let Some(change) = state.change_of(command.clone(), &applied.rows) {
+                if command.group().is_some() {
+                    let wrong = ControlChange { hash: !change.hash, ..change.clone() };
+                    prop_assert!(!copy.replay_on_groups(&[wrong]));
+                }
+                copy = copy.after(&[change]).expect("the hash matches");
+            }
+            prop_assert_eq!(&copy, &state);
             for row in applied.rows {
                 store.insert(row, state.encode_row(row).expect("a changed row exists"));
             }
@@ -544,6 +576,7 @@ proptest! {
     fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
         let bytes = Bytes::from(bytes);
         let _ = ControlCommand::decode(bytes.clone());
+        let _ = ControlChanges::decode(bytes.clone());
         let _ = ControlState::decode(bytes);
     }
 }

@@ -1,7 +1,6 @@
 //! Passes each message from another node to the part that handles it.
 
 use super::Node;
-use crate::cluster::control_copy;
 use crate::cluster::recovery;
 use crate::protocol::message::{PeerMessage, ScanForward};
 use crate::turn::ScanPartRequest;
@@ -76,15 +75,13 @@ impl Node {
                 cluster.handle_report(from, bytes, &shards.control_group(), cx, turn)
             }
             PeerMessage::ReportAsk => self.report_is_due = true,
-            PeerMessage::ControlCopy(bytes) => {
-                if let Some(control) =
-                    cluster.control_copy.handle_copy(from, bytes, &shards.control_group(), cx, turn)
-                {
-                    self.adopt_control(&control);
-                }
+            PeerMessage::ControlCopy(bytes) => self.handle_control_copy(from, bytes),
+            PeerMessage::ControlChanges(bytes) => self.handle_control_changes(from, bytes),
+            PeerMessage::ControlFetch { epoch } => {
+                cluster.control_sender.handle_fetch(from, epoch, cx, turn)
             }
             PeerMessage::ControlAsk { epoch, orphan } => {
-                control_copy::handle_ask(from, epoch, orphan, cx, turn)
+                cluster.control_sender.handle_ask(from, epoch, orphan, cx, turn)
             }
             PeerMessage::ControlEpoch { epoch, report_at } => {
                 cluster.control_copy.handle_epoch(

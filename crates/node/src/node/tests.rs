@@ -18,7 +18,7 @@ use flotilla_storage::store::SimulatedStore;
 use flotilla_types::{Key, KeyRange, Membership, Mutation, MutationResult, ReplicaKey, Timestamp};
 
 /// A node with a replica of the shard, in a control state.
-fn start(control: &ControlState, membership: Membership) -> Node {
+pub(super) fn start(control: &ControlState, membership: Membership) -> Node {
     let identity = Identity {
         cluster: Some(control.cluster),
         control: control.encode(),
@@ -245,7 +245,7 @@ fn removed_node_gets_no_requests() {
     control.nodes.get_mut(&NodeId(2)).expect("just added").state =
         crate::control::NodeState::Removed;
     control.epoch += 1;
-    node.adopt_control(&control);
+    node.adopt_control(control.clone());
     // This event waited while the node was removed.
     node.handle(Event::LinkUp { peer: NodeId(2) }, at(0));
     node.flush(at(0));
@@ -292,7 +292,7 @@ fn identity_is_saved_if_only_voter_changes() {
         for record in control.groups.values_mut() {
             record.voters = members()[..if only_voter { 1 } else { 3 }].to_vec();
         }
-        node.adopt_control(&control);
+        node.adopt_control(control.clone());
         let records = node.flush(at(0)).log.map(|job| job.batch.records).unwrap_or_default();
         records.iter().any(|record| matches!(record, LogRecord::Identity(_)))
     };
@@ -321,7 +321,7 @@ fn with_join_token(token: TokenHash) -> Node {
     let mut node = start(&control, Membership::of_voters(members()));
     node.flush(at(0));
     control.join_tokens.push(JoinToken { hash: token, expires_at: Some(Timestamp(5_000)) });
-    node.adopt_control(&control);
+    node.adopt_control(control.clone());
     node
 }
 
