@@ -36,11 +36,9 @@ impl Node {
                 _ => shards.serve(served, cx, turn),
             },
             FollowUp::Route { group, waiter, request } => {
-                router.route_again(group, waiter, request, &|group| shards.local(group), cx, turn);
+                router.route_again(group, waiter, request, shards, cx, turn);
             }
-            FollowUp::Send { waiter, request } => {
-                router.route(waiter, request, &|group| shards.local(group), cx, turn)
-            }
+            FollowUp::Send { waiter, request } => router.route(waiter, request, shards, cx, turn),
             FollowUp::Answered { task, reply, .. } if shards.has_migration_task(task) => {
                 shards.handle_migration_reply(task, reply, cx, turn)
             }
@@ -53,12 +51,10 @@ impl Node {
             FollowUp::Finish(id, participants) => {
                 self.coordinator.finish(id, participants, cx, turn)
             }
-            FollowUp::LeaderFound(group) => {
-                router.handle_leader_found(group, &|group| shards.local(group), cx, turn)
-            }
+            FollowUp::LeaderFound(group) => router.handle_leader_found(group, shards, cx, turn),
             FollowUp::ServeScan(part) => shards.serve_scan(part, cx, turn),
             FollowUp::ScanServed { part, answer } => {
-                router.handle_scan_served(part, answer, &|group| shards.local(group), cx, turn);
+                router.handle_scan_served(part, answer, shards, cx, turn);
             }
             FollowUp::ControlApplied(applied) => self.handle_control_applied(applied),
             FollowUp::ControlConfirmed => shards.replace_hidden_replicas(cx, turn),

@@ -40,17 +40,9 @@ impl Node {
                 turn.send(from, PeerMessage::Inventory { number, inventory });
             }
             // Requests of clients.
-            PeerMessage::Forward(forward) => {
-                router.handle_forward(from, forward, &|group| shards.local(group), cx, turn)
-            }
+            PeerMessage::Forward(forward) => router.handle_forward(from, forward, shards, cx, turn),
             PeerMessage::Reply { id, reply, leader } => {
-                router.handle_reply(
-                    from,
-                    (id, reply, leader),
-                    &|group| shards.local(group),
-                    cx,
-                    turn,
-                );
+                router.handle_reply(from, (id, reply, leader), shards, cx, turn);
             }
             PeerMessage::Scan(ScanForward { number, expires_in_ms, groups, request }) => {
                 let expires = now + Duration::from_millis(u64::from(expires_in_ms));
@@ -62,13 +54,7 @@ impl Node {
                 self.coordinator.finish(id, participants, cx, turn)
             }
             PeerMessage::ScanPart { number, answer } => {
-                router.handle_scan_part(
-                    (from, number),
-                    answer,
-                    &|group| shards.local(group),
-                    cx,
-                    turn,
-                );
+                router.handle_scan_part((from, number), answer, shards, cx, turn);
             }
             // The cluster.
             PeerMessage::Report(bytes) => {

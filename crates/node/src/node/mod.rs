@@ -268,7 +268,7 @@ impl Node {
 
     /// The node that would get a request for the group now.
     pub fn route_of(&self, group: GroupId) -> Option<NodeId> {
-        self.router.route_of(group, &|group| self.shards.local(group), &self.cx)
+        self.router.route_of(group, &self.shards, &self.cx)
     }
 
     /// The replicas on this node.

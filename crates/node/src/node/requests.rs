@@ -49,8 +49,7 @@ impl Node {
         }
         match request {
             Request::Transaction(transaction) => {
-                let has_route =
-                    |group| router.route_of(group, &|group| shards.local(group), cx).is_some();
+                let has_route = |group| router.route_of(group, shards, cx).is_some();
                 self.coordinator.begin(waiter, *transaction, &has_route, cx, turn);
             }
             Request::Pause(ms) => {
@@ -60,9 +59,7 @@ impl Node {
                 turn.answer(waiter.to, Reply::Absent);
                 self.pause(ms);
             }
-            Request::Scan(request) => {
-                router.scan(waiter, request, &|group| shards.local(group), cx, turn)
-            }
+            Request::Scan(request) => router.scan(waiter, request, shards, cx, turn),
             Request::Admin(AdminRequest {
                 action: AdminAction::Recover { plan }, dry_run, ..
             }) => {
@@ -70,7 +67,7 @@ impl Node {
                 let own = shards.inventory(cx);
                 cluster.handle_recover(waiter, request, own, &shards.control_group(), cx, turn);
             }
-            request => router.route(waiter, request, &|group| shards.local(group), cx, turn),
+            request => router.route(waiter, request, shards, cx, turn),
         }
     }
 
