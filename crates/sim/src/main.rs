@@ -9,7 +9,7 @@ use flotilla_sim::campaign::{Outcome, Variant, catch_panics, run_seed, run_seeds
 use flotilla_sim::checkers::{is_found, planted};
 use flotilla_sim::coverage::{Coverage, SEEDS_MIN};
 use flotilla_sim::families::moves::{self, Case};
-use flotilla_sim::fleet::{FleetSize, incidents, resharding};
+use flotilla_sim::fleet::{FleetSize, incidents, resharding, scale};
 use flotilla_sim::scenario::Family;
 use flotilla_sim::trace::Lines;
 use flotilla_types::PlantedFault;
@@ -91,6 +91,9 @@ enum Command {
         /// Number of shards
         #[arg(long, default_value_t = 4096)]
         shards: u32,
+        /// Begin balanced; then lose a node, double, and lose a zone
+        #[arg(long)]
+        double: bool,
         /// Run these seeds
         #[arg(long, value_name = "A..B", value_parser = parse_range, default_value = "0..1")]
         seeds: Range<u64>,
@@ -147,8 +150,9 @@ fn main() -> ExitCode {
                 if trace { Lines::Printed } else { Lines::Dropped },
             );
         }
-        Some(Command::Fleet { nodes, zones, shards, seeds }) => {
-            return run_fleet(seeds, FleetSize { nodes, zones, shards });
+        Some(Command::Fleet { nodes, zones, shards, double, seeds }) => {
+            let script = if double { scale::run } else { incidents::run };
+            return run_fleet(script, seeds, FleetSize { nodes, zones, shards });
         }
         Some(Command::Resharding { filter, seeds }) => return run_resharding(seeds, &filter),
         None => {}
@@ -282,7 +286,7 @@ fn run_resharding(seeds: Range<u64>, filter: &str) -> ExitCode {
     code
 }
 
-fn run_fleet(seeds: Range<u64>, size: FleetSize) -> ExitCode {
+fn run_fleet(script: incidents::Script, seeds: Range<u64>, size: FleetSize) -> ExitCode {
     for seed in seeds {
         let began = Instant::now();
         let mut last = began;
@@ -303,7 +307,7 @@ fn run_fleet(seeds: Range<u64>, size: FleetSize) -> ExitCode {
             "plans",
             "each"
         );
-        let result = incidents::run(seed, size, |result| {
+        let result = script(seed, size, &mut |result| {
             let ratio = result
                 .moved_min
                 .filter(|least| *least > 0)

@@ -6,6 +6,7 @@
 //! clients in `clients`, the faults in `injection`, and the end of a run in `verdict`.
 
 use crate::checkers::Violation;
+use crate::checkers::control_copies::ControlCopies;
 use crate::checkers::one_leader::Leaders;
 use crate::checkers::replica_agreement::Hashes;
 use crate::clients::bank::{Bank, Order};
@@ -137,6 +138,7 @@ pub struct World {
     pub(crate) tickets: BTreeMap<u64, (Waiter, HostNumber)>,
     pub(crate) next_ticket: u64,
     pub(crate) leaders: Leaders,
+    pub(crate) control_copies: ControlCopies,
     pub(crate) hashes: Hashes,
     pub(crate) owners: Owners,
     pub(crate) coverage: Coverage,
@@ -195,6 +197,7 @@ impl World {
             tickets: BTreeMap::new(),
             next_ticket: 1,
             leaders: Leaders::default(),
+            control_copies: ControlCopies::default(),
             hashes: Hashes::default(),
             owners: Owners::new(),
             coverage: Coverage::default(),

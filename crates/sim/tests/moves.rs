@@ -61,7 +61,9 @@ fn fleet_converges_after_each_incident() {
     for seed in 0..2 {
         let mut count = 0;
         let result =
-            incidents::run(seed, FleetSize { nodes: 16, zones: 4, shards: 96 }, |_| count += 1);
+            incidents::run(seed, FleetSize { nodes: 16, zones: 4, shards: 96 }, &mut |_| {
+                count += 1
+            });
         assert_eq!(result, Ok(()), "seed {seed}");
         assert_eq!(count, incidents::Incident::ALL.len(), "seed {seed}");
     }

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use flotilla_node::boot::Identity;
-use flotilla_node::control::{ControlCommand, ControlState, Removal, RowKey};
+use flotilla_node::control::{ControlChanges, ControlCommand, ControlState, Removal, RowKey};
 use flotilla_node::fuzzing;
 use flotilla_node::protocol::message::DegradedReason;
 use flotilla_node::protocol::message::{
@@ -119,6 +119,9 @@ pub(super) fn control(input: &[u8]) {
     let bytes = || Bytes::copy_from_slice(input);
     if let Ok(command) = ControlCommand::decode(bytes()) {
         assert_eq!(ControlCommand::decode(command.encode()), Ok(command));
+    }
+    if let Ok(changes) = ControlChanges::decode(bytes()) {
+        assert_eq!(ControlChanges::decode(changes.encode()), Ok(changes));
     }
     if let Ok(key) = RowKey::decode(input) {
         assert_eq!(RowKey::decode(&key.encode()), Ok(key));

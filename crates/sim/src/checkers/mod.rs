@@ -1,6 +1,7 @@
 //! The properties of every run, one per file. A checker uses only the requests and answers of
 //! clients, or the visible state of nodes.
 
+pub mod control_copies;
 pub mod convergence;
 pub mod durability;
 pub mod exactly_once;
@@ -77,6 +78,7 @@ pub fn planted(fault: PlantedFault) -> (Family, &'static str) {
         | WatchSkipsToTarget => (Family::Split, crate::feeds::WATCH),
         ScanShowsForeignRows => (Family::Split, "answers"),
         ResultsNotCopied => (Family::Split, serializability::PROPERTY),
+        ControlChangeSkipped => (Family::Members, control_copies::PROPERTY),
         RemovedKeyAccepted => (Family::Keys, "keys"),
     }
 }

@@ -91,6 +91,9 @@ pub struct IncidentResult {
     pub plans: u64,
 }
 
+/// Runs incidents with a seed, and passes on each result.
+pub type Script = fn(u64, FleetSize, &mut dyn FnMut(&IncidentResult)) -> Result<(), String>;
+
 /// Runs all incidents in a fleet of this size.
 ///
 /// # Errors
@@ -98,7 +101,11 @@ pub struct IncidentResult {
 ///
 /// # Panics
 /// If a change of a shard's members breaks a rule (see [`super`]).
-pub fn run(seed: u64, size: FleetSize, done: impl FnMut(&IncidentResult)) -> Result<(), String> {
+pub fn run(
+    seed: u64,
+    size: FleetSize,
+    done: &mut dyn FnMut(&IncidentResult),
+) -> Result<(), String> {
     Fleet::new(seed, size.shards, size.zones).run_incidents(&Incident::ALL, size, done)
 }
 
@@ -107,7 +114,7 @@ impl Fleet {
         &mut self,
         incidents: &[Incident],
         size: FleetSize,
-        mut done: impl FnMut(&IncidentResult),
+        done: &mut dyn FnMut(&IncidentResult),
     ) -> Result<(), String> {
         let mut moved = 0;
         let mut moved_min = 0;

@@ -13,7 +13,11 @@ use std::collections::VecDeque;
 ///
 /// # Errors
 /// If the fleet does not converge, or moves too many replicas.
-pub fn run(seed: u64, size: FleetSize, done: impl FnMut(&IncidentResult)) -> Result<(), String> {
+pub fn run(
+    seed: u64,
+    size: FleetSize,
+    done: &mut dyn FnMut(&IncidentResult),
+) -> Result<(), String> {
     let incidents = [Incident::NodeLost, Incident::Join(size.nodes), Incident::ZoneLost];
     Fleet::balanced(seed, size)?.run_incidents(&incidents, size, done)
 }

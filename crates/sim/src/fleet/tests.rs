@@ -8,7 +8,7 @@ use super::*;
 fn thousand_nodes_double_and_lose_a_zone() {
     let size = FleetSize { nodes: 1_000, zones: 10, shards: 16_384 };
     let mut nodes = Vec::new();
-    let result = scale::run(0, size, |result| {
+    let result = scale::run(0, size, &mut |result| {
         assert!(result.took < Duration::from_mins(10), "{result:?}");
         nodes.push(result.nodes);
     });

@@ -84,6 +84,7 @@ impl World {
             format!("n{}: {count} events", number + 1)
         });
         self.trace_groups(number);
+        self.check_control_copy(number);
         self.watch_turn(number);
         for (key, term) in led {
             if let Err(violation) = self.leaders.observe(key.group, term, key.replica) {
@@ -158,6 +159,13 @@ impl World {
             self.stopped(number, &reason);
         } else {
             self.schedule_timer(number);
+        }
+    }
+
+    fn check_control_copy(&mut self, number: HostNumber) {
+        let Some(running) = self.hosts[number].running() else { return };
+        if let Err(violation) = self.control_copies.observe(running.id, running.node.control()) {
+            self.note_violation(violation);
         }
     }
 
@@ -244,7 +252,9 @@ impl World {
                     (message.entry_count() > 0).then_some(*group)
                 }
                 PeerMessage::SnapshotChunk { group, .. } => Some(*group),
-                PeerMessage::ControlCopy(_) => Some(GroupId::CONTROL),
+                PeerMessage::ControlCopy(_) | PeerMessage::ControlChanges(_) => {
+                    Some(GroupId::CONTROL)
+                }
                 _ => None,
             };
             match &mut self.last_messages {
@@ -276,6 +286,16 @@ impl World {
                 if raft.entry_count() > 0 && self.rng.network.chance(1, 2) {
                     self.deliver(number, Event::AppendUnsent { group, to: raft.to() });
                 }
+                continue;
+            }
+            let updates_copy = matches!(
+                message,
+                PeerMessage::ControlCopy(_)
+                    | PeerMessage::ControlChanges(_)
+                    | PeerMessage::ControlFetch { .. }
+            );
+            if updates_copy && self.loss.0 > self.now && self.rng.network.below(1_000) < self.loss.1
+            {
                 continue;
             }
             let is_raft = raft.is_some();

@@ -3,6 +3,7 @@
 mod busy_move;
 mod clock_jump;
 mod contention;
+mod control_changes;
 mod dead_leader;
 mod driver;
 mod forced_removal;
