@@ -90,7 +90,10 @@ pub async fn run(context: &RunContext, nodes: Nodes, fault: Fault) -> anyhow::Re
         Some(networks) => networks.specs(&context.directory),
         None => loopback_specs(&context.directory, options.nodes)?,
     };
-    specs.iter_mut().for_each(|spec| spec.flags.extend(flags(&["--log-level", "info"])));
+    for spec in &mut specs {
+        spec.flags.extend(flags(&["--log-level", "info"]));
+        options.set_threads(spec);
+    }
     specs[0].flags.extend(options.shards.map(|shards| format!("--shards={shards}").into()));
     let disks = if nodes == Nodes::Disks {
         power::prepare(&context.directory, &mut specs, options.no_sync)?

@@ -9,6 +9,7 @@
 #![allow(clippy::disallowed_methods, reason = "needs clocks, files and processes")]
 #![allow(clippy::disallowed_types, reason = "nothing depends on the order of these maps")]
 
+pub mod cgroup;
 pub mod check;
 pub mod cluster;
 pub mod disks;
@@ -24,4 +25,5 @@ pub mod progress;
 pub mod report;
 pub mod runs;
 pub mod scenario;
+pub mod slow_disk;
 pub mod workload;

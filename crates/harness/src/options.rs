@@ -2,6 +2,7 @@
 
 use crate::scenario::pairs::{self, Event};
 use clap::Parser;
+use flotilla::local_cluster::NodeSpec;
 use flotilla_api::http::parse_duration;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -34,6 +35,27 @@ pub struct Options {
     /// Shards at the start. The default is that of the nodes.
     #[arg(long)]
     pub shards: Option<u32>,
+    /// Threads for connections of each node, in runs with faults, `pairs` and `cold`.
+    #[arg(long)]
+    pub threads: Option<usize>,
+    /// Limit of the cgroup (`cold`), or memory budget of the node (`many-keys`).
+    #[arg(long, default_value_t = 256)]
+    pub memory_mib: u64,
+    /// Size of all keys and values (`cold`). The default is four times `--memory-mib`.
+    #[arg(long)]
+    pub data_mib: Option<u64>,
+    /// Length of keys (`cold`, `many-keys`).
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(16..))]
+    pub key_bytes: u16,
+    /// Time of each read and flush of the disk (`cold`).
+    #[arg(long, value_parser = parse_duration, default_value = "1ms")]
+    pub disk_delay: Duration,
+    /// Compare with this binary of Kvrocks (`cold`).
+    #[arg(long, value_name = "FILE")]
+    pub kvrocks: Option<PathBuf>,
+    /// Leave out scan, backup and split (`cold`).
+    #[arg(long)]
+    pub rates_only: bool,
     /// Clients at the same time.
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
@@ -100,6 +122,15 @@ pub struct Options {
     /// Save the rates as an SVG file (`compare-etcd`).
     #[arg(long, value_name = "FILE")]
     pub plot: Option<PathBuf>,
+}
+
+impl Options {
+    /// Passes `--threads` to a node. Earlier releases ignore the variable, but would refuse a flag.
+    pub fn set_threads(&self, spec: &mut NodeSpec) {
+        if let Some(threads) = self.threads {
+            spec.environment.push(("FLOTILLA_THREADS".into(), threads.to_string().into()));
+        }
+    }
 }
 
 /// What every run gets.

@@ -52,6 +52,11 @@ pub fn flotilla_command(binary: &Path) -> Command {
 
 /// Runs a command that must succeed.
 pub fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+    output(program, arguments).map(drop)
+}
+
+/// Runs a command that must succeed, and returns its trimmed output.
+pub fn output(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(program)
         .args(arguments)
         .output()
@@ -62,7 +67,7 @@ pub fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
         arguments.join(" "),
         String::from_utf8_lossy(&output.stderr).trim()
     );
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Compiles a C library that replaces functions of libc (`LD_PRELOAD`).

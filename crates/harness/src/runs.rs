@@ -8,8 +8,8 @@ use crate::fault_run::{self, Nodes};
 use crate::options::{Options, RunContext};
 use crate::report::Report;
 use crate::scenario::{
-    bulk, compare_etcd, compare_redis, dashboard, idle, mass_expiry, pairs, pressure,
-    redis_pressure, scan, starts, watchers,
+    bulk, cold, compare_etcd, compare_redis, dashboard, idle, many_keys, mass_expiry, pairs,
+    pressure, redis_pressure, scan, starts, watchers,
 };
 use anyhow::bail;
 use clap::Parser;
@@ -146,6 +146,18 @@ pub const RUNS: &[Run] = &[
         about: "overload, idle and slow connections",
         options: "--duration 2m --clients 2000",
         kind: Custom(|context, report| Box::pin(pressure::run(context, report))),
+    },
+    Run {
+        name: "cold",
+        about: "more data than memory, in a cgroup and on a slow disk (root)",
+        options: "--value-bytes 1000 --rounds 3 --duration 5s --settle-time-max 10m",
+        kind: Custom(|context, report| Box::pin(cold::run(context, report))),
+    },
+    Run {
+        name: "many-keys",
+        about: "memory and restart time with a tenth of the keys, and with all",
+        options: "--keys 10000000 --rounds 5 --duration 5s",
+        kind: Custom(|context, report| Box::pin(many_keys::run(context, report))),
     },
     Run {
         name: "scan",

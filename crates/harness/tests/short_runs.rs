@@ -192,3 +192,15 @@ fn disks() {
 fn dashboard() {
     expect_no_faults("dashboard");
 }
+
+#[test]
+#[ignore = "needs root, e2fsprogs, /dev/fuse and a memory cgroup"]
+fn cold() {
+    expect_no_faults("cold --data-mib 400 --value-bytes 4000 --rounds 1 --duration 2s");
+}
+
+#[test]
+#[ignore = "long"]
+fn many_keys() {
+    expect_no_faults("many-keys --keys 100000 --rounds 1 --duration 1s");
+}

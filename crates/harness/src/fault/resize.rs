@@ -126,6 +126,7 @@ async fn add(run: &mut FaultRun, count: usize, size: usize) -> anyhow::Result<()
     let directory = run.cluster.directory().to_owned();
     for mut spec in loopback_specs(&directory, size)?.split_off(count) {
         spec.join = vec![joined];
+        run.options.set_threads(&mut spec);
         run.cluster.add(spec)?;
     }
     run.cluster.wait_all_ready().await?;

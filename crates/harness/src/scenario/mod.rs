@@ -2,10 +2,12 @@
 
 pub mod browser;
 pub mod bulk;
+pub mod cold;
 pub mod compare_etcd;
 pub mod compare_redis;
 pub mod dashboard;
 pub mod idle;
+pub mod many_keys;
 pub mod mass_expiry;
 pub mod pairs;
 pub mod pressure;

@@ -1,6 +1,8 @@
 //! Clients of a cluster with faults.
 
 pub mod ballast;
+pub mod document_clients;
+pub mod documents;
 pub mod packages;
 pub mod recorders;
 pub mod tellers;

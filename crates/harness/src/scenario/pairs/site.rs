@@ -46,7 +46,10 @@ impl Site {
         pair: [Event; 2],
     ) -> anyhow::Result<Site> {
         let mut spares = redis_specs(directory, NODES + SPARE_NODES)?;
-        spares.iter_mut().for_each(|spec| spec.flags = flags(&["--log-level=info"]));
+        for spec in &mut spares {
+            spec.flags = flags(&["--log-level=info"]);
+            context.options.set_threads(spec);
+        }
         let mut first = spares.remove(0);
         first.flags.push(format!("--shards={}", 2 * NODES).into());
         let mut disk = None;

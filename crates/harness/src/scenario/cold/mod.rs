@@ -1,0 +1,146 @@
+//! One node with default settings and more data than memory, on a slow disk. The kernel must never
+//! kill it. With `--kvrocks`, both stores take turns under the same conditions.
+
+mod kvrocks;
+mod subject;
+
+use crate::cgroup::OwnCgroup;
+use crate::cluster::{Cluster, redis_specs};
+use crate::operator::split_path;
+use crate::options::{Options, RunContext};
+use crate::programs::flotilla_command;
+use crate::report::Report;
+use crate::workload::document_clients::Operation;
+use anyhow::{Context, ensure};
+use flotilla::local_cluster::spawn_bound;
+use kvrocks::Kvrocks;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+use subject::{COLD_MS, GETS, HOT_MS, PUTS, READS_PER_GET, Subject, TABLES};
+
+pub async fn run(context: &RunContext, report: &mut Report) -> anyhow::Result<()> {
+    let options = &context.options;
+    ensure!(options.rounds > 0, "--rounds must be at least 1");
+    let parent = OwnCgroup::find()?;
+    let mut spec = redis_specs(&context.directory, 1)?.remove(0);
+    let mut own =
+        Subject::new("Flotilla", context, &parent, spec.resp.context("no Redis address")?)?;
+    spec.data_dir = own.disk.path().join("data");
+    spec.wrapper = own.cgroup.wrapper();
+    options.set_threads(&mut spec);
+    let mut cluster = Cluster::start(&context.binary, vec![spec]).await?;
+    own.watch_process(cluster.process_ids()[0]);
+    let mut kvrocks = match &options.kvrocks {
+        Some(binary) => Some(Kvrocks::start(binary, context, &parent).await?),
+        None => None,
+    };
+
+    let other = kvrocks.as_mut().map(|kvrocks| &mut kvrocks.subject);
+    let mut result = measure_rates(&mut own, other, options).await;
+    if result.is_ok() && !options.rates_only {
+        result = run_long_operations(&mut own, &mut cluster, options).await;
+    }
+
+    own.report(report)?;
+    if let Some(kvrocks) = &kvrocks {
+        kvrocks.subject.report(report)?;
+        if result.is_ok() {
+            compare(&own, &kvrocks.subject, report);
+        }
+    }
+    report.case("all steps", result.map(|()| "finished".to_owned()));
+    report.add_faults(cluster.stop());
+    Ok(())
+}
+
+async fn measure_rates(
+    own: &mut Subject,
+    other: Option<&mut Subject>,
+    options: &Options,
+) -> anyhow::Result<()> {
+    own.load("*/tables/*").await?;
+    let mut subjects = vec![own];
+    if let Some(other) = other {
+        other.load("*.sst").await?;
+        subjects.push(other);
+    }
+    for subject in &subjects {
+        subject.warm_up().await?;
+    }
+    for operation in [Operation::Get, Operation::Put] {
+        for _ in 0..options.rounds {
+            for subject in &mut subjects {
+                subject.measure(operation).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn run_long_operations(
+    own: &mut Subject,
+    cluster: &mut Cluster,
+    options: &Options,
+) -> anyhow::Result<()> {
+    own.step("backup", count_lines(cluster, &["backup", "--bytes-per-second=1GiB", "-"])).await?;
+    own.step("split", split(cluster, options.settle_time_max)).await?;
+    // The start must fit into the limit too. The scan then shows that no key was lost.
+    cluster.kill(&[0]);
+    cluster.launch(0)?;
+    own.watch_process(cluster.process_ids()[0]);
+    own.step("restart", cluster.wait_ready(0)).await?;
+    let (found, _) = own.step("scan", count_lines(cluster, &["scan"])).await?;
+    ensure!(found == own.keys, "the scan found {found} of {} keys", own.keys);
+    Ok(())
+}
+
+async fn split(cluster: &mut Cluster, time_max: Duration) -> anyhow::Result<()> {
+    let mut operator = cluster.operator();
+    let before = operator.view().await?;
+    let largest = before.shards.iter().max_by_key(|shard| shard.bytes).context("no shards")?;
+    operator.send_until("POST", &split_path(largest), &[202], time_max).await?;
+    for _ in 0..time_max.as_secs() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        ensure!(!cluster.has_ended(0), "the node has ended");
+        if let Ok(view) = operator.view().await
+            && view.shards_total > before.shards_total
+            && view.is_settled()
+        {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the split does not end")
+}
+
+/// Runs a command of `flotilla` whose output is too large to keep.
+async fn count_lines(cluster: &Cluster, arguments: &[&str]) -> anyhow::Result<u64> {
+    let mut command = flotilla_command(cluster.binary());
+    command.args(arguments).args(["--timeout=60s", "--endpoint", &cluster.endpoints()]);
+    let mut process = spawn_bound(command.stdout(Stdio::piped()))?;
+    let mut output = BufReader::new(process.stdout.take().context("no output")?);
+    let count = move || {
+        let mut lines = 0;
+        while output.skip_until(b'\n')? > 0 {
+            lines += 1;
+        }
+        ensure!(process.wait()?.success(), "the command failed");
+        Ok(lines)
+    };
+    tokio::task::spawn_blocking(count).await?
+}
+
+/// The bars are for the default sizes of keys and values.
+fn compare(own: &Subject, kvrocks: &Subject, report: &mut Report) {
+    let gets = kvrocks.median(GETS);
+    for (name, value, bar) in [
+        ("gets, times the gets of Kvrocks", own.median(GETS) / gets, 1.0..=f64::INFINITY),
+        ("puts, times the gets of Kvrocks", own.median(PUTS) / gets, 0.5..=f64::INFINITY),
+        ("hot get, times a cold one", own.median(HOT_MS) / own.median(COLD_MS), 0.0..=0.5),
+        (READS_PER_GET, own.median(READS_PER_GET), 0.0..=1.3),
+        (TABLES, own.median(TABLES), 0.0..=0.7),
+    ] {
+        report.figure(name, (value * 100.0).round() / 100.0);
+        report.bar(bar.contains(&value), format!("{name}: expected {bar:?}"));
+    }
+}
