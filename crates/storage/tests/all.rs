@@ -3,6 +3,7 @@
 
 mod log_damage;
 mod log_faults;
+mod log_memory;
 mod log_model;
 mod log_verify;
 mod store_contract;

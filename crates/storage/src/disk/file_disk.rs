@@ -200,6 +200,14 @@ impl Disk for FileDisk {
         file.on(file.file.sync_data(), "sync", 0)
     }
 
+    #[allow(unsafe_code, reason = "std has no function for advice about a file")]
+    fn evict(&self, file: &DiskFile, end: u64) {
+        // A length of 0 would mean the whole file.
+        let Ok(length @ 1..) = libc::off_t::try_from(end) else { return };
+        // SAFETY: the call uses no memory.
+        unsafe { libc::posix_fadvise(file.file.as_raw_fd(), 0, length, libc::POSIX_FADV_DONTNEED) };
+    }
+
     fn sync_dir(&self) -> Result<(), DiskError> {
         let synced = File::open(&self.dir).and_then(|dir| dir.sync_all());
         synced.map_err(|source| {

@@ -46,6 +46,9 @@ pub trait Disk {
     fn zero_fill(&self, file: &Self::File, offset: u64, length: u64) -> Result<(), DiskError>;
     /// Makes all writes to the file durable. After an error, the content is unknown: do not retry.
     fn sync_data(&self, file: &Self::File) -> Result<(), DiskError>;
+    /// A hint that the synced bytes before `end` will not be read soon, and need not stay in the
+    /// page cache.
+    fn evict(&self, _file: &Self::File, _end: u64) {}
     /// Makes all changes of names durable.
     fn sync_dir(&self) -> Result<(), DiskError>;
     /// Replaces a file that has the name `to`.

@@ -20,7 +20,11 @@
 //! `segment_count_max` segments and at most a quarter of their bytes is needed, each roll copies
 //! entries from the oldest segments to the new one, up to half a segment. These `moved` records
 //! state where entries are, not which entries exist. If L bytes are needed, the log stays below 1.5
-//! times the larger of `segment_count_max` segments and 4 L, plus two segments.
+//! times the larger of `segment_count_max` segments and 4 L, plus two segments. The few entries of
+//! idle replicas are moved earlier, because a start reads all segments.
+//!
+//! **Memory.** Synced parts of segments are dropped from the page cache. A start reads segments
+//! through a small window.
 //!
 //! **Full disk.** Reusing an old segment needs no space; only a new file does. If there is no
 //! space, `append` fails with [`LogError::Full`] before it writes anything. The end of each segment
@@ -43,14 +47,17 @@ mod recovery;
 mod replay;
 mod roll;
 mod segment;
+mod segment_reader;
 mod state;
 mod verify;
 
 pub use error::LogError;
 pub use presence::KnownSegments;
 pub use record::{InstallPhase, InstallRecord, LogBatch, LogRecord, RecordLayout};
-pub use recovery::{ClosedLog, Damage, Recovered, RecoveredReplica, read_release_01};
-pub use replay::stated_bytes;
+pub use recovery::{
+    AppliedIndexes, ClosedLog, Damage, Recovered, RecoveredReplica, read_release_01,
+};
+pub use segment_reader::stated_bytes;
 pub use verify::{LogReport, verify, verify_as};
 
 use crate::disk::{Disk, DiskError, FileDisk};
@@ -63,6 +70,8 @@ use std::collections::BTreeMap;
 pub const BATCH_BYTES_MAX: usize = 1 << 30;
 /// A buffer that is larger after a batch is freed.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
+/// Synced bytes leave the page cache in steps of this size.
+const EVICTION_BYTES: u32 = 2 << 20;
 const PAGE_BYTES: usize = 4 << 10;
 /// Reserved at the end of each segment for a seal and the start of a run.
 const SEAL_ROOM_BYTES: u32 = 2 * BATCH_HEADER_BYTES;
@@ -149,6 +158,8 @@ pub struct LogStats {
     pub bytes_appended: u64,
     /// Bytes of entries that were moved out of old segments.
     pub bytes_moved: u64,
+    /// The write buffer, and the positions of entries.
+    pub memory_bytes: u64,
 }
 
 impl RaftLog<FileDisk> {
@@ -258,6 +269,7 @@ impl<D: Disk> RaftLog<D> {
             append_count: self.append_count,
             bytes_appended: self.bytes_appended,
             bytes_moved: self.bytes_moved,
+            memory_bytes: self.buffer.capacity() as u64 + self.state.live.memory_bytes(),
         }
     }
 
@@ -340,6 +352,10 @@ impl<D: Disk> RaftLog<D> {
             self.is_poisoned = true;
         }
         self.guard(synced)?;
+        let evictable = self.position - self.position % EVICTION_BYTES;
+        if self.synced < evictable {
+            self.disk.evict(&self.newest().file, evictable.into());
+        }
         self.synced = self.position;
         Ok(())
     }

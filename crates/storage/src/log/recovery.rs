@@ -3,10 +3,11 @@
 
 use super::read::Window;
 use super::record::{InstallPhase, InstallRecord, RecordLayout};
-use super::replay::{Loaded, Replay, SegmentEnd};
+use super::replay::{Replay, SegmentEnd};
 use super::roll::Spares;
-use super::segment::{self, BATCH_HEADER_BYTES, FORMAT, HeaderCheck, SEGMENT_HEADER_BYTES};
-use super::state::{Extent, Place, State};
+use super::segment::{self, BATCH_HEADER_BYTES};
+use super::segment_reader::SegmentReader;
+use super::state::{Extent, Place, Replica, State};
 use super::{LogError, LogOptions, RaftLog, Segment};
 use crate::disk::{Disk, LOCK_NAME};
 use bytes::Bytes;
@@ -43,6 +44,9 @@ pub struct RecoveredReplica {
     pub is_lost: bool,
 }
 
+/// For each replica, the last entry that the store has durably applied.
+pub type AppliedIndexes = BTreeMap<ReplicaKey, LogIndex>;
+
 /// A damaged range of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
@@ -62,21 +66,32 @@ pub struct ClosedLog<D: Disk> {
     names: Vec<String>,
     segments: BTreeMap<u64, Segment<D::File>>,
     replay: Replay,
-    /// The newest segment and its end; `None` for a new log.
-    newest: Option<(SegmentEnd, Loaded)>,
+    /// The end of the newest segment; `None` for a new log.
+    newest: Option<SegmentEnd>,
 }
 
 impl<D: Disk> ClosedLog<D> {
     /// Reads a log. Fails if damage affects the node's identity or its list of replicas. Other
     /// damage is reported in [`Recovered::damage`].
     pub fn read(disk: D, options: LogOptions) -> Result<(ClosedLog<D>, Recovered), LogError> {
-        ClosedLog::read_as(disk, options, RecordLayout::Current)
+        ClosedLog::read_unapplied(disk, options, |_| AppliedIndexes::new())
+    }
+
+    /// Like [`ClosedLog::read`], but leaves out applied entries as if they were purged. `applied`
+    /// is called with the size of all entries, while the log is locked.
+    pub fn read_unapplied(
+        disk: D,
+        options: LogOptions,
+        applied: impl FnOnce(u64) -> AppliedIndexes,
+    ) -> Result<(ClosedLog<D>, Recovered), LogError> {
+        ClosedLog::read_as(disk, options, RecordLayout::Current, applied)
     }
 
     fn read_as(
         disk: D,
         options: LogOptions,
         layout: RecordLayout,
+        applied: impl FnOnce(u64) -> AppliedIndexes,
     ) -> Result<(ClosedLog<D>, Recovered), LogError> {
         let has_lock = disk.list().map_err(LogError::of)?.iter().any(|name| name == LOCK_NAME);
         let lock = has_lock.then(|| disk.lock()).transpose().map_err(LogError::of)?;
@@ -91,7 +106,8 @@ impl<D: Disk> ClosedLog<D> {
             newest = Some(replay_all(&disk, &mut segments, &mut replay, &numbers, &mut |_, _| ())?);
             replay.finish(&disk.path(&segment::segment_name(*oldest)))?;
         }
-        let recovered = read_recovered(&disk, &segments, &mut replay)?;
+        let applied = applied(replay.state.live.total());
+        let recovered = read_recovered(&disk, &segments, &mut replay, &applied)?;
         Ok((ClosedLog { disk, lock, options, names, segments, replay, newest }, recovered))
     }
 
@@ -126,11 +142,11 @@ impl<D: Disk> ClosedLog<D> {
             bytes_moved: 0,
         };
         adopt_spares(&mut log, &names)?;
-        let Some((end, newest)) = newest else {
+        let Some(end) = newest else {
             log.begin_segment(log.options.first_segment, 0, 0)?;
             return Ok(log);
         };
-        rewrite_unsynced(&mut log, &newest, &end)?;
+        rewrite_unsynced(&mut log, &end)?;
         let newly_lost = replay
             .state
             .replicas
@@ -149,6 +165,9 @@ impl<D: Disk> ClosedLog<D> {
             }
         }
         log.drop_unneeded()?;
+        for segment in log.segments.values() {
+            log.disk.evict(&segment.file, segment.size.into());
+        }
         Ok(log)
     }
 }
@@ -156,7 +175,9 @@ impl<D: Disk> ClosedLog<D> {
 /// Reads a log of release 0.1, and returns its lock. Such a log cannot be continued.
 pub fn read_release_01<D: Disk>(disk: D) -> Result<(Option<D::Lock>, Recovered), LogError> {
     let (log, recovered) =
-        ClosedLog::read_as(disk, LogOptions::default(), RecordLayout::Release01)?;
+        ClosedLog::read_as(disk, LogOptions::default(), RecordLayout::Release01, |_| {
+            AppliedIndexes::new()
+        })?;
     Ok((log.lock, recovered))
 }
 
@@ -172,8 +193,9 @@ pub(super) fn segment_numbers<D: Disk>(
     while layout == RecordLayout::Release01
         && let [_, .., newest] = numbers[..]
     {
-        let (loaded, _) = load(disk, &mut BTreeMap::new(), newest)?;
-        if !loaded.opens_with_hidden_replicas() {
+        let mut segment = SegmentReader::open(disk, newest)?;
+        segment.check_header()?;
+        if !segment.opens_with_hidden_replicas()? {
             break;
         }
         numbers.pop();
@@ -202,85 +224,46 @@ fn adopt_spares<D: Disk>(log: &mut RaftLog<D>, names: &[String]) -> Result<(), L
     Ok(())
 }
 
-/// Reads all segments and calls `visit` with each one and its end. Returns the newest segment and
-/// its end.
+/// Reads all segments and calls `visit` with each one and its end. Returns the end of the log.
 pub(super) fn replay_all<D: Disk>(
     disk: &D,
     segments: &mut BTreeMap<u64, Segment<D::File>>,
     replay: &mut Replay,
     numbers: &[u64],
-    visit: &mut dyn FnMut(&Loaded, &SegmentEnd),
-) -> Result<(SegmentEnd, Loaded), LogError> {
-    let mut next = Some(load(disk, segments, numbers[0])?);
+    visit: &mut dyn FnMut(&SegmentReader<'_, D>, &SegmentEnd),
+) -> Result<SegmentEnd, LogError> {
+    let mut newest = None;
     for (at, number) in numbers.iter().enumerate() {
-        let (loaded, header) = next.take().expect("the previous iteration has loaded it");
-        next = numbers.get(at + 1).map(|number| load(disk, segments, *number)).transpose()?;
+        let mut reader = SegmentReader::open(disk, *number)?;
         if at > 0 && numbers[at - 1] + 1 != *number {
             let missing = disk.path(&segment::segment_name(numbers[at - 1] + 1));
             replay.add_damage(&missing, 0, "the segment is missing", true);
         }
-        if let Some((reason, is_lossy)) = header {
-            replay.add_damage(&loaded.path, 0, reason, is_lossy);
+        if let Some(reason) = reader.check_header()? {
+            replay.add_damage(&reader.path, 0, reason, reason == segment::WRONG_SIZE);
         }
         // An opening states the end of the segment with the previous number.
-        let follows = numbers.get(at + 1) == Some(&(number + 1));
-        let known_end = next
-            .as_ref()
-            .filter(|_| follows)
-            .and_then(|(next, _)| next.opening())
-            .map(|head| head.previous_end);
-        let end = replay.read_segment(&loaded, known_end)?;
-        visit(&loaded, &end);
-        if next.is_none() {
-            return Ok((end, loaded));
-        }
+        let next_opening = match numbers.get(at + 1) {
+            Some(next) if *next == number + 1 => SegmentReader::open(disk, *next)?.opening()?,
+            _ => None,
+        };
+        let end = replay.read_segment(&mut reader, next_opening.map(|head| head.previous_end))?;
+        visit(&reader, &end);
+        segments.insert(*number, Segment { file: reader.file, size: reader.size });
+        newest = Some(end);
     }
-    unreachable!("the caller has checked that there are segments")
+    Ok(newest.expect("the caller has checked that there are segments"))
 }
 
 /// Writes the end of the log again, from the last sync mark on. If an earlier sync failed, the
 /// kernel may treat this data as clean although it is not on disk. Another sync would then not
 /// write it.
-fn rewrite_unsynced<D: Disk>(
-    log: &mut RaftLog<D>,
-    loaded: &Loaded,
-    end: &SegmentEnd,
-) -> Result<(), LogError> {
-    let from = end.synced.max(SEGMENT_HEADER_BYTES).min(end.position);
-    let tail = &loaded.bytes.get(from as usize..end.position as usize).unwrap_or_default();
-    if tail.is_empty() {
-        return Ok(());
+fn rewrite_unsynced<D: Disk>(log: &mut RaftLog<D>, end: &SegmentEnd) -> Result<(), LogError> {
+    for batch in &end.unsynced {
+        let written = log.disk.write_at(&log.newest().file, batch.offset.into(), &batch.bytes);
+        log.guard(written)?;
     }
-    let written = log.disk.write_at(&log.newest().file, u64::from(from), tail);
-    log.guard(written)
-}
-
-/// Why a segment's header is invalid, and whether records may be lost.
-type HeaderDamage = (&'static str, bool);
-
-/// Reads one segment and checks its header.
-fn load<D: Disk>(
-    disk: &D,
-    segments: &mut BTreeMap<u64, Segment<D::File>>,
-    number: u64,
-) -> Result<(Loaded, Option<HeaderDamage>), LogError> {
-    let name = segment::segment_name(number);
-    let path = disk.path(&name);
-    let file = disk.open(&name).map_err(LogError::of)?;
-    let length = disk.len(&file).map_err(LogError::of)?;
-    let size = u32::try_from(length).map_err(|_| LogError::Foreign { file: path.clone() })?;
-    let mut bytes = vec![0; size as usize];
-    disk.read_at(&file, 0, &mut bytes).map_err(LogError::of)?;
-    let header = match segment::check_segment_header(&bytes, number, length) {
-        HeaderCheck::Valid => None,
-        HeaderCheck::Damaged(reason) => Some((reason, reason == segment::WRONG_SIZE)),
-        HeaderCheck::Format(found) => {
-            return Err(LogError::NewerFormat { file: path, found, known: FORMAT });
-        }
-        HeaderCheck::Foreign => return Err(LogError::Foreign { file: path }),
-    };
-    segments.insert(number, Segment { file, size });
-    Ok((Loaded { number, path, bytes: Bytes::from(bytes) }, header))
+    Ok(())
 }
 
 /// Starts a new run at the end of the log and syncs it. From then on, older batches after this
@@ -307,24 +290,35 @@ pub(super) fn read_recovered<D: Disk>(
     disk: &D,
     segments: &BTreeMap<u64, Segment<D::File>>,
     replay: &mut Replay,
+    applied: &AppliedIndexes,
 ) -> Result<Recovered, LogError> {
     let State { identity, replicas, tombstones, may_hide_replicas, live } = &mut replay.state;
     let mut recovered: Vec<RecoveredReplica> = Vec::with_capacity(replicas.len());
     let mut needed: Vec<(Place, usize, Extent)> = Vec::new();
-    for (at, replica) in replicas.values().enumerate() {
-        let present = replica.extents.iter().take_while(|extent| extent.place != Place::MISSING);
+    let mut window = Window::wide();
+    for (at, (key, replica)) in replicas.iter().enumerate() {
+        let skipped = applied.get(key).map_or(0, |index| count_applied_extents(replica, *index));
+        let mut start = replica.start;
+        let mut first_state = replica.first_state.clone();
+        if let Some(extent) = replica.extents.range(..skipped).next_back() {
+            let mut last = Vec::new();
+            window.entries(disk, segments, extent, extent.end() - 1, &mut last, |_| true)?;
+            start = (last[0].index, last[0].term);
+            first_state = Bytes::new();
+        }
+        let present =
+            replica.extents.range(skipped..).take_while(|extent| extent.place != Place::MISSING);
         needed.extend(present.clone().map(|extent| (extent.place, at, *extent)));
         recovered.push(RecoveredReplica {
             hard_state: replica.hard_state,
-            start: replica.start,
-            first_state: replica.first_state.clone(),
+            start,
+            first_state,
             entries: Vec::with_capacity(present.map(|extent| extent.count as usize).sum()),
             install: replica.install,
             is_lost: replica.lost,
         });
     }
     needed.sort_unstable_by_key(|(place, at, extent)| (*place, *at, extent.first));
-    let mut window = Window::wide();
     for (_, at, extent) in &needed {
         window.entries(
             disk,
@@ -350,4 +344,14 @@ pub(super) fn read_recovered<D: Disk>(
         may_hide_replicas: *may_hide_replicas,
         damage: replay.damage.clone(),
     })
+}
+
+/// The number of extents, from the first one on, that have only applied entries.
+fn count_applied_extents(replica: &Replica, applied: LogIndex) -> usize {
+    // During an installation, the store's index may be that of the snapshot.
+    if replica.lost || matches!(replica.install, Some((InstallPhase::Installing, _))) {
+        return 0;
+    }
+    let through = applied.min(replica.hard_state.commit);
+    replica.extents.partition_point(|extent| extent.end() <= through.next().0)
 }

@@ -13,23 +13,18 @@
 use super::record::{
     self, InstallPhase, InstallRecord, LogRecord, OpeningHead, RecordLayout, StoredRecord,
 };
-use super::segment::{self, BATCH_HEADER_BYTES, Frame, SEGMENT_HEADER_BYTES};
+use super::segment::{BATCH_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use super::segment_reader::{Batch, SegmentReader};
 use super::state::{Extent, LiveBytes, Place, Replica, State};
 use super::{Damage, LogError};
+use crate::disk::Disk;
 use bytes::Bytes;
 use flotilla_types::wire::Reader;
 use flotilla_types::{LogIndex, PlantedFault, ReplicaKey, Term, planted_bug};
-use std::collections::BTreeSet;
-
-/// A segment in memory.
-pub(super) struct Loaded {
-    pub(super) number: u64,
-    pub(super) path: String,
-    pub(super) bytes: Bytes,
-}
+use std::collections::{BTreeSet, VecDeque};
 
 /// The end of the log in a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct SegmentEnd {
     /// After the last valid batch.
     pub(super) position: u32,
@@ -37,6 +32,9 @@ pub(super) struct SegmentEnd {
     pub(super) synced: u32,
     /// Whether the segment is damaged.
     pub(super) is_damaged: bool,
+    /// The batches after the sync mark, as they were verified. A second read could find other
+    /// bytes.
+    pub(super) unsynced: VecDeque<Batch>,
 }
 
 /// The state and the damage found so far.
@@ -57,73 +55,6 @@ pub(super) struct Replay {
     pub(super) known_lost: BTreeSet<ReplicaKey>,
     pub(super) batches: u64,
     pub(super) records: u64,
-}
-
-/// The highest sync mark in a segment file: invalid data before it is damage. 0 for other files.
-pub fn stated_bytes(name: &str, content: &[u8]) -> u64 {
-    let Some(number) = segment::segment_number(name) else { return 0 };
-    let loaded = Loaded { number, path: name.to_owned(), bytes: Bytes::copy_from_slice(content) };
-    u64::from(loaded.mark_from(SEGMENT_HEADER_BYTES))
-}
-
-impl Loaded {
-    /// The first record of the segment, if it is valid.
-    pub(super) fn opening(&self) -> Option<OpeningHead> {
-        let frame = self.check(SEGMENT_HEADER_BYTES)?;
-        let mut reader = Reader::new(self.body(SEGMENT_HEADER_BYTES, frame));
-        match record::decode(&mut reader, RecordLayout::Current).ok()??.record {
-            StoredRecord::Opening(head) => Some(head),
-            _ => None,
-        }
-    }
-
-    /// Whether its opening states that replicas may be hidden.
-    pub(super) fn opens_with_hidden_replicas(&self) -> bool {
-        let Some(frame) = self.check(SEGMENT_HEADER_BYTES) else { return false };
-        let mut reader = Reader::new(self.body(SEGMENT_HEADER_BYTES, frame));
-        std::iter::from_fn(|| record::decode(&mut reader, RecordLayout::Current).ok()?)
-            .take_while(|decoded| decoded.replica.is_none())
-            .any(|decoded| matches!(decoded.record, StoredRecord::HiddenReplicas(true)))
-    }
-
-    fn size(&self) -> u32 {
-        u32::try_from(self.bytes.len()).expect("`load` rejects files of 4 GiB")
-    }
-
-    fn check(&self, at: u32) -> Option<Frame> {
-        if at >= self.size() {
-            None
-        } else {
-            segment::check_batch(&self.bytes, 0, at, self.number).ok()
-        }
-    }
-
-    fn body(&self, at: u32, frame: Frame) -> Bytes {
-        self.bytes.slice((at + BATCH_HEADER_BYTES) as usize..(at + frame.bytes) as usize)
-    }
-
-    /// The highest sync mark in a batch after `at`.
-    fn mark_from(&self, mut at: u32) -> u32 {
-        let mut mark = 0;
-        while at < self.size() {
-            match self.check(at) {
-                Some(frame) => {
-                    mark = mark.max(frame.synced);
-                    at += frame.bytes;
-                }
-                None => at += segment::ALIGNMENT,
-            }
-        }
-        mark
-    }
-
-    /// The first valid batch between `at` and `end`.
-    fn next_batch(&self, at: u32, end: u32, run: u32) -> Option<u32> {
-        let from = (at + segment::ALIGNMENT).next_multiple_of(segment::ALIGNMENT);
-        (from..end.min(self.size()))
-            .step_by(segment::ALIGNMENT as usize)
-            .find(|at| self.check(*at).is_some_and(|frame| frame.run >= run))
-    }
 }
 
 impl Replay {
@@ -152,26 +83,32 @@ impl Replay {
     /// Reads the batches of a segment. `known_end` is its end according to the next opening.
     pub(super) fn read_segment(
         &mut self,
-        loaded: &Loaded,
+        segment: &mut SegmentReader<'_, impl Disk>,
         known_end: Option<u32>,
     ) -> Result<SegmentEnd, LogError> {
-        let size = loaded.size();
+        let size = segment.size;
+        let mut unsynced = VecDeque::new();
         let mut at = SEGMENT_HEADER_BYTES;
         let mut mark = 0;
         let mut is_damaged = false;
         let mut is_mark_final = false;
         while known_end.is_none_or(|end| at < end) && at < size {
-            let reason = match segment::check_batch(&loaded.bytes, 0, at, loaded.number) {
-                Ok(frame) if frame.run >= self.run => {
+            let reason = match segment.batch(at)? {
+                Ok(batch @ Batch { frame, .. }) if frame.run >= self.run => {
                     self.run = frame.run;
                     mark = mark.max(frame.synced);
                     let place = Place {
-                        segment: loaded.number,
+                        segment: segment.number,
                         batch: at,
                         batch_bytes: frame.bytes,
                         record: 0,
                     };
-                    self.read_batch(&loaded.path, place, loaded.body(at, frame))?;
+                    self.read_batch(&segment.path, place, batch.records())?;
+                    unsynced.push_back(batch);
+                    let synced = known_end.unwrap_or(mark);
+                    while unsynced.front().is_some_and(|batch| batch.end() <= synced) {
+                        unsynced.pop_front();
+                    }
                     at += frame.bytes;
                     continue;
                 }
@@ -180,7 +117,7 @@ impl Replay {
             };
             if !is_mark_final {
                 is_mark_final = true;
-                mark = mark.max(loaded.mark_from(at));
+                mark = mark.max(segment.mark_from(at)?);
                 planted_bug!(self, CutBelowSyncMark, mark = 0);
             }
             // The opening was synced before the file became a segment.
@@ -189,9 +126,10 @@ impl Replay {
             if at >= must_verify {
                 break;
             }
-            let next = loaded.next_batch(at, must_verify, self.run).unwrap_or(must_verify);
+            let next = segment.find_batch(at + 1..must_verify, self.run)?;
+            let next = next.map_or(must_verify, |batch| batch.offset);
             self.add_damage(
-                &loaded.path,
+                &segment.path,
                 u64::from(at),
                 format!("{reason}; {} synced bytes are unreadable", next - at),
                 true,
@@ -201,14 +139,15 @@ impl Replay {
         }
         if let Some(end) = known_end.filter(|end| at < *end) {
             self.add_damage(
-                &loaded.path,
+                &segment.path,
                 u64::from(at),
                 format!("the file is too short: the log ended at byte {end}"),
                 true,
             );
             is_damaged = true;
         }
-        Ok(SegmentEnd { position: at, synced: mark.min(at), is_damaged })
+        unsynced.retain(|batch| batch.end() > mark);
+        Ok(SegmentEnd { position: at, synced: mark.min(at), is_damaged, unsynced })
     }
 
     /// Reads the records of a batch. Its checksum matches, so an invalid record is not damage:

@@ -14,6 +14,11 @@ const FILL_EVERY_BYTES: u64 = FILL_STEP_BYTES / 4;
 /// Spare files may use one part in this many of the free space, but some are always kept.
 const SPARE_FREE_PART: u64 = 16;
 const SPARES_KEPT: usize = 2;
+/// Zeros are synced in steps of this size, because dirty pages count against a container's memory.
+const FILL_SYNC_BYTES: u64 = 8 << 20;
+/// A segment is nearly unused if only this part of it is needed, in at most this many extents.
+const NEARLY_UNUSED_PART: u64 = 256;
+const NEARLY_UNUSED_EXTENTS: u64 = 64;
 /// The largest record of moved entries.
 const MOVED_RECORD_BYTES: usize = 256 << 10;
 
@@ -36,6 +41,7 @@ impl<D: Disk> RaftLog<D> {
         if self.synced < end {
             self.sync_newest()?;
         }
+        self.disk.evict(&self.newest().file, self.newest().size.into());
         self.drop_unneeded()?;
         self.begin_segment(self.number() + 1, end, length)?;
         let moved = self.move_entries(length);
@@ -141,7 +147,7 @@ impl<D: Disk> RaftLog<D> {
         let created = self
             .disk
             .create(&name)
-            .and_then(|file| self.disk.zero_fill(&file, 0, size).map(|()| file));
+            .and_then(|file| fill_durably(&self.disk, &file, 0, size).map(|()| file));
         if created.is_err() {
             // The incomplete file would keep the disk full.
             drop(self.disk.remove(&name));
@@ -172,9 +178,8 @@ impl<D: Disk> RaftLog<D> {
         }
         let (file, filled) = self.spares.filling.as_mut().expect("it was just created");
         let step = bytes.min(self.options.segment_bytes - *filled);
-        self.disk.zero_fill(file, *filled, step)?;
+        fill_durably(&self.disk, file, *filled, step)?;
         *filled += step;
-        self.disk.sync_data(file)?;
         if *filled == self.options.segment_bytes {
             // Renamed last, because all files with the name of a spare are used without a check.
             let spare = self.new_spare_name();
@@ -247,15 +252,12 @@ impl<D: Disk> RaftLog<D> {
         Ok(())
     }
 
-    /// If there are too many segments for the needed data, moves entries from the oldest segments
-    /// to the newest one. Leaves space for a batch of `length` bytes.
+    /// Moves entries from the oldest segments to the newest one, if there are too many segments for
+    /// the needed data, or if it costs almost nothing. Leaves space for a batch of `length` bytes.
     fn move_entries(&mut self, length: u32) -> Result<(), LogError> {
         let live = self.state.live.total();
-        if self.segments.len() as u64 <= self.options.segment_count_max
-            || live * 4 > self.bytes_total()
-        {
-            return Ok(());
-        }
+        let is_too_large = self.segments.len() as u64 > self.options.segment_count_max
+            && live * 4 <= self.bytes_total();
         let room = u64::from(self.newest().size - self.position)
             .saturating_sub(u64::from(length + self.reserve() + SEAL_ROOM_BYTES));
         // The last entry may exceed the budget. Otherwise one large entry would keep all later
@@ -264,6 +266,9 @@ impl<D: Disk> RaftLog<D> {
         let mut room = room as usize;
         let newest = self.number();
         while let Some(oldest) = self.state.live.oldest().filter(|oldest| *oldest < newest) {
+            if !is_too_large && !self.is_nearly_unused(oldest) {
+                break;
+            }
             let keys: Vec<ReplicaKey> = self
                 .state
                 .replicas
@@ -278,6 +283,11 @@ impl<D: Disk> RaftLog<D> {
             }
         }
         Ok(())
+    }
+
+    fn is_nearly_unused(&self, segment: u64) -> bool {
+        let (extents, bytes) = self.state.live.of_segment(segment);
+        extents <= NEARLY_UNUSED_EXTENTS && bytes <= self.options.segment_bytes / NEARLY_UNUSED_PART
     }
 
     /// Moves the entries of a replica out of a segment. Returns false if `room` or `budget` is used
@@ -342,4 +352,21 @@ impl<D: Disk> RaftLog<D> {
         self.records_end = self.position;
         Ok(())
     }
+}
+
+/// Writes zeros, syncs them, and drops them from the page cache.
+fn fill_durably<D: Disk>(
+    disk: &D,
+    file: &D::File,
+    offset: u64,
+    length: u64,
+) -> Result<(), DiskError> {
+    let end = offset + length;
+    for at in (offset..end).step_by(FILL_SYNC_BYTES as usize) {
+        let step = FILL_SYNC_BYTES.min(end - at);
+        disk.zero_fill(file, at, step)?;
+        disk.sync_data(file)?;
+        disk.evict(file, at + step);
+    }
+    Ok(())
 }

@@ -177,18 +177,29 @@ pub(super) fn check_batch(
     Ok(Frame { bytes: length, synced: u32_at(header, 24), run })
 }
 
-/// Why the batch at `offset` is invalid. `None` if it is valid, or if no batch was written there.
-pub(super) fn torn_batch(bytes: &[u8], offset: u32, segment: u64) -> Option<&'static str> {
-    let header = bytes.get(offset as usize..)?.get(..BATCH_HEADER_BYTES as usize)?;
-    let matches = [
-        u32_at(header, 0) == BATCH_MAGIC,
-        u32_at(header, 12) == offset,
-        u64_at(header, 16) == segment,
-    ];
-    if matches.iter().filter(|matches| **matches).count() < 2 {
-        return None;
-    }
-    check_batch(bytes, 0, offset, segment).err()
+/// The length that a header states, if it is that of a batch at this position.
+pub(super) fn stated_length(bytes: &[u8], offset: u32, segment: u64) -> Option<u32> {
+    (matching_fields(bytes, offset, segment) == 3).then(|| u32_at(bytes, 8))
+}
+
+/// Whether a batch was written at this position, even if its header is damaged.
+pub(super) fn resembles_batch(bytes: &[u8], offset: u32, segment: u64) -> bool {
+    matching_fields(bytes, offset, segment) >= 2
+}
+
+/// The number of bytes, in whole alignments, before the first place where a batch may start.
+pub(super) fn bytes_before_magic(bytes: &[u8]) -> u32 {
+    let (words, _) = bytes.as_chunks::<{ ALIGNMENT as usize }>();
+    let found = words.iter().position(|word| u32_at(word, 0) == BATCH_MAGIC);
+    found.unwrap_or(words.len()) as u32 * ALIGNMENT
+}
+
+/// Counts the correct ones among magic number, offset and segment.
+fn matching_fields(bytes: &[u8], offset: u32, segment: u64) -> u8 {
+    let Some(header) = bytes.get(..BATCH_HEADER_BYTES as usize) else { return 0 };
+    u8::from(u32_at(header, 0) == BATCH_MAGIC)
+        + u8::from(u32_at(header, 12) == offset)
+        + u8::from(u64_at(header, 16) == segment)
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

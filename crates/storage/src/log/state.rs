@@ -108,6 +108,17 @@ impl LiveBytes {
         self.0.keys().next().copied()
     }
 
+    /// The number of needed extents in a segment, and their size.
+    pub(super) fn of_segment(&self, segment: u64) -> (u64, u64) {
+        self.0.get(&segment).copied().unwrap_or_default()
+    }
+
+    /// The memory of all extents.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let count: u64 = self.0.values().map(|(extents, _)| extents).sum();
+        count * size_of::<Extent>() as u64
+    }
+
     /// Needed bytes in all segments.
     pub(super) fn total(&self) -> u64 {
         self.0.values().map(|(_, bytes)| bytes).sum()

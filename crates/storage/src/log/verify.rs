@@ -8,6 +8,7 @@
 use super::recovery::{self, Recovered};
 use super::replay::Replay;
 use super::segment;
+use super::segment_reader::SegmentReader;
 use super::{Damage, LogError, RecordLayout};
 use crate::disk::Disk;
 use crate::verify::{Audience, FileUse, Finding};
@@ -72,17 +73,17 @@ fn segments<D: Disk>(
     let mut files = BTreeMap::new();
     let mut replay = Replay::default();
     replay.layout = layout;
-    let (end, newest) =
-        recovery::replay_all(disk, &mut files, &mut replay, numbers, &mut |loaded, end| {
-            let bytes = loaded.bytes.len() as u64;
-            audience.progress(bytes);
-            audience.file(FileUse {
-                file: loaded.path.clone(),
-                bytes,
-                bytes_used: u64::from(end.position).min(bytes),
-            });
-        })?;
-    if let Some(reason) = segment::torn_batch(&newest.bytes, end.position, newest.number) {
+    let end = recovery::replay_all(disk, &mut files, &mut replay, numbers, &mut |segment, end| {
+        let bytes = u64::from(segment.size);
+        audience.progress(bytes);
+        audience.file(FileUse {
+            file: segment.path.clone(),
+            bytes,
+            bytes_used: u64::from(end.position).min(bytes),
+        });
+    })?;
+    let mut newest = SegmentReader::open(disk, numbers[numbers.len() - 1])?;
+    if let Some(reason) = newest.torn_batch(end.position)? {
         let at = u64::from(end.position);
         audience.finding(Finding::note(
             &newest.path,
@@ -96,7 +97,7 @@ fn segments<D: Disk>(
     let oldest = disk.path(&segment::segment_name(numbers[0]));
     let result = replay.finish(&oldest);
     let recovered = match result {
-        Ok(()) => Some(recovery::read_recovered(disk, &files, &mut replay)?),
+        Ok(()) => Some(recovery::read_recovered(disk, &files, &mut replay, &BTreeMap::new())?),
         Err(_) => None,
     };
     let advice = if recovered.is_some() { RESEED } else { REJOIN };
