@@ -6,5 +6,6 @@ mod log_faults;
 mod log_memory;
 mod log_model;
 mod log_verify;
+mod store_compression;
 mod store_contract;
 mod store_files;

@@ -1,8 +1,9 @@
-//! Records and segments of the Raft log.
+//! Records and segments of the Raft log, and compressed blocks of tables.
 
 use bytes::Bytes;
 use flotilla_storage::disk::SimulatedDisk;
 use flotilla_storage::log::{InstallRecord, LogBatch, LogOptions, LogRecord, RaftLog, fuzzing};
+use flotilla_storage::store::engine::fuzzing as blocks;
 use flotilla_types::{Entry, EntryKind, GroupId, HardState, LogIndex, ReplicaId, ReplicaKey, Term};
 
 pub(super) fn log_record(input: &[u8]) {
@@ -75,5 +76,22 @@ pub(super) fn log_recovery_seeds() -> Vec<Vec<u8>> {
             LogRecord::Tombstone { replica: replica(2) },
         ]),
         write(vec![LogRecord::Purge { replica: replica(1), through: LogIndex(2), term: Term(1) }]),
+    ]
+}
+
+/// The input is a number, a byte of bits to flip, and data.
+pub(super) fn table_block(input: &[u8]) {
+    let [low, high, bits, data @ ..] = input else { return };
+    let number = u16::from_le_bytes([*low, *high]);
+    blocks::damage_block(data, number.into(), *bits);
+    blocks::decompress(data, number);
+}
+
+pub(super) fn table_block_seeds() -> Vec<Vec<u8>> {
+    let content = br#"{"id":1,"name":"one"}"#.repeat(20);
+    let length = (content.len() as u16).to_le_bytes();
+    vec![
+        [&length[..], &[1], &blocks::compress(&content)].concat(),
+        [&length[..], &[0], &content].concat(),
     ]
 }

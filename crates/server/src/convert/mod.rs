@@ -20,7 +20,9 @@ use flotilla_node::boot::check::compare;
 use flotilla_node::state_machine::maintenance::check::RowCheck;
 use flotilla_storage::disk::{Disk, FileDisk};
 use flotilla_storage::log::{ClosedLog, LogError, LogOptions, RaftLog, Recovered, read_release_01};
-use flotilla_storage::store::{ClosedStore, EngineOptions, EngineStore, RowWrite, StateStore};
+use flotilla_storage::store::{
+    ClosedStore, Compression, EngineOptions, EngineStore, RowWrite, StateStore,
+};
 use flotilla_storage::verify::Silent;
 use std::path::Path;
 
@@ -148,7 +150,9 @@ impl Conversion {
     }
 
     fn write_store(&self, directory: &Path, progress: &dyn Fn(String)) -> Result<(), ConvertError> {
-        let store = EngineStore::open(directory, EngineOptions::default())?;
+        let compression = Compression::of_format_level(FORMAT_LEVEL);
+        let options = EngineOptions { compression, ..EngineOptions::default() };
+        let store = EngineStore::open(directory, options)?;
         let mut count = self.counter("copying rows", progress);
         let mut failure = None;
         let rows =

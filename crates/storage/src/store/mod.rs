@@ -22,7 +22,7 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-pub use engine::{ClosedStore, EngineOptions, EngineStore};
+pub use engine::{ClosedStore, Compression, EngineOptions, EngineStore};
 pub use recent::RecentStore;
 pub use simulated::SimulatedStore;
 
@@ -78,6 +78,17 @@ pub struct CheckpointAdvice {
     pub remaining: Option<u64>,
     /// Scans keep reading deleted rows in memory, which a checkpoint removes from there.
     pub speeds_up_scans: bool,
+}
+
+/// The memory that a store uses now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StoreMemory {
+    /// Both layers of recent rows.
+    pub recent_bytes: u64,
+    /// Cached rows and blocks.
+    pub cache_bytes: u64,
+    /// The top levels of the tables' indexes and filters.
+    pub index_bytes: u64,
 }
 
 /// The rows of a node. Clones share the store.
@@ -153,6 +164,11 @@ pub trait StateStore: Clone + Send + Sync + 'static {
 
     /// Approximate size of the store on disk.
     fn disk_bytes(&self) -> u64;
+
+    /// Never waits for the disk.
+    fn memory(&self) -> StoreMemory {
+        StoreMemory::default()
+    }
 }
 
 /// The rest of a persist.

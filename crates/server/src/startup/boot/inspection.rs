@@ -1,7 +1,7 @@
 //! The first phase of a start. It only reads, and makes all refusals that depend on the data
 //! directory. So a refused start changes no file.
 
-use super::storage::{log_error, log_options};
+use super::storage::{log_error, log_options, read_log};
 use crate::config::ServerConfig;
 use crate::convert::{self, Conversion, ConvertError};
 use crate::error::chain;
@@ -97,8 +97,7 @@ impl Content {
                 Conversion::read(data_dir).map_err(|error| not_converted(data_dir, error))?;
             return Ok(Content::Release01(Box::new(conversion)));
         }
-        let disk = FileDisk::open(data_dir.log()).map_err(ServerError::Disk)?;
-        let (log, recovered) = ClosedLog::read(disk, log_options(&config.limits)?)
+        let (log, recovered) = read_log(data_dir, log_options(&config.limits)?, &config.limits)
             .map_err(|error| log_error(data_dir, error))?;
         Ok(Content::Current(Box::new(log), recovered))
     }

@@ -3,15 +3,21 @@
 use super::off_loop;
 use crate::config::Limits;
 use crate::host::data_dir::{DataDir, DataDirError};
+use crate::host::file_limit;
 use crate::host::random::random_bytes;
 use crate::startup::ServerError;
 use crate::startup::progress::StartProgress;
-use flotilla_node::state_machine::ApplyError;
+use flotilla_node::state_machine::{ApplyError, preview_states};
 use flotilla_node::{StoreWorker, StoredStates};
 use flotilla_storage::disk::{DiskError, FileDisk};
-use flotilla_storage::log::{ClosedLog, LogBatch, LogError, LogOptions, RaftLog, Recovered};
-use flotilla_storage::store::{EngineOptions, EngineStore, RecentStore, StoreError};
+use flotilla_storage::log::{
+    AppliedIndexes, ClosedLog, LogBatch, LogError, LogOptions, RaftLog, Recovered,
+};
+use flotilla_storage::store::{
+    ClosedStore, Compression, EngineOptions, EngineStore, RecentStore, StoreError,
+};
 use flotilla_storage::verify::Silent;
+use flotilla_types::ByteSize;
 
 /// Opens the log for writing. Reads it first, unless that is done.
 pub(super) async fn open_log(
@@ -22,17 +28,43 @@ pub(super) async fn open_log(
 ) -> Result<(RaftLog<FileDisk>, Recovered), ServerError> {
     progress.set("opening the Raft log");
     let options = log_options(limits)?;
-    let directory = data_dir.log();
+    let limits = *limits;
+    let directory = data_dir.clone();
     let opened = off_loop(move || {
         let (closed, recovered) = match read {
             Some(read) => read,
-            None => ClosedLog::read(FileDisk::open(directory).map_err(LogError::Disk)?, options)?,
+            None => read_log(&directory, options, &limits)?,
         };
         let mut log = closed.open()?;
         log.trim_spares(log.free_bytes());
         Ok((log, recovered))
     });
     opened.await.map_err(|error| log_error(data_dir, error))
+}
+
+/// Reads the log. If a node with more memory wrote it, leaves out the entries that only followers
+/// may need. They get snapshots instead.
+pub(super) fn read_log(
+    data_dir: &DataDir,
+    options: LogOptions,
+    limits: &Limits,
+) -> Result<(ClosedLog<FileDisk>, Recovered), LogError> {
+    let disk = FileDisk::open(data_dir.log()).map_err(LogError::Disk)?;
+    ClosedLog::read_unapplied(disk, options, |entry_bytes| {
+        let fits = entry_bytes <= limits.memory.entry_bytes() as u64;
+        // A damaged store may have to be rebuilt from the entries.
+        if fits || data_dir.store_failure().reason().is_some() {
+            return AppliedIndexes::new();
+        }
+        applied_indexes(data_dir)
+    })
+}
+
+/// Empty if the store cannot be read. A later step of the start reports that.
+fn applied_indexes(data_dir: &DataDir) -> AppliedIndexes {
+    let states = ClosedStore::read(&data_dir.store()).and_then(|store| preview_states(&store));
+    let states = states.unwrap_or_default().into_iter();
+    states.filter_map(|(key, state)| Some((key, state.ok()?.applied.0))).collect()
 }
 
 pub(super) fn log_options(limits: &Limits) -> Result<LogOptions, ServerError> {
@@ -77,17 +109,23 @@ fn open_store_blocking(
     data_dir: &DataDir,
     verify_if_failed: bool,
 ) -> Result<(StoreWorker<RecentStore<EngineStore>>, StoredStates), StoreError> {
-    let store = EngineStore::open(
-        &data_dir.store(),
-        EngineOptions { cache_bytes: limits.store_cache_bytes, ..EngineOptions::default() },
-    )?;
+    let usual = EngineOptions::default();
+    let options = EngineOptions {
+        cache_bytes: ByteSize(limits.memory.cache_bytes as u64),
+        table_bytes: ByteSize(limits.memory.table_bytes() as u64),
+        compression: Compression::of_format_level(data_dir.format()),
+        open_tables_max: file_limit::files_max()
+            .map_or(usual.open_tables_max, |files| (files / 4) as usize),
+    };
+    let store = EngineStore::open(&data_dir.store(), options)?;
     if verify_if_failed && let Some(reason) = data_dir.store_failure().reason() {
         tracing::warn!(
             "the store failed when it was last used, so all of it is verified now: {reason}"
         );
         store.verify(&mut Silent)?;
     }
-    StoreWorker::open(RecentStore::new(store), None).map_err(|error| match error {
+    let store = RecentStore::with_checkpoint_bytes(store, limits.memory.checkpoint_bytes);
+    StoreWorker::open(store, None).map_err(|error| match error {
         ApplyError::Store(error) => error,
         ApplyError::FailedBefore => unreachable!("the store has no earlier job"),
     })

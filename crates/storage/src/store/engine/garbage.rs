@@ -8,8 +8,10 @@ use super::tables::Tables;
 use super::{Engine, lock};
 use crate::store::StoreError;
 use lsm_tree::{AbstractTree, KeyRange, SeqNo, Table, TableId, UserKey};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+/// One step reads a row for at most this many tables, so that other merges do not wait long.
+pub(super) const EXAMINED_TABLES_MAX: usize = 64;
 /// All tables are merged if deleted rows take this part of them.
 const GARBAGE_PART: u64 = 3;
 /// An estimate from one row of each table may be wrong by this many tables.
@@ -28,12 +30,23 @@ const LOW_FREE_PART: u64 = 7;
 /// The results of earlier searches for garbage.
 #[derive(Default)]
 pub(super) struct Findings {
+    pass: Pass,
     survivors: Survivors,
     samples: Samples,
     /// The list of tables at the last search.
     searched: SeqNo,
     /// The last list that was sampled, and its bytes of garbage.
     sampled: Option<(SeqNo, u64)>,
+}
+
+/// An examination of all tables, in several steps.
+#[derive(Default)]
+struct Pass {
+    /// The list of tables at its start.
+    number: SeqNo,
+    unexamined: BTreeSet<TableId>,
+    /// The size of the examined tables that end with a deleted row.
+    garbage_bytes: u64,
 }
 
 /// The estimated space of deleted rows.
@@ -51,7 +64,7 @@ struct Survivors(BTreeMap<TableId, UserKey>);
 
 impl Engine {
     /// Drops a table whose rows are all deleted. If there is none and no other merge is due, may
-    /// merge all tables. Returns whether it freed anything.
+    /// merge all tables. Returns whether another step should follow.
     pub(super) fn collect_garbage(
         &self,
         findings: &mut Findings,
@@ -59,34 +72,32 @@ impl Engine {
     ) -> Result<bool, StoreError> {
         let tables = self.tables();
         let tombstones = tables.only(|table| table.tombstone_count() > 0);
-        let survivors = &mut findings.survivors;
-        survivors.0.retain(|id, _| tables.iter().any(|table| table.id() == *id));
-        let mut garbage = 0;
-        for table in tables.iter().rev() {
-            // A table ends where it is full, so its last row is a sample weighted by size.
-            if tombstones
-                .find(table.metadata.key_range.max())?
-                .is_some_and(|row| row.is_tombstone())
-            {
-                if survivors.is_dead(table, &tables)? {
-                    return self.drop_tables(&table.metadata.key_range, &tables);
-                }
-                garbage += table.metadata.file_size;
-            }
-        }
-        if !is_idle || tombstones.bytes() == 0 {
+        if tombstones.bytes() == 0 {
             return Ok(false);
         }
+        if let Some(dead) = findings.find_dead_table(&tables, &tombstones)? {
+            return self.drop_tables(&dead.metadata.key_range, &tables);
+        }
+        if !is_idle {
+            return Ok(false);
+        }
+        if findings.pass.number != tables.number || !findings.pass.unexamined.is_empty() {
+            return Ok(true);
+        }
+        let table_bytes = self.sizes().table_bytes;
         let garbage = match self.sample_garbage(findings, &tables)? {
-            Some(bytes) => Garbage { bytes, bytes_min: self.table_bytes / NEGLIGIBLE_TABLE_PART },
-            None => Garbage { bytes: garbage, bytes_min: ERROR_TABLES * self.table_bytes },
+            Some(bytes) => Garbage { bytes, bytes_min: table_bytes / NEGLIGIBLE_TABLE_PART },
+            None => Garbage {
+                bytes: findings.pass.garbage_bytes,
+                bytes_min: ERROR_TABLES * table_bytes,
+            },
         };
         let bytes = tables.bytes();
         drop((tables, tombstones));
         if !self.is_rewrite_due(bytes, garbage) {
             return Ok(false);
         }
-        self.merge(|number| self.tree.major_compact(self.table_bytes, number)).map(|()| true)
+        self.merge(|number| self.tree().major_compact(table_bytes, number)).map(|()| true)
     }
 
     /// A closer estimate for a small store. `None` while its tables change between searches, so
@@ -97,7 +108,7 @@ impl Engine {
         tables: &Tables,
     ) -> Result<Option<u64>, StoreError> {
         let has_changed = std::mem::replace(&mut findings.searched, tables.number) != tables.number;
-        if has_changed || tables.bytes() > SAMPLED_TABLES_MAX * self.table_bytes {
+        if has_changed || tables.bytes() > SAMPLED_TABLES_MAX * self.sizes().table_bytes {
             return Ok(None);
         }
         if findings.sampled.is_none_or(|(number, _)| number != tables.number) {
@@ -111,7 +122,7 @@ impl Engine {
         let (free, total) = self.space().unwrap_or((u64::MAX, 0));
         let low = LOW_FREE_BYTES.min(total / LOW_FREE_PART);
         let remaining = bytes - garbage.bytes;
-        let margin = ERROR_TABLES * self.table_bytes;
+        let margin = ERROR_TABLES * self.sizes().table_bytes;
         // The old tables stay until the end, and the sample may be wrong.
         if free < low {
             return remaining < free + margin;
@@ -128,9 +139,41 @@ impl Engine {
             tables.iter().filter(|table| range.contains_range(&table.metadata.key_range)).count()
         };
         if within(&self.tables()) == within(examined) {
-            self.merge(|_| self.tree.drop_range::<&UserKey, _>(range.min()..=range.max()))?;
+            self.merge(|_| self.tree().drop_range::<&UserKey, _>(range.min()..=range.max()))?;
         }
         Ok(true)
+    }
+}
+
+impl Findings {
+    /// Examines the next tables of the pass, the oldest first. After the last one, a new pass
+    /// begins if the tables have changed.
+    fn find_dead_table<'a>(
+        &mut self,
+        tables: &'a Tables,
+        tombstones: &Tables,
+    ) -> Result<Option<&'a Table>, StoreError> {
+        let listed: BTreeSet<TableId> = tables.iter().map(|table| table.id()).collect();
+        self.survivors.0.retain(|id, _| listed.contains(id));
+        let pass = &mut self.pass;
+        pass.unexamined.retain(|id| listed.contains(id));
+        if pass.unexamined.is_empty() && pass.number != tables.number {
+            *pass = Pass { number: tables.number, unexamined: listed, garbage_bytes: 0 };
+        }
+        let unexamined = tables.iter().rev().filter(|table| pass.unexamined.contains(&table.id()));
+        let next: Vec<_> = unexamined.take(EXAMINED_TABLES_MAX).collect();
+        for table in next {
+            // A table ends where it is full, so its last row is a sample weighted by size.
+            let last_row = tombstones.find(table.metadata.key_range.max())?;
+            if last_row.is_some_and(|row| row.is_tombstone()) {
+                if self.survivors.is_dead(table, tables)? {
+                    return Ok(Some(table));
+                }
+                pass.garbage_bytes += table.metadata.file_size;
+            }
+            pass.unexamined.remove(&table.id());
+        }
+        Ok(None)
     }
 }
 

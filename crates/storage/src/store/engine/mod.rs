@@ -9,36 +9,40 @@ mod closed;
 mod error;
 mod files;
 mod fjall;
+pub mod fuzzing;
 mod gaps;
 mod garbage;
+mod merge_watch;
+mod options;
 mod progress;
 mod samples;
+mod sizing;
 mod tables;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod writeback;
 
-use super::row_cache::RowCache;
-use super::{CheckpointAdvice, RowWrite, StateStore, StoreError, WriteBatch};
+use super::row_cache::{RowCache, WrittenKeys};
+use super::{CheckpointAdvice, RowWrite, StateStore, StoreError, StoreMemory, WriteBatch};
 use crate::disk::{Disk, DiskError, FileDisk, KnownFiles, LostFile};
 use bytes::Bytes;
 use error::{is_damage, store_error};
-use flotilla_types::ByteSize;
 use lsm_tree::compaction::Leveled;
-use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
-use lsm_tree::config::PinningPolicy;
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, Config, SeqNo, SequenceNumberCounter, Table, TableId,
 };
+use merge_watch::{MergeWatches, Merges};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 use tables::Tables;
+use writeback::Writeback;
 
 pub use closed::ClosedStore;
+pub use options::{Compression, EngineOptions};
 pub use tables::EngineView;
 
 /// Reads look into all runs. With more of them, a write waits for the merge, but only one pause per
@@ -49,35 +53,25 @@ const PAUSES_MAX: usize = 100;
 /// With more, a write first merges tables itself. The engine stores their number in one byte.
 const RUNS_MAX: usize = 220;
 const RUNS_END: usize = 255;
-/// A merge ends if less space is free. On a small file system, it is a part of it.
-const MERGE_FREE_BYTES_MIN: u64 = 64 << 20;
-const MERGE_FREE_PART_MIN: u64 = 32;
 const TABLES: &str = "tables";
-/// The disk writes each part of this size at once. Otherwise the sync at the end of a table would
-/// block those of the Raft log.
-const PART_BYTES: usize = 1 << 20;
 /// The number of the current list of tables, and its checksum.
 const CURRENT: &str = "current";
-
-#[derive(Clone, Copy, Debug)]
-pub struct EngineOptions {
-    /// Three eighths are for single rows, the rest for blocks of tables.
-    pub cache_bytes: ByteSize,
-    /// The size of merged tables.
-    pub table_bytes: ByteSize,
-}
 
 /// The store on disk. It closes when the last clone and the last view are dropped.
 #[derive(Clone)]
 pub struct EngineStore(Arc<Engine>);
 
 struct Engine {
-    tree: AnyTree,
-    table_bytes: u64,
+    /// Users take a clone. Its settings can change while no clone exists.
+    tree: Mutex<AnyTree>,
+    directory: PathBuf,
+    options: EngineOptions,
+    sizing: Mutex<sizing::Sizing>,
     /// The tables have all writes with lower numbers.
     next_number: SequenceNumberCounter,
     newest: Mutex<Arc<Tables>>,
     rows: RowCache,
+    blocks: Arc<Cache>,
     merging: Mutex<Merging>,
     writing: Mutex<()>,
     /// Tables that are listed or that views still use. Dropping the last reference deletes the
@@ -103,32 +97,6 @@ struct Shortage {
     free_bytes: u64,
 }
 
-/// Shared with the merge in progress.
-#[derive(Debug, Default)]
-struct Merges {
-    stop: AtomicBool,
-    progress: progress::Progress,
-}
-
-/// The engine passes each row of a merge to it.
-struct MergeWatch {
-    merges: Arc<Merges>,
-    writeback: Writeback,
-}
-
-/// Passes tables to the disk while they are written.
-#[derive(Clone)]
-struct Writeback {
-    tables: PathBuf,
-    unwritten_bytes: usize,
-}
-
-impl Default for EngineOptions {
-    fn default() -> EngineOptions {
-        EngineOptions { cache_bytes: ByteSize(32 << 20), table_bytes: ByteSize(64 << 20) }
-    }
-}
-
 impl EngineStore {
     /// Opens the store in `directory`, or creates it. Removes files that a crash left over.
     pub fn open(directory: &Path, options: EngineOptions) -> Result<EngineStore, StoreError> {
@@ -143,18 +111,12 @@ impl EngineStore {
         let merges = Arc::<Merges>::default();
         let next_write = SequenceNumberCounter::new(1);
         let next_number = SequenceNumberCounter::new(1);
-        let tree = Config::new(directory, next_write.clone(), next_number.clone())
-            .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes.0 / 8 * 5)))
-            // The cache refuses large blocks, the more cores the sooner. Each read would load a
-            // whole index again.
-            .index_block_partitioning_policy(PinningPolicy::all(true))
-            .filter_block_partitioning_policy(PinningPolicy::all(true))
-            .with_compaction_filter_factory(Some(Arc::new(MergeWatch {
-                merges: merges.clone(),
-                writeback: Writeback::new(directory),
-            })))
+        let tree = options
+            .configure(Config::new(directory, next_write.clone(), next_number.clone()))
+            .with_compaction_filter_factory(Some(Arc::new(MergeWatches(Arc::clone(&merges)))))
             .open()
             .map_err(|error| store_error("opening", error))?;
+        merges.writeback.get_or_init(|| Writeback::new(&tree));
         // The engine does not restore its numbers, which decide which of two values is newer.
         let next = tree.get_highest_seqno().unwrap_or_default() + 1;
         next_write.fetch_max(next);
@@ -167,10 +129,13 @@ impl EngineStore {
             newest: Mutex::new(Tables::of(&tree, next_number.get(), &mut held)),
             held: Mutex::new(held),
             unfinished: RwLock::default(),
-            tree,
-            table_bytes: options.table_bytes.0,
+            directory: tree.tree_config().path.clone(),
+            blocks: Arc::clone(&tree.tree_config().cache),
+            tree: Mutex::new(tree),
+            options,
+            sizing: Mutex::default(),
             next_number,
-            rows: RowCache::new(options.cache_bytes.0 / 8 * 3),
+            rows: RowCache::new(options.row_cache_bytes()),
             merging: Mutex::default(),
             writing: Mutex::default(),
             merges,
@@ -181,7 +146,7 @@ impl EngineStore {
     /// Slows a write down while merges lag, and refuses it if the engine can take no more runs.
     fn wait_for_merges(&self) -> Result<(), StoreError> {
         let engine = &*self.0;
-        for _ in 0..pause_count(engine.tree.l0_run_count()) {
+        for _ in 0..pause_count(engine.tree().l0_run_count()) {
             let is_merging = engine.merging.try_lock().is_err();
             if !is_merging {
                 break;
@@ -189,7 +154,7 @@ impl EngineStore {
             #[expect(clippy::disallowed_methods, reason = "the simulation replaces the engine")]
             std::thread::sleep(SLOW_PAUSE);
         }
-        while engine.tree.l0_run_count() >= RUNS_MAX {
+        while engine.tree().l0_run_count() >= RUNS_MAX {
             match self.merge() {
                 Ok(true) => {}
                 Err(error @ StoreError::Io { .. }) => return Err(error),
@@ -197,7 +162,7 @@ impl EngineStore {
                 Ok(false) | Err(_) => break,
             }
         }
-        if engine.tree.l0_run_count() >= RUNS_END {
+        if engine.tree().l0_run_count() >= RUNS_END {
             return Err(StoreError::DiskFull(io::Error::new(
                 ErrorKind::StorageFull,
                 "too many tables could not be merged",
@@ -208,6 +173,10 @@ impl EngineStore {
 }
 
 impl Engine {
+    fn tree(&self) -> AnyTree {
+        lock(&self.tree).clone()
+    }
+
     fn tables(&self) -> Arc<Tables> {
         Arc::clone(&lock(&self.newest))
     }
@@ -221,7 +190,7 @@ impl Engine {
         if number == self.tables().number {
             return;
         }
-        let tables = Tables::of(&self.tree, number, &mut held);
+        let tables = Tables::of(&self.tree(), number, &mut held);
         *lock(&self.newest) = tables;
     }
 
@@ -239,10 +208,10 @@ impl Engine {
     /// force only on the disk.
     fn is_list_in_force(&self) -> bool {
         loop {
-            let in_memory = self.tree.current_version().id();
+            let in_memory = self.tree().current_version().id();
             let on_disk = self.version_on_disk().ok();
             // Otherwise, another change has ended meanwhile.
-            if in_memory == self.tree.current_version().id() {
+            if in_memory == self.tree().current_version().id() {
                 return on_disk == Some(in_memory);
             }
         }
@@ -276,21 +245,23 @@ impl Engine {
             compact(self.tables().number).map_err(|error| self.error("merging tables", error))
         });
         let cleaned = self
-            .tree
+            .tree()
             .get_version_history_lock()
-            .maintenance(&self.tree.tree_config().path, self.tables().number);
+            .maintenance(&self.directory, self.tables().number);
         self.delete_unused();
         merged.and(cleaned.map_err(|error| self.error("removing merged tables", error)))
     }
 
     /// Merges one level, or collects garbage. Returns whether the tables have changed.
     fn merge_next(&self, garbage: &mut garbage::Findings) -> Result<bool, StoreError> {
-        let before = self.tree.current_version().id();
-        let strategy = Arc::new(Leveled::default().with_table_target_size(self.table_bytes));
-        let merged = self.merge(|number| self.tree.compact(strategy, number));
-        let has_changed = self.tree.current_version().id() != before;
+        let before = self.tree().current_version().id();
+        self.resize_blocks();
+        let table_bytes = self.sizes().table_bytes;
+        let strategy = Arc::new(Leveled::default().with_table_target_size(table_bytes));
+        let merged = self.merge(|number| self.tree().compact(strategy, number));
+        let has_changed = self.tree().current_version().id() != before;
         let is_usable = matches!(merged, Ok(()) | Err(StoreError::DiskFull(_)));
-        let has_time = !has_changed || self.tree.l0_run_count() < RUNS_SLOW / 4;
+        let has_time = !has_changed || self.tree().l0_run_count() < RUNS_SLOW / 4;
         if is_usable && has_time && self.collect_garbage(garbage, !has_changed)? {
             return Ok(true);
         }
@@ -306,11 +277,11 @@ impl Engine {
 
     /// Free and total bytes of the disk.
     fn space(&self) -> Option<(u64, u64)> {
-        FileDisk::read_only(&self.tree.tree_config().path).space()
+        FileDisk::read_only(&self.directory).space()
     }
 
     fn delete_unlisted(&self) -> Result<(), DiskError> {
-        let tables = FileDisk::read_only(self.tree.tree_config().path.join(TABLES));
+        let tables = FileDisk::read_only(self.directory.join(TABLES));
         let found: Vec<TableId> =
             tables.list()?.iter().filter_map(|name| name.parse().ok()).collect();
         let held = lock(&self.held);
@@ -321,7 +292,7 @@ impl Engine {
     }
 
     fn version_on_disk(&self) -> Result<u64, DiskError> {
-        let directory = FileDisk::read_only(&self.tree.tree_config().path);
+        let directory = FileDisk::read_only(&self.directory);
         let mut number = [0; 8];
         directory.read_at(&directory.open(CURRENT)?, 0, &mut number)?;
         Ok(u64::from_le_bytes(number))
@@ -332,12 +303,11 @@ impl StateStore for EngineStore {
     type View = EngineView;
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let tables = self.0.tables();
-        self.0.rows.get(key, tables.number, || tables.get(key))
+        self.0.rows.get(key, || self.0.tables().get(key))
     }
 
     fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.0.rows.find(key, self.0.tables().number).map(Some)
+        self.0.rows.find(key)
     }
 
     fn write(&self, mut batch: WriteBatch) -> Result<(), StoreError> {
@@ -353,10 +323,13 @@ impl StateStore for EngineStore {
     fn write_sorted(&self, rows: &mut dyn Iterator<Item = RowWrite>) -> Result<(), StoreError> {
         let engine = &*self.0;
         self.wait_for_merges()?;
+        let mut keys = WrittenKeys::default();
         let write = || {
-            let mut tables = engine.tree.ingestion()?;
-            let mut writeback = Writeback::new(&engine.tree.tree_config().path);
+            let tree = engine.tree();
+            let mut tables = tree.ingestion()?;
+            let mut writeback = Writeback::new(&tree);
             for RowWrite { key, value } in rows {
+                keys.add(&key);
                 writeback.add(key.len() + value.as_ref().map_or(0, Bytes::len));
                 match value {
                     Some(value) => tables.write(key, value)?,
@@ -366,7 +339,11 @@ impl StateStore for EngineStore {
             tables.finish()
         };
         let _writing = lock(&engine.writing);
-        engine.change_tables(|| write().map_err(|error| engine.error("writing tables", error)))
+        engine.resize_blocks();
+        let written =
+            engine.change_tables(|| write().map_err(|error| engine.error("writing tables", error)));
+        engine.rows.remove(&keys);
+        written
     }
 
     fn has_room(&self, bytes: usize) -> bool {
@@ -385,7 +362,7 @@ impl StateStore for EngineStore {
         let free_bytes = engine.space().map_or(0, |(free, _)| free);
         if let Some(shortage) = merging.shortage
             && shortage.tables == tables
-            && free_bytes < shortage.free_bytes + engine.table_bytes / 4
+            && free_bytes < shortage.free_bytes + engine.options.table_bytes.0 / 4
         {
             return Err(StoreError::DiskFull(ErrorKind::StorageFull.into()));
         }
@@ -393,6 +370,14 @@ impl StateStore for EngineStore {
         let merged = engine.merge_next(&mut merging.garbage);
         match merged {
             Ok(true) => measurement.keep(),
+            Err(StoreError::Io { source: Some(source), .. })
+                if source.kind() == ErrorKind::Interrupted && !engine.merges.is_stopped() =>
+            {
+                // The merge has yielded. It begins again when no write uses the tree either.
+                let _writing = lock(&engine.writing);
+                engine.resize_blocks();
+                return Ok(true);
+            }
             Err(StoreError::DiskFull(_)) => {
                 merging.shortage = Some(Shortage { tables, free_bytes })
             }
@@ -416,7 +401,7 @@ impl StateStore for EngineStore {
     }
 
     fn stop_merging(&self) {
-        self.0.merges.stop.store(true, Ordering::Relaxed);
+        self.0.merges.stop();
     }
 
     fn view(&self) -> Result<EngineView, StoreError> {
@@ -426,65 +411,13 @@ impl StateStore for EngineStore {
     fn disk_bytes(&self) -> u64 {
         self.0.tables().bytes()
     }
-}
 
-impl Merges {
-    fn is_stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
-    }
-}
-
-impl Writeback {
-    fn new(directory: &Path) -> Writeback {
-        Writeback { tables: directory.join(TABLES), unwritten_bytes: 0 }
-    }
-
-    /// Returns whether a part was passed to the disk.
-    fn add(&mut self, bytes: usize) -> bool {
-        self.unwritten_bytes += bytes;
-        if self.unwritten_bytes < PART_BYTES {
-            return false;
+    fn memory(&self) -> StoreMemory {
+        StoreMemory {
+            recent_bytes: 0,
+            cache_bytes: self.0.rows.bytes() + self.0.blocks.size(),
+            index_bytes: self.0.tables().index_bytes(),
         }
-        self.unwritten_bytes = 0;
-        // The sync of the engine reports errors.
-        let _ = self.write_newest();
-        true
-    }
-
-    fn write_newest(&self) -> Result<(), DiskError> {
-        let directory = FileDisk::read_only(&self.tables);
-        let newest = directory.list()?.iter().filter_map(|name| name.parse::<u64>().ok()).max();
-        newest.map_or(Ok(()), |table| directory.start_writing(&directory.open(&table.to_string())?))
-    }
-}
-
-impl Factory for MergeWatch {
-    fn name(&self) -> &str {
-        "merge-watch"
-    }
-
-    fn make_filter(&self, _context: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(MergeWatch { merges: self.merges.clone(), writeback: self.writeback.clone() })
-    }
-}
-
-impl CompactionFilter for MergeWatch {
-    fn filter_item(
-        &mut self,
-        item: ItemAccessor<'_>,
-        _context: &Context,
-    ) -> lsm_tree::Result<Verdict> {
-        if self.merges.is_stopped() {
-            return Err(io::Error::from(ErrorKind::Interrupted).into());
-        }
-        let bytes = item.key().len() + item.value()?.len();
-        if self.writeback.add(bytes)
-            && let Some((free, total)) = FileDisk::read_only(&self.writeback.tables).space()
-            && free < MERGE_FREE_BYTES_MIN.min(total / MERGE_FREE_PART_MIN)
-        {
-            return Err(io::Error::from(ErrorKind::StorageFull).into());
-        }
-        Ok(Verdict::Keep)
     }
 }
 

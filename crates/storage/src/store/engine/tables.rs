@@ -75,8 +75,20 @@ impl Tables {
         self.iter().map(|table| table.metadata.file_size).sum()
     }
 
+    /// The memory of the tables outside the cache.
+    pub(super) fn index_bytes(&self) -> u64 {
+        let of_table = |table: &Arc<Table>| {
+            let filter = table.regions.filter_tli.map_or(0, |block| block.size());
+            table.pinned_block_index_size() as u64
+                + u64::from(filter + table.regions.metadata.size())
+        };
+        self.iter().map(of_table).sum()
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.find(key)?.filter(|row| !row.is_tombstone()).map(|row| row.value.into()))
+        let row = self.find(key)?.filter(|row| !row.is_tombstone());
+        // A slice would keep its whole block in memory, outside of any limit.
+        Ok(row.map(|row| Bytes::copy_from_slice(&row.value)))
     }
 
     /// The newest value or tombstone of a key.

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::store::StoreView;
-use flotilla_types::Rng;
+use flotilla_types::{ByteSize, Rng};
 use std::ops::ControlFlow;
 
 fn open(options: EngineOptions) -> (tempfile::TempDir, EngineStore) {
@@ -33,7 +33,8 @@ fn get_does_not_wait_for_the_lock_of_the_engine() {
     store
         .write_sorted(&mut [RowWrite { key: "k".into(), value: Some("v".into()) }].into_iter())
         .expect("there is space");
-    let _syncing = store.0.tree.get_version_history_lock();
+    let tree = store.0.tree();
+    let _syncing = tree.get_version_history_lock();
     assert_eq!(store.get(b"k").expect("no fault"), Some("v".into()));
     assert_eq!(store.view().and_then(|view| view.get(b"k")).expect("no fault"), Some("v".into()));
 }
@@ -79,7 +80,7 @@ fn full_disk_is_an_error_if_the_new_list_of_tables_is_in_force() {
     let store = EngineStore::open(directory.path(), EngineOptions::default()).expect("a new store");
     let full = || store.0.error("writing tables", io::Error::from(ErrorKind::StorageFull).into());
     assert!(matches!(full(), StoreError::DiskFull(_)));
-    let next = store.0.tree.current_version().id() + 1;
+    let next = store.0.tree().current_version().id() + 1;
     std::fs::write(directory.path().join(CURRENT), [&next.to_le_bytes()[..], &[0; 17]].concat())
         .expect("a writable file");
     assert!(matches!(full(), StoreError::Io { .. }));
@@ -265,4 +266,106 @@ fn concurrent_merges_neither_lose_nor_revive_rows_of_deleted_ranges() {
             });
         }
     }
+}
+
+fn merge_all(store: &EngineStore) {
+    assert!((0..1_000).any(|_| !store.merge().expect("no fault")), "merges do not end");
+}
+
+/// Writes one run of random keys with empty values.
+fn write_random_keys(store: &EngineStore, rng: &mut Rng, count: usize, key_bytes: usize) {
+    let mut batch = WriteBatch::default();
+    for _ in 0..count {
+        batch.put(
+            (0..key_bytes / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect(),
+            Bytes::new(),
+        );
+    }
+    store.write(batch).expect("there is space");
+}
+
+#[test]
+fn checkpoint_removes_only_its_own_rows_from_the_cache() {
+    let (_directory, store) = open(EngineOptions::default());
+    let keys = [b"000000", b"000001", b"000002", b"000003"];
+    write(&store, [0, 1], Some(b"old"));
+    for key in keys.repeat(2) {
+        store.get(key).expect("no fault");
+    }
+    write(&store, [1, 2], Some(b"new"));
+    merge_all(&store);
+    assert_eq!(
+        keys.map(|key| store.get_cached(key)),
+        [Some(Some("old".into())), None, None, Some(None)]
+    );
+}
+
+#[test]
+fn indexes_in_memory_are_a_small_part_of_keys_of_any_length() {
+    for key_bytes in [64, 512, 1024, 4096] {
+        let (_directory, store) = open(EngineOptions::default());
+        let mut rng = Rng::new(1);
+        for _ in 0..6 {
+            write_random_keys(&store, &mut rng, 500, key_bytes);
+            merge_all(&store);
+        }
+        let index_bytes = store.memory().index_bytes;
+        assert!(index_bytes < store.disk_bytes() / 40, "{key_bytes}: {index_bytes}");
+        assert_eq!(store.0.sizes().block_bytes == 4096, key_bytes == 64);
+    }
+}
+
+#[test]
+fn merge_yields_until_blocks_have_grown() {
+    let (_directory, store) = open(EngineOptions::default());
+    let other_user = store.0.tree();
+    let mut rng = Rng::new(1);
+    for _ in 0..4 {
+        write_random_keys(&store, &mut rng, 100, 4096);
+    }
+    assert!(store.merge().expect("yielding is not an error"));
+    assert_eq!(store.0.tables().unmerged_runs, 4);
+    drop(other_user);
+    merge_all(&store);
+    assert!(store.memory().index_bytes < store.disk_bytes() / 20);
+}
+
+#[test]
+fn tables_of_very_compressible_rows_do_not_grow_with_the_compression() {
+    let (_directory, store) = open(EngineOptions {
+        table_bytes: ByteSize(256 << 10),
+        compression: Compression::Lz4,
+        ..Default::default()
+    });
+    for _ in 0..4 {
+        write(&store, 0..1_000, Some(&[0; 4096]));
+    }
+    merge_all(&store);
+    let rows = store.0.tables().iter().map(|table| table.metadata.item_count).max();
+    assert!(matches!(rows, Some(64..256)), "{rows:?}");
+}
+
+#[test]
+fn search_for_garbage_takes_several_steps_and_rests_until_tables_change() {
+    let (_directory, store) = open(EngineOptions {
+        table_bytes: ByteSize(4 << 10),
+        cache_bytes: ByteSize(0),
+        ..Default::default()
+    });
+    let count = 2 * garbage::EXAMINED_TABLES_MAX as u32;
+    for _ in 0..4 {
+        write(&store, 0..count, Some(&[7; 4096]));
+    }
+    merge_all(&store);
+    let full = store.disk_bytes();
+    write(&store, [0, 1], None);
+    assert!(store.merge().expect("no fault"));
+    assert!(store.disk_bytes() > full, "the first step does not reach the deleted tables");
+    merge_all(&store);
+    assert!(store.disk_bytes() < full);
+    write(&store, [1, count], None);
+    merge_all(&store);
+    let before = read_bytes();
+    merge_all(&store);
+    assert!(read_bytes() - before < 1_000);
 }

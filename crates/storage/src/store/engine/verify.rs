@@ -15,8 +15,8 @@ const RESEED: &str = "start the node: it replaces the data from its log or from 
 impl EngineStore {
     /// Compares all files with their checksums. Fails if one is damaged.
     pub fn verify(&self, audience: &mut dyn Audience) -> Result<(), StoreError> {
-        let version = self.0.tree.current_version();
-        verify_tree(&self.0.tree.tree_config().path, version.iter_tables(), audience)
+        let version = self.0.tree().current_version();
+        verify_tree(&self.0.directory, version.iter_tables(), audience)
     }
 }
 

@@ -18,17 +18,14 @@ mod view;
 pub use view::RecentView;
 
 use super::memtable::{Memtable, Row, SortedRows};
-use super::{CheckpointAdvice, Persist, StateStore, StoreError, WriteBatch};
+use super::{CheckpointAdvice, Persist, StateStore, StoreError, StoreMemory, WriteBatch};
 use crate::disk::{KnownFiles, LostFile};
 use bytes::Bytes;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
-/// From this size on, a checkpoint is due.
-const CHECKPOINT_BYTES: usize = 64 << 20;
-/// A write that exceeds this size waits for a checkpoint.
-const RECENT_BYTES_MAX: usize = 96 << 20;
+const CHECKPOINT_BYTES_DEFAULT: usize = 64 << 20;
 /// A checkpoint is advised when slow scans have read this many together.
 const SCANNED_TOMBSTONES_MAX: usize = 100_000;
 
@@ -36,6 +33,8 @@ const SCANNED_TOMBSTONES_MAX: usize = 100_000;
 #[derive(Clone, Debug)]
 pub struct RecentStore<S> {
     engine: S,
+    /// From this size on, a checkpoint is due. At one and a half times as much, writes wait.
+    checkpoint_bytes: usize,
     layers: Arc<RwLock<Layers>>,
     checkpoints: Arc<(Mutex<Checkpoints>, Condvar)>,
 }
@@ -54,13 +53,25 @@ struct Layers {
     recent: Memtable,
     /// Its sorted rows are those that the engine does not have yet.
     written: Memtable,
+    /// The memory of `written`.
+    written_bytes: usize,
     /// Deleted rows that slow scans have read since the last checkpoint began.
     scanned_tombstones: Arc<AtomicUsize>,
 }
 
 impl<S: StateStore> RecentStore<S> {
     pub fn new(engine: S) -> RecentStore<S> {
-        RecentStore { engine, layers: Arc::default(), checkpoints: Arc::default() }
+        RecentStore::with_checkpoint_bytes(engine, CHECKPOINT_BYTES_DEFAULT)
+    }
+
+    /// Both layers together use at most three times `checkpoint_bytes`, plus one batch each.
+    pub fn with_checkpoint_bytes(engine: S, checkpoint_bytes: usize) -> RecentStore<S> {
+        RecentStore {
+            engine,
+            checkpoint_bytes,
+            layers: Arc::default(),
+            checkpoints: Arc::default(),
+        }
     }
 
     pub fn engine(&self) -> &S {
@@ -123,6 +134,7 @@ impl<S: StateStore> RecentStore<S> {
         drop(state);
         let mut layers = self.change();
         let recent = layers.recent.take();
+        layers.written_bytes = recent.memory_bytes();
         layers.scanned_tombstones = Arc::default();
         let sorted = recent.sorted.clone();
         let old = std::mem::replace(&mut layers.written, recent);
@@ -156,6 +168,7 @@ impl<S: StateStore> RecentStore<S> {
 impl Layers {
     /// The rows of a checkpoint that could not be written belong to the next one.
     fn take_back(&mut self) {
+        self.written_bytes = 0;
         let newer = std::mem::replace(&mut self.recent, std::mem::take(&mut self.written));
         for row in newer.sorted.rows() {
             self.recent.insert(row.clone());
@@ -185,7 +198,7 @@ impl<S: StateStore> StateStore for RecentStore<S> {
         for row in rows {
             layers.recent.insert(row);
         }
-        let is_full = layers.recent.memory_bytes() > RECENT_BYTES_MAX;
+        let is_full = layers.recent.memory_bytes() > self.checkpoint_bytes / 2 * 3;
         drop(layers);
         if is_full { self.make_room() } else { Ok(()) }
     }
@@ -234,7 +247,7 @@ impl<S: StateStore> StateStore for RecentStore<S> {
     }
 
     fn is_persist_due(&self) -> bool {
-        self.read().recent.memory_bytes() > CHECKPOINT_BYTES
+        self.read().recent.memory_bytes() > self.checkpoint_bytes
     }
 
     fn view(&self) -> Result<RecentView<S::View>, StoreError> {
@@ -249,5 +262,11 @@ impl<S: StateStore> StateStore for RecentStore<S> {
 
     fn disk_bytes(&self) -> u64 {
         self.engine.disk_bytes()
+    }
+
+    fn memory(&self) -> StoreMemory {
+        let layers = self.read();
+        let recent_bytes = (layers.recent.memory_bytes() + layers.written_bytes) as u64;
+        StoreMemory { recent_bytes, ..self.engine.memory() }
     }
 }

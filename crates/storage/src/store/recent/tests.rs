@@ -111,12 +111,10 @@ fn store_equals_a_map() {
 /// Otherwise, memory would grow without limit while the disk is slow.
 #[test]
 fn write_to_full_memory_waits_for_the_checkpoint() {
-    let store = RecentStore::new(SimulatedStore::new());
-    let value = Bytes::from(vec![0; 1 << 20]);
+    let store = RecentStore::with_checkpoint_bytes(SimulatedStore::new(), 1 << 10);
     let fill = || {
         let mut batch = WriteBatch::default();
-        (0..=RECENT_BYTES_MAX >> 20)
-            .for_each(|key| batch.put(key.to_be_bytes().to_vec().into(), value.clone()));
+        batch.put("key".into(), vec![0; 2 << 10].into());
         store.write(batch).expect("no faults");
     };
     fill();
@@ -189,4 +187,17 @@ fn view_after_failed_checkpoint_has_all_rows() {
         store.view().and_then(|view| view.get(b"key")).expect("a row").as_deref(),
         Some(&b"new"[..])
     );
+}
+
+#[test]
+fn rows_stay_within_three_checkpoints() {
+    let store = RecentStore::with_checkpoint_bytes(SimulatedStore::new(), 10_000);
+    let mut peak = 0;
+    for key in 0..1_000 {
+        let mut batch = WriteBatch::default();
+        batch.put(key.to_string().into(), vec![0; 100].into());
+        store.write(batch).expect("no faults");
+        peak = peak.max(store.memory().recent_bytes);
+    }
+    assert!((25_000..31_000).contains(&peak), "{peak}");
 }

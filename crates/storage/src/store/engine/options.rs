@@ -1,0 +1,68 @@
+//! The settings of the store on disk.
+
+use flotilla_types::ByteSize;
+use lsm_tree::config::{CompressionPolicy, PinningPolicy};
+use lsm_tree::{Cache, CompressionType, Config, DescriptorTable};
+use std::sync::Arc;
+
+const LZ4_FORMAT_LEVEL: u32 = 2;
+
+#[derive(Clone, Copy, Debug)]
+pub struct EngineOptions {
+    /// A quarter is for single rows, the rest for blocks of tables.
+    pub cache_bytes: ByteSize,
+    /// The size of merged tables. Tables whose rows compress very well are smaller.
+    pub table_bytes: ByteSize,
+    pub compression: Compression,
+    pub open_tables_max: usize,
+}
+
+/// Applies to the data blocks of new tables. Each table records its own, so a store can have both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compression {
+    None,
+    Lz4,
+}
+
+impl Compression {
+    /// For a data directory that is marked with this level. Release 0.2.0 starts at level 1, and
+    /// would take a compressed table for damage.
+    pub fn of_format_level(level: u32) -> Compression {
+        if level >= LZ4_FORMAT_LEVEL { Compression::Lz4 } else { Compression::None }
+    }
+}
+
+impl Default for EngineOptions {
+    fn default() -> EngineOptions {
+        EngineOptions {
+            cache_bytes: ByteSize(32 << 20),
+            table_bytes: ByteSize(64 << 20),
+            compression: Compression::None,
+            open_tables_max: 256,
+        }
+    }
+}
+
+impl EngineOptions {
+    pub(super) fn row_cache_bytes(&self) -> u64 {
+        self.cache_bytes.0 / 4
+    }
+
+    pub(super) fn configure(&self, config: Config) -> Config {
+        let block_cache_bytes = self.cache_bytes.0 - self.row_cache_bytes();
+        let compression = match self.compression {
+            Compression::None => CompressionType::None,
+            Compression::Lz4 => CompressionType::Lz4,
+        };
+        config
+            .use_cache(Arc::new(Cache::with_capacity_bytes(block_cache_bytes)))
+            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(self.open_tables_max))))
+            // The engine's default is to compress.
+            .data_block_compression_policy(CompressionPolicy::all(compression))
+            .index_block_compression_policy(CompressionPolicy::all(CompressionType::None))
+            // The cache refuses large blocks, the more cores the sooner. Each read would load a
+            // whole index again.
+            .index_block_partitioning_policy(PinningPolicy::all(true))
+            .filter_block_partitioning_policy(PinningPolicy::all(true))
+    }
+}
