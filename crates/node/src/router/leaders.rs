@@ -30,13 +30,14 @@ impl Router {
         if let Some(replica) = local.replica_of(group).filter(|replica| replica.is_initialized) {
             return replica.leader.filter(is_other);
         }
-        if hint.is_some() {
+        // A frozen node keeps its links, but its groups elect other leaders.
+        if hint.is_some_and(|node| cx.is_reachable(node)) {
             return hint;
         }
-        let record = cx.control.groups.get(&group)?;
+        let Some(record) = cx.control.groups.get(&group) else { return hint };
         let voters = record.voters.iter().map(|member| member.node);
-        let mut candidates = record.preferred_leader.into_iter().chain(voters);
-        candidates.find(|node| is_other(node) && cx.peers.is_linked(*node))
+        let candidates = hint.into_iter().chain(record.preferred_leader).chain(voters);
+        first_to_answer(candidates.filter(is_other), cx)
     }
 
     /// The leader, if this node is connected to it.
@@ -67,10 +68,9 @@ impl Router {
         cx: &Context,
     ) -> Option<NodeId> {
         let members = cx.control.groups.get(&group)?.all().map(|member| member.node);
-        let others: BTreeSet<NodeId> =
-            members.filter(|node| *node != cx.me && cx.peers.is_linked(*node)).collect();
-        let behind = others.range((Bound::Excluded(asked), Bound::Unbounded)).next();
-        behind.or_else(|| others.first()).copied()
+        let others: BTreeSet<NodeId> = members.filter(|node| *node != cx.me).collect();
+        let behind = others.range((Bound::Excluded(asked), Bound::Unbounded));
+        first_to_answer(behind.chain(&others).copied(), cx)
     }
 
     /// A node that may reach the leader that this one misses, a different one each time.
@@ -127,4 +127,13 @@ impl Router {
         };
         cx.now.instant + NO_LEADER_PAUSE
     }
+}
+
+/// The first node that is reachable, or else the first one that is linked.
+fn first_to_answer(
+    mut nodes: impl Iterator<Item = NodeId> + Clone,
+    cx: &Context,
+) -> Option<NodeId> {
+    let reachable = nodes.clone().find(|node| cx.is_reachable(*node));
+    reachable.or_else(|| nodes.find(|node| cx.peers.is_linked(*node)))
 }

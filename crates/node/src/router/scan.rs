@@ -9,7 +9,7 @@
 //! cursors have no view of the store, so slow clients cost nothing here.
 //!
 //! Memory: a node reads [`SCANS_MAX`] pages at once, and keeps up to [`SCANS_KEPT_MAX`]. Each part
-//! has at most the requested bytes, or one item.
+//! has at most the requested bytes, or one item. The memory budget for replies lowers both limits.
 
 use super::{Local, Router, merge};
 use crate::protocol::message::{PeerMessage, ScanForward};
@@ -22,6 +22,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Pages that the clients of one node can read at once. Further requests wait.
 const SCANS_MAX: usize = 8;
+/// The same with the smallest memory budget.
+const SCANS_MIN: usize = 2;
+/// The memory that is planned for a page: a part may contain one value of this size.
+const PART_BYTES: usize = 8 << 20;
 /// Pages that wait for a shard's leader do not count as read, but keep their items. So they have a
 /// limit too.
 const SCANS_KEPT_MAX: usize = 64;
@@ -52,6 +56,8 @@ struct Scan {
     /// The number of parts in progress.
     parts: usize,
     chunks: Vec<ScanChunk>,
+    /// Of the items in `chunks`.
+    bytes: usize,
 }
 
 #[derive(Debug)]
@@ -63,9 +69,18 @@ struct Asked {
 }
 
 impl Scans {
-    fn may_start(&self) -> bool {
+    fn may_start(&self, cx: &Context) -> bool {
+        if self.running.len() < SCANS_MIN {
+            return true;
+        }
+        let bytes_max = cx.config.memory.reply_bytes;
+        let reading_max = (bytes_max / PART_BYTES).clamp(SCANS_MIN, SCANS_MAX);
         let reading = self.running.values().filter(|scan| scan.parts > 0).count();
-        reading < SCANS_MAX && self.running.len() < SCANS_KEPT_MAX
+        reading < reading_max && self.running.len() < SCANS_KEPT_MAX && self.bytes() <= bytes_max
+    }
+
+    fn bytes(&self) -> usize {
+        self.running.values().map(|scan| scan.bytes).sum()
     }
 
     /// Asks a node, which may be this one, for some shards of a scan.
@@ -94,6 +109,10 @@ impl Scans {
             turn.stats.forwarded += 1;
             turn.send(node, PeerMessage::Scan(forward));
         }
+    }
+
+    pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+        self.asked.values().map(|asked| asked.node)
     }
 
     fn numbers_of(&self, matches: impl Fn(&Scan) -> bool) -> Vec<u64> {
@@ -148,8 +167,7 @@ impl Scans {
 impl Router {
     /// Memory for the items of scans in progress.
     pub(crate) fn scan_bytes(&self) -> usize {
-        let chunks = self.scans.running.values().flat_map(|scan| &scan.chunks);
-        chunks.flat_map(|chunk| &chunk.items).map(ScanItem::bytes).sum()
+        self.scans.bytes()
     }
 
     /// Starts a scan, or lets it wait if too many are in progress.
@@ -164,7 +182,7 @@ impl Router {
         turn.stats.scans += 1;
         if request.range.is_empty() {
             turn.answer(waiter.to, Reply::Page(merge(Vec::new(), &request)));
-        } else if self.scans.may_start() {
+        } else if self.scans.may_start(cx) {
             self.start_scan(waiter, request, local, cx, turn);
         } else {
             self.scans.queue.push_back((waiter, request));
@@ -187,7 +205,7 @@ impl Router {
             cx.slots.parts_of(desired).map(|(shard, slots)| (shard.group(), slots)).collect();
         let open = slots.keys().map(|group| (*group, Instant::ZERO)).collect();
         let number = turn.next_number();
-        let scan = Scan { waiter, request, slots, open, parts: 0, chunks: Vec::new() };
+        let scan = Scan { waiter, request, slots, open, parts: 0, chunks: Vec::new(), bytes: 0 };
         self.scans.running.insert(number, scan);
         self.ask_for_parts(number, local, cx, turn);
     }
@@ -221,7 +239,7 @@ impl Router {
     }
 
     fn start_waiting_scans(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
-        while self.scans.may_start()
+        while self.scans.may_start(cx)
             && let Some((waiter, request)) = self.scans.queue.pop_front()
         {
             self.start_scan(waiter, request, local, cx, turn);
@@ -280,6 +298,7 @@ impl Router {
         let Some(running) = self.scans.running.get_mut(&scan) else { return };
         running.end_part();
         if !part.chunk.items.is_empty() {
+            running.bytes += part.chunk.items.iter().map(ScanItem::bytes).sum::<usize>();
             running.chunks.push(part.chunk);
         }
         for (group, leader) in
@@ -300,7 +319,7 @@ impl Router {
     /// Asks for the shards that could not be asked for before.
     pub(super) fn retry_scans(&mut self, local: Local, cx: &Context, turn: &mut Turn) {
         // A paused node keeps its connections.
-        let asked: BTreeSet<NodeId> = self.scans.asked.values().map(|asked| asked.node).collect();
+        let asked: BTreeSet<NodeId> = self.scans.awaited().collect();
         for node in asked.into_iter().filter(|node| !cx.is_reachable(*node)) {
             self.scans.handle_link_down(node);
         }
@@ -320,9 +339,7 @@ impl Router {
         }
         self.scans.queue.retain(|(waiter, _)| {
             if is_over(waiter) {
-                let detail = format!(
-                    "this node already has {SCANS_MAX} scans in progress: try again shortly"
-                );
+                let detail = "this node has too many scans in progress: try again shortly";
                 turn.refuse(waiter.to, FailureReason::Overloaded, detail);
             }
             !is_over(waiter)

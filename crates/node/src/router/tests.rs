@@ -330,6 +330,16 @@ fn scans_that_wait_for_paused_node_do_not_block_scans_of_other_shards() {
 }
 
 #[test]
+fn small_memory_budget_allows_two_scans() {
+    let mut test = with_two_shards(Some(follower_of(2)));
+    test.cx.config.memory.reply_bytes = 1 << 20;
+    assert!(!scan(&mut test, 0, KeyRange::default(), None, 0));
+    assert!(scan(&mut test, 1, range_in(SHARD.group), None, 0));
+    assert!(!scan(&mut test, 2, KeyRange::default(), None, 0));
+    assert!(!scan(&mut test, 3, range_in(SHARD.group), None, 0));
+}
+
+#[test]
 fn requests_are_answered_when_their_time_runs_out() {
     let mut test = TestRouter::new(Some(follower_of(2)));
     test.route(1, Request::Write(Mutation::put(Key::new("k").expect("short"), "v")), 0);

@@ -7,6 +7,11 @@ use crate::turn::{Context, Turn};
 use flotilla_types::{Instant, NodeId, planted_bug};
 
 impl Router {
+    /// The node of each request that waits for a reply.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+        self.forwarded.values().map(|sent| sent.node).chain(self.scans.awaited())
+    }
+
     /// A connection was established, so leaders may be reachable directly.
     pub(crate) fn handle_link_up(&mut self) {
         self.cut_off.clear();
